@@ -8,6 +8,8 @@ use crate::record::{LogFrame, LogPage, Next};
 const MAX_PAGES: usize = 16;
 /// Messages of other tenants that are passed over for one answer, at most.
 const MAX_LOOKUPS: u64 = 65_536;
+/// What looking up one message costs a link, in bytes of the log.
+const LOOKUP_BYTES: u64 = 64;
 /// How long to wait while a link has no room for an answer.
 const BUSY_MS: u64 = 20;
 /// How long a new link may take to carry all tenants.
@@ -51,9 +53,9 @@ impl Readers {
         *bytes < MAX_READS * max_bytes
     }
 
-    fn count(&mut self, link: LinkId, sent: usize) {
+    fn count(&mut self, link: LinkId, cost: u64) {
         if let Some((_, bytes)) = self.sent.get_mut(&link) {
-            *bytes += sent as u64;
+            *bytes += cost;
         }
     }
 }
@@ -93,20 +95,23 @@ impl Engine {
             return false;
         }
         let room = out.room(link, tenant, LANE.0, LANE.1);
-        let Some(pages) = self.pages(before, &carried, room, now) else { return false };
+        let Some((pages, lookups)) = self.pages(before, &carried, room, now) else { return false };
+        self.readers.count(link, LOOKUP_BYTES * lookups);
         for page in pages {
             let payload = Record::LogPage(page).encode();
-            self.readers.count(link, payload.len());
+            self.readers.count(link, payload.len() as u64);
             self.send(link, tenant, LANE, payload, out);
         }
         true
     }
 
-    /// The newest messages before a position, on at most `room` pages. None if that isn't enough for the first one.
-    fn pages(&self, before: u64, tenants: &[TenantId], room: usize, now: Millis) -> Option<Vec<LogPage>> {
+    /// The newest messages before a position, on at most `room` pages, and how many were looked up for them. None if
+    /// the room isn't enough for the first one.
+    fn pages(&self, before: u64, tenants: &[TenantId], room: usize, now: Millis) -> Option<(Vec<LogPage>, u64)> {
         let page = LogPage::new(Next::Page, millis(self.history_ms(now)));
         let (mut pages, mut free) = (vec![page.clone()], LogPage::ROOM);
-        let mut position = before.min(self.log.end());
+        let newest = before.min(self.log.end());
+        let mut position = newest;
         let start = self.log.start().max(position.saturating_sub(MAX_LOOKUPS));
         while let Some(entry) = position.checked_sub(1).filter(|at| *at >= start).and_then(|at| self.log.at(at)) {
             if tenants.contains(&entry.message.tenant) {
@@ -136,7 +141,7 @@ impl Engine {
             false if self.history.is_unfinished() && self.log.size().0 > 0 => Next::Unfinished(position),
             false => Next::End,
         };
-        Some(pages)
+        Some((pages, newest - position))
     }
 }
 

@@ -23,6 +23,9 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// still works, and a typo must not make a whole mesh unready.
 const CONFIG_NOT_APPLIED: &str = "the configuration files contain changes that were not applied, see the log";
 
+/// The same for the condition `kms`.
+const KEYS_NOT_USED: &str = "the key files have changed and can't be used, see the log: the previous ones stay in use";
+
 /// Collects what readiness depends on, and publishes the result.
 pub struct ReadinessMonitor {
     /// The current thresholds.
@@ -90,6 +93,7 @@ impl ReadinessMonitor {
             listeners: self.accept_health.is_good(now),
             hub_silence_ms: now.since(heartbeat.at),
             credentials_error: expired.then_some("this daemon's certificate has expired"),
+            keys_error: self.keys.are_outdated().then_some(KEYS_NOT_USED),
             proxy_error: self.proxy_health.error(now),
             config_error: (!*self.config_applied.borrow()).then_some(CONFIG_NOT_APPLIED),
             queues_percent: heartbeat.queue_utilization,

@@ -51,6 +51,8 @@ pub struct Observations {
     pub hub_silence_ms: u64,
     /// Why certificates, trust bundle or token keys are not valid.
     pub credentials_error: Option<&'static str>,
+    /// Why the key files are not in use as they are. The daemon stays ready, since the previous keys go on.
+    pub keys_error: Option<&'static str>,
     /// Why the configuration files are not in use as they are. The daemon stays ready, since the previous
     /// configuration goes on.
     pub config_error: Option<&'static str>,
@@ -138,7 +140,11 @@ impl ReadinessTracker {
             condition("bus", observed.hub_silence_ms < MAX_HUB_SILENCE_MS, "the hub has not answered for a second"),
             detailed("config", true, observed.config_error.unwrap_or_default().to_owned()),
             transport(observed),
-            condition("kms", observed.credentials_error.is_none(), observed.credentials_error.unwrap_or_default()),
+            detailed(
+                "kms",
+                observed.credentials_error.is_none(),
+                observed.credentials_error.or(observed.keys_error).unwrap_or_default().to_owned(),
+            ),
             detailed(
                 "queues",
                 is_calm(queues_percent.max(memory_percent)),

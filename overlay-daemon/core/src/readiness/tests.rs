@@ -25,6 +25,7 @@ fn each_condition_is_named() {
         (Observations { queues_percent: 90, ..with_peer.clone() }, vec!["queues"]),
         (Observations { memory_percent: 90, ..with_peer.clone() }, vec!["queues"]),
         (Observations { config_error: Some("refused"), ..with_peer.clone() }, vec![]),
+        (Observations { keys_error: Some("refused"), ..with_peer.clone() }, vec![]),
         (Observations { descriptors_percent: 95, ..with_peer.clone() }, vec!["descriptors"]),
         (Observations { proxy_error: Some("down".into()), ..with_peer.clone() }, vec![]),
         (Observations { is_starting: true, ..with_peer.clone() }, vec!["history"]),
@@ -47,6 +48,17 @@ fn a_proxy_that_is_down_is_named() {
     assert_eq!(reason(calm()), (true, String::new()));
     let worse = Observations { listeners: false, ..down };
     assert_eq!(reason(worse), (false, "no session can be accepted or dialed".into()));
+}
+
+#[test]
+fn key_files_that_are_not_used_are_named() {
+    let reason = |credentials_error| {
+        let observed = Observations { credentials_error, keys_error: Some("refused"), ..calm() };
+        let report = ReadinessTracker::new(Readiness::default()).handle_observations(&observed, at(0));
+        report.conditions.into_iter().find(|c| c.name == "kms").map(|c| (c.ok, c.reason)).unwrap()
+    };
+    assert_eq!(reason(None), (true, "refused".to_owned()));
+    assert_eq!(reason(Some("expired")), (false, "expired".to_owned()));
 }
 
 /// G-3: writes are shed first, `/readyz` fails next, and both recover below `recover_at_percent`.

@@ -2,6 +2,7 @@
 //! old one stays in use.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use overlay_core::config::{KeyExchange, Peer, Tls, Token};
@@ -21,6 +22,7 @@ pub struct Keys {
     current: watch::Sender<Arc<KeySet>>,
     verifier: TokenVerifier,
     state: Mutex<FileState>,
+    are_outdated: AtomicBool,
 }
 
 /// What the key files held at the last reload.
@@ -68,7 +70,14 @@ impl Keys {
             FileState { current: contents.digest(tls.key_exchange), rejected: None, key_exchange: tls.key_exchange };
         let (current, updates) = watch::channel(Arc::new(set));
         let verifier = TokenVerifier::new(updates);
-        Ok(Self { tls: tls.clone(), token: token.clone(), current, verifier, state: Mutex::new(state) })
+        Ok(Self {
+            tls: tls.clone(),
+            token: token.clone(),
+            current,
+            verifier,
+            state: Mutex::new(state),
+            are_outdated: false.into(),
+        })
     }
 
     /// The current set.
@@ -81,6 +90,12 @@ impl Keys {
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<Arc<KeySet>> {
         self.current.subscribe()
+    }
+
+    /// Whether the files have changed and can't be used. Doesn't block.
+    #[must_use]
+    pub fn are_outdated(&self) -> bool {
+        self.are_outdated.load(Ordering::Relaxed)
     }
 
     /// Checks what this daemon presents to `peers` as they do: its certificate when it dials them, and its token for
@@ -147,6 +162,12 @@ impl Keys {
     }
 
     fn reload_locked(&self, state: &mut FileState, unix_ms: u64) -> Reload {
+        let reload = self.read_files(state, unix_ms);
+        self.are_outdated.store(state.rejected.is_some(), Ordering::Relaxed);
+        reload
+    }
+
+    fn read_files(&self, state: &mut FileState, unix_ms: u64) -> Reload {
         let files = KeyFiles { key_exchange: state.key_exchange, ..KeyFiles::new(&self.tls, &self.token) };
         let (digest, built) = match Contents::read(&files) {
             Ok(contents) => {

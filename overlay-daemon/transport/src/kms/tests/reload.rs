@@ -25,11 +25,11 @@ fn a_reload_replaces_all_keys_or_none() {
     let Reload::Rejected(errors) = keys.reload(NOW_MS) else { panic!("accepted another certificate's key") };
     assert!(errors.len() == 1 && errors[0].to_string().starts_with("tls.key: "), "{errors:?}");
     assert!(matches!(keys.reload(NOW_MS), Reload::StillRejected));
-    assert!(keys.current().generation() == 1 && trusts(&issuer));
+    assert!(keys.current().generation() == 1 && trusts(&issuer) && keys.are_outdated());
 
     volume.replace(&KeyVolume::files(&ca, &next, LeafOptions::default()));
     assert!(matches!(keys.reload(NOW_MS), Reload::Replaced));
-    assert!(keys.current().generation() == 2 && trusts(&next) && !trusts(&issuer));
+    assert!(keys.current().generation() == 2 && trusts(&next) && !trusts(&issuer) && !keys.are_outdated());
     assert!(matches!(keys.reload(NOW_MS), Reload::Unchanged));
 
     std::fs::remove_file(volume.path("..data")).unwrap();

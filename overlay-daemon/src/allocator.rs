@@ -1,16 +1,12 @@
 //! The global allocator: jemalloc(3), for Rust and for C. glibc's malloc keeps an arena per thread:
 //! after a burst of 10,000 connections, it held five times the memory that the daemon used before.
 //!
-//! `.cargo/config.toml` sets after how many seconds free memory returns to the system. Memory locked
+//! `build.rs` sets after how many seconds free memory returns to the system. Memory locked
 //! by `confine` (amnesia on a machine with swap) never returns, because the kernel does not reclaim
 //! single locked pages.
 //!
 //! Builds for the ThreadSanitizer use the system's allocator: the sanitizer does not see jemalloc's
 //! locks and would report reused memory as a race.
-
-// Fails a build that did not read `.cargo/config.toml`. It does not check the settings themselves.
-const _: &str =
-    env!("JEMALLOC_SYS_WITH_MALLOC_CONF", "build inside the repository: .cargo/config.toml sets this variable");
 
 #[cfg(not(tsan))]
 #[global_allocator]

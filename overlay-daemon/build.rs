@@ -1,0 +1,30 @@
+//! Links jemalloc's settings into the daemon, so that every build has them: also `cargo install`, which reads no
+//! `.cargo/config.toml` of this repository.
+//!
+//! jemalloc reads the symbol `malloc_conf` before `main` starts (jemalloc(3), TUNING). Rust exports a symbol only with
+//! `unsafe`, so the C compiler defines it.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::{env, fs};
+
+const SETTINGS: [&str; 3] = [
+    // Each arena keeps some memory after a burst. All threads share the locks of this one, which was measured on two
+    // processors only.
+    "narenas:1",
+    // An idle thread doesn't empty its cache, so it caches small blocks only.
+    "tcache_max:4096",
+    // Free memory returns to the system after 5 s. With 2 s, large messages cost up to twice as much.
+    "dirty_decay_ms:5000",
+];
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let source = PathBuf::from(env::var("OUT_DIR")?).join("malloc_conf.c");
+    fs::write(&source, format!("const char *malloc_conf = \"{}\";\n", SETTINGS.join(",")))?;
+    // As an object file: the linker would not search a library for a symbol that jemalloc defines weakly.
+    for object in cc::Build::new().file(source).try_compile_intermediates()? {
+        println!("cargo::rustc-link-arg-bins={}", object.display());
+    }
+    println!("cargo::rerun-if-changed=build.rs");
+    Ok(())
+}

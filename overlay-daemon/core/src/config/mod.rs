@@ -5,7 +5,7 @@
 //! applies changed peers, and the settings that [`DaemonConfig::with_live_settings`] takes over. All others need a
 //! restart.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::Serialize;
@@ -13,6 +13,7 @@ use serde::Serialize;
 use crate::identity::{SpiffeId, TenantId};
 use crate::transport::Transport;
 
+pub mod bounds;
 mod live;
 mod peer_table;
 mod read;
@@ -24,6 +25,13 @@ pub use tor::{Tor, is_onion};
 
 /// The version of the files' format. A daemon rejects any other.
 pub const FORMAT: u32 = 1;
+
+/// The default of `overlay.listen` (C-6).
+pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9500);
+
+/// A daemon reads the file that has this after the name of its `overlay.toml` instead, if there is one. Daemons of
+/// version 0.1 don't, and reject fields that they don't know: so one folder can serve both.
+pub const NEWER_FILE_SUFFIX: &str = ".v2";
 
 /// The size of a daemon, which sets the defaults of its limits. Both profiles behave the same (P-3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -99,7 +107,7 @@ pub struct Overlay {
     pub profile: Profile,
     /// Whether nothing is written to a disk (I-8). Micronode requires it.
     pub amnesia: bool,
-    /// The address for TLS over TCP. Required.
+    /// The address for TLS over TCP.
     pub listen: SocketAddr,
     /// The UDP address for QUIC, which may have the same port as `listen`. Without it, QUIC is off. Requires
     /// [`KeyExchange::RequireHybrid`].
@@ -299,6 +307,14 @@ impl DaemonConfig {
     /// As [`Self::to_toml`].
     pub fn hash(&self) -> Result<String, toml::ser::Error> {
         Ok(short_hash(&self.to_toml()?))
+    }
+
+    /// The [`Self::hash`] that a daemon of the first release reports for this file. It has one more setting.
+    ///
+    /// # Errors
+    /// As [`Self::to_toml`].
+    pub fn first_release_hash(&self) -> Result<String, toml::ser::Error> {
+        Ok(short_hash(&self.to_toml()?.replacen("\ndedupe_window_ms", "\nmax_hops = 16\ndedupe_window_ms", 1)))
     }
 }
 

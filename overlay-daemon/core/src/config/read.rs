@@ -6,10 +6,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use super::{
-    DaemonConfig, Drain, FORMAT, Gossip, KeyExchange, LogFormat, LogLevel, MAX_PEERS, Observability, Overlay, Peer,
-    PeersConfig, Profile, Readiness, Tls, Token, Transport, Unix,
+    DEFAULT_LISTEN, DaemonConfig, Drain, FORMAT, Gossip, KeyExchange, LogFormat, LogLevel, MAX_PEERS, Observability,
+    Overlay, Peer, PeersConfig, Profile, Readiness, Tls, Token, Transport, Unix, bounds,
 };
-use crate::compress::MAX_RATIO;
 use crate::identity::{SpiffeId, TenantId};
 
 mod table;
@@ -147,9 +146,9 @@ const QUIC_NEEDS_HYBRID: &str = "QUIC does not report which key exchange was use
 fn overlay(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Overlay> {
     let choices = [("Micronode", Profile::Micronode), ("Macronode", Profile::Macronode)];
     let profile = t.choice("profile", &choices, Profile::Micronode, e);
-    let listen = t.parsed("listen", SOCKET_ADDRESS, None, e);
+    let listen = t.parsed("listen", SOCKET_ADDRESS, Some(DEFAULT_LISTEN), e);
     let listen_quic = t.optional("listen_quic", SOCKET_ADDRESS, e);
-    let d = Overlay::defaults(profile.unwrap_or(Profile::Micronode), listen.unwrap_or(DEFAULT_METRICS));
+    let d = Overlay::defaults(profile.unwrap_or(Profile::Micronode), listen.unwrap_or(DEFAULT_LISTEN));
     let amnesia = t.boolean("amnesia", d.amnesia, e);
     if (profile, amnesia) == (Some(Profile::Micronode), Some(false)) {
         t.error("amnesia", "must be true: profile Micronode never writes to a disk", e);
@@ -157,19 +156,21 @@ fn overlay(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Overlay> {
     let tenants = t.list("tenants", 1..=64, d.tenants, |value| table::parse::<TenantId>(value, TENANT), e);
     let client = |value: &_| table::parse::<SpiffeId>(value, CLIENT);
     let clients = t.optional_list("clients", 0..=MAX_CLIENTS, client, e);
-    let max_sessions = t.integer("max_sessions", 1..=1_000_000, d.max_sessions, e);
-    let max_handshakes_in_flight = t.integer("max_handshakes_in_flight", 1..=65_536, d.max_handshakes_in_flight, e);
-    let max_pending = t.integer("max_pending", 1..=65_536, d.max_pending, e);
+    let max_sessions = t.integer("max_sessions", bounds::SESSIONS.range(), d.max_sessions, e);
+    let max_handshakes_in_flight =
+        t.integer("max_handshakes_in_flight", bounds::CONNECTIONS.range(), d.max_handshakes_in_flight, e);
+    let max_pending = t.integer("max_pending", bounds::CONNECTIONS.range(), d.max_pending, e);
     let memory_bytes = t.integer("memory_bytes", (8 << 20)..=(1 << 40), d.memory_bytes, e);
-    let inflight = t.integer("inflight", 1..=1_000_000, d.inflight, e);
-    let rps = t.integer("rps", 1..=10_000_000, d.rps, e);
+    let inflight = t.integer("inflight", bounds::INFLIGHT.range(), d.inflight, e);
+    let rps = t.integer("rps", bounds::RATE.range(), d.rps, e);
     let per_peer_inflight = session_limit(&mut t, "per_peer_inflight", d.per_peer_inflight, ("inflight", inflight), e);
     let per_peer_rps = session_limit(&mut t, "per_peer_rps", d.per_peer_rps, ("rps", rps), e);
-    let decompression_ratio = t.integer("decompression_ratio", 1..=MAX_RATIO, d.decompression_ratio, e);
-    let handshake_timeout_ms = t.integer("handshake_timeout_ms", 100..=600_000, d.handshake_timeout_ms, e);
-    let read_timeout_ms = t.integer("read_timeout_ms", 100..=600_000, d.read_timeout_ms, e);
-    let write_timeout_ms = t.integer("write_timeout_ms", 100..=600_000, d.write_timeout_ms, e);
-    let idle_timeout_ms = t.integer("idle_timeout_ms", 300..=3_600_000, d.idle_timeout_ms, e);
+    let decompression_ratio =
+        t.integer("decompression_ratio", bounds::DECOMPRESSION_RATIO.range(), d.decompression_ratio, e);
+    let handshake_timeout_ms = t.integer("handshake_timeout_ms", bounds::TIMEOUT_MS.range(), d.handshake_timeout_ms, e);
+    let read_timeout_ms = t.integer("read_timeout_ms", bounds::TIMEOUT_MS.range(), d.read_timeout_ms, e);
+    let write_timeout_ms = t.integer("write_timeout_ms", bounds::TIMEOUT_MS.range(), d.write_timeout_ms, e);
+    let idle_timeout_ms = t.integer("idle_timeout_ms", bounds::IDLE_TIMEOUT_MS.range(), d.idle_timeout_ms, e);
     t.finish(e);
     Some(Overlay {
         profile: profile?,
@@ -203,7 +204,7 @@ fn session_limit(
     (total_key, total): (&str, Option<u32>),
     e: &mut Errors<'_>,
 ) -> Option<u32> {
-    let value = t.integer(key, 1..=10_000_000, default.min(total.unwrap_or(default)), e)?;
+    let value = t.integer(key, bounds::RATE.range(), default.min(total.unwrap_or(default)), e)?;
     if let Some(total) = total.filter(|total| value > *total) {
         t.error(key, format!("must be at most {} ({total}), is {value}", t.field(total_key)), e);
         return None;
@@ -273,11 +274,11 @@ fn unix(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Unix> {
 /// rest.
 fn gossip(mut t: Table<'_, '_>, profile: Profile, memory: Option<u64>, e: &mut Errors<'_>) -> Option<Gossip> {
     let d = Gossip::defaults(profile);
-    let fanout = t.integer("fanout", 1..=64, d.fanout, e);
-    let lane_depth_frames = t.integer("lane_depth_frames", 8..=65_536, d.lane_depth_frames, e);
-    let burst_frames = t.integer("burst_frames", 1..=65_536, d.burst_frames, e);
-    let dedupe_window_ms = t.integer("dedupe_window_ms", 1_000..=3_600_000, d.dedupe_window_ms, e);
-    let dedupe_entries = t.integer("dedupe_entries", 64..=4_194_304, d.dedupe_entries, e);
+    let fanout = t.integer("fanout", bounds::FANOUT.range(), d.fanout, e);
+    let lane_depth_frames = t.integer("lane_depth_frames", bounds::LANE_DEPTH.range(), d.lane_depth_frames, e);
+    let burst_frames = t.integer("burst_frames", bounds::BURST.range(), d.burst_frames, e);
+    let dedupe_window_ms = t.integer("dedupe_window_ms", bounds::DEDUPE_WINDOW_MS.range(), d.dedupe_window_ms, e);
+    let dedupe_entries = t.integer("dedupe_entries", bounds::DEDUPE_ENTRIES.range(), d.dedupe_entries, e);
     let half = memory.map_or(u64::MAX, |memory| memory / 2);
     let store_bytes = t.integer("store_bytes", (1 << 20)..=(16 << 30), d.store_bytes.min(half), e);
     if store_bytes.is_some_and(|store_bytes| store_bytes > half) {
@@ -297,12 +298,12 @@ fn gossip(mut t: Table<'_, '_>, profile: Profile, memory: Option<u64>, e: &mut E
 /// Parses `[readiness]`. Defaults adapt to the values that are set, as in [`session_limit`].
 fn readiness(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Readiness> {
     let d = Readiness::default();
-    let min_peers = t.integer("min_peers", 0..=500, d.min_peers, e);
-    let peer_loss_grace_ms = t.integer("peer_loss_grace_ms", 0..=600_000, d.peer_loss_grace_ms, e);
-    let unready = t.integer("unready_at_percent", 1..=100, d.unready_at_percent, e);
-    let shed = t.integer("shed_at_percent", 1..=100, d.shed_at_percent.min(unready.unwrap_or(100)), e);
+    let min_peers = t.integer("min_peers", bounds::MIN_PEERS.range(), d.min_peers, e);
+    let peer_loss_grace_ms = t.integer("peer_loss_grace_ms", bounds::GRACE_MS.range(), d.peer_loss_grace_ms, e);
+    let unready = t.integer("unready_at_percent", bounds::PRESSURE.range(), d.unready_at_percent, e);
+    let shed = t.integer("shed_at_percent", bounds::PRESSURE.range(), d.shed_at_percent.min(unready.unwrap_or(100)), e);
     let most_recover = shed.unwrap_or(100).saturating_sub(1);
-    let recover = t.integer("recover_at_percent", 0..=99, d.recover_at_percent.min(most_recover), e);
+    let recover = t.integer("recover_at_percent", bounds::RECOVERY.range(), d.recover_at_percent.min(most_recover), e);
     if let (Some(shed), Some(unready)) = (shed, unready)
         && shed > unready
     {
@@ -328,8 +329,8 @@ fn readiness(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Readiness> {
 /// Parses `[drain]`.
 fn drain(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Drain> {
     let d = Drain::default();
-    let delay_ms = t.integer("delay_ms", 0..=600_000, d.delay_ms, e);
-    let timeout_ms = t.integer("timeout_ms", 0..=600_000, d.timeout_ms, e);
+    let delay_ms = t.integer("delay_ms", bounds::GRACE_MS.range(), d.delay_ms, e);
+    let timeout_ms = t.integer("timeout_ms", bounds::GRACE_MS.range(), d.timeout_ms, e);
     t.finish(e);
     Some(Drain { delay_ms: delay_ms?, timeout_ms: timeout_ms? })
 }

@@ -197,7 +197,6 @@ fn every_error_is_reported_at_once() {
     assert_eq!(
         report(parse_daemon(text)),
         [
-            "line 1: overlay.listen: is required",
             "line 1: token.keys: is required",
             "line 1: token.file: is required",
             "line 1: unix.socket: is required",
@@ -211,8 +210,7 @@ fn every_error_is_reported_at_once() {
             "line 9: tls.key: must be a string: a path, is an integer",
         ]
     );
-    let required =
-        ["overlay.listen", "tls.certificate", "tls.key", "tls.ca", "token.keys", "token.file", "unix.socket"];
+    let required = ["tls.certificate", "tls.key", "tls.ca", "token.keys", "token.file", "unix.socket"];
     assert_eq!(report(parse_daemon("")), required.map(|field| format!("line 1: {field}: is required")));
 }
 

@@ -1,7 +1,11 @@
 //! A daemon that had no neighbours for a while, since its machine slept or its network was down. It compares its log with
 //! the newest messages of the first neighbour that returns.
 
-use super::*;
+use super::history::History;
+use super::links::{LinkId, LinkSet};
+use super::log::Message;
+use super::{Engine, LinkOutboxes};
+use crate::time::Millis;
 
 /// How long to compare, at most.
 const MAX_COMPARISON_MS: u64 = 5_000;

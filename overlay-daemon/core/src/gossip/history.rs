@@ -1,10 +1,17 @@
 //! The messages from before this daemon started. It reads them from a neighbour's log, newest first and many at a time,
 //! and puts them before its own. New messages come as always meanwhile, and never wait for old ones.
 
+use std::sync::Arc;
+
+use super::backlog::RECENT_MS;
 use super::cut_off::Comparison;
+use super::links::{LinkId, LinkSet};
+use super::log::{Entry, Seen};
 use super::logged::{LoggedFrames, LoggedMessage};
-use super::*;
-use crate::record::{LogPage, Next};
+use super::{CONTROL, Engine, LinkOutboxes};
+use crate::record::{LogPage, Next, Record};
+use crate::status::Reason;
+use crate::time::Millis;
 
 /// A neighbour that sends no page for so long is given up.
 const PATIENCE_MS: u64 = 5_000;
@@ -20,8 +27,6 @@ const MAX_WAIT_MS: u64 = 30_000;
 /// How long a daemon that has just started isn't ready for lack of a neighbour. Not for ever: somebody may start the
 /// neighbour only once this one is ready.
 const MAX_ALONE_MS: u64 = 5_000;
-/// Subscriptions that resume ask for less than this, so a daemon is ready once it has the messages since then.
-const RECENT_MS: u64 = 30_000;
 
 /// What part of the log a daemon that was cut off may miss before it begins anew.
 const MAX_MISSED_SHARE: u64 = 4;
@@ -200,7 +205,9 @@ impl Engine {
     pub fn awaits_history(&self, since: Millis, now: Millis) -> bool {
         let history = &self.history;
         let has_time = history.waits_until.is_none_or(|until| now < until);
-        let may_ask = self.links.all().is_empty() || !self.links.with_log_pages().is_empty();
+        // Daemons of version 1 never say that they have told all.
+        let may_ask =
+            self.links.all().is_empty() || self.links.iter().any(|link| self.bridge.pushes_since(link).is_none());
         let lacks_some = history.begun_at.is_none() || self.log.complete_since() >= since;
         history.stage != Stage::Done && !history.is_comparing() && has_time && may_ask && lacks_some
     }
@@ -359,6 +366,7 @@ impl Engine {
         }
         self.log.extend_back_to(logged_at);
         self.history.has_found = true;
+        self.bridge.pass_over(&message.envelope, now);
         self.missing.give_up((tenant, id));
         if let Some((position, missed)) = self.order.handle_prepended(&message, logged_at) {
             self.log.set_missed(position, missed);

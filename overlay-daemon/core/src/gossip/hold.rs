@@ -1,6 +1,14 @@
 //! Messages that came before the one that they follow: whether they wait here, or are asked for again later.
 
-use super::*;
+use super::assembly::Assemblies;
+use super::history::History;
+use super::links::{LinkId, LinkSet, Links};
+use super::log::Message;
+use super::missing::MissingMessages;
+use super::order::Turn;
+use super::{CONFIRM_MS, Engine};
+use crate::status::Reason;
+use crate::time::Millis;
 
 /// Whether the message before this one may still come from a link.
 pub(super) fn may_get_previous(

@@ -9,27 +9,34 @@ use crate::identity::TenantId;
 use crate::message::MessageId;
 use crate::time::Millis;
 
-/// Missing messages that one link may be the first to announce.
+/// Missing messages that one link may be the first to announce: 2 MiB of entries, and four seconds of what a
+/// Micronode's link carries. A link that invents ids fills only its own share.
 const MAX_MISSING_PER_LINK: usize = 8_192;
-/// Messages that one link is asked for at a time, at most.
+/// Messages that one link is asked for at a time, at most. The answers take a quarter of a Micronode's lane, so that
+/// new messages still have room there.
 pub(super) const MAX_ASKED_PER_LINK: usize = 64;
-/// The same at first. Each answer adds one.
+/// The same at first: what the smallest lane holds. Each answer adds one, so it doubles with each round trip.
 const FIRST_ASKED_PER_LINK: usize = 8;
-/// How many fewer it is asked for after each question that it doesn't answer in time.
+/// How many fewer it is asked for after each question that it doesn't answer in time. More than an answer adds, so
+/// that a link which answers only every other question is asked less and less.
 const UNANSWERED_COST: usize = 2;
-/// Questions after which a message waits behind those that were announced later.
+/// Questions after which a message waits behind those that were announced later. Otherwise messages that nobody sends
+/// would take every turn.
 const FIRST_ATTEMPTS: usize = 4;
-/// Questions in a row that nobody answers before a message is given up, however few have it.
+/// Questions in a row that nobody answers before a message is given up, however few have it. An honest link drops an
+/// answer while its lane is full, so a few prove nothing.
 const MIN_ATTEMPTS: u8 = 6;
 /// The same for each link that has it, so that the only honest one is asked too.
 const ATTEMPTS_PER_LINK: usize = 2;
-/// How long to wait before asking for a message again that there was no room for.
+/// How long to wait before asking for a message again that there was no room for. The log evicts once a second.
 const NO_ROOM_MS: u64 = 1_000;
-/// How long to wait for one link's answer while another one has the message too, or while this one sends others.
+/// How long to wait for one link's answer while another one has the message too, or while this one sends others. It is
+/// the most that a slow or hostile link can delay a message by announcing it first.
 const MAX_PATIENCE_MS: u64 = 500;
-/// A message may still come for so long after the first question, and from a link that is silent for less.
+/// A message may still come for so long after the first question, and from a link that is silent for less. By default,
+/// a write may stall as long before its session ends.
 const MAX_SILENCE_MS: u64 = 5_000;
-/// Bytes that a missing message takes.
+/// Bytes that a missing message counts in the memory budget: an estimate of its entry and of its keys in the indexes.
 const MISSING_BYTES: u64 = 256;
 /// How long to wait while every link that has a message is asked for enough others. All who wait are looked at together,
 /// so that the oldest is first.

@@ -6,7 +6,8 @@
 //! that accepts messages has a tree of its own (`tree`). What arrives is put in order (`order`)
 //! and logged (`log`); subscriptions are filters on that log.
 //!
-//! No decision depends on a wall clock. The engine never looks into a payload (P-6), opens no
+//! No decision depends on a wall clock, but for one in `bridge`.
+//! The engine never looks into a payload (P-6), opens no
 //! connection and chooses no peers (I-1).
 
 mod links;
@@ -17,14 +18,16 @@ mod order;
 mod hold;
 mod log;
 mod logged;
+mod backlog;
 mod history;
 mod cut_off;
 mod readers;
 mod push;
 mod publish;
 mod repair;
+mod bridge;
 
-use std::collections::{BTreeMap, VecDeque, btree_map};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -33,11 +36,13 @@ use crate::config::Gossip;
 use crate::identity::{Incarnation, TenantId};
 use crate::message::{Digest, Envelope, MessageId, Origin};
 use crate::outbox::{Source, TrafficClass};
-use crate::record::{Chunk, MAX_ACK_IDS, Record, split_chunks};
-use crate::status::{Reason, Rejection, Status};
-use crate::time::{Millis, Time};
+use crate::record::Record;
+use crate::status::Reason;
+use crate::time::Millis;
 
-use assembly::{Assemblies, Assembly, Begun, Complete};
+use assembly::{Assemblies, Complete};
+use backlog::{Backlog, RECENT_MS};
+use bridge::Bridge;
 use history::History;
 use links::Links;
 use log::{Entry, Log, Seen};
@@ -131,6 +136,8 @@ pub struct Engine {
     log: Log,
     history: History,
     readers: Readers,
+    backlog: Backlog,
+    bridge: Bridge,
     has_begun_anew: bool,
     /// Messages accepted here that no peer has confirmed, and since when.
     unconfirmed: BTreeMap<MessageId, Millis>,
@@ -161,6 +168,8 @@ impl Engine {
             log: Log::new(&config, now),
             history: History::new(has_peers, now),
             readers: Readers::default(),
+            backlog: Backlog::new(now),
+            bridge: Bridge::new(now),
             has_begun_anew: false,
             config,
             unconfirmed: BTreeMap::new(),
@@ -195,6 +204,9 @@ impl Engine {
             self.history.handle_reconnection(now);
         }
         let link = self.links.add(daemon, has_log_pages, self.log.start(), now)?;
+        if !has_log_pages {
+            self.backlog.add_link(link, daemon, self.log.end() - self.log.position_at(now.before(RECENT_MS)), now);
+        }
         self.history.handle_link(now);
         self.trees.reset_link(link);
         self.announce_at = Some(now);
@@ -222,6 +234,8 @@ impl Engine {
         self.links.remove(link);
         self.history.remove_link(link);
         self.readers.remove_link(link);
+        self.backlog.remove_link(link);
+        self.bridge.remove_link(link);
         self.log.forget_link(link);
         self.trees.reset_link(link);
         self.assemblies.remove_link(link);
@@ -285,6 +299,7 @@ impl Engine {
                 self.handle_chunk(link, tenant, (&chunk, &frame), now, out)
             }
             Record::IHave { complete, messages } => {
+                self.backlog.handle_ihave(link, &messages);
                 for (id, age_ms) in messages {
                     self.handle_ihave(id, age_ms, link, tenant, now);
                 }
@@ -394,7 +409,7 @@ impl Engine {
                 self.log.remember(entry.message.id, Seen::Held, now);
                 self.order.hold(entry, from, now);
             }
-            Turn::Now | Turn::Stale => self.deliver(entry, now),
+            Turn::Now | Turn::Stale => self.deliver_in_sequence(entry, now),
         }
         Ok(())
     }
@@ -433,7 +448,10 @@ impl Engine {
         {
             self.history.finish();
             let oldest = self.log.oldest().map(|oldest| oldest.after(MAX_LOG_DELAY_MS));
-            [oldest, self.links.history_since()].into_iter().flatten().for_each(|since| self.log.extend_back_to(since));
+            [oldest, self.links.history_since()]
+                .into_iter()
+                .flatten()
+                .for_each(|since| self.log.extend_back_to(since.max(self.backlog.asks_since())));
         }
     }
 
@@ -487,7 +505,7 @@ impl Engine {
     #[must_use]
     pub fn memory(&self) -> u64 {
         let waiting = self.order.memory() + self.assemblies.bytes() + self.missing.memory() + self.history.bytes();
-        self.log.memory() + waiting
+        self.log.memory() + waiting + self.bridge.bytes()
     }
 
     /// Whether the log has everything that was published at `since` or later.

@@ -1,6 +1,19 @@
 //! Local publishers: what they publish, and whether another daemon has confirmed it.
 
-use super::*;
+use std::collections::btree_map;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::links::{LinkId, LinkSet};
+use super::log::{Message, Seen};
+use super::{CONTROL, Engine, LinkOutboxes, WHOLE};
+use crate::identity::TenantId;
+use crate::message::{Envelope, MessageId, Origin};
+use crate::outbox::Source;
+use crate::record::{MAX_ACK_IDS, Record, split_chunks};
+use crate::status::{Reason, Rejection, Status};
+use crate::time::{Millis, Time};
 
 const STALE: Rejection =
     Rejection::new(Status::BadRequest, "later messages of this publisher were delivered before this one");

@@ -1,6 +1,16 @@
 //! Sends messages over links.
 
-use super::*;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::links::LinkId;
+use super::log::{Entry, Message};
+use super::{Engine, LinkOutboxes, WHOLE, class_of};
+use crate::identity::TenantId;
+use crate::outbox::{Source, TrafficClass};
+use crate::time::Millis;
 
 /// After so many new messages, those before them count half.
 const RECENT_MESSAGES: u32 = 1_024;
@@ -41,6 +51,22 @@ impl Engine {
                 entry.known.insert(link);
             }
         }
+    }
+
+    /// Pushes a link the logged messages from `start` on that it may lack, if they were published at `since` or later.
+    /// Returns the position of the first one that there is no room for.
+    pub(super) fn push_logged(&mut self, link: LinkId, start: u64, since: Millis, out: &mut impl LinkOutboxes) -> u64 {
+        let mut position = start;
+        while let Some(entry) = self.log.at(position) {
+            let message = Arc::clone(&entry.message);
+            let is_due =
+                !entry.known.contains(link) && message.published_at >= since && out.has_stream(link, message.tenant);
+            if is_due && !self.push(link, &message, WHOLE, out) {
+                break;
+            }
+            position += 1;
+        }
+        position
     }
 
     /// Queues a message for one link: the whole of it for [`WHOLE`], else chunk n for each bit n.

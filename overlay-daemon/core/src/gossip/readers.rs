@@ -1,8 +1,17 @@
 //! Neighbours that have just started and read this daemon's log. Each gets one answer at a time, in the lane of large
 //! messages, so that new ones never wait for it.
 
-use super::*;
-use crate::record::{LogFrame, LogPage, Next};
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::links::LinkId;
+use super::log::Entry;
+use super::{Engine, LinkOutboxes};
+use crate::identity::TenantId;
+use crate::outbox::{Source, TrafficClass};
+use crate::record::{LogFrame, LogPage, Next, Record};
+use crate::time::Millis;
 
 /// Pages of one answer, at most, unless one message alone needs more.
 const MAX_PAGES: usize = 16;

@@ -1,12 +1,20 @@
 //! Everything that is not pushed: announcements, questions, answers, and what times out.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::assembly::Key as AssemblyKey;
+use bytes::Bytes;
+
+use super::assembly::{Assembly, Begun, Key as AssemblyKey};
 use super::hold::may_get_previous;
+use super::links::{LinkId, LinkSet};
 use super::missing::{Action, Key, MAX_ASKED_PER_LINK};
-use super::*;
-use crate::record::MAX_IHAVE_IDS;
+use super::{ANNOUNCE_MS, CONFIRM_MS, CONTROL, Engine, HISTORY_MS, LinkOutboxes, PURGE_MS, STALL_MS, WHOLE};
+use crate::identity::TenantId;
+use crate::message::{Envelope, MessageId, Origin};
+use crate::record::{Chunk, MAX_IHAVE_IDS, Record};
+use crate::status::Reason;
+use crate::time::Millis;
 
 /// Times that a message's missing chunks are asked for in vain before it is given up.
 const MAX_ATTEMPTS: u8 = 10;
@@ -26,6 +34,7 @@ impl Engine {
         for entry in self.order.take_due(now, |message| may_get_previous(sources, message, now)) {
             self.deliver(entry, now);
         }
+        self.deliver_sequences(now);
         self.give_up_unconfirmed(now);
         if now >= self.purge_at {
             self.log.purge(now);
@@ -44,6 +53,7 @@ impl Engine {
             self.readers.poll_timeout(),
             self.missing.poll_timeout(),
             stall,
+            self.bridge.poll_timeout(),
             self.order.poll_timeout(),
             unconfirmed,
             Some(self.purge_at),
@@ -75,7 +85,10 @@ impl Engine {
                 continue;
             }
             let start = self.links.cursor(link).max(self.log.start());
-            let reached = self.announce_to(link, start, now, out);
+            let reached = match self.bridge.pushes_since(link) {
+                Some(since) => self.push_logged(link, start, since, out),
+                None => self.announce_to(link, start, now, out),
+            };
             self.links.set_cursor(link, reached);
             if reached < self.log.end() {
                 if start < reached {
@@ -95,10 +108,11 @@ impl Engine {
         if batches.is_empty() {
             return start; // it will hear of them when it carries a tenant
         }
-        let mut position = start;
+        let (mut position, since) = (start, self.backlog.tells_since(link));
         while let Some(entry) = self.log.at(position) {
             let message = &entry.message;
             if !entry.known.contains(link)
+                && message.published_at >= since
                 && let Some(batch) = batches.get_mut(&message.tenant)
             {
                 if batch.len() == MAX_IHAVE_IDS {
@@ -110,7 +124,8 @@ impl Engine {
             position += 1;
         }
         let complete = position == self.log.end() && self.links.tell_all(link);
-        let history = Record::History(u32::try_from(self.history_ms(now)).unwrap_or(u32::MAX)).encode();
+        let history =
+            Record::History(u32::try_from(self.history_ms(now).min(now.since(since))).unwrap_or(u32::MAX)).encode();
         let mut sent = true;
         for (tenant, messages) in batches {
             if complete {
@@ -133,7 +148,10 @@ impl Engine {
             }
         } else if let Some(assembly) = self.assemblies.shared_mut(id).filter(|assembly| assembly.tenant == tenant) {
             assembly.holders.insert(link);
-        } else if !self.assemblies.is_alone(id, link) && !self.history.is_too_old(published_at) {
+        } else if !self.assemblies.is_alone(id, link)
+            && !self.history.is_too_old(published_at)
+            && published_at >= self.backlog.asks_since()
+        {
             if self.history.may_bring(published_at) && self.missing.is_half_full(link) {
                 return; // most likely it is in the log that this daemon reads
             }

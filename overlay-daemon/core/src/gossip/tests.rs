@@ -2,6 +2,7 @@
 //! subscribers is checked.
 
 mod backlog;
+mod bridge;
 mod false_claims;
 mod flood;
 mod history;
@@ -18,6 +19,8 @@ use crate::config::Profile;
 use crate::control::START_DELAY_MS;
 use crate::identity::Topic;
 use crate::message::{PublisherId, PublisherNonce};
+use crate::record::{Chunk, split_chunks};
+use crate::time::Time;
 use crate::topology;
 
 const TENANT: TenantId = TenantId(0);

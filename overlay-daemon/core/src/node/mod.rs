@@ -70,7 +70,10 @@ mod renewal;
 mod token_expiry;
 mod publish;
 mod topic_table;
+mod gossip_output;
+mod answers;
 mod subscribe;
+mod stream_end;
 mod flow_control;
 mod report;
 

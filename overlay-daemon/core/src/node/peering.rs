@@ -12,7 +12,7 @@ use crate::frame::{AppProto, Flags, Frame};
 use crate::gossip::MAX_LINKS;
 use crate::grant::{PeerTokens, Principal};
 use crate::identity::{Incarnation, SpiffeId};
-use crate::record::LOG_PAGES_SINCE;
+use crate::record::{ENVELOPES_SINCE, LOG_PAGES_SINCE};
 use crate::session::{Role, State};
 use crate::status::{ErrorBody, Reason, Status};
 use crate::time::{Millis, Time};
@@ -159,6 +159,9 @@ impl Node {
         let link =
             self.has_free_link(index).then(|| self.engine.handle_link_up(daemon.incarnation, has_log_pages, time.now));
         let Some(link) = link.flatten() else { return self.sessions.close(id, Some(Reason::Quota)) };
+        if daemon.records < ENVELOPES_SINCE {
+            self.engine.handle_version1_link(link, time.now);
+        }
         self.sessions.add_link(link, id, self.config.gossip.burst_frames, time.now);
         self.peering.awaited.remove(&index);
         if let Some(state) = self.sessions.get_mut(id) {

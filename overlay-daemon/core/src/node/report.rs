@@ -12,6 +12,9 @@ use crate::session::Role;
 use crate::time::Millis;
 use crate::transport::Transport;
 
+/// The version of the report. New members don't change it.
+const REPORT_FORMAT: u32 = 1;
+
 /// When this daemon's credentials expire, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CredentialExpiry {
@@ -36,6 +39,7 @@ impl Node {
             .collect();
         let (messages, bytes) = self.engine.logged_size();
         control::json(&json!({
+            "format": REPORT_FORMAT,
             "daemon": {
                 "name": self.peering.hello().name,
                 "identity": self.peering.identity(),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::peer_health::NOT_A_PEER;
 use super::publisher::Publisher;
-use super::session_state::{ClientRecords, Subscription, Upload};
+use super::session_state::{ClientRecords, Upload};
 use super::subscribe::History;
 use super::{Node, SessionId, SessionKind, StreamKind};
 use crate::control::{LastMessage, MAX_TOPICS, Operation, parse};
@@ -12,7 +12,7 @@ use crate::frame::{AppProto, CHUNK_BYTES, Flags, Frame};
 use crate::grant::{Action, Grant, Principal};
 use crate::identity::{TenantId, TopicFilter};
 use crate::message::{MessageId, PublisherId, PublisherNonce};
-use crate::record::version1::from_version1;
+use crate::record::version1::Received;
 use crate::record::{ENVELOPES_SINCE, Record};
 use crate::session::Stream;
 use crate::status::{Reason, Rejection, Status};
@@ -173,11 +173,13 @@ impl Node {
         let peer = self.sessions.get(id).and_then(|state| state.peer());
         let Some((link, version)) = peer.map(|peer| (peer.link, peer.records)) else { return };
         // A copy: the engine keeps messages as they came, and a slice would keep the whole read buffer.
-        let mut payload = Bytes::copy_from_slice(&frame.payload);
+        let payload = Bytes::copy_from_slice(&frame.payload);
         if version < ENVELOPES_SINCE {
-            // What has no counterpart is lost on purpose: see `version1`.
-            let Some(translated) = from_version1(&payload) else { return };
-            payload = translated;
+            // Its PRUNE has no counterpart.
+            let Some(received) = Received::decode(payload, frame.tenant) else { return };
+            received.record().into_iter().for_each(|record| self.limit_gossip(id, record, time.now));
+            let result = self.engine.handle_version1_record(link, frame.tenant, &received, time, &mut self.sessions);
+            return self.finish_gossip(result, time.now);
         }
         let Some(record) = Record::decode(payload.clone()) else {
             self.sessions.count_rejection(Reason::Protocol);
@@ -190,11 +192,15 @@ impl Node {
         }
         self.limit_gossip(id, &record, time.now);
         let result = self.engine.handle_record(link, frame.tenant, (record, payload), time.now, &mut self.sessions);
+        self.finish_gossip(result, time.now);
+    }
+
+    fn finish_gossip(&mut self, result: Result<(), Reason>, now: Millis) {
         // Not counted as useless: an honest peer may pass on a message that is too old.
         if let Err(reason) = result {
             self.sessions.count_rejection(reason);
         }
-        self.handle_gossip_output(time.now);
+        self.handle_gossip_output(now);
     }
 
     /// Whether a peer's token was accepted for this tenant.
@@ -202,63 +208,5 @@ impl Node {
         let accepts =
             |stream: &Stream<StreamKind>| stream.tenant == tenant && matches!(stream.kind, StreamKind::GossipIn);
         self.sessions.get(id).is_some_and(|state| state.protocol.streams().any(|(_, stream)| accepts(stream)))
-    }
-
-    /// Delivers and confirms what the gossip engine has ready.
-    pub(super) fn handle_gossip_output(&mut self, now: Millis) {
-        self.update_other_memory();
-        while let Some((link, tenant, record)) = self.sessions.poll_sent_to_version1() {
-            if let Some(Record::Message { envelope, .. } | Record::Begin { envelope, .. }) = Record::decode(record) {
-                let ack = (Record::Ack(vec![envelope.id(tenant)]), Bytes::new());
-                let _is_known = self.engine.handle_record(link, tenant, ack, now, &mut self.sessions);
-            }
-        }
-        if self.engine.poll_new_beginning() {
-            self.restart_subscriptions();
-        }
-        while let Some(delivery) = self.engine.poll_delivery() {
-            self.deliver(&delivery);
-        }
-        while let Some((message, confirmed)) = self.engine.poll_confirmation() {
-            self.handle_confirmation(message, confirmed);
-        }
-    }
-
-    /// The other side closed a stream.
-    pub(super) fn handle_end(&mut self, id: SessionId, frame: &Frame) {
-        if self.close_stream(id, frame.corr_id).is_some() {
-            self.sessions.push(id, Frame::response(frame, 200, true, Bytes::new()));
-        }
-    }
-
-    /// Removes a stream from every table.
-    pub(super) fn close_stream(&mut self, id: SessionId, corr_id: u64) -> Option<Stream<StreamKind>> {
-        self.tokens.remove(id, corr_id);
-        let stream = self.sessions.remove_stream(id, corr_id)?;
-        match &stream.kind {
-            StreamKind::Subscribe(Subscription { topics, .. }) => {
-                self.subscriptions.topics.remove(stream.tenant, topics, (id, corr_id));
-            }
-            StreamKind::Publish { upload, publisher, .. } => {
-                if let Upload::Open { announcement, .. } = upload {
-                    self.sessions.finish_upload(id, announcement.size);
-                }
-                self.sessions.finish_requests(id, publisher.unconfirmed());
-            }
-            StreamKind::GossipIn | StreamKind::GossipOut { .. } => {}
-        }
-        Some(stream)
-    }
-
-    /// Ends a stream with a rejection, after the messages and responses that are queued for it.
-    pub(super) fn reset_stream(&mut self, id: SessionId, corr_id: u64, rejection: &Rejection) {
-        let Some(Stream { app, tenant, kind, .. }) = self.close_stream(id, corr_id) else { return };
-        self.note_rejected_gossip(id, app, rejection);
-        let end = Frame::rejection(app, tenant, corr_id, rejection);
-        if matches!(kind, StreamKind::Subscribe(_)) {
-            self.sessions.push_last(id, end);
-        } else {
-            self.sessions.push(id, end);
-        }
     }
 }

@@ -2,62 +2,102 @@
 //! share a mesh during an upgrade.
 //!
 //! Between daemons, each message crosses from one version to the other once, straight from a daemon that has it. Every daemon then
-//! forwards it only to daemons of its own version. Version 1 has neither acknowledgements nor an order.
+//! forwards it only to daemons of its own version. `gossip/bridge.rs` does the rest.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{BEGIN, CHUNK, GAP, MESSAGE, Publish, Record};
+use super::{BEGIN, CHUNK, GAP, IHAVE, MAX_IHAVE_IDS, MESSAGE, Publish, Record};
 use crate::identity::{Incarnation, SpiffeId, TenantId};
-use crate::message::{Envelope, MessageId, Origin, PublisherId, array, take};
+use crate::message::{Digest, Envelope, MessageId, Origin, PublisherId, array, take};
 
 /// Separates message ids of version 1 from every other use of BLAKE3.
 const ID_DOMAIN: &[u8] = b"rustyonions.io overlay message id v1";
 /// Set in [`Envelope::attributes`] once a message has crossed.
 const CROSSED: u8 = 1 << 7;
 
-/// Translates a record of version 1. None if it has no counterpart, or comes from a daemon of version 2.
-///
-/// Each message becomes the only one of its publisher: version 1 doesn't name that.
-#[must_use]
-pub fn from_version1(record: &Bytes) -> Option<Bytes> {
-    let mut from = record.clone();
-    let kind = from.try_get_u8().ok()?;
-    if kind == CHUNK {
-        return Some(record.clone()); // the same in both
+/// A record of a daemon of version 1, translated.
+#[derive(Debug)]
+pub enum Received {
+    /// A chunk, or an IHAVE with ids of version 1.
+    Other(Record),
+    /// A Message or a Begin.
+    Message {
+        /// Its id in version 1.
+        id: MessageId,
+        /// None if it comes from a daemon of version 2.
+        record: Option<Record>,
+    },
+}
+
+impl Received {
+    /// The translated record, if there is one.
+    #[must_use]
+    pub fn record(&self) -> Option<&Record> {
+        match self {
+            Self::Other(record) => Some(record),
+            Self::Message { record, .. } => record.as_ref(),
+        }
     }
-    if !matches!(kind, MESSAGE | BEGIN) {
-        return None;
+
+    /// Translates a record on the stream of `tenant`. None if it is malformed or has no counterpart.
+    #[must_use]
+    pub fn decode(mut from: Bytes, tenant: TenantId) -> Option<Self> {
+        match *from.first()? {
+            CHUNK => Record::decode(from).map(Self::Other), // the same in both
+            IHAVE => {
+                from.advance(1);
+                let ids = std::iter::from_fn(|| array(&mut from)).take(MAX_IHAVE_IDS);
+                let messages = ids.map(|id| (MessageId(id), 0)).collect();
+                from.is_empty().then_some(Self::Other(Record::IHave { complete: false, messages }))
+            }
+            MESSAGE | BEGIN => decode_message(from, tenant),
+            _ => None,
+        }
     }
-    let _hops = from.try_get_u8().ok()?;
-    let envelope = from.clone();
-    let attributes = from.try_get_u8().ok().filter(|attributes| attributes & CROSSED == 0)?;
-    let topic_len = usize::from(from.try_get_u8().ok()?);
-    let topic = std::str::from_utf8(&take(&mut from, topic_len)?).ok()?.parse().ok()?;
-    let origin_len = usize::from(from.try_get_u16().ok()?);
-    take(&mut from, origin_len)?;
-    let daemon = Incarnation(from.try_get_u64().ok()?);
-    let _sequence = from.try_get_u64().ok()?;
-    let time_ms = from.try_get_u64().ok()?;
-    let size = from.try_get_u32().ok()?;
-    let hash = array(&mut from)?;
-    let mut publisher = PublisherId::default();
-    blake3::Hasher::new().update(&envelope[..envelope.len() - from.len()]).finalize_xof().fill(&mut publisher.0);
+}
+
+/// Version 1 names no publisher. So each message becomes the only one of a publisher, whose id is its [`sequence`].
+fn decode_message(mut from: Bytes, tenant: TenantId) -> Option<Received> {
+    let [kind, _hops, attributes, topic_len] = array(&mut from)?;
+    let topic = take(&mut from, topic_len.into())?;
+    let node_len = usize::from(from.try_get_u16().ok()?);
+    let node = take(&mut from, node_len)?;
+    let (daemon, number, time_ms) = (from.try_get_u64().ok()?, from.try_get_u64().ok()?, from.try_get_u64().ok()?);
+    let (size, hash) = (from.try_get_u32().ok()?, array(&mut from)?);
+    let id = id(tenant, attributes, [&topic, &node], [daemon, number, time_ms], &hash);
+    if attributes & CROSSED != 0 {
+        return Some(Received::Message { id, record: None });
+    }
     let envelope = Envelope {
         attributes: attributes | CROSSED,
-        topic,
-        publisher,
+        topic: std::str::from_utf8(&topic).ok()?.parse().ok()?,
+        publisher: PublisherId((u128::from(daemon) << 64 | u128::from(number)).to_be_bytes()),
         number: 1,
         previous: MessageId::NONE,
         headers: Bytes::new(),
         size,
         hash,
     };
-    let origin = Origin { daemon, time_ms };
+    let origin = Origin { daemon: Incarnation(daemon), time_ms };
     let record = match kind {
         MESSAGE => Record::Message { origin, envelope: envelope.into(), payload: from },
         _ => Record::Begin { origin, envelope: envelope.into() },
     };
-    Some(record.encode())
+    // Decoding checks the sizes.
+    Some(Received::Message { id, record: Some(Record::decode(record.encode())?) })
+}
+
+/// The daemon of version 1 that accepted a message, and its number among all of that daemon. None for other messages.
+#[must_use]
+pub fn sequence(envelope: &Envelope) -> Option<(Incarnation, u64)> {
+    let number = envelope.publisher.0.last_chunk().copied().map(u64::from_be_bytes)?;
+    (envelope.attributes & CROSSED != 0).then_some((incarnation(envelope), number))
+}
+
+/// The number that version 1 shows for a message, beside its [`incarnation`].
+#[must_use]
+pub fn number(envelope: &Envelope) -> u64 {
+    sequence(envelope).map_or(envelope.number, |(_, number)| number)
 }
 
 /// Translates a record for a daemon of version 1. None if it has no counterpart, or its message comes from a daemon
@@ -65,7 +105,7 @@ pub fn from_version1(record: &Bytes) -> Option<Bytes> {
 #[must_use]
 pub fn to_version1(record: &Bytes, node: &SpiffeId) -> Option<Bytes> {
     let (kind, origin, envelope, payload) = match Record::decode(record.clone())? {
-        Record::Chunk(_) => return Some(record.clone()),
+        Record::Chunk(_) | Record::Graft { .. } => return Some(record.clone()), // the same in both
         Record::Message { origin, envelope, payload } => (MESSAGE, origin, envelope, payload),
         Record::Begin { origin, envelope } => (BEGIN, origin, envelope, Bytes::new()),
         _ => return None,
@@ -100,7 +140,7 @@ fn encode(kind: u8, attributes: u8, envelope: &Envelope, (time_ms, node): (u64, 
     out.put_u16(u16::try_from(node.len()).unwrap_or(u16::MAX));
     out.put_slice(node.as_bytes());
     out.put_u64(incarnation(envelope).0);
-    out.put_u64(envelope.number);
+    out.put_u64(number(envelope));
     out.put_u64(time_ms);
     out.put_u32(envelope.size);
     out.put_slice(&envelope.hash);
@@ -118,18 +158,20 @@ pub fn incarnation(envelope: &Envelope) -> Incarnation {
 /// The id that a client of version 1 computes from the [event](to_version1_event) of a message.
 #[must_use]
 pub fn message_id(envelope: &Envelope, time_ms: u64, tenant: TenantId, node: &SpiffeId) -> MessageId {
-    let mut hasher = blake3::Hasher::new();
-    for field in [
-        ID_DOMAIN,
-        &tenant.0.to_be_bytes(),
-        &[envelope.attributes & !CROSSED],
-        envelope.topic.as_str().as_bytes(),
-        node.as_str().as_bytes(),
-        &incarnation(envelope).0.to_be_bytes(),
-        &envelope.number.to_be_bytes(),
-        &time_ms.to_be_bytes(),
+    let names = [envelope.topic.as_str().as_bytes(), node.as_str().as_bytes()];
+    id(
+        tenant,
+        envelope.attributes & !CROSSED,
+        names,
+        [incarnation(envelope).0, number(envelope), time_ms],
         &envelope.hash,
-    ] {
+    )
+}
+
+fn id(tenant: TenantId, attributes: u8, [topic, node]: [&[u8]; 2], numbers: [u64; 3], hash: &Digest) -> MessageId {
+    let [daemon, number, time_ms] = numbers.map(u64::to_be_bytes);
+    let mut hasher = blake3::Hasher::new();
+    for field in [ID_DOMAIN, &tenant.0.to_be_bytes(), &[attributes], topic, node, &daemon, &number, &time_ms, hash] {
         hasher.update(&u32::try_from(field.len()).unwrap_or(u32::MAX).to_be_bytes()).update(field);
     }
     MessageId(hasher.finalize().into())
@@ -158,6 +200,10 @@ mod tests {
 
     fn node() -> SpiffeId {
         "spiffe://example.org/ns/a/overlaynode/mesh".parse().unwrap()
+    }
+
+    fn from_version1(record: &Bytes) -> Option<Bytes> {
+        Received::decode(record.clone(), TenantId(0))?.record().map(Record::encode)
     }
 
     /// A Message of version 1.

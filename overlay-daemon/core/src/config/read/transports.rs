@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use super::super::{Tor, tor as addresses};
 use super::table::{Errors, Table};
 use super::{Address, HOST_PORT, SOCKET_ADDRESS};
+use crate::config::bounds;
 use crate::transport::Transport;
 
 /// Checks the address of an onion service, which only Tor reaches.
@@ -37,10 +38,10 @@ pub(super) fn tor(mut t: Table<'_, '_>, taken: [(&str, Option<SocketAddr>); 2], 
             t.error("listen", format!("must differ from {field}"), e);
         }
     }
-    let handshake_timeout_ms = t.integer("handshake_timeout_ms", 100..=600_000, d.handshake_timeout_ms, e);
-    let read_timeout_ms = t.integer("read_timeout_ms", 100..=600_000, d.read_timeout_ms, e);
-    let write_timeout_ms = t.integer("write_timeout_ms", 100..=600_000, d.write_timeout_ms, e);
-    let idle_timeout_ms = t.integer("idle_timeout_ms", 300..=3_600_000, d.idle_timeout_ms, e);
+    let handshake_timeout_ms = t.integer("handshake_timeout_ms", bounds::TIMEOUT_MS.range(), d.handshake_timeout_ms, e);
+    let read_timeout_ms = t.integer("read_timeout_ms", bounds::TIMEOUT_MS.range(), d.read_timeout_ms, e);
+    let write_timeout_ms = t.integer("write_timeout_ms", bounds::TIMEOUT_MS.range(), d.write_timeout_ms, e);
+    let idle_timeout_ms = t.integer("idle_timeout_ms", bounds::IDLE_TIMEOUT_MS.range(), d.idle_timeout_ms, e);
     t.finish(e);
     Some(Tor {
         socks: socks?,

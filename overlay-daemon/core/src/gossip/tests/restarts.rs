@@ -62,6 +62,25 @@ fn restarts_of_a_busy_mesh_hold_nobody_up() {
     }
 }
 
+/// The first step of an upgrade from version 2 of the records, with a long log that is full.
+#[test]
+fn a_daemon_among_busy_neighbours_of_version_2_takes_only_recent_history() {
+    let mut mesh = Mesh::with_config(3, 1, Gossip { dedupe_window_ms: 60_000, ..Gossip::defaults(Profile::Micronode) });
+    mesh.old.extend([0, 1]);
+    mesh.run(100);
+    let mut publishers = publishers(2, 2);
+    mesh.publish_steadily(&mut publishers, 70_000);
+    mesh.restart(&[2], &mut publishers);
+    mesh.publish_steadily(&mut publishers, 100);
+    assert!(mesh.members[2].as_ref().unwrap().engine.is_starting(mesh.now), "it isn't ready meanwhile");
+    mesh.publish_steadily(&mut publishers, 10_000);
+    mesh.run(2_000);
+    mesh.check(1);
+    let Member { engine, missed, .. } = mesh.members[2].as_ref().unwrap();
+    assert_eq!((*missed, engine.stats().lost, engine.is_starting(mesh.now)), (0, 0, false));
+    assert!((35_000..45_000).contains(&engine.history_ms(mesh.now)), "{}", engine.history_ms(mesh.now));
+}
+
 /// A machine sleeps for longer than it could fetch message by message. Its subscriber gets everything that is left, in
 /// order, and new messages soon.
 #[test]

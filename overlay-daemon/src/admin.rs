@@ -52,6 +52,7 @@ struct Readyz<'a> {
     config: &'a str,
     peers: &'a str,
     conditions: Vec<Condition<'a>>,
+    version: &'a str,
 }
 
 #[derive(Serialize)]
@@ -118,7 +119,8 @@ async fn readyz(State(admin): State<Arc<Admin>>) -> Response {
     }
     let ready = report.ready && !monitor_stopped;
     let running = admin.running.borrow().clone();
-    let body = Json(Readyz { ready, config: &running.config, peers: &running.peers, conditions });
+    let version = env!("CARGO_PKG_VERSION");
+    let body = Json(Readyz { ready, config: &running.config, peers: &running.peers, conditions, version });
     if ready {
         body.into_response()
     } else {

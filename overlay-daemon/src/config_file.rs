@@ -30,17 +30,19 @@ pub enum FileError {
     },
 }
 
-/// Reads and validates the `overlay.toml` at `path`.
+/// Reads and validates the `overlay.toml` at `path`, or the [newer one](config::NEWER_FILE_SUFFIX) beside it.
 ///
 /// # Errors
 /// The file cannot be read or is not valid.
 pub fn read_daemon(path: &Path) -> Result<DaemonConfig, FileError> {
+    let path = &newest(path);
     config::parse_daemon(&read(path)?).map_err(|errors| FileError::Invalid { path: path.to_owned(), errors })
 }
 
 /// Warnings about fields of the `overlay.toml` at `path` that are ignored.
 #[must_use]
 pub fn warnings(path: &Path) -> Vec<String> {
+    let path = &newest(path);
     let ignored = read(path).map(|text| config::ignored_fields(&text)).unwrap_or_default();
     ignored.into_iter().map(|field| format!("{}: {field}", path.display())).collect()
 }
@@ -52,6 +54,14 @@ pub fn warnings(path: &Path) -> Vec<String> {
 /// The file cannot be read or is not valid.
 pub fn read_peers(path: &Path, daemon: Option<&DaemonConfig>) -> Result<PeersConfig, FileError> {
     config::parse_peers_for(&read(path)?, daemon).map_err(|errors| FileError::Invalid { path: path.to_owned(), errors })
+}
+
+/// The file that is read for the `overlay.toml` at `path`.
+#[must_use]
+pub fn newest(path: &Path) -> PathBuf {
+    let mut newer = path.as_os_str().to_owned();
+    newer.push(config::NEWER_FILE_SUFFIX);
+    if Path::new(&newer).exists() { newer.into() } else { path.to_owned() }
 }
 
 fn read(path: &Path) -> Result<String, FileError> {

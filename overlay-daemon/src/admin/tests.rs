@@ -100,8 +100,9 @@ async fn readyz_shows_the_report() {
     });
     let answer = server.get("/readyz").await;
     assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("\r\nretry-after: 1\r\n"), "{answer}");
-    let body = "{\"ready\":false,\"config\":\"0123456789abcdef\",\"peers\":\"fedcba98\",\"conditions\":[{\"name\":\"bus\",\"ok\":true,\"reason\":\"\",\"since_ms\":7},{\"name\":\"peers\",\"ok\":false,\"reason\":\"0 of 2 peers\",\"since_ms\":7}]}";
-    assert!(answer.ends_with(body), "{answer}");
+    let body = "{\"ready\":false,\"config\":\"0123456789abcdef\",\"peers\":\"fedcba98\",\"conditions\":[{\"name\":\"bus\",\"ok\":true,\"reason\":\"\",\"since_ms\":7},{\"name\":\"peers\",\"ok\":false,\"reason\":\"0 of 2 peers\",\"since_ms\":7}]";
+    let body = format!("{body},\"version\":\"{}\"}}", env!("CARGO_PKG_VERSION"));
+    assert!(answer.ends_with(&body), "{answer}");
 
     server.report.send_replace(ReadinessReport { ready: true, conditions: vec![condition("bus", true, "")] });
     let answer = server.get("/readyz").await;

@@ -43,6 +43,7 @@ pub(super) async fn start(prepared: Prepared, runtimes: &AcceptRuntimes) -> anyh
     let metrics = Arc::new(Metrics::new(config.overlay.amnesia, &running.config)?);
     let log_level = logging::start(&config.observability, clock, metrics.log_suppressed().clone())?;
     confinement.log_gaps();
+    tracing::info!(file = %config_file::newest(&files.config).display(), "read the configuration");
     config_file::warnings(&files.config).into_iter().for_each(|warning| tracing::warn!("{warning}"));
     metrics.set_confinement(&confinement);
     let keys = Arc::new(load_keys(&config, clock)?);

@@ -47,16 +47,16 @@ where
 /// Starts the next attempt when one fails, or after 250 ms. Slow attempts go on and may still win.
 pub async fn first_success<A, T, E, F>(
     addresses: impl Iterator<Item = A>,
-    attempt: impl FnMut(A) -> F,
+    mut attempt: impl FnMut(A) -> F,
     last_error: &mut Option<E>,
 ) -> Option<T>
 where
     F: Future<Output = Result<T, E>>,
 {
-    let mut addresses = addresses.map(attempt).peekable();
+    let mut addresses = addresses.peekable();
     let mut attempts = FuturesUnordered::new();
     loop {
-        attempts.extend(addresses.next());
+        attempts.extend(addresses.next().map(&mut attempt));
         tokio::select! {
             ended = attempts.next() => match ended? {
                 Ok(connected) => return Some(connected),
@@ -96,5 +96,17 @@ mod tests {
             let connected = first_success(addresses, attempt, &mut last_error).await;
             assert_eq!((connected, last_error), want, "{ports:?}");
         }
+    }
+
+    /// QUIC sends its first packet when the attempt is created, not when it is polled.
+    #[tokio::test(start_paused = true)]
+    async fn an_attempt_is_not_created_before_its_turn() {
+        let mut created = Vec::new();
+        let attempt = |address| {
+            created.push(address);
+            async move { Ok::<_, ()>(address) }
+        };
+        assert_eq!(first_success([1, 2].into_iter(), attempt, &mut None).await, Some(1));
+        assert_eq!(created, [1]);
     }
 }

@@ -619,7 +619,7 @@ spec:
                     minimum: 8
                     type: integer
                   maxHops:
-                    description: Has no effect. Messages are no longer forwarded a limited number of times.
+                    description: "Has no effect. Messages are no longer forwarded a limited number of times. Range: 1 to 64. A change needs no restart."
                     format: int32
                     maximum: 64
                     minimum: 1
@@ -4514,6 +4514,13 @@ spec:
                         description: TLS handshakes that a daemon performs at once.
                         format: int64
                         type: integer
+                      maxHops:
+                        default: 0
+                        description: >-
+                          Has no effect. After a rollback, the operator of the first release cannot read
+                          a status without it.
+                        format: int64
+                        type: integer
                       maxSessions:
                         description: Sessions that a daemon holds at once.
                         format: int64
@@ -4662,6 +4669,11 @@ spec:
                 description: Number of daemon pods that have the current image, ports and other pod settings.
                 format: int32
                 type: integer
+              warnings:
+                description: Settings of the spec that are applied, but probably not what was meant.
+                items:
+                  type: string
+                type: array
             type: object
         required:
         - spec

@@ -17,6 +17,7 @@ pub mod manifest;
 pub mod trust;
 pub mod build;
 mod admin_client;
+mod cluster;
 pub mod reconcile;
 pub mod local;
 pub mod token;

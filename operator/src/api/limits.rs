@@ -1,5 +1,6 @@
 //! `spec.limits`: what one daemon accepts, and its timeouts.
 
+use overlay_core::config::{self, bounds};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -13,16 +14,16 @@ pub struct Limits {
     /// Sessions that a daemon holds at once, with peers and clients. Default: 1024 with profile Micronode,
     /// 16384 with Macronode. Range: 1 to 1000000. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 1_000_000))]
+    #[schemars(range(min = bounds::SESSIONS.min, max = bounds::SESSIONS.max))]
     pub max_sessions: Option<u32>,
     /// TLS handshakes that a daemon performs at once. A limited number of others wait. Default: 64 with profile
     /// Micronode, 256 with Macronode. Range: 1 to 65536. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 65_536))]
+    #[schemars(range(min = bounds::CONNECTIONS.min, max = bounds::CONNECTIONS.max))]
     pub max_handshakes_in_flight: Option<u32>,
     /// Open connections that have not started a TLS handshake. When there are more, the oldest is closed.
     /// Default: 4096. Range: 1 to 65536. A change applies without a restart.
-    #[schemars(range(min = 1, max = 65_536))]
+    #[schemars(range(min = bounds::CONNECTIONS.min, max = bounds::CONNECTIONS.max))]
     pub max_pending: u32,
     /// Memory for sessions, queues, uploads and cached messages together, such as 128Mi or 2Gi. As it
     /// fills, publishing is rejected (see readiness). Up to half of it caches messages for repair. It is
@@ -33,27 +34,27 @@ pub struct Limits {
     pub memory: Option<Size>,
     /// Requests of all sessions that a daemon has not answered yet. Default: 512. Range: 1 to 1000000. A
     /// change applies without a restart.
-    #[schemars(range(min = 1, max = 1_000_000))]
+    #[schemars(range(min = bounds::INFLIGHT.min, max = bounds::INFLIGHT.max))]
     pub inflight: u32,
     /// Requests of all sessions that a daemon accepts per second. Default: 500. Range: 1 to 10000000. A
     /// change applies without a restart.
-    #[schemars(range(min = 1, max = 10_000_000))]
+    #[schemars(range(min = bounds::RATE.min, max = bounds::RATE.max))]
     pub requests_per_second: u32,
     /// Requests of one session, of a peer or client, that a daemon has not answered yet. At most
     /// `inflight`. Default: 32 with profile Micronode, 128 with Macronode. Range: 1 to 1000000. A change
     /// applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 1_000_000))]
+    #[schemars(range(min = bounds::INFLIGHT.min, max = bounds::INFLIGHT.max))]
     pub per_peer_inflight: Option<u32>,
     /// Requests of one session, of a peer or client, that a daemon accepts per second. At most
     /// `requestsPerSecond`. Default: 200 with profile Micronode, 500 with Macronode. Range: 1 to 10000000.
     /// A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 10_000_000))]
+    #[schemars(range(min = bounds::RATE.min, max = bounds::RATE.max))]
     pub per_peer_requests_per_second: Option<u32>,
     /// How many times larger a compressed payload may get when it is decompressed. A larger one is
     /// rejected. Default: 10. Range: 1 to 10. A change applies without a restart.
-    #[schemars(range(min = 1, max = 10))]
+    #[schemars(range(min = bounds::DECOMPRESSION_RATIO.min, max = bounds::DECOMPRESSION_RATIO.max))]
     pub decompression_ratio: u8,
     /// Timeouts of sessions over TCP and QUIC. Sessions over Tor have transports.tor.timeouts. Changes
     /// apply without a restart.
@@ -66,34 +67,35 @@ pub struct Limits {
 pub struct Timeouts {
     /// Longest time from accepting a connection until the session is established. Default: 3s. Range:
     /// 100ms to 10m. A change applies without a restart.
-    #[schemars(schema_with = "within::<100, 600_000>")]
+    #[schemars(schema_with = "within::<{ bounds::TIMEOUT_MS.min }, { bounds::TIMEOUT_MS.max }>")]
     pub handshake: Duration,
     /// Longest time from a frame's first byte to its last. Default: 5s. Range: 100ms to 10m. A change
     /// applies without a restart.
-    #[schemars(schema_with = "within::<100, 600_000>")]
+    #[schemars(schema_with = "within::<{ bounds::TIMEOUT_MS.min }, { bounds::TIMEOUT_MS.max }>")]
     pub read: Duration,
     /// Longest time that queued bytes may wait to be sent. Default: 5s. Range: 100ms to 10m. A change
     /// applies without a restart.
-    #[schemars(schema_with = "within::<100, 600_000>")]
+    #[schemars(schema_with = "within::<{ bounds::TIMEOUT_MS.min }, { bounds::TIMEOUT_MS.max }>")]
     pub write: Duration,
     /// A session without a frame for this long is closed. The side that dialed sends a ping after a third
     /// of it. Default: 15s. Range: 300ms to 1h. A change applies without a restart.
-    #[schemars(schema_with = "within::<300, 3_600_000>")]
+    #[schemars(schema_with = "within::<{ bounds::IDLE_TIMEOUT_MS.min }, { bounds::IDLE_TIMEOUT_MS.max }>")]
     pub idle: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
+        let daemon = config::Overlay::defaults(config::Profile::Micronode, config::DEFAULT_LISTEN);
         Self {
             max_sessions: None,
             max_handshakes_in_flight: None,
-            max_pending: 4_096,
+            max_pending: daemon.max_pending,
             memory: None,
-            inflight: 512,
-            requests_per_second: 500,
+            inflight: daemon.inflight,
+            requests_per_second: daemon.rps,
             per_peer_inflight: None,
             per_peer_requests_per_second: None,
-            decompression_ratio: 10,
+            decompression_ratio: daemon.decompression_ratio,
             timeouts: Timeouts::default(),
         }
     }
@@ -101,11 +103,12 @@ impl Default for Limits {
 
 impl Default for Timeouts {
     fn default() -> Self {
+        let daemon = config::Overlay::defaults(config::Profile::Micronode, config::DEFAULT_LISTEN);
         Self {
-            handshake: Duration::from_secs(3),
-            read: Duration::from_secs(5),
-            write: Duration::from_secs(5),
-            idle: Duration::from_secs(15),
+            handshake: Duration::from_millis(daemon.handshake_timeout_ms),
+            read: Duration::from_millis(daemon.read_timeout_ms),
+            write: Duration::from_millis(daemon.write_timeout_ms),
+            idle: Duration::from_millis(daemon.idle_timeout_ms),
         }
     }
 }

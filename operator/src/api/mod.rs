@@ -33,7 +33,7 @@ pub use limits::{Limits, Timeouts};
 pub use logging::{LogFormat, LogLevel, Logging};
 pub use peers::{MAX_PEERS, PeerTransport, Peers, StaticPeer};
 pub use pod::{Image, PodMetadata, PodOverrides, PullPolicy, QUANTITY_PATTERN, Resources, SecretName};
-pub(crate) use quantity::equal as equal_quantities;
+pub(crate) use quantity::{equal as equal_quantities, units as quantity_units};
 pub use readiness::{Drain, Readiness};
 pub use security::{Auth, CertificateSource, KeyExchange, Tls};
 pub use size::Size;

@@ -8,7 +8,7 @@ pub(crate) fn equal(a: &str, b: &str) -> bool {
 
 /// The amount in whole units, rounded down. None if the text is no quantity, or is negative.
 #[must_use]
-pub(super) fn units(text: &str) -> Option<u64> {
+pub(crate) fn units(text: &str) -> Option<u64> {
     nanos(text).filter(|nanos| *nanos >= 0).and_then(|nanos| u64::try_from(nanos / 1_000_000_000).ok())
 }
 

@@ -34,6 +34,9 @@ pub struct OverlayNodeStatus {
     /// say what is wrong; kubectl get shows them.
     #[schemars(schema_with = "conditions")]
     pub conditions: Vec<Condition>,
+    /// Settings of the spec that are applied, but probably not what was meant.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The settings in use, including defaults that depend on the profile or the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub effective: Option<Effective>,
@@ -83,6 +86,9 @@ pub struct EffectiveLimits {
     pub lane_depth_frames: i64,
     /// Messages and chunks that a daemon sends to one peer per second.
     pub burst_frames: i64,
+    /// Has no effect. After a rollback, the operator of the first release cannot read a status without it.
+    #[serde(default)]
+    pub max_hops: i64,
     /// Message ids that a daemon remembers.
     pub dedupe_entries: i64,
 }

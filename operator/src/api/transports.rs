@@ -1,5 +1,6 @@
 //! `spec.transports`: TCP, QUIC and Tor.
 
+use overlay_core::config::{self, bounds};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
@@ -71,52 +72,49 @@ pub struct Tor {
 pub struct TorTimeouts {
     /// Longest time from dialing, which includes building a circuit, until the session is established.
     /// Default: 1m. Range: 100ms to 10m. A change applies without a restart.
-    #[schemars(schema_with = "within::<100, 600_000>")]
+    #[schemars(schema_with = "within::<{ bounds::TIMEOUT_MS.min }, { bounds::TIMEOUT_MS.max }>")]
     pub handshake: Duration,
     /// Longest time from a frame's first byte to its last. Default: 15s. Range: 100ms to 10m. A change
     /// applies without a restart.
-    #[schemars(schema_with = "within::<100, 600_000>")]
+    #[schemars(schema_with = "within::<{ bounds::TIMEOUT_MS.min }, { bounds::TIMEOUT_MS.max }>")]
     pub read: Duration,
     /// Longest time that queued bytes may wait to be sent. Default: 15s. Range: 100ms to 10m. A change
     /// applies without a restart.
-    #[schemars(schema_with = "within::<100, 600_000>")]
+    #[schemars(schema_with = "within::<{ bounds::TIMEOUT_MS.min }, { bounds::TIMEOUT_MS.max }>")]
     pub write: Duration,
     /// A session without a frame for this long is closed. The side that dialed sends a ping after a third
     /// of it. Default: 30s. Range: 300ms to 1h. A change applies without a restart.
-    #[schemars(schema_with = "within::<300, 3_600_000>")]
+    #[schemars(schema_with = "within::<{ bounds::IDLE_TIMEOUT_MS.min }, { bounds::IDLE_TIMEOUT_MS.max }>")]
     pub idle: Duration,
 }
 
 impl Default for Tcp {
     fn default() -> Self {
-        Self { port: 9500 }
+        Self { port: config::DEFAULT_LISTEN.port() }
     }
 }
 
 impl Default for Quic {
     fn default() -> Self {
-        Self { enabled: false, port: 9500 }
+        Self { enabled: false, port: config::DEFAULT_LISTEN.port() }
     }
 }
 
 impl Default for Tor {
     fn default() -> Self {
-        Self {
-            enabled: false,
-            socks_address: "127.0.0.1:9050".to_owned(),
-            port: None,
-            timeouts: TorTimeouts::default(),
-        }
+        let daemon = config::Tor::default();
+        Self { enabled: false, socks_address: daemon.socks, port: None, timeouts: TorTimeouts::default() }
     }
 }
 
 impl Default for TorTimeouts {
     fn default() -> Self {
+        let daemon = config::Tor::default();
         Self {
-            handshake: Duration::from_secs(60),
-            read: Duration::from_secs(15),
-            write: Duration::from_secs(15),
-            idle: Duration::from_secs(30),
+            handshake: Duration::from_millis(daemon.handshake_timeout_ms),
+            read: Duration::from_millis(daemon.read_timeout_ms),
+            write: Duration::from_millis(daemon.write_timeout_ms),
+            idle: Duration::from_millis(daemon.idle_timeout_ms),
         }
     }
 }

@@ -49,6 +49,17 @@ pub fn clients<'a>(node: &'a OverlayNode, identity: &SpiffeId) -> Result<Vec<Mes
     sidecar.chain(clients).collect()
 }
 
+/// The identities that the daemons let in: those of [`clients`], and `…/client/NAME` for each entry of `auth.clients`.
+/// Certificates that people sign themselves have that one.
+///
+/// # Errors
+/// As [`names::client_identity`].
+pub fn accepted_clients(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<SpiffeId>, NameError> {
+    let issued = clients(node, identity)?.into_iter().map(|client| Ok(client.client.id));
+    let own = node.spec.auth.clients.iter().map(|client| names::namespace_client_identity(identity, &client.name));
+    issued.chain(own).collect()
+}
+
 pub(super) fn client_secrets(node: &OverlayNode, credentials: &Credentials) -> Vec<Secret> {
     let build = |client: &ClientCredentials| {
         let data = [

@@ -17,6 +17,8 @@ use crate::api::{
 
 /// Pods that a rolling restart replaces at once.
 const MAX_UNAVAILABLE: u32 = 1;
+/// What `status.effective` says of a setting that has no effect any more.
+const DEFAULT_MAX_HOPS: u32 = 16;
 
 /// Builds `overlay.toml`, which all daemons of the OverlayNode share.
 #[must_use]
@@ -183,6 +185,7 @@ pub fn effective(node: &OverlayNode, image: Option<String>) -> Effective {
             per_peer_requests_per_second: overlay.per_peer_rps.into(),
             lane_depth_frames: gossip.lane_depth_frames.into(),
             burst_frames: gossip.burst_frames.into(),
+            max_hops: node.spec.gossip.max_hops.unwrap_or(DEFAULT_MAX_HOPS).into(),
             dedupe_entries: gossip.dedupe_entries.into(),
         },
     }

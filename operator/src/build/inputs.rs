@@ -11,6 +11,8 @@ pub struct Inputs<'a> {
     pub node: &'a OverlayNode,
     /// The configuration that all pods share.
     pub config: &'a DaemonConfig,
+    /// What daemons of version 0.1 get instead.
+    pub earlier_config: &'a DaemonConfig,
     /// The peers of each pod.
     pub peers: &'a [PeersConfig],
     /// The daemon's image.

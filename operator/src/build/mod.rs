@@ -8,6 +8,7 @@ pub mod names;
 pub mod labels;
 mod layout;
 mod config;
+mod warnings;
 mod inputs;
 mod clients;
 mod image;
@@ -16,7 +17,7 @@ mod stateful_set;
 mod sidecar;
 mod objects;
 
-pub use clients::{ClientCredentials, MeshClient, clients};
+pub use clients::{ClientCredentials, MeshClient, accepted_clients, clients};
 pub use config::{daemon_config, effective, min_peers, peers_config};
 pub use image::{image, pull_policy};
 pub use inputs::{Credentials, Inputs, TlsSecret};
@@ -25,3 +26,4 @@ pub use objects::{BuildError, MAX_CONFIG, Objects, objects, pod_template, secret
 pub use overrides::OverrideError;
 pub use sidecar::{sidecar, sidecar_arguments};
 pub use stateful_set::tls_source_of;
+pub use warnings::warnings;

@@ -82,6 +82,15 @@ pub fn client_identity(mesh: &SpiffeId, client: &str) -> Result<SpiffeId, NameEr
     format!("{namespace}/client/{name}.{client}").parse()
 }
 
+/// The SPIFFE ID of a client in the namespace of `mesh` that belongs to no mesh. Only its token ties it to one.
+///
+/// # Errors
+/// As [`client_identity`].
+pub fn namespace_client_identity(mesh: &SpiffeId, client: &str) -> Result<SpiffeId, NameError> {
+    let (namespace, _) = mesh.as_str().rsplit_once("/overlaynode/").ok_or(NameError::Identity)?;
+    format!("{namespace}/client/{client}").parse()
+}
+
 /// The name of the daemon with this ordinal. Its pod has the same name.
 #[must_use]
 pub fn daemon(node: &OverlayNode, ordinal: u32) -> String {

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use overlay_core::config::DaemonConfig;
+use overlay_core::config::{DaemonConfig, NEWER_FILE_SUFFIX};
 
 use super::clients::client_secrets;
 use super::inputs::{Credentials, Inputs, TlsSecret};
@@ -112,7 +112,17 @@ pub fn pod_template(
 ) -> Result<PodTemplateSpec, BuildError> {
     let restart_hash = restart_hash(config)?;
     let credentials = &Credentials::default();
-    let inputs = Inputs { node, config, peers: &[], image, pull_policy, source, cluster_assigns_user, credentials };
+    let inputs = Inputs {
+        node,
+        config,
+        earlier_config: config,
+        peers: &[],
+        image,
+        pull_policy,
+        source,
+        cluster_assigns_user,
+        credentials,
+    };
     Ok(stateful_set::stateful_set(&inputs, &restart_hash)?.spec.map(|spec| spec.template).unwrap_or_default())
 }
 
@@ -162,7 +172,11 @@ pub(super) fn secret<'a>(
 
 fn config_map(inputs: &Inputs<'_>) -> Result<ConfigMap, BuildError> {
     let mut data = BTreeMap::new();
-    data.insert(names::CONFIG_FILE.to_owned(), inputs.config.to_toml().map_err(|e| toml_error(&e))?);
+    data.insert(names::CONFIG_FILE.to_owned(), inputs.earlier_config.to_toml().map_err(|e| toml_error(&e))?);
+    if inputs.config != inputs.earlier_config {
+        let name = format!("{}{NEWER_FILE_SUFFIX}", names::CONFIG_FILE);
+        data.insert(name, inputs.config.to_toml().map_err(|e| toml_error(&e))?);
+    }
     for peers in inputs.peers {
         data.insert(names::peers_file(&peers.name), peers.to_toml().map_err(|e| toml_error(&e))?);
     }

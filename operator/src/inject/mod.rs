@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use kube::{Api, Client};
 use overlay_service::stderr::print_line;
@@ -16,15 +17,19 @@ use serde_json::Value;
 use self::pod::Outcome;
 use crate::api::{OverlayNode, SidecarStatus};
 use crate::build::labels;
-use crate::manifest;
+use crate::{cluster, manifest};
+
+/// How often a mesh that starts is asked for its sidecar, once a second.
+const ATTEMPTS: u32 = 120;
 
 /// Add sidecars to manifests of applications
 ///
 /// Prints the manifests with the sidecar in every pod and pod template that has the label
-/// overlay.rustyonions.io/sidecar with the name of an OverlayNode. Others stay as they are, and so do pods that have
-/// a sidecar already. Use it where the cluster does not do this itself, which needs Kubernetes 1.36.
+/// overlay.rustyonions.io/sidecar with the name of an OverlayNode. Others stay as they are. A sidecar that this
+/// command added before is replaced. Use it where the cluster does not do this itself, which needs Kubernetes 1.36.
 ///
-/// The sidecar comes from the status of the OverlayNode, so your kubeconfig must allow you to get it.
+/// The sidecar comes from the status of the OverlayNode, so your kubeconfig must allow you to get it. A new
+/// OverlayNode has one when its first daemon is ready, which this command waits for.
 ///
 ///   overlay-operator inject app.yaml | kubectl apply -f -
 #[derive(Clone, Debug, clap::Args)]
@@ -52,7 +57,7 @@ enum InjectError {
     )]
     NoMesh { namespace: String, mesh: String },
     #[error(
-        "OverlayNode {mesh} in namespace {namespace} has no status.sidecar: set spec.sidecar, and wait until the operator has seen it"
+        "OverlayNode {mesh} in namespace {namespace} has no status.sidecar: set spec.sidecar, and look at `kubectl get overlaynode` for why no daemon is ready"
     )]
     NoSidecar { namespace: String, mesh: String },
     #[error("cannot write a manifest: {0}")]
@@ -82,7 +87,7 @@ async fn inject(args: &Args) -> Result<String, InjectError> {
     objects.iter_mut().for_each(|object| pod::pods(object, None, &mut pods));
     pods.retain(|(_, pod)| pod::mesh(pod).is_some());
     if !pods.is_empty() {
-        let client = Client::try_default().await.map_err(InjectError::Client)?;
+        let client = cluster::client().await.map_err(InjectError::Client)?;
         let default = args.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
         inject_all(&client, &default, pods).await?;
     }
@@ -115,9 +120,18 @@ async fn inject_all(
 
 async fn sidecar(client: &Client, namespace: &str, mesh: &str) -> Result<SidecarStatus, InjectError> {
     let (namespace, mesh) = (namespace.to_owned(), mesh.to_owned());
-    match Api::<OverlayNode>::namespaced(client.clone(), &namespace).get_opt(&mesh).await {
-        Err(source) => Err(InjectError::Request { namespace, mesh, source }),
-        Ok(None) => Err(InjectError::NoMesh { namespace, mesh }),
-        Ok(Some(node)) => node.status.and_then(|s| s.sidecar).ok_or(InjectError::NoSidecar { namespace, mesh }),
+    for attempt in 0..ATTEMPTS {
+        match Api::<OverlayNode>::namespaced(client.clone(), &namespace).get_opt(&mesh).await {
+            Err(source) => return Err(InjectError::Request { namespace, mesh, source }),
+            Ok(None) => return Err(InjectError::NoMesh { namespace, mesh }),
+            Ok(Some(node)) => match node.status.and_then(|status| status.sidecar) {
+                Some(sidecar) => return Ok(sidecar),
+                None if node.spec.sidecar.is_none() => break,
+                None if attempt == 0 => print_line(format_args!("waiting for a ready daemon of OverlayNode {mesh}")),
+                None => {}
+            },
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
+    Err(InjectError::NoSidecar { namespace, mesh })
 }

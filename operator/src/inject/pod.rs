@@ -11,7 +11,7 @@ use crate::build::{labels, names};
 pub(super) enum Outcome {
     /// It has the sidecar now.
     Added,
-    /// It had one already, and is unchanged.
+    /// It has the latest one already, or one that was written by hand, and is unchanged.
     Unchanged,
     /// It gets none, because it uses the network of its node.
     HostNetwork,
@@ -40,13 +40,15 @@ pub(super) fn mesh(pod: &Value) -> Option<&str> {
     pod["metadata"]["labels"][labels::SIDECAR].as_str()
 }
 
-/// Adds the sidecar to `pod`.
+/// Adds the sidecar to `pod`, or replaces an older one.
 ///
 /// # Errors
 /// None in practice: every field can be written as JSON.
 pub(super) fn inject(pod: &mut Value, sidecar: &SidecarStatus) -> Result<Outcome, serde_json::Error> {
     let is_sidecar = |container: &Value| container["name"] == names::SIDECAR_CONTAINER;
-    if pod["spec"]["initContainers"].as_array().is_some_and(|containers| containers.iter().any(is_sidecar)) {
+    let has_one = pod["spec"]["initContainers"].as_array().is_some_and(|containers| containers.iter().any(is_sidecar));
+    let version = pod["metadata"]["annotations"][labels::SIDECAR_STATUS].as_str();
+    if has_one && version.is_none_or(|version| version == sidecar.hash) {
         return Ok(Outcome::Unchanged);
     }
     if pod["spec"]["hostNetwork"] == true {
@@ -66,7 +68,7 @@ pub(super) fn inject(pod: &mut Value, sidecar: &SidecarStatus) -> Result<Outcome
     append(spec, "imagePullSecrets", &serde_json::to_value(&sidecar.image_pull_secrets)?);
     let mut containers = json!([sidecar.container]);
     if let (Some(containers), Some(others)) = (containers.as_array_mut(), spec["initContainers"].as_array_mut()) {
-        containers.append(others);
+        containers.extend(others.drain(..).filter(|other| !is_sidecar(other)));
     }
     spec["initContainers"] = containers;
     Ok(Outcome::Added)
@@ -80,11 +82,17 @@ fn annotate(pod: &mut Value, text: &str) {
     annotations[labels::SIDECAR_STATUS] = text.into();
 }
 
-/// Appends `items` to the list `field`, which is created if it is missing.
+/// Appends `items` to the list `field`, which is created if it is missing. An item replaces the one with its name
+/// and mount path.
 fn append(object: &mut Value, field: &str, items: &Value) {
     let Some(items) = items.as_array().filter(|items| !items.is_empty()) else { return };
     match object[field].as_array_mut() {
-        Some(list) => list.extend(items.iter().cloned()),
+        Some(list) => items.iter().for_each(|item| {
+            match list.iter_mut().find(|old| old["name"] == item["name"] && old["mountPath"] == item["mountPath"]) {
+                Some(old) => old.clone_from(item),
+                None => list.push(item.clone()),
+            }
+        }),
         None => object[field] = items.clone().into(),
     }
 }
@@ -129,6 +137,18 @@ mod tests {
         assert_eq!(pod["metadata"]["annotations"], json!({ labels::SIDECAR_STATUS: "1234" }));
         let once = pod.clone();
         assert_eq!((inject(&mut pod, &sidecar()).unwrap(), pod), (Outcome::Unchanged, once));
+    }
+
+    #[test]
+    fn an_older_sidecar_is_replaced() {
+        let mut fresh = pod(&json!({ "containers": [{ "name": "a" }], "initContainers": [{ "name": "i" }] }));
+        let mut older = sidecar();
+        (older.hash, older.container.image, older.env[0].value) = ("old".into(), Some("old".into()), Some("0".into()));
+        let mut replaced = fresh.clone();
+        inject(&mut replaced, &older).unwrap();
+        inject(&mut replaced, &sidecar()).unwrap();
+        inject(&mut fresh, &sidecar()).unwrap();
+        assert_eq!(replaced, fresh);
     }
 
     #[test]

@@ -9,8 +9,7 @@ use std::time::{Duration, SystemTime};
 use overlay_core::grant::TOKEN_VERSION;
 use overlay_core::identity::{SpiffeId, TenantId};
 
-use super::plan::Daemon;
-use super::program::Sidecar;
+use super::plan::{Daemon, Sidecar};
 use super::runtime_dir::{RuntimeDir, RuntimeDirError, replace_private, write_private};
 use crate::api::OverlayNode;
 use crate::build::{PEER_TOKEN, PEER_TOKEN_VERSIONS, TLS_CA, TLS_CERTIFICATE, TLS_KEY, TOKEN_KEYS, names};

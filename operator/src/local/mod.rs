@@ -131,12 +131,11 @@ fn full_names(nodes: &[OverlayNode]) -> Vec<(Option<String>, String)> {
 fn load(args: &Args) -> Result<Vec<Manifest>, LocalError> {
     let manifests = manifest::load(&args.inputs).map_err(LocalError::Manifests)?;
     let errors: Vec<_> = manifests.iter().filter_map(needs_cluster).collect();
-    for node in manifests.iter().map(|manifest| &manifest.node).filter(|node| node.spec.gossip.max_hops.is_some()) {
-        eprintln!(
-            "warning: OverlayNode {}/{}: spec.gossip.maxHops has no effect any more: remove it",
-            names::namespace(node),
-            names::name(node)
-        );
+    for Manifest { node, .. } in &manifests {
+        for warning in crate::build::warnings(node) {
+            let (namespace, name) = (names::namespace(node), names::name(node));
+            overlay_service::stderr::print_line(format_args!("warning: OverlayNode {namespace}/{name}: {warning}"));
+        }
     }
     if errors.is_empty() { Ok(manifests) } else { Err(LocalError::Manifests(errors)) }
 }

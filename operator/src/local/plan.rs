@@ -5,9 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use overlay_core::identity::SpiffeId;
+use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
 
-use super::program::Sidecar;
 use super::runtime_dir::daemon_dir;
 use crate::api::OverlayNode;
 use crate::build::{self, Layout, SOCKET_TOKEN, names};
@@ -35,6 +34,25 @@ pub(super) enum PlanError {
     Ports { needed: usize, given: usize },
     #[error("cannot write the configuration of OverlayNode {node} as TOML: {error}")]
     Toml { node: String, error: String },
+}
+
+/// A sidecar to run, with its files. It is a client of its mesh, with a certificate and key of its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Sidecar {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    /// Its own identity.
+    pub(super) identity: SpiffeId,
+    /// The identity of the daemons, which accept its token.
+    pub(super) mesh: SpiffeId,
+    pub(super) tenants: Vec<TenantId>,
+    pub(super) publish: Vec<TopicFilter>,
+    pub(super) subscribe: Vec<TopicFilter>,
+    pub(super) directory: PathBuf,
+    /// The token for applications.
+    pub(super) token: PathBuf,
+    pub(super) listen: SocketAddr,
+    pub(super) arguments: Vec<String>,
 }
 
 /// A daemon to run, with its files.

@@ -2,36 +2,15 @@
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
-
 use super::child::ChildSpec;
-use super::plan::Daemon;
+use super::plan::{Daemon, Sidecar};
 use super::probe::Probe;
 
 /// Time that a sidecar gets to exit.
 const SIDECAR_GRACE: Duration = Duration::from_secs(5);
-
-/// A sidecar to run, with its files. It is a client of its mesh, with a certificate and key of its own.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Sidecar {
-    pub(super) namespace: String,
-    pub(super) name: String,
-    /// Its own identity.
-    pub(super) identity: SpiffeId,
-    /// The identity of the daemons, which accept its token.
-    pub(super) mesh: SpiffeId,
-    pub(super) tenants: Vec<TenantId>,
-    pub(super) publish: Vec<TopicFilter>,
-    pub(super) subscribe: Vec<TopicFilter>,
-    pub(super) directory: PathBuf,
-    /// The token for applications.
-    pub(super) token: PathBuf,
-    pub(super) listen: SocketAddr,
-    pub(super) arguments: Vec<String>,
-}
 
 /// A program to run and to keep running.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,9 +18,9 @@ use super::credentials::Tokens;
 use super::events::{Event, ReadyDaemon, ReadySidecar};
 use super::lifecycle::{Lifecycle, ProbeResult};
 use super::output::{self, Output, OutputFormat};
-use super::plan::Daemon;
+use super::plan::{Daemon, Sidecar};
 use super::probe;
-use super::program::{Program, Sidecar};
+use super::program::Program;
 use super::table::{self, Row};
 
 /// Log lines that wait to be printed. Further ones are dropped.

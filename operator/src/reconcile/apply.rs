@@ -1,18 +1,24 @@
 //! Every write to the API server, except those of the lease.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions};
+use kube::core::NamespaceResourceScope;
 use kube::runtime::events::EventType;
 use kube::{Client, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::certificate_request::PodCertificateRequest;
-use super::dereference::{ExistingSecrets, PodCounts, Reader};
-use super::diff::{Change, DesiredObject, Owner, conflict_problem, diff, is_subset, removed_secrets};
+use super::dereference::{ExistingSecrets, PodCounts, Reader, is_controlled_by};
+use super::diff::{
+    Change, DIGEST, DesiredObject, Owner, changed_in_spec, conflict_problem, diff, is_subset, removed_secrets,
+};
 use super::events::{Events, Notice};
+use super::foreign_fields;
 use super::kind::ObjectKind;
 use super::problem::Problem;
 use super::server::metrics::{Metrics, WriteKind};
@@ -58,11 +64,15 @@ pub(super) async fn apply_changes(
     let changes = diff(desired, &live, owner).map_err(|conflicts| conflict_problem(&conflicts))?;
     // First, because the names are forgotten with the old ConfigMap.
     for name in removed_secrets(desired, &live) {
-        let deleted = delete_secret(reader, writer, namespace, &name, &uid).await;
+        let deleted = delete_secret(reader, writer, node, &name).await;
         deleted.map_err(|error| Problem::request_failed("Secret", &name, &error))?;
     }
-    for Change { object, reverted_field } in changes {
+    for Change { object, reverted_field, edited } in changes {
+        if let Some(edited) = edited {
+            writer.take_over_fields(namespace, object, edited).await.map_err(|error| failed(object, error))?;
+        }
         let applied = writer.apply(namespace, object).await.map_err(|error| failed(object, error))?;
+        let reverted_field = reverted_field.or_else(|| changed_in_spec(edited?, &applied));
         tracing::info!(namespace, kind = object.kind.as_str(), name = object.name, reverted_field, "applied");
         // Something that the API server changes each time was not changed by a person.
         if let Some(field) = &reverted_field
@@ -75,19 +85,11 @@ pub(super) async fn apply_changes(
     Ok(())
 }
 
-/// Deletes the Secret `name` if the OverlayNode with this UID controls it.
-async fn delete_secret(
-    reader: &Reader,
-    writer: &Writer,
-    namespace: &str,
-    name: &str,
-    uid: &str,
-) -> Result<(), kube::Error> {
-    let secret = reader.get::<Secret>(namespace, name).await?;
-    let is_owned =
-        |secret: &Secret| secret.owner_references().iter().any(|o| o.controller == Some(true) && o.uid == uid);
-    match secret.filter(is_owned) {
-        Some(secret) => writer.delete_secret(&secret).await,
+/// Deletes the Secret `name` if `node` controls it.
+async fn delete_secret(reader: &Reader, writer: &Writer, node: &OverlayNode, name: &str) -> Result<(), kube::Error> {
+    let secret = reader.get::<Secret>(names::namespace(node), name).await?;
+    match secret.filter(|secret| is_controlled_by(secret, node)) {
+        Some(secret) => writer.delete(&secret, WriteKind::Object(ObjectKind::Secret), "its client was removed").await,
         None => Ok(()),
     }
 }
@@ -127,6 +129,25 @@ impl Writer {
         serde_json::to_value(stored).map_err(kube::Error::SerdeError)
     }
 
+    /// Makes the operator the manager of the [fields of others](foreign_fields) in `existing`. Does nothing if the
+    /// object has changed since, which starts another reconciliation.
+    async fn take_over_fields(
+        &self,
+        namespace: &str,
+        object: &DesiredObject,
+        existing: &Value,
+    ) -> Result<(), kube::Error> {
+        let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &object.kind.resource());
+        let patch = json!({ "metadata": {
+            "resourceVersion": existing["metadata"]["resourceVersion"],
+            "managedFields": foreign_fields::taken_over(object.kind, existing),
+            // So that the object is applied again, even if the operator stops now.
+            "annotations": { DIGEST: null },
+        } });
+        self.metrics.count_write(WriteKind::Object(object.kind));
+        unless_outdated(api.patch(&object.name, &merge_params(), &Patch::Merge(&patch)).await)
+    }
+
     /// Tells whoever has changed `field` of an owned object why it changed back.
     async fn report_reverted(&self, node: &OverlayNode, object: &DesiredObject, field: &str) {
         let (kind, name) = (object.kind.as_str(), &object.name);
@@ -162,14 +183,9 @@ impl Writer {
         let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &namespace);
         let patch = json!({ "metadata": { "uid": pod.meta().uid, "annotations": { labels::CONFIG_HASH: value } } });
-        let params = PatchParams { field_manager: Some(labels::OPERATOR.to_owned()), ..Default::default() };
         self.metrics.count_write(WriteKind::PodAnnotation);
-        match api.patch(&name, &params, &Patch::Merge(&patch)).await {
-            Ok(_) => Ok(()),
-            // The conflict is about the UID: a new pod has the name, and has the new configuration.
-            Err(kube::Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(()),
-            Err(error) => Err(error),
-        }
+        // A conflict is about the UID: a new pod has the name, and has the new configuration.
+        unless_outdated(api.patch(&name, &merge_params(), &Patch::Merge(&patch)).await)
     }
 
     /// Applies the status of a PodCertificateRequest. Fails if another request has its name by now.
@@ -193,23 +209,25 @@ impl Writer {
         api.patch_status(&name, &apply_params(), &Patch::Apply(&object)).await.map(|_| ())
     }
 
-    /// Deletes a Secret. Does nothing if it no longer exists, or another one has its name.
+    /// Deletes a pod, so that its StatefulSet creates it anew.
     ///
     /// # Errors
     /// The request fails.
-    async fn delete_secret(&self, secret: &Secret) -> Result<(), kube::Error> {
-        let (namespace, name) = (secret.namespace().unwrap_or_default(), secret.name_any());
-        let api: Api<Secret> = Api::namespaced(self.client.clone(), &namespace);
-        self.metrics.count_write(WriteKind::Object(ObjectKind::Secret));
-        let params = DeleteParams::default().preconditions(Preconditions { uid: secret.uid(), resource_version: None });
-        match api.delete(&name, &params).await {
-            Ok(_) => {
-                tracing::info!(namespace, name, "deleted the Secret of a removed client");
-                Ok(())
-            }
-            Err(kube::Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(()),
-            Err(error) => Err(error),
-        }
+    pub(super) async fn delete_pod(&self, pod: &Pod) -> Result<(), kube::Error> {
+        self.delete(pod, WriteKind::PodDeletion, "it is outdated").await
+    }
+
+    /// Deletes an object. Does nothing if it no longer exists, or another one has its name.
+    async fn delete<K>(&self, object: &K, kind: WriteKind, reason: &str) -> Result<(), kube::Error>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
+    {
+        let (namespace, name) = (object.namespace().unwrap_or_default(), object.name_any());
+        let api: Api<K> = Api::namespaced(self.client.clone(), &namespace);
+        tracing::info!(namespace, name, "deleting a {}: {reason}", K::kind(&()));
+        self.metrics.count_write(kind);
+        let params = DeleteParams::default().preconditions(Preconditions { uid: object.uid(), resource_version: None });
+        unless_outdated(api.delete(&name, &params).await)
     }
 
     /// Creates a Secret. Returns false if it exists already.
@@ -231,4 +249,16 @@ impl Writer {
 /// Server-side apply that takes over fields which others have changed.
 fn apply_params() -> PatchParams {
     PatchParams::apply(labels::OPERATOR).force()
+}
+
+fn merge_params() -> PatchParams {
+    PatchParams { field_manager: Some(labels::OPERATOR.to_owned()), ..Default::default() }
+}
+
+/// Ignores that a write was about an object that is gone, or has changed.
+fn unless_outdated<T>(result: Result<T, kube::Error>) -> Result<(), kube::Error> {
+    match result {
+        Err(kube::Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(()),
+        other => other.map(drop),
+    }
 }

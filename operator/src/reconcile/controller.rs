@@ -15,6 +15,7 @@ use super::apply::Writer;
 use super::args::Args;
 use super::backoff::Backoff;
 use super::capabilities::CapabilityCache;
+use super::context::Context;
 use super::dereference::Reader;
 use super::diagnose::Diagnoses;
 use super::events::Events;
@@ -24,7 +25,7 @@ use super::rollout::RolloutChecks;
 use super::server::health::Health;
 use super::server::metrics::{Metrics, ReconcileResult};
 use super::signer::Signer;
-use super::steps::{self, Context, Outcome};
+use super::steps::{self, Outcome};
 use super::watch::{self, Watches};
 use crate::api::{KIND, OverlayNode};
 use crate::build::{labels, names};
@@ -52,6 +53,7 @@ pub(super) async fn run(
     stop: CancellationToken,
 ) {
     let (watches, caches) = watch::start(&client, &health, &metrics);
+    metrics.observe(caches.nodes.clone());
     let reader = Reader { client: client.clone(), caches };
     let events = Arc::new(Events::new(client.clone(), args.pod_name, metrics.clone()));
     let writer = Writer::new(client.clone(), metrics.clone(), events);
@@ -136,7 +138,6 @@ struct Reconciler {
 async fn reconcile(node: Arc<OverlayNode>, reconciler: Arc<Reconciler>) -> Result<Action, kube::Error> {
     let Reconciler { context, retries } = &*reconciler;
     let nodes = &context.reader.caches.nodes;
-    context.metrics.nodes.set(i64::try_from(nodes.len()).unwrap_or(i64::MAX));
     if node.metadata.deletion_timestamp.is_some() {
         return Ok(Action::await_change());
     }

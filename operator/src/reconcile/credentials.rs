@@ -34,12 +34,16 @@ pub(super) struct Subject<'a> {
     pub mode: CertificateMode,
     /// Its clients in other pods.
     pub clients: &'a [MeshClient<'a>],
+    /// The version of the tokens for daemons that read only one. None keeps the one that they have.
+    pub token_version: Option<u16>,
 }
 
 /// Valid credentials. No `Debug`: they contain private keys.
 pub(super) struct ValidCredentials {
     /// The contents of the Secrets.
     pub credentials: Credentials,
+    /// The version of the tokens for daemons that read only one.
+    pub token_version: u16,
     /// When the first of them is due for renewal.
     pub renew_at: SystemTime,
     /// When the certificate expires that the pods share, if they do.
@@ -61,10 +65,10 @@ pub(super) fn reuse_or_issue(
     now: SystemTime,
 ) -> Result<ValidCredentials, TrustError> {
     let reusable = existing.token.as_ref().and_then(|secret| reusable_tokens(secret, &keys.tokens, subject, now));
-    let issued_tokens = reusable.is_none();
     // Pods that run may read no other version.
-    let in_use = existing.token.as_ref().and_then(|secret| text(secret, build::PEER_TOKEN));
-    let version = in_use.map_or(TOKEN_VERSION, token_version);
+    let version = subject.token_version.or(stored_token_version(existing)).unwrap_or(TOKEN_VERSION);
+    let reusable = reusable.filter(|tokens| tokens.pair.version == version);
+    let issued_tokens = reusable.is_none();
     let tokens = reusable.map_or_else(|| Tokens::issue(&keys.tokens, subject, version, now), Ok)?;
 
     let (mut certificate, mut issued_certificate) = (None, false);
@@ -86,6 +90,7 @@ pub(super) fn reuse_or_issue(
     let due = clients.iter().map(|client| client.renew_at).chain(certificate_due);
     let issued = |is_issued: fn(&ValidClient) -> bool| clients.iter().filter(|client| is_issued(client)).count() as u64;
     Ok(ValidCredentials {
+        token_version: version,
         renew_at: due.fold(tokens.pair.renew_at, SystemTime::min),
         not_after: certificate.as_ref().map(|certificate| certificate.not_after),
         issued_certificates: u64::from(issued_certificate) + issued(|client| client.issued_certificate),
@@ -106,6 +111,12 @@ pub(super) fn reuse_or_issue(
             clients: clients.into_iter().map(|client| client.credentials).collect(),
         },
     })
+}
+
+/// The version of the token that daemons of version 0.1 present.
+#[must_use]
+pub(super) fn stored_token_version(existing: &ExistingSecrets) -> Option<u16> {
+    text(existing.token.as_ref()?, build::PEER_TOKEN).map(token_version)
 }
 
 /// Whether the Secret NAME-tls holds a private key and belongs to the OverlayNode `uid`.

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod, Secret};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, DynamicObject, ListParams};
-use kube::core::NamespaceResourceScope;
+use kube::core::{NamespaceResourceScope, Selector, SelectorExt};
 use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -25,6 +26,8 @@ const PODS_PER_PAGE: u32 = 20;
 const MAX_POD_PAGES: usize = 50;
 /// Pods that are kept; more than any OverlayNode has.
 const MAX_PODS: usize = 500;
+/// PodDisruptionBudgets of a namespace that are read.
+const MAX_BUDGETS: u32 = 500;
 /// Events per page.
 const EVENTS_PER_PAGE: u32 = 20;
 /// Pages of events that are read for one object.
@@ -49,6 +52,16 @@ pub(super) struct Existing {
     pub config_map: Option<Arc<ConfigMap>>,
     /// The Secrets.
     pub secrets: ExistingSecrets,
+}
+
+impl Existing {
+    /// A field of the stored `overlay.toml`. The rest of that file need not be valid: another version may
+    /// have written it.
+    #[must_use]
+    pub(super) fn stored_setting<T: DeserializeOwned>(&self, section: &str, field: &str) -> Option<T> {
+        let file: toml::Table = self.config_map.as_ref()?.data.as_ref()?.get(names::CONFIG_FILE)?.parse().ok()?;
+        file.get(section)?.get(field)?.clone().try_into().ok()
+    }
 }
 
 /// The Secrets of an OverlayNode. No `Debug`: they contain private keys.
@@ -122,6 +135,30 @@ impl Reader {
     pub(super) fn pod_counts(&self, node: &OverlayNode) -> PodCounts {
         let set = self.caches.stateful_set(names::namespace(node), names::name(node));
         set.map(|set| PodCounts::new(node, &set)).unwrap_or_default()
+    }
+
+    /// Whether somebody else's PodDisruptionBudget has the name of `node`, or covers pods with `pod_labels`. The mesh
+    /// then gets none of its own: Kubernetes evicts no pod that has two.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub(super) async fn has_foreign_budget(
+        &self,
+        node: &OverlayNode,
+        pod_labels: &BTreeMap<String, String>,
+    ) -> Result<bool, Problem> {
+        let (kind, namespace, name) = (ObjectKind::PodDisruptionBudget, names::namespace(node), names::name(node));
+        if self.caches.object(kind, namespace, name).is_some() {
+            return Ok(false);
+        }
+        let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), namespace);
+        let others = ListParams::default().labels(&format!("{}!={}", labels::MANAGED_BY, labels::OPERATOR));
+        let budgets = api.list(&others.limit(MAX_BUDGETS)).await;
+        let budgets = budgets.map_err(|error| Problem::request_failed(kind.as_str(), name, &error))?;
+        Ok(budgets.into_iter().filter(|budget| !is_controlled_by(budget, node)).any(|budget| {
+            let selector = budget.spec.and_then(|spec| Selector::try_from(spec.selector?).ok());
+            budget.metadata.name.as_deref() == Some(name) || selector.is_some_and(|s| s.matches(pod_labels))
+        }))
     }
 
     /// Reads an object. None if it does not exist.
@@ -201,6 +238,13 @@ pub(super) fn belongs_to(node: &OverlayNode, set: &StatefulSet) -> bool {
     }
 }
 
+/// Whether an owner reference names `node` as the controller of `object`.
+#[must_use]
+pub(super) fn is_controlled_by(object: &impl ResourceExt, node: &OverlayNode) -> bool {
+    let mut controllers = object.owner_references().iter().filter(|owner| owner.controller == Some(true));
+    controllers.any(|owner| Some(&owner.uid) == node.metadata.uid.as_ref())
+}
+
 /// Whether the StatefulSet `name` is the controller of `pod`. Labels prove nothing: anyone can set
 /// them.
 fn is_in_stateful_set(pod: &Pod, name: &str) -> bool {
@@ -235,6 +279,8 @@ pub(super) struct PodCounts {
     /// Whether the StatefulSet's controller has seen the latest spec and no rolling update is in
     /// progress.
     pub settled: bool,
+    /// Whether a pod of the latest revision is known to be ready.
+    pub has_ready_update: bool,
 }
 
 impl PodCounts {
@@ -249,10 +295,12 @@ impl PodCounts {
     pub(super) fn of(set: &StatefulSet) -> Self {
         let Some(status) = &set.status else { return Self::default() };
         let observed = status.observed_generation >= set.metadata.generation;
+        let (ready, updated) = (status.ready_replicas.unwrap_or(0), status.updated_replicas.unwrap_or(0));
         Self {
             existing: status.replicas,
-            ready: status.ready_replicas.unwrap_or(0),
-            updated: status.updated_replicas.unwrap_or(0),
+            ready,
+            updated,
+            has_ready_update: observed && ready > status.replicas - updated,
             settled: observed && status.current_revision == status.update_revision,
         }
     }
@@ -280,7 +328,7 @@ mod tests {
             }),
             ..Default::default()
         };
-        let counts = |settled| PodCounts { existing: 3, ready: 2, updated: 1, settled };
+        let counts = |settled| PodCounts { existing: 3, ready: 2, updated: 1, settled, has_ready_update: false };
         assert_eq!(PodCounts::of(&set(2, Some(2), "a", "a")), counts(true));
         assert_eq!(PodCounts::of(&set(2, Some(1), "a", "a")), counts(false), "an older generation was observed");
         assert_eq!(PodCounts::of(&set(2, None, "a", "a")), counts(false), "no generation was observed");

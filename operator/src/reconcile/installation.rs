@@ -18,7 +18,7 @@ use super::apply::Writer;
 use super::dereference::Reader;
 use super::problem::{Problem, Reason, describe};
 use crate::build::{TLS_CERTIFICATE, TLS_KEY, TOKEN_KEYS, TOKEN_ROOT_KEY, labels, names};
-use crate::trust::{Ca, TokenRoot, TrustError, Zeroizing};
+use crate::trust::{Ca, TokenRoot, TrustError, Zeroizing, try_ca};
 
 /// How long the keys are cached. A restored or replaced Secret is used after this time.
 const MAX_AGE: Duration = Duration::from_secs(2);
@@ -107,6 +107,7 @@ impl Installation {
             Zeroizing::new(bytes.and_then(|b| String::from_utf8(b.0.clone()).ok()).unwrap_or_default())
         };
         let ca = Ca::from_pem(&text(ca, TLS_CERTIFICATE), &text(ca, TLS_KEY));
+        let ca = ca.and_then(|ca| try_ca(&ca, SystemTime::now()).map(|()| ca));
         let ca = ca.map_err(|e| self.invalid(names::CA_SECRET, &e))?;
         let tokens = TokenRoot::from_pem(&text(root, TOKEN_ROOT_KEY));
         let tokens = tokens.map_err(|e| self.invalid(names::TOKEN_ROOT_SECRET, &e))?;
@@ -144,7 +145,7 @@ impl Installation {
 
     fn missing(&self, name: &str) -> Problem {
         let message = format!(
-            "Secret {name} is missing in namespace {}, but OverlayNodes have certificates that depend on it. Restore it from a backup, or copy it from the namespace of the release that created it. If you have neither, delete all OverlayNodes and apply them again: the operator then creates a new one.",
+            "Secret {name} is missing in namespace {}, but OverlayNodes have certificates that depend on it. If another installation of the operator manages them, remove this one. Otherwise restore the Secret from a backup, or copy it from the namespace of the release that created it. If you have neither, delete all OverlayNodes and apply them again: the operator then creates a new one.",
             self.namespace
         );
         Problem { reason: Reason::CaMissing, message }

@@ -3,57 +3,24 @@
 //! This module starts the operator, waits for the lease, and shuts down. `controller` turns
 //! changes into reconciliations, and `steps` shows what each of them does.
 //!
-//! # Permissions
-//!
-//! The operator needs these permissions, and its chart grants no others.
-//!
-//! In all namespaces (ClusterRole):
-//!
-//! | Group | Resource | Verbs | Purpose |
-//! | --- | --- | --- | --- |
-//! | `overlay.rustyonions.io` | `overlaynodes` | get, list, watch | Read specs; read the current status before updating it |
-//! | `overlay.rustyonions.io` | `overlaynodes/status` | patch | Report conditions |
-//! | `apps` | `statefulsets` | get, list, watch, create, patch | NAME |
-//! | core | `configmaps` | get, list, watch, create, patch | NAME-config |
-//! | core | `services` | get, list, watch, create, patch | NAME and NAME-peers |
-//! | core | `serviceaccounts` | get, list, watch, create, patch | NAME |
-//! | `policy` | `poddisruptionbudgets` | get, list, watch, create, patch | NAME |
-//! | core | `secrets` | get, create, patch, delete | NAME-tls, NAME-token and those of clients, always by name; deletes those of removed clients |
-//! | core | `pods` | get, list, watch, patch | Verify pods that request certificates; diagnose daemons that are not ready; count sidecars; annotate pods so that they get a changed configuration at once |
-//! | core | `events` | list | Diagnose daemons that are not ready |
-//! | `events.k8s.io` | `events` | create | Publish events about OverlayNodes and their pods |
-//! | core | `nodes` | list | Check that every kubelet can request certificates |
-//! | `certificates.k8s.io` | `podcertificaterequests` | get, list, watch | Read the certificate requests of pods |
-//! | `certificates.k8s.io` | `podcertificaterequests/status` | patch | Answer them |
-//! | `certificates.k8s.io` | `signers`, only `overlay.rustyonions.io/mesh` | sign | Required to answer them |
-//!
-//! In the operator's own namespace (Role):
-//!
-//! | Group | Resource | Verbs | Purpose |
-//! | --- | --- | --- | --- |
-//! | core | `secrets`, only `overlay-ca` and `overlay-token-root` | get | Read the keys of the installation |
-//! | core | `secrets` | create | Create them once |
-//! | `coordination.k8s.io` | `leases`, only the operator's own | get, update | Elect a leader |
-//! | `coordination.k8s.io` | `leases` | create | Create the Lease once |
-//!
-//! RBAC cannot restrict `create` by name. The ClusterRole already includes the permissions for
-//! Secrets; the Role is for installations that restrict the ClusterRole.
-//!
-//! The operator deletes only the Secrets of removed clients: Kubernetes deletes owned objects together with their
-//! OverlayNode.
-//! It does not set `blockOwnerDeletion`, which would need permission for `overlaynodes/finalizers`.
+//! `charts/overlay-operator/templates/rbac.yaml` lists the permissions that it needs, each with its purpose.
 
 mod args;
 mod controller;
 mod watch;
 mod steps;
+mod context;
 mod dereference;
 mod installation;
 mod capabilities;
 mod tls_source;
 mod validate;
+mod earlier_daemons;
 mod credentials;
+mod renewal;
+mod restart;
 mod diff;
+mod foreign_fields;
 mod apply;
 mod rollout;
 mod diagnose;
@@ -88,6 +55,7 @@ pub use args::{Args, LogFilter, LogFormat};
 use lease::Candidate;
 pub use lease::LeaseLost;
 use lease::gate::{self, WriteGate};
+use lease::installations::Installations;
 use server::health::Health;
 use server::metrics::Metrics;
 
@@ -123,6 +91,11 @@ pub enum RunError {
     /// Another operator may be the leader now.
     #[error("lost the lease: {0}")]
     LeaseLost(#[from] LeaseLost),
+    /// An older installation runs, in this namespace.
+    #[error(
+        "another installation of overlay-operator runs in namespace {0}, where it holds a Lease. One installation manages all namespaces: remove this one, or that one after you have copied its keys"
+    )]
+    SecondInstallation(String),
     /// A task ended that runs until the shutdown.
     #[error("{0} ended unexpectedly")]
     TaskEnded(&'static str),
@@ -140,6 +113,14 @@ pub async fn run(args: Args) -> Result<(), RunError> {
     let gate = Arc::new(WriteGate::new(Instant::now(), metrics.writes_blocked.clone()));
     let (lease_client, client) = clients(&gate).await.map_err(RunError::Client)?;
     let signals = Signals::catch(&TERMINATION).map_err(RunError::Signals)?;
+    let installations = Installations {
+        client: lease_client.clone(),
+        namespace: args.namespace.clone(),
+        lease: args.lease_name.clone(),
+    };
+    if let Some(namespace) = installations.older().await {
+        return Err(RunError::SecondInstallation(namespace));
+    }
 
     let stop_server = CancellationToken::new();
     let mut tasks = JoinSet::new();
@@ -153,7 +134,10 @@ pub async fn run(args: Args) -> Result<(), RunError> {
         None
     };
     let mut operator = Operator { signals, tasks, health, metrics };
-    operator.run(candidate, client, args).await?;
+    tokio::select! {
+        result = operator.run(candidate, client, args) => result?,
+        namespace = installations.until_older() => return Err(RunError::SecondInstallation(namespace)),
+    }
 
     // The HTTP server ends last, so that the shutdown can be observed.
     operator.health.handle_stopping();
@@ -256,7 +240,7 @@ async fn server(
 
 /// Creates a client for the lease, and one for everything else, whose writes pass `gate`.
 async fn clients(gate: &Arc<WriteGate>) -> Result<(Client, Client), kube::Error> {
-    let mut config = Config::infer().await.map_err(kube::Error::InferConfig)?;
+    let mut config = crate::cluster::config().await?;
     // Callers retry with delays of their own.
     config.default_retry = false;
     Ok((Client::try_from(config.clone())?, gated_client(config, gate)?))

@@ -51,6 +51,8 @@ pub(super) enum Reason {
     Unschedulable,
     /// Daemons run and report that they are not ready.
     NotReady,
+    /// A Secret with certificates or tokens cannot be renewed.
+    RenewalFailed,
     /// Certificates and tokens are valid.
     Issued,
     /// There is nothing left to do.
@@ -88,6 +90,7 @@ impl Reason {
             Self::VolumeNotMounted => "VolumeNotMounted",
             Self::Unschedulable => "Unschedulable",
             Self::NotReady => "NotReady",
+            Self::RenewalFailed => "RenewalFailed",
             Self::Issued => "Issued",
             Self::UpToDate => "UpToDate",
             Self::NotStalled => "NotStalled",

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
-use overlay_core::config::{DaemonConfig, PeersConfig};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::apply::Writer;
 use super::backoff::Backoff;
-use super::dereference::Reader;
+use super::dereference::{PodCounts, Reader};
+use super::earlier_daemons::Release;
 use super::problem::describe;
 use crate::admin_client;
 use crate::api::OverlayNode;
-use crate::build::{ADMIN_PORT, BuildError, labels, names};
+use crate::build::{ADMIN_PORT, Inputs, labels, names};
 
 /// Longest time between two checks of the same OverlayNode.
 const LONGEST_DELAY: Duration = Duration::from_secs(30);
@@ -37,6 +37,10 @@ const MAX_RESPONSE: usize = 16 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TargetConfig {
     config: String,
+    /// What daemons of the first and the second release report instead.
+    earlier: [String; 2],
+    /// The version of the token that these read.
+    token_version: u16,
     /// The hash of each daemon's peers file, by the daemon's name.
     peers: BTreeMap<String, String>,
 }
@@ -46,11 +50,22 @@ impl TargetConfig {
     ///
     /// # Errors
     /// One of them cannot be written as TOML.
-    pub(super) fn new(config: &DaemonConfig, peers: &[PeersConfig]) -> Result<Self, BuildError> {
-        let hash = |peers: &PeersConfig| peers.hash().map_err(|e| BuildError::Toml(e.to_string()));
-        let peers = peers.iter().map(|peers| Ok((peers.name.clone(), hash(peers)?)));
-        let config = config.hash().map_err(|e| BuildError::Toml(e.to_string()))?;
-        Ok(Self { config, peers: peers.collect::<Result<_, BuildError>>()? })
+    pub(super) fn new(inputs: &Inputs<'_>, token_version: u16) -> Result<Self, toml::ser::Error> {
+        let peers = inputs.peers.iter().map(|peers| peers.hash().map(|hash| (peers.name.clone(), hash)));
+        let earlier = [inputs.earlier_config.first_release_hash()?, inputs.earlier_config.hash()?];
+        Ok(Self { config: inputs.config.hash()?, earlier, token_version, peers: peers.collect::<Result<_, _>>()? })
+    }
+
+    /// Compares what the daemon `name` runs with the target.
+    fn state_of(&self, name: &str, running: &RunningConfig<'_>) -> DaemonState {
+        let release = match (&running.version, &self.earlier) {
+            (Some(_), _) if running.config == self.config => Release::Later,
+            (None, [first, _]) if running.config == *first => Release::First,
+            (None, [_, second]) if running.config == *second => Release::Second,
+            _ => return DaemonState::Outdated,
+        };
+        let has_peers = self.peers.get(name).is_some_and(|peers| running.peers == *peers);
+        if has_peers { DaemonState::Current(release) } else { DaemonState::Outdated }
     }
 
     /// The hash of the common configuration.
@@ -63,7 +78,8 @@ impl TargetConfig {
     #[must_use]
     pub(super) fn hash(&self) -> String {
         let mut hasher = blake3::Hasher::new();
-        hasher.update(self.config.as_bytes());
+        hasher.update(self.config.as_bytes()).update(self.earlier.concat().as_bytes());
+        hasher.update(&self.token_version.to_be_bytes());
         for (name, hash) in &self.peers {
             // The zero byte ends the name, and hashes have a fixed length, so the input is
             // unambiguous.
@@ -84,13 +100,15 @@ pub(super) struct Rollout {
     pub total: usize,
     /// Running pods whose daemon does not respond.
     pub unreachable: Vec<String>,
+    /// The version of tokens that daemons need, if they were given another.
+    pub needed_token_version: Option<u16>,
 }
 
 impl Rollout {
     /// Whether all daemons run their target configuration.
     #[must_use]
     pub(super) fn is_complete(&self) -> bool {
-        self.current == self.total
+        self.current == self.total && self.needed_token_version.is_none()
     }
 }
 
@@ -108,16 +126,17 @@ impl RolloutChecks {
 
     /// Checks whether the daemons of `node` run `target`, and updates pods that do not. Returns the
     /// result with the delay before the next check, if one is needed. Returns None if the status
-    /// already confirms `target`.
+    /// already confirms `target`, and no pods are being replaced: new ones may be of another release.
     pub(super) async fn check(
         &self,
         reader: &Reader,
         writer: &Writer,
         node: &OverlayNode,
         target: &TargetConfig,
+        pods: PodCounts,
     ) -> Option<(Rollout, Option<Duration>)> {
         let status = node.status.as_ref();
-        if status.is_some_and(|status| status.running_hash.as_ref() == Some(&target.hash())) {
+        if pods.settled && status.is_some_and(|status| status.running_hash.as_ref() == Some(&target.hash())) {
             self.backoff.reset(node);
             return None;
         }
@@ -138,12 +157,14 @@ struct RunningConfig<'a> {
     config: Cow<'a, str>,
     #[serde(borrow)]
     peers: Cow<'a, str>,
+    /// Daemons of version 0.1 don't say it.
+    version: Option<String>,
 }
 
 /// The result of querying one daemon. Keeps none of the response: the pod may run any image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DaemonState {
-    Current,
+    Current(Release),
     Outdated,
     Unreachable,
 }
@@ -198,21 +219,23 @@ async fn query_daemon(admin: SocketAddr, target: &TargetConfig, name: &str) -> D
     let response = timeout(DAEMON_TIMEOUT, admin_client::get(admin, "/readyz", MAX_RESPONSE)).await.ok().flatten();
     let Some((_, body)) = response else { return DaemonState::Unreachable };
     let Ok(running) = serde_json::from_str::<RunningConfig<'_>>(&body) else { return DaemonState::Unreachable };
-    let is_current =
-        running.config == target.config && target.peers.get(name).is_some_and(|peers| running.peers == *peers);
-    if is_current { DaemonState::Current } else { DaemonState::Outdated }
+    target.state_of(name, &running)
 }
 
 fn summarize(target: &TargetConfig, states: &BTreeMap<String, DaemonState>) -> Rollout {
     let mut rollout = Rollout { total: target.peers.len(), ..Rollout::default() };
     for name in target.peers.keys() {
         match states.get(name) {
-            Some(DaemonState::Current) => rollout.current += 1,
+            Some(DaemonState::Current(_)) => rollout.current += 1,
             Some(DaemonState::Unreachable) => rollout.unreachable.push(name.clone()),
             Some(DaemonState::Outdated) | None => {}
         }
     }
-    rollout
+    let needed = states.values().filter_map(|state| match state {
+        DaemonState::Current(release) => release.token_version(),
+        DaemonState::Outdated | DaemonState::Unreachable => None,
+    });
+    Rollout { needed_token_version: needed.min().filter(|version| *version != target.token_version), ..rollout }
 }
 
 /// Annotates a pod with the target's hash and a counter. A changed annotation makes the kubelet
@@ -249,23 +272,37 @@ mod tests {
 
     fn target(peers: &[(&str, &str)]) -> TargetConfig {
         let text = |(a, b): &(&str, &str)| ((*a).to_owned(), (*b).to_owned());
-        TargetConfig { config: "c".into(), peers: peers.iter().map(text).collect() }
+        let earlier = ["first".into(), "second".into()];
+        TargetConfig { config: "c".into(), earlier, token_version: 2, peers: peers.iter().map(text).collect() }
     }
 
     #[test]
     fn a_rollout_counts_current_and_unreachable_daemons() {
-        use DaemonState::{Current, Outdated, Unreachable};
+        use DaemonState::{Outdated, Unreachable};
+        const CURRENT: DaemonState = DaemonState::Current(Release::Later);
         let target = target(&[("m-0", "p0"), ("m-1", "p1"), ("m-2", "p2")]);
         for (states, current, unreachable) in [
             (vec![], 0, vec![]),
-            (vec![("m-0", Current), ("m-1", Current), ("m-2", Current)], 3, vec![]),
-            (vec![("m-0", Outdated), ("m-1", Outdated), ("m-2", Current)], 1, vec![]),
-            (vec![("m-0", Current), ("m-1", Unreachable), ("m-9", Unreachable)], 1, vec!["m-1".to_owned()]),
+            (vec![("m-0", CURRENT), ("m-1", CURRENT), ("m-2", CURRENT)], 3, vec![]),
+            (vec![("m-0", Outdated), ("m-1", Outdated), ("m-2", CURRENT)], 1, vec![]),
+            (vec![("m-0", CURRENT), ("m-1", Unreachable), ("m-9", Unreachable)], 1, vec!["m-1".to_owned()]),
         ] {
             let states = states.into_iter().map(|(name, state)| (name.to_owned(), state)).collect();
             let rollout = summarize(&target, &states);
             assert_eq!((rollout.current, &rollout.unreachable), (current, &unreachable));
             assert_eq!(rollout.is_complete(), current == 3);
+        }
+    }
+
+    #[test]
+    fn earlier_daemons_need_their_version_of_the_tokens() {
+        use Release::{First, Later, Second};
+        for (token_version, release, needed) in
+            [(2, First, Some(1)), (1, Second, Some(2)), (1, First, None), (1, Later, None)]
+        {
+            let target = TargetConfig { token_version, ..target(&[("m-0", "p0")]) };
+            let rollout = summarize(&target, &[("m-0".to_owned(), DaemonState::Current(release))].into());
+            assert_eq!((rollout.needed_token_version, rollout.is_complete()), (needed, needed.is_none()));
         }
     }
 
@@ -275,8 +312,13 @@ mod tests {
         let target = target(&[("m-0", "p0")]);
         let long = format!("{{\"config\":\"{}\",\"peers\":\"p0\"}}", "c".repeat(2 * MAX_RESPONSE));
         for (body, want) in [
-            ("{\"ready\":true,\"config\":\"c\",\"peers\":\"p0\",\"conditions\":[]}", DaemonState::Current),
-            ("{\"config\":\"c\",\"peers\":\"other\"}", DaemonState::Outdated),
+            (
+                "{\"ready\":true,\"config\":\"c\",\"peers\":\"p0\",\"version\":\"0.2.0\"}",
+                DaemonState::Current(Release::Later),
+            ),
+            ("{\"config\":\"first\",\"peers\":\"p0\"}", DaemonState::Current(Release::First)),
+            ("{\"config\":\"second\",\"peers\":\"p0\"}", DaemonState::Current(Release::Second)),
+            ("{\"config\":\"second\",\"peers\":\"other\"}", DaemonState::Outdated),
             ("{\"config\":\"c\"}", DaemonState::Unreachable),
             ("hello", DaemonState::Unreachable),
             (long.as_str(), DaemonState::Unreachable),

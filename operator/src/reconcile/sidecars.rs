@@ -1,10 +1,10 @@
-//! Counts the pods of applications by their sidecar, and says what to do about those without the latest one.
+//! Which sidecar new pods of applications get, how many have it, and what to do about the others.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::core::PartialObjectMeta;
 use kube::{Resource, ResourceExt};
 
-use crate::api::SidecarStatus;
+use crate::api::{OverlayNode, SidecarStatus};
 use crate::build::labels;
 
 /// What a pod's annotation says about its sidecar.
@@ -16,6 +16,21 @@ enum State {
     Missing,
     /// It uses the network of its node.
     HostNetwork,
+}
+
+/// The sidecar for new pods. That is `latest` only once a daemon was ready with its image: a pod with an image that
+/// cannot be pulled never starts, not even after the spec is corrected.
+#[must_use]
+pub(super) fn handed_out(node: &OverlayNode, latest: SidecarStatus, is_proven: bool) -> Option<SidecarStatus> {
+    let pull = |SidecarStatus { container, image_pull_secrets, .. }: &SidecarStatus| {
+        (container.image.clone(), container.image_pull_policy.clone(), image_pull_secrets.clone())
+    };
+    match node.status.as_ref().and_then(|status| status.sidecar.as_ref()) {
+        Some(previous) if !is_proven && pull(previous) != pull(&latest) => Some(previous.clone()),
+        Some(_) => Some(latest),
+        // No daemon will try the image of a mesh without replicas. The installation's own is taken on trust.
+        None => (is_proven || node.spec.replicas == 0 && node.spec.image.is_none()).then_some(latest),
+    }
 }
 
 /// Fills in the counts and the message of `status` from the running pods that have the label.
@@ -30,7 +45,11 @@ pub(super) fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Ite
     status.outdated_pods = whole(outdated);
     status.missing_pods = whole(missing + host_network);
     let advice = [
-        (outdated, "with an older sidecar: restart them, for instance with kubectl rollout restart"),
+        (
+            outdated,
+            "with an older sidecar: restart them, for instance with kubectl rollout restart. If the sidecar is in their \
+             manifest, run overlay-operator inject on that again, and apply it",
+        ),
         (
             missing,
             "without a sidecar: create them again. If that does not help, injection is off in this cluster or \

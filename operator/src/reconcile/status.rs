@@ -48,6 +48,10 @@ pub(super) struct Facts<'a> {
     pub built: Option<Built>,
     /// What prevents the spec from being applied.
     pub problem: Option<Problem>,
+    /// What prevents certificates or tokens from being renewed.
+    pub renewal_problem: Option<Problem>,
+    /// Settings that are probably mistakes.
+    pub warnings: Vec<String>,
     /// Why daemons are not ready, if known.
     pub cause: Option<Problem>,
     /// Which daemons run their target configuration. None if the previous status confirms all.
@@ -69,6 +73,7 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     let conditions = assessments.into_iter().map(|(kind, assessment)| condition(facts, kind, assessment));
     status.conditions = conditions.chain(trust_ready(facts)).collect();
     status.observed_generation = facts.generation;
+    status.warnings.clone_from(&facts.warnings);
     status.replicas = facts.pods.existing;
     status.ready_replicas = facts.pods.ready;
     status.updated_replicas = facts.pods.updated;
@@ -197,11 +202,16 @@ fn degraded(facts: &Facts<'_>) -> Assessment {
 
 fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
     const KIND: &str = "TrustReady";
-    let assessment = match (&facts.problem, &facts.built) {
-        (Some(problem), _) if problem.reason.is_about_trust() => {
+    let assessment = match (&facts.problem, &facts.renewal_problem, &facts.built) {
+        (Some(problem), ..) | (_, Some(problem), _) if problem.reason.is_about_trust() => {
             Assessment::no(problem.reason, problem.message.clone())
         }
-        (None, Some(built)) => {
+        (_, Some(problem), _) => {
+            let message =
+                format!("certificates or tokens are not renewed, and expire within a day: {}", problem.message);
+            Assessment::no(Reason::RenewalFailed, message)
+        }
+        (None, None, Some(built)) => {
             let secret = built.tls.secret_name.as_deref().unwrap_or_default();
             let message = match built.tls.source {
                 TlsSource::PodCertificate => "each pod requests its own certificate; the tokens are valid".to_owned(),
@@ -209,10 +219,10 @@ fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
             };
             Assessment::yes(Reason::Issued, message)
         }
-        // Other problems do not affect trust: keep the condition.
+        // Other problems do not affect trust, once there are credentials.
         _ => {
-            let previous = find(facts.previous, KIND)?;
-            return Some(Condition { observed_generation: facts.generation, ..previous.clone() });
+            facts.previous?.tls.as_ref()?;
+            Assessment::yes(Reason::Issued, "certificates and tokens are renewed, although the spec is not applied")
         }
     };
     Some(condition(facts, KIND, assessment))

@@ -9,52 +9,25 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::events::EventType;
 use kube::{Resource, ResourceExt};
-use overlay_core::config::{self, DaemonConfig};
 use overlay_core::identity::SpiffeId;
 
-use super::apply::{Writer, apply_changes};
-use super::capabilities::CapabilityCache;
-use super::credentials::{Subject, ValidCredentials, reuse_or_issue};
-use super::dereference::{Existing, ExistingSecrets, PodCounts, Reader};
-use super::diagnose::Diagnoses;
+use super::apply::apply_changes;
+use super::context::Context;
+use super::credentials::{Subject, ValidCredentials};
+use super::dereference::{Existing, PodCounts};
 use super::diff::{DesiredObject, is_subset};
 use super::events::Notice;
-use super::installation::{Installation, InstallationKeys};
 use super::kind::ObjectKind;
 use super::problem::{Problem, Reason, describe};
-use super::rollout::{RolloutChecks, TargetConfig};
-use super::server::metrics::Metrics;
-use super::sidecars::count_pods;
+use super::renewal::{credentials_for, renew};
+use super::rollout::TargetConfig;
+use super::sidecars::{count_pods, handed_out};
 use super::status::{Built, Facts, status, transition};
-use super::tls_source::{self, CertificateMode, source_of_set, uses_pod_identities};
+use super::tls_source::{self, CertificateMode, uses_pod_identities};
 use super::validate::validate;
-use crate::api::{OverlayNode, PullPolicy, SidecarStatus, TlsSource, TlsStatus};
-use crate::build::{self, BuildError, Inputs, Layout, labels, names};
-use crate::trust::TrustError;
-
-/// What all reconciliations share.
-pub(super) struct Context {
-    /// The installation's trust domain.
-    pub trust_domain: String,
-    /// The daemon's image, for OverlayNodes without `spec.image`.
-    pub daemon_image: String,
-    /// When it is pulled, for OverlayNodes without `spec.image.pullPolicy`.
-    pub daemon_pull_policy: Option<PullPolicy>,
-    /// Reads from caches and API server.
-    pub reader: Reader,
-    /// Writes to the API server.
-    pub writer: Writer,
-    /// The keys that sign certificates and tokens.
-    pub installation: Arc<Installation>,
-    /// What the cluster supports.
-    pub capabilities: CapabilityCache,
-    /// Why daemons are not ready.
-    pub diagnoses: Diagnoses,
-    /// Which daemons run their target configuration.
-    pub rollouts: RolloutChecks,
-    /// The operator's metrics.
-    pub metrics: Arc<Metrics>,
-}
+use super::{earlier_daemons, restart};
+use crate::api::{OverlayNode, SidecarStatus, TlsSource, TlsStatus};
+use crate::build::{self, BuildError, Inputs, Layout, Objects, labels, names};
 
 /// The result of a reconciliation.
 pub(super) struct Outcome {
@@ -71,6 +44,7 @@ struct Progress {
     built: Option<Built>,
     target: Option<TargetConfig>,
     renew_after: Option<Duration>,
+    next_restart_step: Option<Duration>,
 }
 
 /// Applies the spec of `node` and updates its status.
@@ -83,19 +57,25 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
     let problem = apply_spec(context, node, &mut progress).await.err();
     if let Some(problem) = &problem {
         tracing::warn!(namespace, name, reason = problem.reason.as_str(), "cannot apply the spec: {}", problem.message);
-        if let Err(error) = renew_credentials(context, node, &mut progress).await {
-            tracing::warn!(namespace, name, "cannot renew certificate and tokens: {}", error.message);
-        }
     }
     let diagnosis = context.diagnoses.diagnose(&context.reader, node, progress.pods, problem.is_some()).await;
     let rollout = match &progress.target {
         Some(target) if problem.is_none() => {
-            context.rollouts.check(&context.reader, &context.writer, node, target).await
+            context.rollouts.check(&context.reader, &context.writer, node, target, progress.pods).await
         }
         _ => None,
     };
     let (rollout, next_check) = rollout.unzip();
-    let requeue_after = [progress.renew_after, diagnosis.next, next_check.flatten()].into_iter().flatten().min();
+    let token_version = rollout.as_ref().and_then(|rollout| rollout.needed_token_version);
+    let needs_renewal = problem.is_some() || token_version.is_some();
+    let renewal_problem = if needs_renewal { renew(context, node, token_version).await.err() } else { None };
+    if let Some(problem) = &renewal_problem {
+        tracing::warn!(namespace, name, "cannot renew certificate and tokens: {}", problem.message);
+    }
+    let requeue_after = [progress.renew_after, progress.next_restart_step, diagnosis.next, next_check.flatten()]
+        .into_iter()
+        .flatten()
+        .min();
     let facts = Facts {
         previous: node.status.as_ref(),
         generation: node.metadata.generation,
@@ -103,6 +83,8 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         pods: progress.pods,
         built: progress.built,
         problem: problem.clone(),
+        renewal_problem,
+        warnings: build::warnings(node),
         cause: diagnosis.cause,
         rollout,
         now: Timestamp::now(),
@@ -125,33 +107,61 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     // Validate.
     let mode = CertificateMode::new(source, stateful_set);
     let pod_identities = uses_pod_identities(mode, stateful_set, existing.config_map.as_deref());
-    let valid = validate(node, &context.trust_domain, source, pod_identities)?;
+    let image = build::image(node, &context.daemon_image);
+    let connected = earlier_daemons::fully_connected(node, &existing, &image);
+    let valid = validate(connected.as_ref().unwrap_or(node), &context.trust_domain, source, pod_identities)?;
 
     // Build.
     let uid = node.uid().unwrap_or_default();
     let clients = build::clients(node, &valid.identity).map_err(|error| Problem::invalid_spec(&error))?;
     let tenants = &valid.config.overlay.tenants;
-    let subject = Subject { uid: &uid, id: &valid.identity, tenants, mode, clients: &clients };
-    let credentials = credentials_for(context, &existing.secrets, &keys, subject, progress)?;
-    let image = build::image(node, &context.daemon_image);
-    let target = TargetConfig::new(&valid.config, &valid.peers).map_err(|error| build_problem(&error))?;
-    let sidecar = sidecar(context, node, &valid.identity, &image, cluster_assigns_user)?;
-    progress.built = Some(Built { sidecar, ..built(node, &image, source, &credentials, &target) });
-    progress.target = Some(target);
-    let objects = build::objects(&Inputs {
+    let subject = Subject { uid: &uid, id: &valid.identity, tenants, mode, clients: &clients, token_version: None };
+    let credentials = credentials_for(context, &existing.secrets, &keys, subject)?;
+    progress.renew_after = Some(credentials.renew_at.duration_since(SystemTime::now()).unwrap_or_default());
+    let inputs = Inputs {
         node,
         config: &valid.config,
+        earlier_config: &earlier_daemons::config(node, &existing, &valid.config),
         peers: &valid.peers,
         image: &image,
         pull_policy: build::pull_policy(node, context.daemon_pull_policy),
         source,
         cluster_assigns_user,
         credentials: &credentials.credentials,
-    });
-    let desired = DesiredObject::all(&objects.map_err(|error| build_problem(&error))?)?;
+    };
+    let target = TargetConfig::new(&inputs, credentials.token_version).map_err(|e| Problem::invalid_spec(&e))?;
+    let built = progress.built.insert(built(node, inputs.image, source, &credentials, &target));
+    progress.target = Some(target);
+    let objects = build::objects(&inputs).map_err(|error| build_problem(&error))?;
 
     // Diff and apply.
-    apply_changes(&context.reader, &context.writer, node, &existing.secrets, &desired, &mut progress.pods).await
+    progress.next_restart_step = apply_objects(context, node, &existing, objects, &mut progress.pods).await?;
+    built.sidecar = sidecar(context, &inputs, &valid.identity, progress.pods)?;
+    Ok(())
+}
+
+/// Writes what differs, and takes the next step of a rolling restart. Returns when the one after it may be due.
+async fn apply_objects(
+    Context { reader, writer, .. }: &Context,
+    node: &OverlayNode,
+    existing: &Existing,
+    mut objects: Objects,
+    pods: &mut PodCounts,
+) -> Result<Option<Duration>, Problem> {
+    let step = restart::pace(reader, existing.stateful_set.as_deref(), &mut objects.stateful_set).await?;
+    let mut desired = DesiredObject::all(&objects)?;
+    let pod_labels = objects.stateful_set.spec.and_then(|spec| spec.template.metadata?.labels).unwrap_or_default();
+    if reader.has_foreign_budget(node, &pod_labels).await? {
+        desired.retain(|object| object.kind != ObjectKind::PodDisruptionBudget);
+    }
+    apply_changes(reader, writer, node, &existing.secrets, &desired, pods).await?;
+    for pod in &step.delete {
+        // No problem of the spec: in most cases Kubernetes deletes it too.
+        if let Err(error) = writer.delete_pod(pod).await {
+            tracing::warn!(pod = pod.metadata.name, "cannot delete an outdated pod: {}", describe(&error));
+        }
+    }
+    Ok(step.next)
 }
 
 /// Chooses where the certificates come from. Queries the cluster's capabilities only if the choice
@@ -194,25 +204,6 @@ fn restarts_pods(
     }
 }
 
-/// Reuses or issues credentials, and notes when they are due for renewal.
-fn credentials_for(
-    context: &Context,
-    existing: &ExistingSecrets,
-    keys: &InstallationKeys,
-    subject: Subject<'_>,
-    progress: &mut Progress,
-) -> Result<ValidCredentials, Problem> {
-    let now = SystemTime::now();
-    let credentials = reuse_or_issue(existing, keys, subject, now).map_err(|error| match error {
-        TrustError::TokenTooLong { .. } => Problem::invalid_spec(&error),
-        _ => Problem { reason: Reason::CaInvalid, message: format!("cannot issue certificate and tokens: {error}") },
-    })?;
-    context.metrics.certificates.inc_by(credentials.issued_certificates);
-    context.metrics.tokens.inc_by(credentials.issued_tokens);
-    progress.renew_after = Some(credentials.renew_at.duration_since(now).unwrap_or_default());
-    Ok(credentials)
-}
-
 fn built(
     node: &OverlayNode,
     image: &str,
@@ -238,15 +229,15 @@ fn built(
 /// The sidecar that applications get, and how many have it.
 fn sidecar(
     context: &Context,
-    node: &OverlayNode,
+    inputs: &Inputs<'_>,
     identity: &SpiffeId,
-    image: &str,
-    cluster_assigns_user: bool,
+    daemons: PodCounts,
 ) -> Result<Option<SidecarStatus>, Problem> {
+    let node = inputs.node;
     let Some(sidecar) = &node.spec.sidecar else { return Ok(None) };
-    let pull_policy = build::pull_policy(node, context.daemon_pull_policy);
-    let status = build::sidecar(node, sidecar, identity, image, pull_policy, cluster_assigns_user);
-    let mut status = status.map_err(|error| Problem::invalid_spec(&error))?;
+    let latest = build::sidecar(node, sidecar, identity, inputs.image, inputs.pull_policy, inputs.cluster_assigns_user);
+    let latest = latest.map_err(|error| Problem::invalid_spec(&error))?;
+    let Some(mut status) = handed_out(node, latest, daemons.has_ready_update) else { return Ok(None) };
     let pods = context.reader.caches.applications(names::namespace(node), names::name(node));
     count_pods(&mut status, pods.iter().map(Arc::as_ref));
     Ok(Some(status))
@@ -260,37 +251,8 @@ fn build_problem(error: &BuildError) -> Problem {
     Problem { reason, message: error.to_string() }
 }
 
-/// Renews certificate and tokens while a problem prevents the spec from being applied: the daemons
-/// that run need them. The tokens are for the tenants in their configuration, which may differ from
-/// those in the spec.
-async fn renew_credentials(context: &Context, node: &OverlayNode, progress: &mut Progress) -> Result<(), Problem> {
-    let existing = context.reader.existing(node).await?;
-    let (Some(set), Some(config)) = (&existing.stateful_set, written_config(&existing)) else { return Ok(()) };
-    let keys = context.installation.keys().await?;
-    let uid = node.uid().unwrap_or_default();
-    let identity = names::identity(node, &context.trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
-    let mode = CertificateMode::new(source_of_set(set), Some(&**set));
-    let mut clients = build::clients(node, &identity).map_err(|e| Problem::invalid_spec(&e))?;
-    clients.retain(|client| existing.secrets.clients.contains_key(&client.secret));
-    let subject = Subject { uid: &uid, id: &identity, tenants: &config.overlay.tenants, mode, clients: &clients };
-    // The problem may be the token of a client. The daemons still need theirs.
-    let credentials = credentials_for(context, &existing.secrets, &keys, subject, progress).or_else(|_| {
-        credentials_for(context, &existing.secrets, &keys, Subject { clients: &[], ..subject }, progress)
-    })?;
-    let secrets = build::secrets(node, &credentials.credentials);
-    let desired = secrets.iter().map(|secret| DesiredObject::new(ObjectKind::Secret, secret));
-    let desired = desired.collect::<Result<Vec<_>, _>>()?;
-    apply_changes(&context.reader, &context.writer, node, &existing.secrets, &desired, &mut progress.pods).await
-}
-
-/// The common configuration that was last written for the daemons.
-fn written_config(existing: &Existing) -> Option<DaemonConfig> {
-    let files = existing.config_map.as_ref()?.data.as_ref()?;
-    config::parse_daemon(files.get(names::CONFIG_FILE)?).ok()
-}
-
-/// Writes the status if it differs from the stored one, and publishes an event if the condition `Ready` has
-/// changed.
+/// Writes the status if it differs from the stored one, and publishes events for new warnings and if the condition
+/// `Ready` has changed.
 async fn update_status(context: &Context, node: &OverlayNode, mut facts: Facts<'_>) -> Result<(), kube::Error> {
     if node.status.as_ref() == Some(&status(&facts)) {
         return Ok(());
@@ -308,6 +270,10 @@ async fn update_status(context: &Context, node: &OverlayNode, mut facts: Facts<'
         return Ok(());
     }
     context.writer.apply_status(node, &status).await?;
+    for note in status.warnings.iter().filter(|note| facts.previous.is_none_or(|old| !old.warnings.contains(note))) {
+        let notice = Notice { type_: EventType::Warning, action: "Reconcile", reason: "DoubtfulSpec", note };
+        context.writer.events.publish(&node.object_ref(&()), notice).await;
+    }
     if let Some((reason, message)) = transition(&facts) {
         let type_ = if reason.is_warning() { EventType::Warning } else { EventType::Normal };
         let notice = Notice { type_, action: "Reconcile", reason: reason.as_str(), note: &message };

@@ -33,8 +33,7 @@ pub(super) fn validate(
 ) -> Result<ValidatedNode, Problem> {
     let identity = names::identity(node, trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
     let mut config = build::daemon_config(node, &Layout::pod(node, tls_source));
-    let clients = build::clients(node, &identity).map_err(|e| Problem::invalid_spec(&e))?;
-    config.overlay.clients = Some(clients.into_iter().map(|client| client.client.id).collect());
+    config.overlay.clients = Some(build::accepted_clients(node, &identity).map_err(|e| Problem::invalid_spec(&e))?);
     let ordinals = 0..names::replicas(node);
     let identities = ordinals.clone().map(|ordinal| match pod_identities {
         true => identity.pod(&names::daemon(node, ordinal)),

@@ -23,6 +23,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::backoff::doubled;
+use super::foreign_fields;
 use super::kind::ObjectKind;
 use super::server::health::{Health, Watch};
 use super::server::metrics::Metrics;
@@ -136,7 +137,7 @@ pub(super) fn start(client: &Client, health: &Arc<Health>, metrics: &Arc<Metrics
     let nodes = nodes.filter_map(|event| std::future::ready(event.map(valid_node).transpose()));
     let (nodes, cached_nodes) = reflect(nodes, reporter(Watch::OverlayNode), |node: &mut OverlayNode| {
         // They are the user's, up to 256 KiB, and the operator does not read them.
-        node.metadata.annotations = None;
+        (node.metadata.annotations, node.metadata.managed_fields) = (None, None);
     });
     let nodes = nodes.applied_objects().predicate_filter(predicates::generation, PredicateConfig::default()).boxed();
     let (stateful_sets, cached_stateful_sets) = managed(client, reporter(Watch::StatefulSet));
@@ -171,6 +172,7 @@ fn applications(
         pod.labels_mut().retain(|key, _| key == labels::SIDECAR);
         pod.annotations_mut().retain(|key, _| key == labels::SIDECAR_STATUS);
         pod.finalizers_mut().clear();
+        pod.metadata.managed_fields = None;
     });
     let counted = |pod: &PartialObjectMeta<Pod>| {
         let mut hasher = DefaultHasher::new();
@@ -232,9 +234,9 @@ where
 {
     let (store, writer) = reflector::store();
     let stream = stream
-        // Managed fields are half of an object's size, and the operator does not read them.
+        // Managed fields are half of an object's size, and the operator reads few of them.
         .modify(move |object| {
-            object.managed_fields_mut().clear();
+            object.managed_fields_mut().retain(foreign_fields::may_have_some);
             trim(object);
         })
         .reflect(writer)

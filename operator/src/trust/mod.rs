@@ -4,6 +4,7 @@
 //! key never print it, and overwrite it in memory when they are dropped.
 
 mod ca;
+mod trial;
 mod request;
 mod token;
 mod token_pair;
@@ -18,6 +19,7 @@ pub use client_token::{Client, ClientToken};
 pub use request::{RequestError, RequestedKey};
 pub use token::TokenRoot;
 pub use token_pair::{TokenPair, token_version};
+pub use trial::try_ca;
 pub use zeroize::Zeroizing;
 
 /// Lifetime of a daemon's certificate.
@@ -41,6 +43,14 @@ pub enum TrustError {
     /// A certificate is not what it should be.
     #[error("{0}")]
     Parse(&'static str),
+    /// Daemons would refuse the certificates of a CA.
+    #[error("daemons would refuse the certificates of this CA ({error}): use an intermediate CA {advice}")]
+    UselessCa {
+        /// Why the verification fails.
+        error: String,
+        /// What kind of CA works.
+        advice: &'static str,
+    },
     /// A token lists too much.
     #[error(
         "the token of {client} would have {length} bytes, but at most {MAX_TOKEN_BYTES} are allowed: list fewer topics, or prefixes such as orders.*"

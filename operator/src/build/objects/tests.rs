@@ -47,6 +47,7 @@ fn build_with(node: &OverlayNode, leaf: TlsSecret) -> Result<Objects, BuildError
     objects(&Inputs {
         node,
         config: &config,
+        earlier_config: &config,
         peers: &peers,
         image: &image,
         pull_policy: pull_policy(node, None),
@@ -349,6 +350,7 @@ fn configuration_too_large_for_a_config_map_is_an_error() {
     let inputs = Inputs {
         node: &big,
         config: &config,
+        earlier_config: &config,
         peers: &peers,
         image: "x",
         pull_policy: None,

@@ -27,7 +27,14 @@ impl Fixture {
     }
 
     fn subject(&self) -> Subject<'_> {
-        Subject { uid: "uid", id: &self.id, tenants: TENANTS, mode: CertificateMode::Shared, clients: &[] }
+        Subject {
+            uid: "uid",
+            id: &self.id,
+            tenants: TENANTS,
+            mode: CertificateMode::Shared,
+            clients: &[],
+            token_version: None,
+        }
     }
 
     /// Secrets with credentials issued at `now`.

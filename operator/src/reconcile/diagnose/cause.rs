@@ -18,9 +18,9 @@ use crate::reconcile::problem::{Problem, Reason, quote};
 
 /// Pods that a message names.
 const MAX_NAMES: usize = 3;
-/// How long a mount event counts. The kubelet retries within two minutes and creates a new event
-/// each time.
-const MOUNT_EVENT_AGE: SignedDuration = SignedDuration::from_mins(5);
+/// How long a mount event counts. The kubelet retries every two minutes. But after 25 events about a pod, it sends only
+/// one in five minutes, and that may be about something else.
+const MOUNT_EVENT_AGE: SignedDuration = SignedDuration::from_mins(20);
 /// How long a crashed container counts as crashing, while its pod is not ready.
 const CRASH_AGE: SignedDuration = SignedDuration::from_mins(5);
 

@@ -11,13 +11,14 @@ use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use super::foreign_fields;
 use super::kind::ObjectKind;
 use super::problem::{Problem, Reason};
 use crate::api::{GROUP, KIND, equal_quantities};
 use crate::build::{Objects, labels};
 
 /// The annotation with the digest of the desired object.
-const DIGEST: &str = "overlay.rustyonions.io/applied";
+pub(super) const DIGEST: &str = "overlay.rustyonions.io/applied";
 
 /// An owned object as it should be. No `Debug`: Secrets contain private keys.
 #[derive(Clone, PartialEq)]
@@ -63,14 +64,19 @@ impl DesiredObject {
 
     /// Adds the digest to `manifest`.
     fn from_manifest(kind: ObjectKind, name: String, mut manifest: Value) -> Self {
-        let mut digest = blake3::hash(manifest.to_string().as_bytes()).to_hex().to_string();
-        digest.truncate(16);
+        let digest = digest(&manifest);
         let metadata = object_entry(&mut manifest, "metadata");
         if let Value::Object(annotations) = object_entry(metadata, "annotations") {
             annotations.insert(DIGEST.to_owned(), Value::String(digest));
         }
         Self { kind, name, manifest }
     }
+}
+
+/// Identifies a manifest, or a part of one, by 16 hexadecimal digits.
+#[must_use]
+pub(super) fn digest(manifest: &Value) -> String {
+    blake3::hash(manifest.to_string().as_bytes()).to_hex()[..16].to_owned()
 }
 
 /// The object under `key`, which is created if it is missing.
@@ -117,6 +123,8 @@ pub(super) struct Change<'a> {
     pub object: &'a DesiredObject,
     /// The path of a field that somebody else has changed since the operator applied the same manifest.
     pub reverted_field: Option<String>,
+    /// The existing object, if it has [fields of others](foreign_fields) to remove.
+    pub edited: Option<&'a Value>,
 }
 
 /// Returns the objects that have to be applied. `existing` has an entry for each desired object, in
@@ -127,24 +135,31 @@ pub(super) struct Change<'a> {
 /// resolved at once.
 pub(super) fn diff<'a>(
     desired: &'a [DesiredObject],
-    existing: &[Option<Value>],
+    existing: &'a [Option<Value>],
     owner: Owner<'_>,
 ) -> Result<Vec<Change<'a>>, Vec<Conflict>> {
     let mut changed = Vec::new();
     let mut conflicts = Vec::new();
     for (desired, existing) in desired.iter().zip(existing) {
         match existing {
-            None => changed.push(Change { object: desired, reverted_field: None }),
+            None => changed.push(Change { object: desired, reverted_field: None, edited: None }),
             Some(existing) => match check_owner(desired, existing, owner) {
                 Err(conflict) => conflicts.push(conflict),
-                Ok(()) => changed.extend(difference(&desired.manifest, existing, "", "").map(|path| Change {
-                    object: desired,
-                    reverted_field: was_applied(desired, existing).then(|| path.trim_start_matches('.').to_owned()),
-                })),
+                Ok(()) => changed.extend(change(desired, existing)),
             },
         }
     }
     if conflicts.is_empty() { Ok(changed) } else { Err(conflicts) }
+}
+
+fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'a>> {
+    let path = difference(&object.manifest, existing, "", "");
+    // Not together with other changes: what differs afterwards is then what somebody had set.
+    let edited = (path.is_none() && foreign_fields::taken_over(object.kind, existing).is_some()).then_some(existing);
+    (path.is_some() || edited.is_some()).then(|| {
+        let reverted = path.filter(|_| was_applied(object, existing));
+        Change { object, reverted_field: reverted.map(|path| path.trim_start_matches('.').to_owned()), edited }
+    })
 }
 
 /// The Secrets of clients that the existing ConfigMap names, and the desired one does not.
@@ -232,6 +247,12 @@ pub(super) fn conflict_problem(conflicts: &[Conflict]) -> Problem {
         },
     );
     Problem { reason: Reason::NameConflict, message }
+}
+
+/// The path of a field in the `spec` of `before` that is gone or has another value in `after`.
+#[must_use]
+pub(super) fn changed_in_spec(before: &Value, after: &Value) -> Option<String> {
+    difference(&before["spec"], &after["spec"], "spec", "").map(|path| format!("spec{path}"))
 }
 
 /// Whether `existing` has every field of `desired`, with the same value.

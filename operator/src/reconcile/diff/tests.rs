@@ -75,8 +75,7 @@ fn a_reverted_change_names_the_field() {
     let reverted = |pointer: &str, value: Value| {
         let mut existing = existing.clone();
         *existing.pointer_mut(pointer).unwrap() = value;
-        let changes = diff(std::slice::from_ref(&desired), &[Some(existing)], owner()).unwrap();
-        changes[0].reverted_field.clone()
+        diff(std::slice::from_ref(&desired), &[Some(existing)], owner()).unwrap()[0].reverted_field.clone()
     };
     assert_eq!(reverted("/spec/replicas", json!(2)).as_deref(), Some("spec.replicas"));
     let image = reverted("/spec/template/spec/containers/0/image", json!("other"));
@@ -186,8 +185,8 @@ fn objects_of_other_owners_are_conflicts() {
     for (case, references, labels, want) in table {
         let existing =
             json!({ "metadata": { "name": "mesh-config", "ownerReferences": references, "labels": labels } });
-        let got = diff(std::slice::from_ref(&object), &[Some(existing)], owner());
-        assert_eq!(got.map(|changed| changed.len()).err(), want.map(|one| vec![one]), "{case}");
+        let got = diff(std::slice::from_ref(&object), &[Some(existing)], owner()).err();
+        assert_eq!(got, want.map(|one| vec![one]), "{case}");
     }
 }
 

@@ -9,6 +9,7 @@
 
 mod election;
 pub(super) mod gate;
+pub(super) mod installations;
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};

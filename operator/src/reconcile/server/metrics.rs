@@ -1,12 +1,16 @@
 //! The operator's Prometheus metrics.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use kube::runtime::reflector::Store;
 use prometheus::core::Collector;
 use prometheus::{
     Encoder, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
+use crate::api::OverlayNode;
+use crate::build::names;
 use crate::reconcile::kind::ObjectKind;
 
 /// What a write to the API server changes.
@@ -20,13 +24,16 @@ pub(in crate::reconcile) enum WriteKind {
     CertificateRequestStatus,
     /// An annotation of a pod.
     PodAnnotation,
+    /// A pod that is deleted.
+    PodDeletion,
     /// An event.
     Event,
 }
 
 impl WriteKind {
     /// Every kind but [`Self::Object`].
-    const OTHERS: [Self; 4] = [Self::Status, Self::CertificateRequestStatus, Self::PodAnnotation, Self::Event];
+    const OTHERS: [Self; 5] =
+        [Self::Status, Self::CertificateRequestStatus, Self::PodAnnotation, Self::PodDeletion, Self::Event];
 
     fn as_str(self) -> &'static str {
         match self {
@@ -34,6 +41,7 @@ impl WriteKind {
             Self::Status => "OverlayNodeStatus",
             Self::CertificateRequestStatus => "PodCertificateRequestStatus",
             Self::PodAnnotation => "PodAnnotation",
+            Self::PodDeletion => "PodDeletion",
             Self::Event => "Event",
         }
     }
@@ -89,7 +97,7 @@ const WRITES_BLOCKED: &str = "overlay_operator_writes_blocked_total";
 /// The same metric's name in the first release, which dashboards and alerts may use.
 const WRITES_REFUSED: &str = "overlay_operator_writes_refused_total";
 
-/// All metrics. Every series exists from the start, with value 0.
+/// All metrics. Every series but those of single OverlayNodes exists from the start, with value 0.
 pub(in crate::reconcile) struct Metrics {
     registry: Registry,
     writes: Vec<(WriteKind, IntCounter)>,
@@ -102,8 +110,9 @@ pub(in crate::reconcile) struct Metrics {
     pub tokens: IntCounter,
     /// Failed watches.
     pub watch_errors: IntCounter,
-    /// OverlayNodes in the cluster.
-    pub nodes: IntGauge,
+    node_count: IntGauge,
+    /// The OverlayNodes, once this operator leads.
+    nodes: OnceLock<Store<OverlayNode>>,
     /// 1 while this operator leads.
     pub leader: IntGauge,
     /// Writes that were not sent because the lease may have expired.
@@ -142,11 +151,17 @@ impl Metrics {
             certificates: counter("overlay_operator_certificates_issued_total", "Issued certificates.")?,
             tokens: counter("overlay_operator_tokens_issued_total", "Issued pairs of capability tokens.")?,
             watch_errors: counter("overlay_operator_watch_errors_total", "Failed watches of the API server.")?,
-            nodes: gauge("overlay_operator_overlaynodes", "OverlayNodes in the cluster.")?,
+            nodes: OnceLock::new(),
+            node_count: gauge("overlay_operator_overlaynodes", "OverlayNodes in the cluster.")?,
             leader: gauge("overlay_operator_leader", "1 while this operator is the leader, 0 while it is a standby.")?,
             writes_blocked: counter(WRITES_BLOCKED, "Writes that were not sent because the lease may have expired.")?,
             registry,
         })
+    }
+
+    /// Reports on the OverlayNodes in this cache from now on.
+    pub(in crate::reconcile) fn observe(&self, nodes: Store<OverlayNode>) {
+        self.nodes.get_or_init(|| nodes);
     }
 
     /// Counts a write that is about to be sent.
@@ -171,7 +186,10 @@ impl Metrics {
     /// The encoder fails.
     pub(in crate::reconcile) fn encode(&self) -> Result<String, prometheus::Error> {
         let mut text = Vec::new();
+        let nodes = self.nodes.get().map(Store::state).unwrap_or_default();
+        self.node_count.set(i64::try_from(nodes.len()).unwrap_or(i64::MAX));
         let mut families = self.registry.gather();
+        families.extend(conditions(nodes.iter().map(AsRef::as_ref))?.gather());
         let renamed = families.iter().find(|family| family.name() == WRITES_BLOCKED).cloned();
         families.extend(renamed.map(|mut family| {
             family.set_name(WRITES_REFUSED.to_owned());
@@ -180,6 +198,23 @@ impl Metrics {
         TextEncoder::new().encode(&families, &mut text)?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
+}
+
+/// Gauges for the conditions of each OverlayNode. They are made for each scrape, so that those of a deleted one end.
+fn conditions<'a>(nodes: impl Iterator<Item = &'a OverlayNode> + Clone) -> Result<Registry, prometheus::Error> {
+    let registry = Registry::new();
+    for (metric, kind) in
+        [("overlay_operator_overlaynode_ready", "Ready"), ("overlay_operator_overlaynode_trust_ready", "TrustReady")]
+    {
+        let options = Opts::new(metric, format!("1 if the condition {kind} of an OverlayNode is true, else 0."));
+        let gauges = register(&registry, IntGaugeVec::new(options, &["namespace", "name"])?)?;
+        for node in nodes.clone() {
+            let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
+            let is_true = conditions.any(|condition| condition.type_ == kind && condition.status == "True");
+            gauges.with_label_values(&[names::namespace(node), names::name(node)]).set(is_true.into());
+        }
+    }
+    Ok(registry)
 }
 
 fn increment<K: PartialEq>(counters: &[(K, IntCounter)], key: K) {

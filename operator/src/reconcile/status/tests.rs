@@ -25,11 +25,13 @@ fn built(hash: &str) -> Built {
 }
 
 fn pods(existing: i32, ready: i32, updated: i32, settled: bool) -> PodCounts {
-    PodCounts { existing, ready, updated, settled }
+    PodCounts { existing, ready, updated, settled, ..PodCounts::default() }
 }
 
 fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) -> Facts<'_> {
     Facts {
+        warnings: Vec::new(),
+        renewal_problem: None,
         previous,
         generation: Some(1),
         replicas: 3,
@@ -87,12 +89,12 @@ fn conditions_follow_the_state_of_the_mesh() {
         ),
         ("the CA is missing", pods(3, 3, 3, true), 3, 4, with(Reason::CaMissing), "FFTFF", "CAMissing"),
         (
-            "another problem keeps TrustReady",
+            "renewal works again, beside another problem",
             pods(3, 3, 3, true),
             3,
             4,
             with(Reason::ConfigTooLarge),
-            "FFTFF",
+            "FFTFT",
             "ConfigTooLarge",
         ),
         ("solved", pods(3, 3, 3, true), 3, 4, None, "TFFFT", "AllReady"),
@@ -206,7 +208,12 @@ fn a_change_is_pending_until_every_daemon_runs_it() {
     let before = status(&facts(None, pods(3, 3, 3, true), 0));
     assert_eq!((letters(&before).as_str(), before.running_hash.as_deref()), ("TFFFT", Some("h1-and-peers")));
     let rollout = |current, unreachable: &[&str]| {
-        Some(Rollout { current, total: 3, unreachable: unreachable.iter().map(|s| (*s).to_owned()).collect() })
+        Some(Rollout {
+            current,
+            total: 3,
+            unreachable: unreachable.iter().map(|s| (*s).to_owned()).collect(),
+            ..Rollout::default()
+        })
     };
     for (rollout, want) in [
         (rollout(2, &[]), "ConfigPending"),

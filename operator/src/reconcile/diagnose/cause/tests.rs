@@ -234,7 +234,13 @@ fn unready_pods_show_the_cause() {
             vec![about("FailedMount", 90, "MountVolume.SetUp failed for volume \"tls\"")],
             Some((Reason::VolumeNotMounted, "pod mesh-0: MountVolume.SetUp failed for volume \"tls\"")),
         ),
-        ("volume, long ago", creating(), vec![about("FailedMount", -300, "MountVolume.SetUp failed")], None),
+        (
+            "volume, events are throttled",
+            creating(),
+            vec![about("FailedMount", -500, "no")],
+            Some((Reason::VolumeNotMounted, "no")),
+        ),
+        ("volume, long ago", creating(), vec![about("FailedMount", -1_500, "MountVolume.SetUp failed")], None),
         (
             "volume, mounted since",
             running(95),

@@ -1,0 +1,36 @@
+//! What all reconciliations share.
+
+use std::sync::Arc;
+
+use super::apply::Writer;
+use super::capabilities::CapabilityCache;
+use super::dereference::Reader;
+use super::diagnose::Diagnoses;
+use super::installation::Installation;
+use super::rollout::RolloutChecks;
+use super::server::metrics::Metrics;
+use crate::api::PullPolicy;
+
+/// The installation's settings, its clients and its caches.
+pub(super) struct Context {
+    /// The installation's trust domain.
+    pub trust_domain: String,
+    /// The daemon's image, for OverlayNodes without `spec.image`.
+    pub daemon_image: String,
+    /// When it is pulled, for OverlayNodes without `spec.image.pullPolicy`.
+    pub daemon_pull_policy: Option<PullPolicy>,
+    /// Reads from caches and API server.
+    pub reader: Reader,
+    /// Writes to the API server.
+    pub writer: Writer,
+    /// The keys that sign certificates and tokens.
+    pub installation: Arc<Installation>,
+    /// What the cluster supports.
+    pub capabilities: CapabilityCache,
+    /// Why daemons are not ready.
+    pub diagnoses: Diagnoses,
+    /// Which daemons run their target configuration.
+    pub rollouts: RolloutChecks,
+    /// The operator's metrics.
+    pub metrics: Arc<Metrics>,
+}

@@ -1,0 +1,73 @@
+//! Keeps certificates and tokens valid, also while a problem prevents the spec from being applied: the daemons that run
+//! would stop within a day.
+
+use std::time::SystemTime;
+
+use kube::ResourceExt;
+use overlay_core::identity::TenantId;
+
+use super::apply::apply_changes;
+use super::context::Context;
+use super::credentials::{Subject, ValidCredentials, reuse_or_issue};
+use super::dereference::{ExistingSecrets, PodCounts};
+use super::diff::DesiredObject;
+use super::installation::InstallationKeys;
+use super::kind::ObjectKind;
+use super::problem::{Problem, Reason};
+use super::tls_source::{CertificateMode, source_of_set};
+use crate::api::OverlayNode;
+use crate::build::{self, Layout, names};
+use crate::trust::{ClientToken, TrustError};
+
+/// Reuses or issues credentials, and counts the new ones.
+///
+/// # Errors
+/// A token would be too long, or signing fails.
+pub(super) fn credentials_for(
+    context: &Context,
+    existing: &ExistingSecrets,
+    keys: &InstallationKeys,
+    subject: Subject<'_>,
+) -> Result<ValidCredentials, Problem> {
+    let credentials = reuse_or_issue(existing, keys, subject, SystemTime::now()).map_err(|error| match error {
+        TrustError::TokenTooLong { .. } => Problem::invalid_spec(&error),
+        _ => Problem { reason: Reason::CaInvalid, message: format!("cannot issue certificate and tokens: {error}") },
+    })?;
+    context.metrics.certificates.inc_by(credentials.issued_certificates);
+    context.metrics.tokens.inc_by(credentials.issued_tokens);
+    Ok(credentials)
+}
+
+/// Renews what is due in the Secrets of a mesh that was applied before, and writes nothing else. See
+/// [`Subject::token_version`].
+///
+/// # Errors
+/// The first Secret that cannot be renewed. All others were.
+pub(super) async fn renew(context: &Context, node: &OverlayNode, token_version: Option<u16>) -> Result<(), Problem> {
+    let existing = context.reader.existing(node).await?;
+    let (set, secrets) = (existing.stateful_set.as_deref(), &existing.secrets);
+    // Pods may outlive their StatefulSet.
+    let reported = node.status.as_ref().and_then(|status| Some(status.tls.as_ref()?.source));
+    let Some(source) = set.map(source_of_set).or(reported) else { return Ok(()) };
+    // The daemons may carry other tenants than those of the spec.
+    let of_spec = || build::daemon_config(node, &Layout::pod(node, source)).overlay.tenants;
+    let tenants: Vec<TenantId> = existing.stored_setting("overlay", "tenants").unwrap_or_else(of_spec);
+    let keys = context.installation.keys().await?;
+    let id = names::identity(node, &context.trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
+    let (uid, mode) = (node.uid().unwrap_or_default(), CertificateMode::new(source, set));
+    let daemons = Subject { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
+
+    let mut problems = Vec::new();
+    let mut clients = build::clients(node, &id).map_err(|e| Problem::invalid_spec(&e))?;
+    clients.retain(|client| secrets.clients.contains_key(&client.secret));
+    clients.retain(|client| {
+        let token = ClientToken::mint(&keys.tokens, &id, &tenants, &client.client, SystemTime::now());
+        token.map_err(|error| problems.push(Problem::invalid_spec(&error))).is_ok()
+    });
+    let valid = credentials_for(context, secrets, &keys, Subject { clients: &clients, ..daemons })?;
+    for secret in build::secrets(node, &valid.credentials) {
+        let (desired, pods) = ([DesiredObject::new(ObjectKind::Secret, &secret)?], &mut PodCounts::default());
+        problems.extend(apply_changes(&context.reader, &context.writer, node, secrets, &desired, pods).await.err());
+    }
+    problems.into_iter().next().map_or(Ok(()), Err)
+}

@@ -38,6 +38,9 @@ injection:
   # older clusters get no policy, and `overlay-operator inject` adds it to manifests instead. To turn it off in a hurry,
   # or in one namespace only, see "Sidecars" in the chart's README.
   enabled: true
+  # Where the cluster adds sidecars, refuse pods that have the label but get none, because their OverlayNode is missing
+  # or hasn't started yet. Their controllers try again. With false, such pods run without a sidecar for good.
+  required: true
 
 serviceAccount:
   create: true

@@ -52,3 +52,18 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- printf "%s:%s" .image.repository (default .root.Chart.AppVersion .image.tag) -}}
 {{- end -}}
 {{- end -}}
+
+{{- /* The matchConstraints of both policies about sidecars. */ -}}
+{{- define "overlay-operator.podsWithSidecar" -}}
+objectSelector:
+  matchExpressions:
+    - { key: overlay.rustyonions.io/sidecar, operator: Exists }
+namespaceSelector:
+  matchExpressions:
+    - { key: overlay.rustyonions.io/injection, operator: NotIn, values: [disabled] }
+resourceRules:
+  - apiGroups: [""]
+    apiVersions: [v1]
+    operations: [CREATE]
+    resources: [pods]
+{{- end -}}

@@ -1,5 +1,5 @@
 {{- /* Without this API, `overlay-operator inject` adds sidecars to manifests. */ -}}
-{{- if and .Values.injection.enabled (.Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy") }}
+{{- if include "overlay-operator.injects" . }}
 # Adds the sidecar to new pods with the label overlay.rustyonions.io/sidecar: NAME. The operator keeps what to add in
 # the status of the OverlayNode NAME, so pods get it also while no operator runs.
 # operator/src/inject/pod.rs does the same: change both.
@@ -17,17 +17,7 @@ spec:
     apiVersion: overlay.rustyonions.io/v1alpha1
     kind: OverlayNode
   matchConstraints:
-    objectSelector:
-      matchExpressions:
-        - { key: overlay.rustyonions.io/sidecar, operator: Exists }
-    namespaceSelector:
-      matchExpressions:
-        - { key: overlay.rustyonions.io/injection, operator: NotIn, values: [disabled] }
-    resourceRules:
-      - apiGroups: [""]
-        apiVersions: [v1]
-        operations: [CREATE]
-        resources: [pods]
+    {{- include "overlay-operator.podsWithSidecar" . | nindent 4 }}
   matchConditions:
     - name: is-mesh-of-pod
       expression: object.metadata.labels['overlay.rustyonions.io/sidecar'] == params.metadata.name

@@ -43,6 +43,8 @@ spec:
   endpoints:
     - port: metrics
       path: /metrics
+      # In the metrics about an OverlayNode, the label namespace is that of the OverlayNode.
+      honorLabels: true
       {{- with .Values.monitoring.interval }}
       interval: {{ . | quote }}
       {{- end }}

@@ -1,7 +1,5 @@
 {{- if .Values.rbac.create }}
-# Permissions in all namespaces. operator/src/reconcile/mod.rs says what each is for.
-# The operator cannot list or watch Secrets, and deletes only those of removed clients: Kubernetes deletes the objects
-# of an OverlayNode together with it.
+# Permissions in all namespaces. Kubernetes deletes the objects of an OverlayNode together with it, not the operator.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -9,12 +7,14 @@ metadata:
   labels:
     {{- include "overlay-operator.labels" . | nindent 4 }}
 rules:
+  # To read specs, and to report conditions.
   - apiGroups: [overlay.rustyonions.io]
     resources: [overlaynodes]
     verbs: [get, list, watch]
   - apiGroups: [overlay.rustyonions.io]
     resources: [overlaynodes/status]
     verbs: [patch]
+  # The objects of each OverlayNode.
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [get, list, watch, create, patch]
@@ -24,6 +24,20 @@ rules:
   - apiGroups: [""]
     resources: [configmaps, services, serviceaccounts]
     verbs: [get, list, watch, create, patch]
+  {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+  # To adopt objects from a backup. OpenShift lets only those change the owners of an object who may delete it
+  # (OwnerReferencesPermissionEnforcement).
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    verbs: [delete]
+  - apiGroups: [policy]
+    resources: [poddisruptionbudgets]
+    verbs: [delete]
+  - apiGroups: [""]
+    resources: [configmaps, services, serviceaccounts]
+    verbs: [delete]
+  {{- end }}
+  # Its certificates and tokens, always by name. Only those of removed clients are deleted.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, create, patch, delete]
@@ -35,11 +49,16 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create]
-  # To verify pods that request certificates, to diagnose them, to announce a changed configuration, and to count
-  # sidecars.
+  # To verify pods that request certificates, to diagnose them, to announce a changed configuration, to count
+  # sidecars, and to replace outdated daemons one at a time.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get, list, watch, patch]
+    verbs: [get, list, watch, patch, delete]
+  # To notice a second installation.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames: [overlay-operator]
+    verbs: [list]
   # To check that every kubelet can request certificates.
   - apiGroups: [""]
     resources: [nodes]
@@ -72,7 +91,8 @@ subjects:
     namespace: {{ .Release.Namespace }}
 ---
 # Permissions in the operator's own namespace: the Secrets with the CA and the token root, and the Lease for
-# the leader election. They have the same names in every release. RBAC cannot restrict `create` by name.
+# the leader election. They have the same names in every release. RBAC cannot restrict `create` by name. The ClusterRole
+# includes the rules for Secrets: these are for installations that restrict it.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

@@ -1,4 +1,4 @@
-{{- if and .Values.rbac.create .Values.rbac.aggregateClusterRoles }}
+{{- if include "overlay-operator.aggregatesRoles" . }}
 # Kubernetes adds these rules to its own roles: those for reading to `view`, `edit` and `admin`, and those for
 # writing to `edit` and `admin`. Only the operator writes overlaynodes/status.
 apiVersion: rbac.authorization.k8s.io/v1

@@ -1,0 +1,32 @@
+{{- if include "overlay-operator.requiresSidecars" . }}
+# Refuses a new pod that asks for a sidecar and got none: it would run without one for good. Its controller tries again.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ include "overlay-operator.clusterName" . }}-sidecar-required
+  labels:
+    {{- include "overlay-operator.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    {{- include "overlay-operator.podsWithSidecar" . | nindent 4 }}
+  validations:
+    - expression: >-
+        has(object.spec.hostNetwork) && object.spec.hostNetwork ||
+        has(object.spec.initContainers) && object.spec.initContainers.exists(c, c.name == 'overlay-sidecar')
+      reason: Forbidden
+      messageExpression: >-
+        'the pod asks for the sidecar of OverlayNode "' + object.metadata.labels['overlay.rustyonions.io/sidecar'] +
+        '", which is missing in namespace ' + request.namespace + ', has no spec.sidecar, or is not ready yet. ' +
+        'Try again when it is ready, or remove the label overlay.rustyonions.io/sidecar'
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ include "overlay-operator.clusterName" . }}-sidecar-required
+  labels:
+    {{- include "overlay-operator.labels" . | nindent 4 }}
+spec:
+  policyName: {{ include "overlay-operator.clusterName" . }}-sidecar-required
+  validationActions: [Deny]
+{{- end }}

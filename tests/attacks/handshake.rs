@@ -34,14 +34,25 @@ fn connect_silently(target: &Target, count: usize) -> Result<Vec<TcpStream>> {
 /// T1, P-2: connections that send nothing, or a ClientHello byte by byte, are closed by one deadline for the
 /// whole handshake. Honest handshakes beside them succeed.
 fn t1_one_deadline_ends_silent_and_slow_handshakes(profile: Profile) -> Result<()> {
-    let target = Target::start(profile, |config| {
-        config.overlay.max_pending = scale(512, 4_096) as u32;
-        config.overlay.handshake_timeout_ms = TIMEOUT_MS;
-    })?;
+    let target = Target::start(profile, |config| config.overlay.max_pending = scale(512, 4_096) as u32)?;
     let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
     let client_hello = options.client_hello()?;
-    let mut silent = connect_silently(&target, scale(1_000, 10_000))?;
-    let mut slow = connect_silently(&target, 100)?;
+    let attack = || anyhow::Ok((connect_silently(&target, scale(1_000, 10_000))?, connect_silently(&target, 100)?));
+    // First without a timeout that a busy machine could miss: the attack keeps nobody out.
+    let (silent, mut slow) = attack()?;
+    for byte in client_hello.chunks(1).take(10) {
+        slow.retain_mut(|stream| stream.write_all(byte).is_ok());
+        options.open_session(target.address).context("an honest handshake")?;
+    }
+    drop((silent, slow));
+
+    let file = target.folder().join("overlay.toml");
+    let mut config =
+        overlay_core::config::parse_daemon(&std::fs::read_to_string(&file)?).ok().context("its own file")?;
+    config.overlay.handshake_timeout_ms = 3_000;
+    overlay_tests::files::replace(&file, config.to_toml()?)?;
+    wait::until_true("the timeout to change", || Ok(target.metric("overlay_config_reloads_total")? > 0.0))?;
+    let (mut silent, mut slow) = attack()?;
     let mut sent = 0;
     wait::until_true("slow handshakes to be closed", || {
         // One more byte each: a deadline for each read would never pass.
@@ -52,7 +63,6 @@ fn t1_one_deadline_ends_silent_and_slow_handshakes(profile: Profile) -> Result<(
             is_open |= !is_closed(stream)? && stream.write_all(&[byte]).is_ok();
         }
         silent.push(TcpStream::connect(target.address)?);
-        options.open_session(target.address).context("an honest handshake")?;
         Ok(!is_open)
     })?;
     wait_until_closed(&mut silent)?;

@@ -131,7 +131,8 @@ pub(crate) fn roles_grant_only_what_is_needed(world: &World) -> Result<()> {
             ensure!(!word.contains('*'), "a wildcard: {rule}");
             ensure!(!["bind", "escalate", "impersonate", "deletecollection"].contains(&word), "{rule}");
         }
-        ensure!(words("resources").eq(["secrets"]) || words("verbs").all(|verb| verb != "delete"), "{rule}");
+        let may_delete = words("resources").all(|resource| ["secrets", "pods"].contains(&resource));
+        ensure!(may_delete || words("verbs").all(|verb| verb != "delete"), "{rule}");
         if words("resources").any(|resource| resource == "leases") && words("verbs").any(|verb| verb != "create") {
             ensure!(words("resourceNames").eq(["overlay-operator"]), "any Lease: {rule}");
         }

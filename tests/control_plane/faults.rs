@@ -122,6 +122,65 @@ pub(crate) fn changed_objects_are_restored(world: &World) -> Result<()> {
     Ok(())
 }
 
+/// Also fields that the operator doesn't set. The annotation of `kubectl rollout restart` stays.
+pub(crate) fn added_fields_are_removed(world: &World) -> Result<()> {
+    let (namespace, name) = ("changed", "added");
+    world.apply_node(namespace, name, "{replicas: 1}")?;
+    let before = world.settled(namespace, name)?;
+    world.admin().run(&["rollout", "restart", "-n", namespace, "statefulset/added"])?;
+    let pod = |spec: Value| json!({ "template": { "spec": spec } });
+    let container =
+        json!({ "name": "overlay-daemon", "imagePullPolicy": "Never", "env": [{ "name": "A", "value": "b" }] });
+    for (object, part, spec) in [
+        ("StatefulSet/added", "/spec/template/spec", pod(json!({ "nodeSelector": { "disk": "ssd" } }))),
+        (
+            "StatefulSet/added",
+            "/spec/template/spec",
+            pod(json!({ "containers": [container, { "name": "x", "image": "x" }] })),
+        ),
+        ("StatefulSet/added", "/spec/minReadySeconds", json!({ "minReadySeconds": 999 })),
+        ("Service/added", "/spec", json!({ "selector": { "a": "b" } })),
+        ("PodDisruptionBudget/added", "/spec", json!({ "selector": { "matchLabels": { "a": "b" } } })),
+    ] {
+        world.patch(namespace, object, &json!({ "spec": spec }))?;
+        wait::until_true(&format!("{spec} to be reverted"), || {
+            Ok(world.children(namespace, name)?[object].pointer(part) == before[object].pointer(part))
+        })?;
+    }
+    let messages = world.admin().event(namespace, "OverlayNode", name, "ChangeReverted")?;
+    ensure!(messages.contains("StatefulSet added: restored spec.template.spec.nodeSelector, "), "{messages}");
+    let set = world.admin().must_get(namespace, "statefulset", name)?;
+    ensure!(
+        set["spec"]["template"]["metadata"]["annotations"]["kubectl.kubernetes.io/restartedAt"].is_string(),
+        "{set}"
+    );
+    Ok(())
+}
+
+pub(crate) fn renewal_needs_no_configuration_and_says_when_it_stops(world: &World) -> Result<()> {
+    let (namespace, name) = ("renewal", "mesh");
+    world.apply_node(namespace, name, "{replicas: 1, tls: {source: SelfManaged}}")?;
+    // Each new generation is reconciled at once.
+    let stall = |replicas: u32| {
+        let spec = format!("{{replicas: {replicas}, peers: {{static: [{{name: far, address: '[::1::2]:1'}}]}}}}");
+        world.apply_node(namespace, name, &spec)?;
+        world.condition(namespace, name, "Stalled", ("True", "InvalidSpec"))
+    };
+    stall(1)?;
+    world.patch(namespace, "configmap/mesh-config", &json!({ "data": { "overlay.toml": "[no TOML" } }))?;
+    world.patch(namespace, "secret/mesh-tls", &json!({ "immutable": true, "data": { "tls.crt": "" } }))?;
+    world.admin().run(&["delete", "-n", namespace, "secret", "mesh-token"])?;
+    stall(2)?;
+    let node = world.condition(namespace, name, "TrustReady", ("False", "RenewalFailed"))?;
+    let trust = find_condition(&node, "TrustReady").context("no condition")?;
+    ensure!(trust["message"].to_string().contains("Secret mesh-tls"), "{trust}");
+    world.admin().must_get(namespace, "secret", "mesh-token")?;
+    world.admin().run(&["delete", "-n", namespace, "secret", "mesh-tls"])?;
+    stall(3)?;
+    world.condition(namespace, name, "TrustReady", ("True", "Issued"))?;
+    world.admin().must_get(namespace, "secret", "mesh-tls").map(drop)
+}
+
 /// A new CA would separate running daemons from new ones. The operator reports the missing Secret
 /// instead, and continues when it is restored.
 pub(crate) fn a_missing_ca_is_not_replaced(world: &World) -> Result<()> {

@@ -3,10 +3,13 @@
 
 mod chart;
 mod faults;
+mod installation;
 mod leader;
 mod manifests;
 mod mesh;
 mod pods;
+mod releases;
+mod restarts;
 mod shortage;
 mod sidecars;
 mod pod_certificates;
@@ -15,6 +18,7 @@ mod world;
 use std::process::ExitCode;
 
 use overlay_tests::cases::{self, Case};
+use overlay_tests::programs::Kubernetes;
 
 use world::World;
 
@@ -45,6 +49,11 @@ const CASES: &[Case<World>] = &[
     ("sidecars_pods_without_one_are_reported", sidecars::pods_without_one_are_reported),
     ("sidecars_credentials_come_and_go_with_the_field", sidecars::credentials_come_and_go_with_the_field),
     ("sidecars_clients_come_and_go_with_their_entry", sidecars::clients_come_and_go_with_their_entry),
+    ("sidecars_pods_that_get_none_are_refused", sidecars::pods_that_get_none_are_refused),
+    (
+        "sidecars_an_image_is_handed_out_once_a_daemon_was_ready",
+        sidecars::an_image_is_handed_out_once_a_daemon_was_ready,
+    ),
     ("faults_a_restarted_operator_writes_nothing", faults::a_restarted_operator_writes_nothing),
     ("mesh_an_outdated_status_is_recognisable", mesh::an_outdated_status_is_recognisable),
     ("mesh_kubectl_scale_works", mesh::kubectl_scale_works),
@@ -64,6 +73,20 @@ const CASES: &[Case<World>] = &[
     ("faults_a_missing_ca_is_not_replaced", faults::a_missing_ca_is_not_replaced),
     ("faults_all_name_conflicts_are_reported", faults::all_name_conflicts_are_reported),
     ("faults_a_stalled_mesh_still_gets_tokens", faults::a_stalled_mesh_still_gets_tokens),
+    ("faults_added_fields_are_removed", faults::added_fields_are_removed),
+    (
+        "faults_renewal_needs_no_configuration_and_says_when_it_stops",
+        faults::renewal_needs_no_configuration_and_says_when_it_stops,
+    ),
+    ("restarts_unready_daemons_are_replaced_one_at_a_time", restarts::unready_daemons_are_replaced_one_at_a_time),
+    ("releases_their_values_render_the_same_chart", releases::their_values_render_the_same_chart),
+    ("releases_they_can_read_what_the_operator_writes", releases::they_can_read_what_the_operator_writes),
+    ("releases_the_first_is_upgraded_as_a_full_mesh", releases::the_first_is_upgraded_as_a_full_mesh),
+    ("releases_a_budget_of_an_administrator_stays", releases::a_budget_of_an_administrator_stays),
+    ("installation_metrics_name_a_mesh_that_is_not_ready", installation::metrics_name_a_mesh_that_is_not_ready),
+    ("installation_a_second_one_does_not_run", installation::a_second_one_does_not_run),
+    ("installation_a_ca_that_daemons_refuse_is_reported", installation::a_ca_that_daemons_refuse_is_reported),
+    ("installation_openshift_lets_the_operator_adopt_objects", installation::openshift_lets_the_operator_adopt_objects),
     ("shortage_an_exceeded_quota_is_reported_while_it_lasts", shortage::an_exceeded_quota_is_reported_while_it_lasts),
     ("shortage_rejected_pods_are_reported", shortage::rejected_pods_are_reported),
     ("leader_a_standby_takes_over", leader::a_standby_takes_over),
@@ -75,6 +98,11 @@ const CASES: &[Case<World>] = &[
     ("mesh_openshift_assigns_the_users_of_pods", mesh::openshift_assigns_the_users_of_pods),
 ];
 
+/// The beginnings of cases that need admission policies or pod certificates, which the oldest Kubernetes lacks.
+const NEWEST_ONLY: [&str; 3] = ["pod_certificates_", "sidecars_pods_", "sidecars_inject_"];
+
 fn main() -> ExitCode {
-    cases::run(World::start, CASES)
+    let mut cases = CASES.to_vec();
+    cases.retain(|(name, _)| !(Kubernetes::is_oldest() && NEWEST_ONLY.iter().any(|start| name.starts_with(start))));
+    cases::run(World::start, &cases)
 }

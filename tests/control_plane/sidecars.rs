@@ -41,6 +41,8 @@ fn admitted(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
 fn inject(world: &World, namespace: &str, manifest: &str) -> Result<Output> {
     let mut command = Command::new(programs::built("overlay-operator")?);
     command.args(["inject", "--namespace", namespace, "-"]).env("KUBECONFIG", world.admin().kubeconfig());
+    // Nothing listens there.
+    command.env("HTTPS_PROXY", "http://127.0.0.2:9").env("NO_PROXY", "127.0.0.1");
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     std::io::Write::write_all(&mut child.stdin.take().context("a pipe")?, manifest.as_bytes())?;
     Ok(child.wait_with_output()?)
@@ -53,7 +55,10 @@ fn names(list: &Value) -> Vec<&str> {
 /// The policy waits for nobody: the API server may need a moment until it knows a new OverlayNode.
 fn injected(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
     wait::until("the pod to get a sidecar", || {
-        let pod = admitted(world, namespace, pod)?;
+        let pod = match admitted(world, namespace, pod) {
+            Ok(pod) => pod,
+            Err(error) => return Ok(wait::Poll::Pending(error.to_string())),
+        };
         let has_sidecar = names(&pod["spec"]["initContainers"]).first() == Some(&"overlay-sidecar");
         Ok(if has_sidecar { wait::Poll::Ready(pod) } else { wait::Poll::Pending(pod["metadata"].to_string()) })
     })
@@ -173,11 +178,15 @@ pub(crate) fn clients_come_and_go_with_their_entry(world: &World) -> Result<()> 
     let both = "{replicas: 0, auth: {clients: [{name: a, publish: [p]}, {name: b, subscribe: [q]}]}}";
     world.apply_node(namespace, "mesh", both)?;
     ensure!(secrets("mesh-client-a")?.is_some() && secrets("mesh-client-b")?.is_some());
-    let ids = ["a", "b"].map(|client| format!("spiffe://overlay.local/ns/{namespace}/client/mesh.{client}"));
+    // The last two are for certificates that people sign themselves.
+    let ids =
+        ["mesh.a", "mesh.b", "a", "b"].map(|client| format!("spiffe://overlay.local/ns/{namespace}/client/{client}"));
     assert_eq!(accepted()?, ids);
     world.apply_node(namespace, "mesh", "{replicas: 0, auth: {clients: [{name: b, subscribe: [q]}]}}")?;
     ensure!(secrets("mesh-client-a")?.is_none() && secrets("mesh-client-b")?.is_some());
-    assert_eq!(accepted()?, ids[1..]);
+    assert_eq!(accepted()?, [ids[1].as_str(), &ids[3]]);
+    world.apply_node(namespace, "mesh", "{replicas: 0}")?;
+    ensure!(accepted()?.is_empty(), "also daemons of version 0.1 shut out the last client");
     Ok(())
 }
 
@@ -205,4 +214,46 @@ pub(crate) fn credentials_come_and_go_with_the_field(world: &World) -> Result<()
     let message = find_condition(&node, "Stalled").and_then(|c| c["message"].as_str()).unwrap_or_default();
     ensure!(message.contains("list fewer topics"), "{message}");
     Ok(())
+}
+
+/// An application that is applied before its mesh gets its sidecar without anybody's help.
+pub(crate) fn pods_that_get_none_are_refused(world: &World) -> Result<()> {
+    let (namespace, app) = ("together", pod("app", "mesh"));
+    world.namespace(namespace)?;
+    let refusal = wait::until("the policy to be in force", || {
+        Ok(admitted(world, namespace, &app).err().map_or(wait::Poll::Pending(String::new()), wait::Poll::Ready))
+    })?;
+    ensure!(refusal.to_string().contains(r#"OverlayNode "mesh", which is missing in namespace together"#), "{refusal}");
+    let set = json!({ "apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": { "name": "app" }, "spec": {
+        "selector": { "matchLabels": { LABEL: "mesh" } }, "template": { "metadata": app["metadata"], "spec": app["spec"] },
+    } });
+    world.admin().apply(namespace, &set.to_string())?;
+    world.admin().event(namespace, "ReplicaSet", "app", "FailedCreate")?;
+    world.apply_node(namespace, "mesh", SPEC)?;
+    world.node_where(namespace, "mesh", "a pod with a sidecar", |node| node["status"]["sidecar"]["pods"] == 1).map(drop)
+}
+
+pub(crate) fn an_image_is_handed_out_once_a_daemon_was_ready(world: &World) -> Result<()> {
+    let namespace = "typo";
+    let image = |node: &Value| node["status"]["sidecar"]["container"]["image"].clone();
+    let roll_out = |tag: &str| {
+        let spec =
+            json!({ "replicas": 1, "image": { "repository": "d", "tag": tag }, "sidecar": { "publish": ["*"] } });
+        world.apply_node(namespace, "mesh", &spec.to_string())?;
+        wait::until_true("a pod with the image", || {
+            let pod = world.admin().get(namespace, "pod", "mesh-0")?.unwrap_or_default();
+            Ok(pod["spec"]["containers"][0]["image"] == format!("d:{tag}"))
+        })?;
+        world.settled(namespace, "mesh")?;
+        world.observed(namespace, "mesh").map(|node| image(&node))
+    };
+    let becomes_ready = |expected: &str| {
+        world.mark_ready(namespace, "mesh")?;
+        world.node_where(namespace, "mesh", expected, |node| image(node) == expected).map(drop)
+    };
+    assert_eq!(roll_out("one")?, Value::Null);
+    becomes_ready("d:one")?;
+    assert_eq!(roll_out("typo")?, "d:one");
+    assert_eq!(roll_out("two")?, "d:one");
+    becomes_ready("d:two")
 }

@@ -22,7 +22,10 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn start() -> Result<Self> {
-        let plane = ControlPlane::start()?;
+        Self::on(ControlPlane::start()?)
+    }
+
+    pub(crate) fn on(plane: ControlPlane) -> Result<Self> {
         let operator = Operator::install(&plane)?;
         Ok(Self { operator: RefCell::new(operator), plane })
     }
@@ -102,6 +105,11 @@ impl World {
                 && node["status"]["updatedReplicas"] == node["spec"]["replicas"]
         })?;
         self.children(namespace, name)
+    }
+
+    /// `kubectl patch` of `KIND/NAME`.
+    pub(crate) fn patch(&self, namespace: &str, object: &str, patch: &Value) -> Result<()> {
+        self.admin().run(&["patch", "-n", namespace, object, "-p", &patch.to_string()]).map(drop)
     }
 
     /// Marks all pods of an OverlayNode as ready, as the kubelet would.

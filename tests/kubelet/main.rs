@@ -1,7 +1,6 @@
 //! The product on a real Kubernetes node, with helm, kubelet, containerd, DNS and Prometheus. The cases share one
 //! cluster and run in this order, from `helm install` to `helm uninstall`.
 
-mod world;
 mod path;
 mod applications;
 mod certificates;
@@ -15,9 +14,9 @@ use anyhow::{Context, Result, ensure};
 use overlay_tests::cases::{self, Case};
 use overlay_tests::cluster::Cluster;
 use overlay_tests::cluster::footprint::Footprint;
+use overlay_tests::cluster::world::{self, World};
 use overlay_tests::wait;
 use rustix::process::{Pid, Signal, kill_process};
-use world::World;
 
 const CASES: &[Case<World>] = &[
     ("helm_installs_the_operator", path::helm_installs_the_operator),

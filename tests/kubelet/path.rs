@@ -14,7 +14,10 @@ use crate::world::{APPS, SYSTEM, World};
 const RELEASE: &str = "overlay-operator";
 
 pub(crate) fn helm_installs_the_operator(world: &World) -> Result<()> {
-    let chart = World::file("charts/overlay-operator");
+    // As people get it: packaged, and outside the checkout.
+    let folder = world.cluster.folder().to_string_lossy();
+    world.cluster.helm(&["package", &World::file("charts/overlay-operator"), "--destination", &folder])?;
+    let chart = format!("{folder}/overlay-operator-{}.tgz", env!("CARGO_PKG_VERSION"));
     world.cluster.helm(&["install", RELEASE, &chart, "--namespace", SYSTEM, "--wait", "--timeout", "90s"])?;
     let leaders = || -> Result<Vec<String>> {
         let names =

@@ -77,7 +77,11 @@ fn install(world: &World) -> Result<()> {
     // Their schemas are too long for the annotation of a client-side apply.
     world.kubectl(&format!("apply --server-side -f {}", crds.display()))?;
     world.kubectl(&format!("wait --for=condition=Established --timeout=60s -f {}", crds.display()))?;
-    world.admin().apply("monitoring", include_str!("prometheus.yaml"))?;
+    // Neither conda-forge's program nor one that is compiled here knows its version. Only version 3 has this flag.
+    let help = std::process::Command::new(ours("prometheus")).arg("--help").output()?;
+    let is_3 = String::from_utf8([help.stdout, help.stderr].concat())?.contains("--[no-]agent");
+    let version = if is_3 { "v3.5.0" } else { "v2.34.0" };
+    world.admin().apply("monitoring", &include_str!("prometheus.yaml").replace("VERSION", version))?;
     world.kubectl("rollout status -n monitoring deployment/prometheus-operator --timeout=90s")?;
     world.until("Prometheus", || {
         let set = world.admin().get("monitoring", "statefulset", "prometheus-one")?;

@@ -54,7 +54,7 @@ kind: Prometheus
 metadata: { name: one, namespace: monitoring }
 spec:
   image: localhost/prometheus:1
-  version: v3.5.0
+  version: VERSION # that of the program
   replicas: 1
   serviceAccountName: prometheus
   securityContext: { runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532 }

@@ -1,31 +1,17 @@
 //! A rolling restart of a mesh whose logs are full, while the applications of the examples publish and subscribe.
 
-use std::path::PathBuf;
-use std::process::Command;
-
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
+use overlay_tests::cluster::applications::{self, PUBLISHERS, published};
 use overlay_tests::wait::Poll;
-use serde_json::json;
 
 use crate::world::{APPS, World};
 
-const IMAGE: &str = "localhost/go-application:1";
-const PUBLISHERS: [&str; 2] = ["load-0", "load-1"];
-const SUBSCRIBERS: [&str; 3] = ["reader-0", "reader-1", "reader-2"];
-
 pub(crate) fn a_rolling_restart_loses_and_repeats_nothing(world: &World) -> Result<()> {
-    world.cluster.load(IMAGE, &[build(world, "publisher")?, build(world, "subscriber")?])?;
     // The logs are full once this time has passed.
     world.kubectl(&format!(
         r#"patch overlaynode mesh -n {APPS} --type=merge -p {{"spec":{{"gossip":{{"dedupe":{{"window":"20s"}}}}}}}}"#
     ))?;
-    for name in SUBSCRIBERS {
-        start(world, "subscriber", name, "load-*")?;
-    }
-    for topic in PUBLISHERS {
-        world.until("the subscribers to be there", || subscribed(world))?;
-        start(world, "publisher", topic, topic)?;
-    }
+    applications::start_all(world)?;
     world.until("messages to be evicted", || {
         let history = world.metric(APPS, "mesh-0", "overlay_history_seconds")?;
         let published = published(world, PUBLISHERS[0])?;
@@ -34,74 +20,7 @@ pub(crate) fn a_rolling_restart_loses_and_repeats_nothing(world: &World) -> Resu
     })?;
     world.kubectl(&format!("rollout restart statefulset/mesh -n {APPS}"))?;
     world.kubectl(&format!("rollout status statefulset/mesh -n {APPS} --timeout=300s"))?;
-
-    for topic in PUBLISHERS {
-        let last = published(world, topic)?;
-        for reader in SUBSCRIBERS {
-            world.until("the last message", || {
-                let received = received(world, reader, topic)?;
-                let behind = format!("{reader} has {:?} of {last}", received.last());
-                Ok(if received.last() >= Some(&last) { Poll::Ready(()) } else { Poll::Pending(behind) })
-            })?;
-            let received = received(world, reader, topic)?;
-            let wrong = received.windows(2).find(|pair| pair[1] != pair[0] + 1);
-            ensure!(wrong.is_none() && received[0] == 1, "{reader}, {topic}: begins with {}, {wrong:?}", received[0]);
-        }
-    }
-    let pods = [&PUBLISHERS[..], &SUBSCRIBERS].concat().join(" ");
-    world.kubectl(&format!("delete pods -n {APPS} {pods}")).map(drop)
-}
-
-/// Compiles an example application, without libraries.
-fn build(world: &World, program: &str) -> Result<PathBuf> {
-    let output = world.cluster.folder().join(program);
-    let source = World::file(&format!("deploy/examples/apps/go/{program}.go"));
-    let mut go = Command::new("go");
-    let result = go.env("CGO_ENABLED", "0").args(["build", "-o"]).arg(&output).arg(source).output()?;
-    ensure!(result.status.success(), "{}", String::from_utf8_lossy(&result.stderr));
-    Ok(output)
-}
-
-fn start(world: &World, program: &str, name: &str, topic: &str) -> Result<()> {
-    let pod = json!({
-        "apiVersion": "v1", "kind": "Pod",
-        "metadata": { "name": name, "labels": { "overlay.rustyonions.io/sidecar": "mesh" } },
-        "spec": {
-            "terminationGracePeriodSeconds": 1,
-            "containers": [{
-                "name": "app", "image": IMAGE, "command": [format!("/usr/bin/{program}")],
-                "env": [{ "name": "TOPIC", "value": topic }, { "name": "INTERVAL", "value": "0.005" }],
-                "securityContext": {
-                    "runAsNonRoot": true, "runAsUser": 1_000, "allowPrivilegeEscalation": false,
-                    "capabilities": { "drop": ["ALL"] }, "seccompProfile": { "type": "RuntimeDefault" },
-                },
-            }],
-        },
-    });
-    world.admin().apply(APPS, &pod.to_string()).map(drop)
-}
-
-fn log(world: &World, pod: &str) -> Result<String> {
-    world.kubectl(&format!("logs -n {APPS} {pod} -c app"))
-}
-
-fn subscribed(world: &World) -> Result<Poll<()>> {
-    let waiting = SUBSCRIBERS.into_iter().find(|pod| !log(world, pod).is_ok_and(|text| text.contains("subscribed")));
-    Ok(waiting.map_or(Poll::Ready(()), |pod| Poll::Pending(pod.to_owned())))
-}
-
-/// The number of the last message that was accepted.
-fn published(world: &World, publisher: &str) -> Result<u64> {
-    let text = log(world, publisher).unwrap_or_default(); // its container may not have started yet
-    let last = text.lines().rev().find_map(|line| line.strip_prefix("published "));
-    last.map_or(Ok(0), |number| number.parse().context("a number"))
-}
-
-/// The numbers of the messages on a topic, as they came.
-fn received(world: &World, subscriber: &str, topic: &str) -> Result<Vec<u64>> {
-    let text = log(world, subscriber)?;
-    ensure!(!text.contains("gap: "), "{subscriber} was told of a gap");
-    let numbers =
-        text.lines().filter_map(|line| line.strip_prefix(topic)?.strip_prefix(" message ")?.split(' ').next());
-    numbers.map(|number| number.parse().context("a number")).collect()
+    applications::check_messages(world)?;
+    applications::check_gaps(world)?;
+    applications::stop_all(world)
 }

@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
@@ -31,7 +32,8 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject;
 
 /// Part of every payload.
-const CANARY: &str = "canary-of-a-payload-4e1f";
+/// Made at run time: a constant is also in the files of cargo, which may be building in a temporary folder.
+static CANARY: LazyLock<String> = LazyLock::new(|| format!("canary-of-a-payload-{}", std::process::id()));
 const TOPIC: &str = "canary.topic-77aa";
 const NEEDS_ROOT: &str = "only root may inspect a process without core dumps: run these tests as root";
 

@@ -21,20 +21,12 @@ use overlay_core::time::{Millis, Time};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::local_mesh::Mesh;
 use overlay_tests::oap::{Client, LocalClient};
+use overlay_tests::programs::releases;
 use overlay_tests::trust::NODE;
 use overlay_tests::wait::DEADLINE;
 use overlay_tests::{http, programs};
 use overlay_transport::kms::Keys;
 use serde_json::{Value, json};
-
-/// The folder of each release.
-fn releases() -> Result<Vec<PathBuf>> {
-    let folders = fs::read_dir(programs::repository().join("tests/releases"))?;
-    let folders = folders.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
-    let releases: Vec<PathBuf> = folders.into_iter().filter(|folder| folder.is_dir()).collect();
-    ensure!(releases.len() >= 2, "{releases:?}");
-    Ok(releases)
-}
 
 /// Runs a command to its end, and returns its standard output.
 fn run(command: &mut Command) -> Result<String> {
@@ -245,5 +237,26 @@ fn saved_positions_are_read() -> Result<()> {
         let position: Position = text.trim().parse().with_context(|| file.display().to_string())?;
         ensure!(position.to_string() == text.trim(), "{text}: {position}");
     }
+    Ok(())
+}
+
+/// However it was built: the tier `install` runs these tests with what `cargo install` made.
+#[test]
+fn the_allocator_has_its_settings() -> Result<()> {
+    let mut daemon = Command::new(programs::built("overlay-daemon")?);
+    let report = String::from_utf8(daemon.arg("--version").env("MALLOC_CONF", "confirm_conf:true").output()?.stderr)?;
+    for setting in ["narenas:1", "tcache_max:4096", "dirty_decay_ms:5000"] {
+        ensure!(report.contains(&format!("Set conf value: {setting}")), "{report}");
+    }
+    Ok(())
+}
+
+/// The operator recognizes a daemon of the first release by the hash that it reports: that of its own encoding.
+#[test]
+fn the_hash_of_the_first_release_is_known() -> Result<()> {
+    let text = fs::read_to_string(programs::repository().join("tests/releases/6432908/overlay.toml"))?;
+    let config = overlay_core::config::parse_daemon(&text).ok().context("not valid")?;
+    let digest = overlay_core::message::MessageId(overlay_core::gossip::digest(text.as_bytes()));
+    assert_eq!(config.first_release_hash()?, digest.to_string()[..16]);
     Ok(())
 }

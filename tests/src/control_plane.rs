@@ -56,14 +56,27 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Starts a control plane on loopback, in a temporary folder.
     pub fn start() -> Result<Self> {
+        Self::start_on_loopback(false)
+    }
+
+    /// The same, with an API server that lets only those change the owners of an object who may delete it.
+    pub fn start_like_openshift() -> Result<Self> {
+        Self::start_on_loopback(true)
+    }
+
+    fn start_on_loopback(checks_owners: bool) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("overlay-control-plane-").tempdir()?;
-        let mut plane = Self::start_in(folder.path(), Reach::Loopback)?;
+        let mut plane = Self::start_with(folder.path(), Reach::Loopback, checks_owners)?;
         plane.temporary = Some(folder);
         Ok(plane)
     }
 
     /// Starts a control plane in the folder `at`, and waits until the API server and the controllers work.
     pub fn start_in(at: &Path, reach: Reach) -> Result<Self> {
+        Self::start_with(at, reach, false)
+    }
+
+    fn start_with(at: &Path, reach: Reach, checks_owners: bool) -> Result<Self> {
         let programs = Kubernetes::find(reach)?;
         let [etcd_client, etcd_peer, free] = free_ports()?;
         let (address, port) = match reach {
@@ -76,7 +89,7 @@ impl ControlPlane {
         let admin = Identity { url: &url, authority: &authority, folder: at }.client("admin", "system:masters")?;
 
         let etcd = start_etcd(&programs, at, etcd_client, etcd_peer)?;
-        let api_server = start_api_server(&programs, at, etcd_client, reach, port)?;
+        let api_server = start_api_server(&programs, at, etcd_client, reach, port, checks_owners)?;
         let controllers = start_controllers(&programs, at, &admin)?;
         let admin = Kubectl::new(programs.program("kubectl"), admin, at.join("kubectl-cache"));
         let folder = at.to_owned();
@@ -162,7 +175,14 @@ fn start_etcd(programs: &Kubernetes, at: &Path, client: u16, peer: u16) -> Resul
     })
 }
 
-fn start_api_server(programs: &Kubernetes, at: &Path, etcd: u16, reach: Reach, secure: u16) -> Result<Process> {
+fn start_api_server(
+    programs: &Kubernetes,
+    at: &Path,
+    etcd: u16,
+    reach: Reach,
+    secure: u16,
+    checks_owners: bool,
+) -> Result<Process> {
     let service_ranges = match reach {
         Reach::Loopback => format!("{SERVICE_RANGE},{SERVICE_RANGE_IPV6}"),
         Reach::Node(_) => SERVICE_RANGE.to_owned(),
@@ -180,7 +200,10 @@ fn start_api_server(programs: &Kubernetes, at: &Path, etcd: u16, reach: Reach, s
             .arg(flag(at, "service-account-key-file", "service-accounts.pub"))
             .arg(flag(at, "service-account-signing-key-file", "service-accounts.key"));
         match reach {
-            Reach::Loopback => command.args(["--bind-address=127.0.0.1", "--endpoint-reconciler-type=none"]),
+            Reach::Loopback => command
+                .args(["--bind-address=127.0.0.1", "--endpoint-reconciler-type=none"])
+                // As on OpenShift.
+                .args(checks_owners.then_some("--enable-admission-plugins=OwnerReferencesPermissionEnforcement")),
             Reach::Node(address) => command
                 .args(["--bind-address=0.0.0.0", "--enable-admission-plugins=NodeRestriction"])
                 .arg(format!("--advertise-address={address}"))

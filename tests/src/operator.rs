@@ -55,9 +55,7 @@ impl Operator {
         admin.run(&["create", "namespace", NAMESPACE])?;
         let [port] = free_ports()?;
         let port_value = format!("port={port}");
-        let policies = "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy";
-        let options = ["--set", "crd.install=false", "--set", &port_value, "--api-versions", policies];
-        let chart = helm_template(plane, &options)?;
+        let chart = helm_template(plane, &["--set", "crd.install=false", "--set", &port_value])?;
         admin.apply(NAMESPACE, &chart)?;
 
         let deployment = admin.must_get(NAMESPACE, "deployment", "overlay-operator")?;
@@ -174,12 +172,19 @@ impl Operator {
     }
 }
 
-/// Runs `helm template` for the committed chart.
+/// Runs `helm template` for the committed chart, and the version of this control plane.
 pub fn helm_template(plane: &ControlPlane, arguments: &[&str]) -> Result<String> {
     let chart = programs::repository().join("charts/overlay-operator");
     let mut all = vec!["template", RELEASE];
     let chart = chart.to_string_lossy();
-    all.extend([&*chart, "--namespace", NAMESPACE]);
+    let server: Value = serde_json::from_str(&plane.admin().run(&["get", "--raw", "/version"])?)?;
+    all.extend([
+        &*chart,
+        "--namespace",
+        NAMESPACE,
+        "--kube-version",
+        server["gitVersion"].as_str().context("no version")?,
+    ]);
     all.extend(arguments);
     helm(plane, &all)
 }

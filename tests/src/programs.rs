@@ -4,13 +4,22 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::control_plane::Reach;
 
 /// Root folder of the repository.
 pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."))
+}
+
+/// The folder of each release in `tests/releases`.
+pub fn releases() -> Result<Vec<PathBuf>> {
+    let folders = std::fs::read_dir(repository().join("tests/releases"))?;
+    let folders = folders.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    let releases: Vec<PathBuf> = folders.into_iter().filter(|folder| folder.is_dir()).collect();
+    ensure!(releases.len() >= 2, "{releases:?}");
+    Ok(releases)
 }
 
 /// Path of a program of this workspace, such as `overlay-daemon`. It is in the target folder of the running
@@ -40,6 +49,11 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
+    /// Whether `OVERLAY_KUBERNETES=oldest` asks for a control plane of the oldest supported version.
+    pub fn is_oldest() -> bool {
+        env::var_os("OVERLAY_KUBERNETES").is_some_and(|version| version == "oldest")
+    }
+
     /// Runs the build script. It takes more than ten minutes if nothing is cached.
     ///
     /// # Errors
@@ -48,6 +62,7 @@ impl Kubernetes {
         let script = repository().join("tests/kubernetes/build");
         let output = Command::new(&script)
             .arg(match reach {
+                Reach::Loopback if Self::is_oldest() => "oldest",
                 Reach::Loopback => "control-plane",
                 Reach::Node(_) => "cluster",
             })

@@ -12,7 +12,7 @@ use crate::programs::repository;
 
 /// Number of rows in the attack catalogue for each letter. There is no T3.
 const ATTACKS: [(&str, u32); 9] =
-    [("F", 10), ("G", 9), ("Z", 4), ("T", 10), ("S", 6), ("K", 6), ("A", 3), ("M", 1), ("N", 2)];
+    [("F", 10), ("G", 10), ("Z", 4), ("T", 10), ("S", 6), ("K", 6), ("A", 3), ("M", 1), ("N", 2)];
 /// Number of items in the specification for each kind.
 const REQUIREMENTS: [(&str, u32); 5] = [("I-", 11), ("P-", 6), ("C-", 6), ("G-", 10), ("Anti-scope ", 6)];
 /// Macros that make tests of the functions in their arguments.

@@ -15,7 +15,14 @@ use crate::split_selector;
 
 const KEYS: &[u8] =
     br#"{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"rfc8037","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
-/// The only token that was signed with this key.
+/// One of two tokens that were signed with this key, with the claims of version 1.
+const SIGNED_VERSION1: &str = concat!(
+    "eyJhbGciOiJFZERTQSIsImtpZCI6InJmYzgwMzcifQ.",
+    "eyJhdWQiOiJzcGlmZmU6Ly9leGFtcGxlLm9yZy9ucy9hL292ZXJsYXlub2RlL21lc2giLCJzdWIiOiJsb2NhbCIsInRlbmFudHMiOlsiMCJdLCJ0",
+    "b3BpY3MiOlsibmV3cyIsImxvZy4qIl0sImFjdGlvbnMiOlsicHVibGlzaCIsInN1YnNjcmliZSJdLCJuYmYiOjEwMCwiZXhwIjoyMDB9.",
+    "5fnZXHTADlPjycEyX5GJVj9WkQI529RYsD-cGDZJXvWIGBVmWQERYlWk9Xssjm1QXB04_d-4o0R2Dl4dsuGTBQ",
+);
+/// The other one.
 const SIGNED: &str = concat!(
     "eyJhbGciOiJFZERTQSIsImtpZCI6InJmYzgwMzcifQ.",
     "eyJhdWQiOiJzcGlmZmU6Ly9leGFtcGxlLm9yZy9ucy9hL292ZXJsYXlub2RlL21lc2giLCJzdWIiOiJsb2NhbCIsInRlbmFudHMiOlsiMCJdLCJwdWJ",
@@ -44,7 +51,8 @@ fn verifies(token: &[u8]) -> bool {
 }
 
 fn whole(token: &[u8]) {
-    assert_eq!(verifies(token), token == SIGNED.as_bytes(), "an unsigned token verifies");
+    let is_signed = [SIGNED, SIGNED_VERSION1].map(str::as_bytes).contains(&token);
+    assert_eq!(verifies(token), is_signed, "an unsigned token verifies");
 }
 
 /// Another header with the same claims and signature.

@@ -4,6 +4,7 @@ kind: OverlayNode
 metadata:
   name: bad
 spec:
+  replicas: 64
   gossip: {fanout: 63}
   peers:
     static:

@@ -21,6 +21,8 @@ use crate::programs::{self, Kubernetes};
 use crate::wait::{self, Poll};
 
 pub mod footprint;
+pub mod world;
+pub mod applications;
 pub mod image;
 pub mod node;
 pub mod record;

@@ -4,25 +4,29 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use overlay_tests::cluster::Cluster;
-use overlay_tests::http::metric_sum;
-use overlay_tests::kubectl::Kubectl;
-use overlay_tests::programs;
-use overlay_tests::subscriber::Subscriber;
-use overlay_tests::wait::{self, Poll};
 use serde_json::Value;
 
-/// Namespace of the operator.
-pub(crate) const SYSTEM: &str = "overlay-system";
-/// Namespace of the example mesh.
-pub(crate) const APPS: &str = "apps";
+use crate::cluster::Cluster;
+use crate::http::metric_sum;
+use crate::kubectl::Kubectl;
+use crate::programs;
+use crate::subscriber::Subscriber;
+use crate::wait::{self, Poll};
 
-pub(crate) struct World {
-    pub(crate) cluster: Cluster,
+/// Namespace of the operator.
+pub const SYSTEM: &str = "overlay-system";
+/// Namespace of the example mesh.
+pub const APPS: &str = "apps";
+
+/// A node with our images and the namespaces of the tests.
+pub struct World {
+    /// The node.
+    pub cluster: Cluster,
 }
 
 impl World {
-    pub(crate) fn start() -> Result<Self> {
+    /// Starts the node.
+    pub fn start() -> Result<Self> {
         let cluster = Cluster::start("tests")?;
         cluster.load_ours()?;
         let world = Self { cluster };
@@ -32,24 +36,25 @@ impl World {
         Ok(world)
     }
 
-    pub(crate) fn admin(&self) -> &Kubectl {
+    /// kubectl as a cluster administrator.
+    pub fn admin(&self) -> &Kubectl {
         self.cluster.admin()
     }
 
     /// Runs kubectl with arguments separated by spaces.
-    pub(crate) fn kubectl(&self, words: &str) -> Result<String> {
+    pub fn kubectl(&self, words: &str) -> Result<String> {
         self.admin().run(&words.split_whitespace().collect::<Vec<_>>())
     }
 
     /// Creates a namespace that enforces the restricted Pod Security standard.
-    pub(crate) fn restricted_namespace(&self, name: &str) -> Result<()> {
+    pub fn restricted_namespace(&self, name: &str) -> Result<()> {
         self.kubectl(&format!("create namespace {name}"))?;
         self.kubectl(&format!("label namespace {name} pod-security.kubernetes.io/enforce=restricted"))?;
         Ok(())
     }
 
     /// Applies an OverlayNode.
-    pub(crate) fn apply_node(&self, namespace: &str, name: &str, spec: &str) -> Result<()> {
+    pub fn apply_node(&self, namespace: &str, name: &str, spec: &str) -> Result<()> {
         let manifest = format!(
             "{{apiVersion: overlay.rustyonions.io/v1alpha1, kind: OverlayNode, metadata: {{name: {name}}}, spec: {spec}}}"
         );
@@ -57,14 +62,14 @@ impl World {
     }
 
     /// Waits until an OverlayNode is Ready.
-    pub(crate) fn wait_ready(&self, namespace: &str, name: &str) -> Result<()> {
+    pub fn wait_ready(&self, namespace: &str, name: &str) -> Result<()> {
         let limit = format!("--timeout={}s", wait::DEADLINE.as_secs());
         let words = ["wait", "--for=condition=Ready", "-n", namespace, &limit, &format!("overlaynode/{name}")];
         self.admin().run(&words).map(|_| ()).map_err(|error| anyhow!("{error:#}\n{}", self.state(namespace)))
     }
 
     /// Objects, events and logs of a namespace, for the message of a failure.
-    pub(crate) fn state(&self, namespace: &str) -> String {
+    pub fn state(&self, namespace: &str) -> String {
         let look = |words: &str| self.kubectl(words).unwrap_or_else(|error| error.to_string());
         format!(
             "{}\n{}\n{}\n{}",
@@ -76,7 +81,7 @@ impl World {
     }
 
     /// Status, reason and message of a condition of an OverlayNode.
-    pub(crate) fn condition(&self, namespace: &str, name: &str, kind: &str) -> Result<[String; 3]> {
+    pub fn condition(&self, namespace: &str, name: &str, kind: &str) -> Result<[String; 3]> {
         let node = self.admin().must_get(namespace, "overlaynode", name)?;
         let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
         let found = conditions.into_iter().find(|condition| condition["type"] == kind);
@@ -85,7 +90,7 @@ impl World {
     }
 
     /// The pods of an OverlayNode, sorted by name.
-    pub(crate) fn pods(&self, namespace: &str, name: &str) -> Result<Vec<Pod>> {
+    pub fn pods(&self, namespace: &str, name: &str) -> Result<Vec<Pod>> {
         let label = format!("overlay.rustyonions.io/name={name}");
         let text = self.admin().run(&["get", "pods", "-n", namespace, "-l", &label, "-o", "json"])?;
         let list: Value = serde_json::from_str(&text)?;
@@ -95,19 +100,19 @@ impl World {
     }
 
     /// Sends GET to the admin server of a pod, through the API server.
-    pub(crate) fn admin_route(&self, namespace: &str, pod: &str, route: &str) -> Result<String> {
+    pub fn admin_route(&self, namespace: &str, pod: &str, route: &str) -> Result<String> {
         let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}:9600/proxy{route}");
         self.admin().run(&["get", "--raw", &path])
     }
 
     /// The sum of a metric of a pod over its labels.
-    pub(crate) fn metric(&self, namespace: &str, pod: &str, name: &str) -> Result<f64> {
+    pub fn metric(&self, namespace: &str, pod: &str, name: &str) -> Result<f64> {
         let text = self.admin_route(namespace, pod, "/metrics")?;
         metric_sum(&text, name).with_context(|| format!("{pod} has no metric {name}"))
     }
 
     /// The command `kubectl exec -i POD -- overlay-daemon ARGUMENTS`.
-    pub(crate) fn exec(&self, namespace: &str, pod: &str, arguments: &[&str]) -> Command {
+    pub fn exec(&self, namespace: &str, pod: &str, arguments: &[&str]) -> Command {
         let mut command = self.admin().command();
         command.args(["exec", "-i", "-n", namespace, pod, "--", "overlay-daemon"]).args(arguments);
         // Ends the test if the command hangs.
@@ -117,14 +122,14 @@ impl World {
     }
 
     /// Runs `overlay-daemon sub` in a pod.
-    pub(crate) fn subscribe(&self, namespace: &str, pod: &str, arguments: &[&str]) -> Result<Subscriber> {
+    pub fn subscribe(&self, namespace: &str, pod: &str, arguments: &[&str]) -> Result<Subscriber> {
         let mut all = vec!["sub"];
         all.extend(arguments);
         Subscriber::start(self.exec(namespace, pod, &all))
     }
 
     /// Runs `overlay-daemon pub` in a pod. `message` is the file to publish.
-    pub(crate) fn publish(&self, namespace: &str, pod: &str, topic: &str, message: &Path) -> Result<()> {
+    pub fn publish(&self, namespace: &str, pod: &str, topic: &str, message: &Path) -> Result<()> {
         let mut command = self.exec(namespace, pod, &["pub", topic, "--quiet"]);
         let output = command.stdin(std::fs::File::open(message)?).output()?;
         ensure!(output.status.success(), "pub in {pod}: {}", String::from_utf8_lossy(&output.stderr));
@@ -132,23 +137,29 @@ impl World {
     }
 
     /// [`wait::until`]; a failure shows the state of the example's namespace.
-    pub(crate) fn until(&self, what: &str, holds: impl Fn() -> Result<Poll<()>>) -> Result<()> {
+    pub fn until(&self, what: &str, holds: impl Fn() -> Result<Poll<()>>) -> Result<()> {
         wait::until(what, holds).map_err(|error| anyhow!("{error:#}\n{}", self.state(APPS)))
     }
 
     /// Absolute path of a file of the repository.
-    pub(crate) fn file(path: &str) -> String {
+    pub fn file(path: &str) -> String {
         programs::repository().join(path).to_string_lossy().into_owned()
     }
 }
 
 /// The state of a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Pod {
-    pub(crate) name: String,
-    pub(crate) uid: String,
-    pub(crate) restarts: i64,
-    pub(crate) ready: bool,
+pub struct Pod {
+    /// Its name.
+    pub name: String,
+    /// Its UID.
+    pub uid: String,
+    /// The image of its daemon.
+    pub image: String,
+    /// Restarts of its daemon.
+    pub restarts: i64,
+    /// Whether its daemon is ready.
+    pub ready: bool,
 }
 
 impl Pod {
@@ -158,6 +169,7 @@ impl Pod {
         Self {
             name: text(&pod["metadata"]["name"]),
             uid: text(&pod["metadata"]["uid"]),
+            image: text(&pod["spec"]["containers"][0]["image"]),
             restarts: status["restartCount"].as_i64().unwrap_or(0),
             ready: status["ready"] == true,
         }

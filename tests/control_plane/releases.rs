@@ -1,0 +1,113 @@
+//! What earlier releases left in a cluster, and what they find there after a rollback.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use overlay_tests::operator::helm;
+use overlay_tests::programs::{releases, repository};
+use overlay_tests::wait;
+use serde_json::{Value, json};
+
+use crate::world::World;
+
+/// `helm upgrade --reuse-values` puts the values of the earlier chart in the place of today's.
+pub(crate) fn their_values_render_the_same_chart(world: &World) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let chart = folder.path().join("chart");
+    ensure!(
+        Command::new("cp").arg("-r").arg(repository().join("charts/overlay-operator")).arg(&chart).status()?.success()
+    );
+    let render = |version| helm(&world.plane, &["template", "o", &chart.to_string_lossy(), "--kube-version", version]);
+    let today = render("1.37.0")?;
+    ensure!(today.contains("kind: MutatingAdmissionPolicy\n") && !render("1.35.0")?.contains("kind: MutatingAdm"));
+    for release in releases()? {
+        fs::copy(release.join("values.yaml"), chart.join("values.yaml"))?;
+        ensure!(render("1.37.0")? == today, "{}", release.display());
+    }
+    Ok(())
+}
+
+/// Their daemons reject unknown fields in `overlay.toml`, and their operators a status that lacks one.
+pub(crate) fn they_can_read_what_the_operator_writes(world: &World) -> Result<()> {
+    let namespace = "rollback";
+    let node = world.apply_node(namespace, "mesh", "{replicas: 0, gossip: {maxHops: 8}}")?;
+    let warning = world.admin().event(namespace, "OverlayNode", "mesh", "DoubtfulSpec")?;
+    ensure!(warning.contains("maxHops has no effect") && node["status"]["warnings"][0] == warning, "{warning}");
+    let files = &world.admin().must_get(namespace, "configmap", "mesh-config")?["data"];
+    ensure!(files["overlay.toml.v2"].to_string().contains("clients = []"), "today's daemons accept no client: {files}");
+    for release in releases()? {
+        let known = format!("\n{}", fs::read_to_string(release.join("overlay.toml"))?);
+        for (field, _) in files["overlay.toml"].as_str().context("no file")?.lines().filter_map(|l| l.split_once(" = "))
+        {
+            ensure!(known.contains(&format!("\n{field} = ")), "{} doesn't know {field}", release.display());
+        }
+        let stored: Value = serde_json::from_str(&fs::read_to_string(release.join("overlaynode.json"))?)?;
+        for part in ["/status/effective", "/status/effective/limits"] {
+            for field in stored.pointer(part).and_then(Value::as_object).context(part)?.keys() {
+                ensure!(node.pointer(&format!("{part}/{field}")).is_some(), "{} needs {field}", release.display());
+            }
+        }
+        // And the other way round.
+        let name = format!("of-{}", release.file_name().unwrap_or_default().display());
+        world.apply_node(namespace, &name, &stored["spec"].to_string())?;
+        let status = json!([{ "op": "replace", "path": "/status", "value": stored["status"] }]).to_string();
+        world.admin().run(&[
+            "patch",
+            "-n",
+            namespace,
+            "overlaynode",
+            &name,
+            "--subresource=status",
+            "--type=json",
+            "-p",
+            &status,
+        ])?;
+        world.admin().run(&["scale", "-n", namespace, "overlaynode", &name, "--replicas=1"])?;
+        world.settled(namespace, &name)?;
+    }
+    Ok(())
+}
+
+/// The first release created none, so people have their own. A second one would block every drain.
+pub(crate) fn a_budget_of_an_administrator_stays(world: &World) -> Result<()> {
+    let namespace = "budgets";
+    world.namespace(namespace)?;
+    for (mesh, budget, covered, gets_own) in
+        [("a", "a", "a", false), ("b", "mine", "b", false), ("c", "other", "x", true)]
+    {
+        let selector = format!("--selector=overlay.rustyonions.io/name={covered}");
+        world.admin().run(&["create", "pdb", "-n", namespace, budget, &selector, "--min-available=2"])?;
+        world.apply_node(namespace, mesh, "{replicas: 1}")?;
+        assert_eq!(
+            world.settled(namespace, mesh)?.contains_key(&format!("PodDisruptionBudget/{mesh}")),
+            gets_own,
+            "{mesh}"
+        );
+        assert_eq!(world.admin().must_get(namespace, "pdb", budget)?["spec"]["minAvailable"], 2);
+    }
+    Ok(())
+}
+
+pub(crate) fn the_first_is_upgraded_as_a_full_mesh(world: &World) -> Result<()> {
+    let namespace = "full-mesh";
+    let apply = |tag| {
+        world.apply_node(namespace, "mesh", &format!("{{replicas: 4, gossip: {{fanout: 2}}, image: {{tag: {tag}}}}}"))
+    };
+    let peers = || {
+        let files = world.admin().must_get(namespace, "configmap", "mesh-config")?;
+        anyhow::Ok(files["data"]["peers-mesh-0.toml"].to_string().matches("[[peer]]").count())
+    };
+    apply("first")?;
+    world.settled(namespace, "mesh")?;
+    world.mark_ready(namespace, "mesh")?;
+    let token = fs::read_to_string(repository().join("tests/releases/6432908/trust/peer"))?;
+    world.patch(namespace, "secret/mesh-token", &json!({ "stringData": { "peer": token } }))?;
+    apply("today")?;
+    world.node_where(namespace, "mesh", "the first new pod", |node| node["status"]["updatedReplicas"] == 1)?;
+    assert_eq!(peers()?, 3);
+    wait::until_true("the planned peers, after the restart", || {
+        world.mark_ready(namespace, "mesh")?;
+        Ok(peers()? == 2)
+    })
+}

@@ -1,0 +1,96 @@
+# Number of operator pods. One is the leader and does all the work. Another takes over at once when the
+# leader is stopped, and within 20 seconds when it crashes. With more than one replica, the chart also
+# creates a PodDisruptionBudget.
+replicas: 2
+
+# The operator's image. Without tag and digest, the tag is the chart's appVersion. A digest overrides the
+# tag.
+image:
+  repository: ghcr.io/rustyonions/overlay-operator
+  tag: ""
+  digest: ""
+  pullPolicy: IfNotPresent
+
+# The daemons' image, for OverlayNodes that do not set spec.image. A change restarts the pods of these
+# OverlayNodes, one at a time.
+daemonImage:
+  repository: ghcr.io/rustyonions/overlay-daemon
+  tag: ""
+  digest: ""
+  # For OverlayNodes that do not set spec.image.pullPolicy. If it is empty, the kubelet decides.
+  pullPolicy: ""
+
+# Secrets with credentials for the registry of the operator's image. Daemons use spec.imagePullSecrets of
+# their OverlayNode.
+imagePullSecrets: []
+
+# The SPIFFE trust domain of all certificates. Choose it before the first installation: daemons with
+# different trust domains reject each other. See "Change the trust domain" in the chart's README.
+trustDomain: overlay.local
+
+crd:
+  # Install the CustomResourceDefinition of OverlayNode. `helm uninstall` keeps it, so that no OverlayNode
+  # is deleted. Set it to false if you install it yourself with `kubectl apply -f crds/`.
+  install: true
+
+injection:
+  # Let the cluster add the sidecar to new pods with the label overlay.rustyonions.io/sidecar. Needs Kubernetes 1.36;
+  # older clusters get no policy, and `overlay-operator inject` adds it to manifests instead. To turn it off in a hurry,
+  # or in one namespace only, see "Sidecars" in the chart's README.
+  enabled: true
+
+serviceAccount:
+  create: true
+  # Default: the release's full name. Required if create is false.
+  name: ""
+  annotations: {}
+
+rbac:
+  # Create the operator's roles and role bindings.
+  create: true
+  # Also let users with the role view, edit or admin read OverlayNodes, and those with edit or admin change
+  # them.
+  aggregateClusterRoles: true
+
+logging:
+  # error, warn, info, debug or trace
+  level: info
+  # JSON or Text
+  format: JSON
+
+# Port of the operator's HTTP server: /metrics, /healthz, /readyz and /version.
+port: 8080
+
+metrics:
+  service:
+    # Create a Service for /metrics. It is always created if monitoring.enabled is true.
+    create: true
+
+# Resources for the Prometheus operator: a PodMonitor for the daemons of all namespaces, and a
+# ServiceMonitor for the operator. They need the CRDs of monitoring.coreos.com/v1.
+monitoring:
+  enabled: false
+  # Labels by which your Prometheus selects monitors, such as `release: kube-prometheus-stack`.
+  labels: {}
+  # Scrape interval, such as 30s. Default: that of your Prometheus.
+  interval: ""
+
+# Resources of the operator's container.
+resources:
+  requests:
+    cpu: 10m
+    memory: 32Mi
+  limits:
+    memory: 256Mi
+
+nameOverride: ""
+fullnameOverride: ""
+
+# Settings of the operator's pods.
+podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
+nodeSelector: {}
+tolerations: []
+# Default: prefer different nodes for the replicas.
+affinity: {}

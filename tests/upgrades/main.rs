@@ -1,0 +1,114 @@
+//! Charts and programs of the released commits, with today's, on a real node. Each case has a node of its own: both
+//! releases have the same image tag.
+
+mod traffic;
+
+use std::path::PathBuf;
+use std::process::{Command, ExitCode, Stdio};
+
+use anyhow::{Result, ensure};
+use overlay_tests::cases::{self, Case};
+use overlay_tests::cluster::applications;
+use overlay_tests::cluster::world::{APPS, SYSTEM, World};
+use overlay_tests::wait::Poll;
+
+const RELEASE: &str = "overlay-operator";
+const TODAY: &str = env!("CARGO_PKG_VERSION");
+
+/// A released commit.
+struct Release {
+    commit: &'static str,
+    tag: &'static str,
+    has_sidecars: bool,
+    promises_order: bool,
+}
+
+impl Release {
+    fn unordered_tag(&self) -> Option<&str> {
+        (!self.promises_order).then_some(self.tag)
+    }
+}
+
+const FIRST: Release = Release { commit: "6432908", tag: "0.1.0", has_sidecars: false, promises_order: false };
+const SECOND: Release = Release { commit: "d5d25a3", tag: "0.1.0", has_sidecars: true, promises_order: true };
+
+const CASES: &[Case<()>] = &[
+    ("upgrade_and_rollback_6432908", |()| upgrade_and_rollback_lose_nothing(&FIRST)),
+    ("upgrade_and_rollback_d5d25a3", |()| upgrade_and_rollback_lose_nothing(&SECOND)),
+    ("pinned_daemons_6432908", |()| pinned_daemons_work(&FIRST)),
+    ("pinned_daemons_d5d25a3", |()| pinned_daemons_work(&SECOND)),
+];
+
+fn main() -> ExitCode {
+    cases::run(|| Ok(()), CASES)
+}
+
+/// Starts a node that has the images of `release` too. Returns it with the folder of the release's source.
+fn start(release: &Release) -> Result<(World, String)> {
+    let built =
+        Command::new(World::file("tests/releases/build")).arg(release.commit).stderr(Stdio::inherit()).output()?;
+    ensure!(built.status.success(), "{} cannot be built: see above", release.commit);
+    let folder = PathBuf::from(String::from_utf8(built.stdout)?.trim());
+    let world = World::start()?;
+    for program in ["overlay-operator", "overlay-daemon"] {
+        world.cluster.load(&format!("ghcr.io/rustyonions/{program}:{}", release.tag), &[folder.join(program)])?;
+    }
+    Ok((world, folder.join("source").display().to_string()))
+}
+
+fn helm(world: &World, arguments: &[&str]) -> Result<()> {
+    world.cluster.helm(&[arguments, &["--namespace", SYSTEM, "--wait"]].concat()).map(drop)
+}
+
+/// Waits until all three daemons have the image with this tag, and the mesh is ready.
+fn wait_for_version(world: &World, tag: &str) -> Result<()> {
+    world.until(&format!("daemons of version {tag}"), || {
+        let images = "jsonpath={.items[*].spec.containers[0].image}";
+        let images = world.kubectl(&format!("get pods -n {APPS} -l overlay.rustyonions.io/name=mesh -o {images}"))?;
+        Ok(if images.matches(tag).count() == 3 { Poll::Ready(()) } else { Poll::Pending(images) })
+    })?;
+    world.wait_ready(APPS, "mesh")
+}
+
+fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
+    let (world, source) = &start(release)?;
+    helm(world, &["install", RELEASE, &format!("{source}/charts/overlay-operator")])?;
+    world.admin().run(&["apply", "-n", APPS, "-f", &format!("{source}/deploy/examples/mesh.yaml")])?;
+    wait_for_version(world, release.tag)?;
+    if release.has_sidecars {
+        applications::start_all(world)?;
+        // Its daemons evict after two minutes.
+        world.until("the logs to be full", || {
+            let pod =
+                |words: &str| world.kubectl(&format!("logs -n {APPS} {} -c app {words}", applications::PUBLISHERS[0]));
+            let (first, recent) = (pod("--limit-bytes=30").ok(), pod("--limit-bytes=30 --since=125s").ok());
+            let is_full = first.as_ref().is_some_and(|first| first.len() >= 30) && recent.is_some() && first != recent;
+            Ok(if is_full { Poll::Ready(()) } else { Poll::Pending(String::new()) })
+        })?;
+    }
+    traffic::during(world, release.unordered_tag(), || {
+        helm(world, &["upgrade", RELEASE, &World::file("charts/overlay-operator"), "--reuse-values"])?;
+        wait_for_version(world, TODAY)?;
+        // Not after the rollback: a daemon of d5d25a3 that has just started reports gaps that aren't there.
+        if release.has_sidecars {
+            applications::check_gaps(world)?;
+        }
+        helm(world, &["rollback", RELEASE])?;
+        wait_for_version(world, release.tag)
+    })?;
+    if release.has_sidecars { applications::check_messages(world) } else { Ok(()) }
+}
+
+/// Today's operator creates the mesh, so nothing but its daemons tells which release they are.
+fn pinned_daemons_work(release: &Release) -> Result<()> {
+    let (world, _) = &start(release)?;
+    helm(world, &["install", RELEASE, &World::file("charts/overlay-operator")])?;
+    let spec = |fanout| format!("{{image: {{tag: {}}}, gossip: {{maxHops: 8, fanout: {fanout}}}}}", release.tag);
+    world.apply_node(APPS, "mesh", &spec(6))?;
+    wait_for_version(world, release.tag)?;
+    traffic::wait_until_connected(world)?;
+    traffic::during(world, release.unordered_tag(), || {
+        world.apply_node(APPS, "mesh", &spec(4))?;
+        world.wait_ready(APPS, "mesh")
+    })
+}

@@ -302,7 +302,7 @@ mod tests {
         }
     }
 
-    /// The risk: QUIC handshakes delay messages by up to a millisecond. The defence: they have their own threads too.
+    /// On the threads of sessions, they would delay messages by up to a millisecond.
     #[tokio::test]
     async fn quic_handshakes_do_not_need_the_runtime_of_sessions() {
         let idle_runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

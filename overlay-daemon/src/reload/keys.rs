@@ -81,7 +81,7 @@ mod tests {
     use super::*;
     use overlay_transport::testing::{KeyVolume, LeafOptions, TestCa, TokenIssuer};
 
-    /// The risk: a broken key file is counted twice a second. The defence: it is counted once for each change.
+    /// A broken file is counted once for each change, not each time that it is read.
     #[tokio::test(start_paused = true)]
     async fn replaced_files_are_loaded_at_the_next_tick_or_on_request() {
         let (ca, issuer) = (TestCa::new(), TokenIssuer::new());

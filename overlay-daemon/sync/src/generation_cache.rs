@@ -84,8 +84,6 @@ mod tests {
         assert_eq!((cache.get(2, &'a', 0), cache.get(2, &'b', 0)), (None, Some(3)), "there is room for one value");
     }
 
-    /// The risk: verified tokens with many topics are cached without a bound in bytes. The defence: the cache holds
-    /// 1,024 tokens of at most 1 KiB, for 20 s after their last use.
     #[test]
     fn unused_values_are_evicted() {
         let cache = GenerationCache::new(NonZeroUsize::MIN.saturating_add(2));

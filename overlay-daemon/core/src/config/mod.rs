@@ -31,7 +31,7 @@ pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCA
 
 /// A daemon reads the file that has this after the name of its `overlay.toml` instead, if there is one. Daemons of
 /// version 0.1 don't, and reject fields that they don't know: so one folder can serve both.
-pub const NEWER_FILE_SUFFIX: &str = ".v2";
+pub const NEWER_FILE_SUFFIX: &str = ".since-0.2";
 
 /// The size of a daemon, which sets the defaults of its limits. Both profiles behave the same (P-3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

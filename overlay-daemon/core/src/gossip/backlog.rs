@@ -1,4 +1,4 @@
-//! History over links without log pages: to and from daemons whose records have version 2.
+//! History over links without log pages: to and from daemons whose records have version 1 or 2.
 //!
 //! There, a daemon that starts asks for each message, the oldest first. In a busy mesh it chases what its neighbours
 //! are just evicting, while new messages wait for minutes. So only the recent part of a busy log crosses such a link:

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::links::LinkId;
+use super::links::{LinkId, LinkSet};
 use super::log::{Entry, Seen};
 use super::{Engine, LinkOutboxes};
 use crate::identity::{Incarnation, TenantId};
@@ -16,11 +16,13 @@ use crate::record::version1::{Received, sequence};
 use crate::status::Reason;
 use crate::time::{Millis, Time};
 
-/// Messages from so long before a daemon started, or before a link was up, still count as new. Version 1 has no ages,
+/// Messages from so long before a daemon started still count as new. Version 1 has no ages,
 /// only times of wall clocks, and those may differ.
 const MARGIN_MS: u64 = 5_000;
 /// How long messages wait for an earlier one. A new link announces all that it holds first, and that is asked for first.
 const MAX_WAIT_MS: u64 = 5_000;
+/// The same while nothing is known of a daemon. It may hold no earlier message any more.
+const FIRST_WAIT_MS: u64 = 1_000;
 /// Daemons whose numbers are followed. Messages of further ones are delivered as they come.
 const MAX_ORIGINS: usize = 256;
 /// Bytes of the messages that wait. Beyond it, they are delivered.
@@ -40,24 +42,22 @@ struct Sequence {
 #[derive(Debug)]
 pub(super) struct Bridge {
     started_at: Millis,
-    /// When each link was up.
-    links: BTreeMap<LinkId, Millis>,
+    links: LinkSet,
     sequences: BTreeMap<Incarnation, Sequence>,
     bytes: u64,
 }
 
 impl Bridge {
     pub(super) fn new(now: Millis) -> Self {
-        Self { started_at: now, links: BTreeMap::new(), sequences: BTreeMap::new(), bytes: 0 }
+        Self { started_at: now, links: LinkSet::default(), sequences: BTreeMap::new(), bytes: 0 }
     }
 
     pub(super) fn remove_link(&mut self, link: LinkId) {
-        self.links.remove(&link);
+        self.links.remove(link);
     }
 
-    /// For a link of version 1, the time from which on it is pushed every message.
-    pub(super) fn pushes_since(&self, link: LinkId) -> Option<Millis> {
-        self.links.get(&link).map(|up_at| up_at.before(MARGIN_MS))
+    pub(super) fn has_link(&self, link: LinkId) -> bool {
+        self.links.contains(link)
     }
 
     fn sequence_of(&mut self, envelope: &Envelope) -> Option<(&mut Sequence, u64)> {
@@ -85,7 +85,7 @@ impl Bridge {
             return Some(entry);
         }
         sequence.waiting.insert(number, entry);
-        sequence.due_at.get_or_insert(now.after(MAX_WAIT_MS));
+        sequence.due_at.get_or_insert(now.after(if sequence.last == 0 { FIRST_WAIT_MS } else { MAX_WAIT_MS }));
         self.bytes += bytes;
         None
     }
@@ -97,8 +97,11 @@ impl Bridge {
             let Some(first) = sequence.waiting.keys().next() else { continue };
             let gives_up = first - 1 > sequence.last && (is_full || sequence.due_at.is_some_and(|at| at <= now));
             while let Some(next) = sequence.waiting.first_entry().filter(|e| gives_up || e.key() - 1 <= sequence.last) {
-                sequence.last = sequence.last.max(*next.key());
-                due.push(next.remove());
+                let (number, mut entry) = next.remove_entry();
+                // The topics of the missing ones aren't known: the gap is reported on that of this one.
+                entry.missed = if sequence.last == 0 { 0 } else { (number - 1).saturating_sub(sequence.last) };
+                sequence.last = sequence.last.max(number);
+                due.push(entry);
                 sequence.due_at = (!sequence.waiting.is_empty()).then(|| now.after(MAX_WAIT_MS));
             }
         }
@@ -117,8 +120,9 @@ impl Bridge {
 
 impl Engine {
     /// The link that has just come up leads to a daemon of version 1.
-    pub fn handle_version1_link(&mut self, link: LinkId, now: Millis) {
-        self.bridge.links.insert(link, now);
+    pub fn handle_version1_link(&mut self, link: LinkId) {
+        self.bridge.links.insert(link);
+        self.links.hear_all(link); // it never says so
     }
 
     /// A record came from such a link.
@@ -133,14 +137,17 @@ impl Engine {
         Time { now, unix_ms }: Time,
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
+        let mut was_asked = false;
         if let Received::Message { id, .. } = received {
             self.missing.handle_activity(link, now);
-            self.handle_answer((tenant, *id), link, now);
+            was_asked = self.handle_answer((tenant, *id), link, now).1.is_some();
             self.log.remember(*id, Seen::Stale, now); // so that it isn't asked for again
         }
         let Some(record) = received.record() else { return Ok(()) };
         if let Record::Message { origin, envelope, .. } | Record::Begin { origin, envelope } = record
             && unix_ms.saturating_sub(origin.time_ms) > now.since(self.bridge.started_at) + MARGIN_MS
+            // A pushed message with a new number is new, whatever its daemon's clock says.
+            && (was_asked || self.bridge.sequence_of(envelope).is_some_and(|(sequence, number)| number <= sequence.last))
         {
             self.bridge.pass_over(envelope, now);
             return Ok(());

@@ -205,11 +205,8 @@ impl Engine {
     pub fn awaits_history(&self, since: Millis, now: Millis) -> bool {
         let history = &self.history;
         let has_time = history.waits_until.is_none_or(|until| now < until);
-        // Daemons of version 1 never say that they have told all.
-        let may_ask =
-            self.links.all().is_empty() || self.links.iter().any(|link| self.bridge.pushes_since(link).is_none());
         let lacks_some = history.begun_at.is_none() || self.log.complete_since() >= since;
-        history.stage != Stage::Done && !history.is_comparing() && has_time && may_ask && lacks_some
+        history.stage != Stage::Done && !history.is_comparing() && has_time && lacks_some
     }
 
     /// Whether this daemon has just started, and can't serve new messages or subscriptions that resume yet.

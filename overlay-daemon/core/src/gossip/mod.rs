@@ -426,7 +426,7 @@ impl Engine {
                 continue;
             }
             let follows = matches!(before, Some(Seen::Logged { .. }));
-            entry.missed = self.order.handle_delivery(&entry.message, self.log.end(), follows, now);
+            entry.missed = entry.missed.max(self.order.handle_delivery(&entry.message, self.log.end(), follows, now));
             if before.is_none() && number > 1 {
                 self.log.remember(previous, Seen::Stale, now); // from now on it would be out of order
             }

@@ -85,9 +85,9 @@ impl Engine {
                 continue;
             }
             let start = self.links.cursor(link).max(self.log.start());
-            let reached = match self.bridge.pushes_since(link) {
-                Some(since) => self.push_logged(link, start, since, out),
-                None => self.announce_to(link, start, now, out),
+            let reached = match self.bridge.has_link(link) {
+                true => self.push_logged(link, start, self.backlog.tells_since(link), out),
+                false => self.announce_to(link, start, now, out),
             };
             self.links.set_cursor(link, reached);
             if reached < self.log.end() {

@@ -160,7 +160,7 @@ impl Node {
             self.has_free_link(index).then(|| self.engine.handle_link_up(daemon.incarnation, has_log_pages, time.now));
         let Some(link) = link.flatten() else { return self.sessions.close(id, Some(Reason::Quota)) };
         if daemon.records < ENVELOPES_SINCE {
-            self.engine.handle_version1_link(link, time.now);
+            self.engine.handle_version1_link(link);
         }
         self.sessions.add_link(link, id, self.config.gossip.burst_frames, time.now);
         self.peering.awaited.remove(&index);

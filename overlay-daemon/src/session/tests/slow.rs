@@ -200,9 +200,6 @@ async fn s5_the_last_frames_arrive_although_the_client_still_sends() {
 
 /// The rest of an invalid frame is discarded. Unread data would reset the connection, and the response would
 /// be lost.
-///
-/// The risk: the answer to an oversized frame is lost, because unread bytes reset the connection. The defence: the rest
-/// of the frame is read and discarded, up to 1 MiB.
 #[tokio::test(start_paused = true)]
 async fn f1_the_response_to_an_invalid_frame_arrives() {
     let mut harness = Harness::new(CONFIG);

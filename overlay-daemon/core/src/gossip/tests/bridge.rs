@@ -19,13 +19,19 @@ struct Bridged {
 impl Bridged {
     fn new() -> Self {
         let (mut engine, links) = engine(1);
-        engine.handle_version1_link(links[0], Millis(0));
+        engine.handle_version1_link(links[0]);
         Self { engine, link: links[0], out: RecordedOutbox::default(), now: Millis(0) }
     }
 
     fn receive(&mut self, record: &Received) {
         let time = Time { now: self.now, unix_ms: START + self.now.0 };
         self.engine.handle_version1_record(self.link, TENANT, record, time, &mut self.out).unwrap();
+    }
+
+    fn announce(&mut self, message: &Received) -> MessageId {
+        let Received::Message { id, .. } = message else { panic!("no message") };
+        self.receive(&Received::decode([&[4], &id.0[..]].concat().into(), TENANT).unwrap());
+        *id
     }
 
     /// Lets time pass, and returns the numbers of what was delivered.
@@ -51,9 +57,8 @@ fn old_message(number: u64, time_ms: u64) -> Received {
 #[test]
 fn what_it_only_announces_is_asked_for_and_delivered_in_order() {
     let (mut bridged, second) = (Bridged::new(), old_message(2, START));
-    let Received::Message { id, .. } = second else { panic!("no message") };
     bridged.receive(&old_message(1, START));
-    bridged.receive(&Received::decode([&[4], &id.0[..]].concat().into(), TENANT).unwrap());
+    let id = bridged.announce(&second);
     bridged.receive(&old_message(3, START));
     assert_eq!(bridged.run(1_000), [1]);
     assert!(bridged.out.0.iter().any(|(.., record)| *record == Record::Graft { id, chunks: 0 }));
@@ -65,11 +70,16 @@ fn what_it_only_announces_is_asked_for_and_delivered_in_order() {
 #[test]
 fn its_history_is_not_delivered_and_no_message_waits_for_ever() {
     let mut bridged = Bridged::new();
+    let history = old_message(90, START - 60_000);
+    bridged.announce(&history);
+    bridged.run(1_000);
     bridged.receive(&old_message(91, START));
-    bridged.receive(&old_message(90, START - 60_000));
+    bridged.receive(&history);
+    bridged.receive(&old_message(80, START - 70_000));
     bridged.receive(&old_message(93, START));
     assert_eq!(bridged.run(0), [91]);
     assert_eq!((bridged.run(10_000), bridged.engine.bridge.bytes()), (vec![93], 0));
+    assert_eq!(bridged.engine.logged(bridged.engine.log_range().end - 1).unwrap().missed, 1);
 }
 
 #[test]
@@ -79,8 +89,9 @@ fn it_is_pushed_what_it_missed_while_its_link_was_down() {
     let time = Time { now: Millis(0), unix_ms: START };
     bridged.engine.publish(TENANT, (*envelope).clone(), payload, time, &mut RecordedOutbox::default()).unwrap();
     bridged.engine.handle_link_down(bridged.link, &mut bridged.out);
-    let link = bridged.engine.handle_link_up(Incarnation(10), false, Millis(0)).unwrap();
-    bridged.engine.handle_version1_link(link, Millis(0));
+    bridged.run(40_000);
+    let link = bridged.engine.handle_link_up(Incarnation(10), false, bridged.now).unwrap();
+    bridged.engine.handle_version1_link(link);
     bridged.run(1_000);
     assert!(matches!(bridged.out.0[..], [(_, _, Record::Message { .. })]), "{:?}", bridged.out.0);
 }

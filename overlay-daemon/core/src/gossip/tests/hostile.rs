@@ -148,9 +148,6 @@ fn g5_every_link_is_asked_before_a_message_is_given_up() {
 
 /// G5: a link that always answers late announces a message first, and doesn't send it. The other link
 /// that has it is asked within the time that a later message waits.
-///
-/// The risk: a peer that answers slowly announces a message first, and no other peer is requested for 5 s. The defence:
-/// if another peer has the message, each answer may take 500 ms.
 #[test]
 fn g5_a_slow_link_does_not_delay_the_others() {
     let (mut engine, links) = engine(2);
@@ -208,9 +205,6 @@ fn g3_messages_that_must_wait_are_rarely_checked() {
 
 /// G3: a link that asks for the same message a thousand times is sent it three times, chunked or not.
 /// After a while it may ask again.
-///
-/// The risk: the same GRAFT is answered a thousand times. The defence: it is answered three times in 5 s, for each peer
-/// and message.
 #[test]
 fn g3_repeated_grafts_are_answered_three_times() {
     for payload in [Bytes::from_static(b"small"), Bytes::from(vec![7; 200_000])] {

@@ -6,9 +6,6 @@ use crate::message::{Envelope, MessageId, Origin, PublisherId};
 
 /// M1: subscriptions take memory. Sessions open as many streams as they may, each with the longest
 /// topics. They are rejected once the budget is used up, and ended streams release their memory.
-///
-/// The risk: subscriptions take megabytes of memory that are not counted, and ending their session is slow. The
-/// defence: START reserves memory, or gets 503; subscribers are indexed by topic.
 #[test]
 fn m1_subscriptions_count_against_the_memory_budget() {
     let mut sim = Sim::with(1, |config| {
@@ -169,8 +166,6 @@ fn f7_slow_uploads_leave_quota_for_others() {
 
 /// F8: the name in a stranger's HELLO is kept while its session lives, in case it becomes a peer. So
 /// its length is limited.
-///
-/// The risk: the daemon keeps a name of 16 KiB from HELLO for each session. The defence: names have at most 63 bytes.
 #[test]
 fn f8_daemon_names_are_bounded() {
     let mut sim = Sim::new(1);

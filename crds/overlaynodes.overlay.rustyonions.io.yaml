@@ -4566,6 +4566,11 @@ spec:
                 description: The generation of the spec that this status describes.
                 format: int64
                 type: integer
+              oldestDaemon:
+                description: >-
+                  The oldest release among the daemons that run. The operator writes their files
+                  and tokens for it.
+                type: string
               readyReplicas:
                 default: 0
                 description: Number of daemon pods that are ready.

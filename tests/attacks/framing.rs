@@ -39,8 +39,7 @@ const MEBIBYTE_HEADER: [u8; 38] = {
     header
 };
 
-/// The risk: the log span of each session takes 330 bytes that are never released. The defence: spans exist only at
-/// level `debug`.
+/// Sessions have log spans only at level `debug`: each takes 330 bytes that are never released.
 fn f1_claimed_lengths_are_not_allocated(profile: Profile) -> Result<()> {
     let target = target_with_room(profile)?;
     stall_after_headers(target, scale(1_000, 10_000), |target| LocalClient::local(&target.socket()))
@@ -135,9 +134,6 @@ fn flood(client: LocalClient, mut frames: impl FnMut(u64) -> Vec<Frame>) -> Resu
 }
 
 /// F6, I-5: a session that sends nothing but empty frames is throttled and then closed.
-///
-/// The risk: a session that is being closed is still read at full speed. The defence: at most 1 MiB more is read, and
-/// discarded.
 fn f6_a_flood_of_empty_frames_ends_the_session(profile: Profile) -> Result<()> {
     let empty = |flags, corr_id| Frame::new(flags, AppProto::CONTROL, TenantId(0), corr_id, Bytes::new());
     let target = Target::start(profile, |_| {})?;

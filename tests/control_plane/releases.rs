@@ -6,7 +6,6 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use overlay_tests::operator::helm;
 use overlay_tests::programs::{releases, repository};
-use overlay_tests::wait;
 use serde_json::{Value, json};
 
 use crate::world::World;
@@ -35,7 +34,10 @@ pub(crate) fn they_can_read_what_the_operator_writes(world: &World) -> Result<()
     let warning = world.admin().event(namespace, "OverlayNode", "mesh", "DoubtfulSpec")?;
     ensure!(warning.contains("maxHops has no effect") && node["status"]["warnings"][0] == warning, "{warning}");
     let files = &world.admin().must_get(namespace, "configmap", "mesh-config")?["data"];
-    ensure!(files["overlay.toml.v2"].to_string().contains("clients = []"), "today's daemons accept no client: {files}");
+    ensure!(
+        files["overlay.toml.since-0.2"].to_string().contains("clients = []"),
+        "today's daemons accept no client: {files}"
+    );
     for release in releases()? {
         let known = format!("\n{}", fs::read_to_string(release.join("overlay.toml"))?);
         for (field, _) in files["overlay.toml"].as_str().context("no file")?.lines().filter_map(|l| l.split_once(" = "))
@@ -100,14 +102,23 @@ pub(crate) fn the_first_is_upgraded_as_a_full_mesh(world: &World) -> Result<()> 
     };
     apply("first")?;
     world.settled(namespace, "mesh")?;
-    world.mark_ready(namespace, "mesh")?;
     let token = fs::read_to_string(repository().join("tests/releases/6432908/trust/peer"))?;
     world.patch(namespace, "secret/mesh-token", &json!({ "stringData": { "peer": token } }))?;
     apply("today")?;
-    world.node_where(namespace, "mesh", "the first new pod", |node| node["status"]["updatedReplicas"] == 1)?;
     assert_eq!(peers()?, 3);
-    wait::until_true("the planned peers, after the restart", || {
-        world.mark_ready(namespace, "mesh")?;
-        Ok(peers()? == 2)
-    })
+    // No daemon runs here that could say so.
+    let upgraded = r#"{"status":{"oldestDaemon":">=0.2.0"}}"#;
+    world.admin().run(&[
+        "patch",
+        "-n",
+        namespace,
+        "overlaynode/mesh",
+        "--subresource=status",
+        "--type=merge",
+        "-p",
+        upgraded,
+    ])?;
+    apply("tomorrow")?;
+    assert_eq!(peers()?, 2);
+    Ok(())
 }

@@ -11,6 +11,7 @@ use std::{fs, thread};
 use anyhow::{Context, Result, anyhow, ensure};
 use overlay_tests::cluster::world::{APPS, Pod, World};
 use overlay_tests::wait::{self, Poll};
+use rustix::process::{Pid, Signal, kill_process};
 
 const PODS: [&str; 3] = ["mesh-0", "mesh-1", "mesh-2"];
 const TOPIC: &str = "upgrade";
@@ -103,7 +104,7 @@ fn run(world: &World, pod: &'static str, Pod { uid, image, .. }: &Pod, state: &M
     let errors = output.with_extension("errors");
     let mut subscribe = world.exec(APPS, pod, &["sub", TOPIC]);
     subscribe.stdin(Stdio::null()).stdout(fs::File::create(&output)?).stderr(fs::File::create(&errors)?);
-    let subscriber = subscribe.spawn()?;
+    let mut subscriber = subscribe.spawn()?;
     wait::until_true("a subscription", || Ok(fs::read_to_string(&errors)?.contains("subscribed")))?;
     let index = {
         let mut state = lock(state);
@@ -123,11 +124,15 @@ fn run(world: &World, pod: &'static str, Pod { uid, image, .. }: &Pod, state: &M
         thread::park_timeout(PACE);
     }
     lock(state).runs[index].is_over = true;
+    // The subscriber ends with its daemon.
+    wait::until_true("the pod to end", || Ok(subscriber.try_wait()?.is_some() || lock(state).is_stopping))?;
     [publisher, subscriber].into_iter().try_for_each(stop)
 }
 
 fn stop(mut child: Child) -> Result<()> {
-    rustix::process::kill_process(rustix::process::Pid::from_child(&child), rustix::process::Signal::TERM)?;
+    if child.try_wait()?.is_none() {
+        kill_process(Pid::from_child(&child), Signal::TERM)?;
+    }
     Ok(child.wait().map(drop)?)
 }
 
@@ -143,14 +148,17 @@ fn check(runs: &[Run], unordered: Option<&str>) -> Result<Poll<()>> {
         for (publisher, source) in runs.iter().enumerate() {
             let who = format!("run {index} in {} from run {publisher} in {}", run.pod, source.pod);
             let mut numbers = received.remove(&publisher).unwrap_or_default();
+            let mut last = run.until.get(publisher).copied();
             if unordered.is_some_and(|tag| run.image.ends_with(tag)) {
                 numbers.sort_unstable();
+            } else {
+                last = last.max(numbers.last().copied());
             }
             let wrong = numbers.windows(2).find(|pair| pair[1] <= pair[0]);
             faults.extend(wrong.map(|pair| format!("{who}: repeated or reordered: {pair:?}")));
             // One more may have been under way when the subscriber began.
             let first = run.from.get(publisher).map_or(1, |accepted| accepted + 2);
-            let mut due = first..=run.until.get(publisher).copied().unwrap_or(0);
+            let mut due = first..=last.unwrap_or(0);
             if let Some(lost) = due.find(|number| !numbers.contains(number)) {
                 let fault = format!("{who}: lacks {lost} of {first} to {}", due.end());
                 if run.is_over { faults.push(fault) } else { pending = Some(fault) }

@@ -38,7 +38,7 @@ pub use readiness::{Drain, Readiness};
 pub use security::{Auth, CertificateSource, KeyExchange, Tls};
 pub use size::Size;
 pub use spec::{OverlayNode, OverlayNodeSpec, Profile};
-pub use status::{Effective, EffectiveLimits, OverlayNodeStatus, SidecarStatus, TlsSource, TlsStatus};
+pub use status::{Effective, EffectiveLimits, OverlayNodeStatus, Release, SidecarStatus, TlsSource, TlsStatus};
 pub use transports::{Quic, Tcp, Tor, TorTimeouts, Transports};
 
 /// The API group.

@@ -34,6 +34,10 @@ pub struct OverlayNodeStatus {
     /// say what is wrong; kubectl get shows them.
     #[schemars(schema_with = "conditions")]
     pub conditions: Vec<Condition>,
+    /// The oldest release among the daemons that run. The operator writes their files and tokens for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub oldest_daemon: Option<Release>,
     /// Settings of the spec that are applied, but probably not what was meant.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -46,6 +50,20 @@ pub struct OverlayNodeStatus {
     /// The sidecar of applications, with spec.sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sidecar: Option<SidecarStatus>,
+}
+
+/// The release of a daemon. The first two have the same version, and are named by their commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Release {
+    /// Reads only tokens of version 1, and rejects `overlay.clients`.
+    #[serde(rename = "0.1.0+6432908")]
+    First,
+    /// Reads only tokens of version 2, and accepts every client without `overlay.clients`.
+    #[serde(rename = "0.1.0+d5d25a3")]
+    Second,
+    /// Version 0.2 or later.
+    #[serde(rename = ">=0.2.0", other)]
+    Later,
 }
 
 /// The settings in use, whether set in the spec or by default.

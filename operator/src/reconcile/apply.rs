@@ -50,6 +50,8 @@ pub(super) async fn apply_changes(
             kind => reader.caches.object(kind, namespace, &object.name),
         })
         .collect();
+    // The counts must be those of the StatefulSet that is compared.
+    desired.iter().zip(&cached).for_each(|(object, cached)| count_pods(node, object.kind, cached.as_ref(), pods));
     if diff(desired, &cached, owner).is_ok_and(|changed| changed.is_empty()) {
         return Ok(());
     }

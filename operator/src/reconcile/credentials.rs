@@ -42,8 +42,6 @@ pub(super) struct Subject<'a> {
 pub(super) struct ValidCredentials {
     /// The contents of the Secrets.
     pub credentials: Credentials,
-    /// The version of the tokens for daemons that read only one.
-    pub token_version: u16,
     /// When the first of them is due for renewal.
     pub renew_at: SystemTime,
     /// When the certificate expires that the pods share, if they do.
@@ -90,7 +88,6 @@ pub(super) fn reuse_or_issue(
     let due = clients.iter().map(|client| client.renew_at).chain(certificate_due);
     let issued = |is_issued: fn(&ValidClient) -> bool| clients.iter().filter(|client| is_issued(client)).count() as u64;
     Ok(ValidCredentials {
-        token_version: version,
         renew_at: due.fold(tokens.pair.renew_at, SystemTime::min),
         not_after: certificate.as_ref().map(|certificate| certificate.not_after),
         issued_certificates: u64::from(issued_certificate) + issued(|client| client.issued_certificate),

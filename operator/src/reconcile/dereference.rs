@@ -55,12 +55,12 @@ pub(super) struct Existing {
 }
 
 impl Existing {
-    /// A field of the stored `overlay.toml`. The rest of that file need not be valid: another version may
+    /// A field in `[overlay]` of the stored `overlay.toml`. The rest of that file need not be valid: another version may
     /// have written it.
     #[must_use]
-    pub(super) fn stored_setting<T: DeserializeOwned>(&self, section: &str, field: &str) -> Option<T> {
+    pub(super) fn stored_setting<T: DeserializeOwned>(&self, field: &str) -> Option<T> {
         let file: toml::Table = self.config_map.as_ref()?.data.as_ref()?.get(names::CONFIG_FILE)?.parse().ok()?;
-        file.get(section)?.get(field)?.clone().try_into().ok()
+        file.get("overlay")?.get(field)?.clone().try_into().ok()
     }
 }
 

@@ -1,63 +1,58 @@
-//! Daemons of version 0.1, which run during an upgrade and wherever an image is pinned.
+//! What daemons of version 0.1 need. They run during an upgrade, and wherever an image is pinned.
 //!
-//! Two releases have that version, and an image's name doesn't tell them apart:
-//!
-//! | Release | Tokens | `overlay.clients` |
-//! | --- | --- | --- |
-//! | first (6432908) | version 1 only | is an error |
-//! | second (d5d25a3) | version 2 only | is needed to shut out a removed client |
+//! An image's name doesn't tell its [`Release`]. So `rollout` asks the daemons, and the status keeps the answer.
 
 use overlay_core::config::{DaemonConfig, MAX_PEERS, bounds};
 
 use super::credentials::stored_token_version;
-use super::dereference::{Existing, PodCounts};
+use super::dereference::Existing;
 use super::problem::Reason;
-use crate::api::OverlayNode;
+use crate::api::{OverlayNode, Release};
 use crate::build::names;
 
-/// The release of a running daemon.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Release {
-    First,
-    Second,
-    /// Version 0.2 or later.
-    Later,
-}
-
-impl Release {
-    /// The only version of tokens that it reads. None if it reads all.
-    #[must_use]
-    pub(super) fn token_version(self) -> Option<u16> {
-        match self {
-            Self::First => Some(1),
-            Self::Second => Some(2),
-            Self::Later => None,
-        }
+/// The oldest release that runs. Until a daemon has answered, what an earlier operator left behind decides.
+#[must_use]
+pub(super) fn oldest(node: &OverlayNode, existing: &Existing) -> Release {
+    let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
+    // Pinned daemons of the first release do that on the file that the second one's operator wrote.
+    let is_crashing = conditions.any(|condition| condition.reason == Reason::CrashLooping.as_str());
+    match node.status.as_ref().and_then(|status| status.oldest_daemon) {
+        Some(release) => release,
+        None if stored_token_version(&existing.secrets) == Some(1) => Release::First,
+        None if existing.stored_setting::<Vec<String>>("clients").is_some() && !is_crashing => Release::Second,
+        None => Release::Later,
     }
 }
 
-/// Their `overlay.toml`. An empty list of clients is left out, unless the daemons have a list already and run with it.
+/// The only version of tokens that `release` reads. None if it reads all.
 #[must_use]
-pub(super) fn config(node: &OverlayNode, existing: &Existing, config: &DaemonConfig) -> DaemonConfig {
-    let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
-    let is_crashing = conditions.any(|condition| condition.reason == Reason::CrashLooping.as_str());
-    let is_list_read = existing.stored_setting::<Vec<String>>("overlay", "clients").is_some() && !is_crashing;
+pub(super) fn token_version(release: Release) -> Option<u16> {
+    match release {
+        Release::First => Some(1),
+        Release::Second => Some(2),
+        Release::Later => None,
+    }
+}
+
+/// Their `overlay.toml`. While none of them runs, an empty list of clients is left out, so that either can start.
+#[must_use]
+pub(super) fn config(oldest: Release, config: &DaemonConfig) -> DaemonConfig {
     let mut config = config.clone();
-    config.overlay.clients.take_if(|clients| clients.is_empty() && !is_list_read);
+    config
+        .overlay
+        .clients
+        .take_if(|clients| oldest == Release::First || oldest == Release::Later && clients.is_empty());
     config
 }
 
-/// `node` with every daemon as a peer of every other, while `image` may be replacing daemons of the first release. A
-/// message crosses between their records and later ones only once, so the daemons of each kind must reach each other.
+/// `node` with as many peers for each daemon as it may have, while daemons of the first release run: its operator
+/// connects them so too. A message crosses between their records and later ones only once, so the daemons of each kind
+/// must reach each other.
 #[must_use]
-pub(super) fn fully_connected(node: &OverlayNode, existing: &Existing, image: &str) -> Option<OverlayNode> {
-    let set = existing.stateful_set.as_ref().filter(|_| stored_token_version(&existing.secrets) == Some(1))?;
-    let containers = &set.spec.as_ref()?.template.spec.as_ref()?.containers;
-    let begins = containers.iter().any(|c| c.name == names::CONTAINER && c.image.as_deref() != Some(image));
-    let goes_on =
-        !PodCounts::of(set).settled && existing.stored_setting("gossip", "fanout") == Some(bounds::FANOUT.max);
-    let fits = names::replicas(node) as usize + node.spec.peers.static_peers.len() <= MAX_PEERS + 1;
-    ((begins || goes_on) && fits).then(|| {
+pub(super) fn fully_connected(oldest: Release, node: &OverlayNode) -> Option<OverlayNode> {
+    let statics = node.spec.peers.static_peers.len();
+    let fits = statics == 0 || names::replicas(node) as usize + statics <= MAX_PEERS + 1;
+    (oldest == Release::First && fits).then(|| {
         let mut node = node.clone();
         node.spec.gossip.fanout = bounds::FANOUT.max;
         node

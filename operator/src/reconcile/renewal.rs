@@ -38,12 +38,11 @@ pub(super) fn credentials_for(
     Ok(credentials)
 }
 
-/// Renews what is due in the Secrets of a mesh that was applied before, and writes nothing else. See
-/// [`Subject::token_version`].
+/// Renews what is due in the Secrets of a mesh that was applied before, and writes nothing else.
 ///
 /// # Errors
 /// The first Secret that cannot be renewed. All others were.
-pub(super) async fn renew(context: &Context, node: &OverlayNode, token_version: Option<u16>) -> Result<(), Problem> {
+pub(super) async fn renew(context: &Context, node: &OverlayNode) -> Result<(), Problem> {
     let existing = context.reader.existing(node).await?;
     let (set, secrets) = (existing.stateful_set.as_deref(), &existing.secrets);
     // Pods may outlive their StatefulSet.
@@ -51,11 +50,11 @@ pub(super) async fn renew(context: &Context, node: &OverlayNode, token_version: 
     let Some(source) = set.map(source_of_set).or(reported) else { return Ok(()) };
     // The daemons may carry other tenants than those of the spec.
     let of_spec = || build::daemon_config(node, &Layout::pod(node, source)).overlay.tenants;
-    let tenants: Vec<TenantId> = existing.stored_setting("overlay", "tenants").unwrap_or_else(of_spec);
+    let tenants: Vec<TenantId> = existing.stored_setting("tenants").unwrap_or_else(of_spec);
     let keys = context.installation.keys().await?;
     let id = names::identity(node, &context.trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
     let (uid, mode) = (node.uid().unwrap_or_default(), CertificateMode::new(source, set));
-    let daemons = Subject { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
+    let daemons = Subject { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version: None };
 
     let mut problems = Vec::new();
     let mut clients = build::clients(node, &id).map_err(|e| Problem::invalid_spec(&e))?;

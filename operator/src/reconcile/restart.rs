@@ -13,9 +13,12 @@ use k8s_openapi::api::apps::v1::{RollingUpdateStatefulSetStrategy, StatefulSet};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use serde_json::json;
 
 use super::dereference::{PodCounts, Reader};
 use super::diff::digest;
+use super::foreign_fields;
+use super::kind::ObjectKind;
 use super::problem::Problem;
 use crate::build::names;
 
@@ -48,7 +51,7 @@ pub(super) async fn pace(
 ) -> Result<Step, Problem> {
     let template = serde_json::to_value(desired.spec.as_ref().map(|spec| &spec.template));
     let template = digest(&template.map_err(|error| Problem::invalid_spec(&error))?);
-    let is_changed = |set: &StatefulSet| set.annotations().get(TEMPLATE_DIGEST) != Some(&template);
+    let is_changed = |set: &StatefulSet| set.annotations().get(TEMPLATE_DIGEST) != Some(&template) || is_edited(set);
     let (namespace, name) = (desired.namespace().unwrap_or_default(), desired.name_any());
     let failed = |error| Problem::request_failed("StatefulSet", &name, &error);
 
@@ -65,11 +68,11 @@ pub(super) async fn pace(
             let pod = |ordinal| pods.iter().find(|pod| pod.name_any() == format!("{name}-{ordinal}"));
             let now = Timestamp::now();
             let states: Vec<_> = (0..count).map(|n| PodState::new(pod(n), revision, n >= partition, now)).collect();
-            let lowest = lowest_replaceable(&states);
+            let due = due(&states);
             // Only within the partition that Kubernetes knows, or the pod would come back as it was.
-            let due = (lowest.max(partition)..count).filter(|ordinal| !states[*ordinal].is_updated);
-            step.delete = due.filter_map(pod).cloned().collect();
-            partition = partition.min(lowest);
+            step.delete = due.iter().filter(|n| **n >= partition).filter_map(|n| pod(*n)).cloned().collect();
+            let is_done = states.iter().all(|state| state.is_updated);
+            partition = if is_done { 0 } else { due.into_iter().fold(partition, usize::min) };
         }
     }
     desired.annotations_mut().insert(TEMPLATE_DIGEST.to_owned(), template);
@@ -87,6 +90,11 @@ fn replicas(set: &StatefulSet) -> usize {
 fn partition_of(set: &StatefulSet) -> usize {
     let strategy = set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref()?.rolling_update.as_ref());
     strategy.and_then(|strategy| strategy.partition?.try_into().ok()).unwrap_or(0)
+}
+
+/// Whether it has fields of others, whose removal may change the pods too.
+fn is_edited(set: &StatefulSet) -> bool {
+    foreign_fields::taken_over(ObjectKind::StatefulSet, &json!({ "metadata": set.metadata })).is_some()
 }
 
 fn is_restarting(set: &StatefulSet) -> bool {
@@ -132,16 +140,21 @@ impl PodState {
     }
 }
 
-/// The lowest ordinal from which on all outdated pods may be replaced now. Pods take turns from the highest down.
-fn lowest_replaceable(pods: &[PodState]) -> usize {
-    let may_go = |ordinal: usize, pod: &PodState| {
-        // Updated daemons that aren't ready may be waiting for this one, if that isn't ready either.
-        let is_done = |above: &PodState| above.is_updated && (above.is_ready || above.is_running && !pod.is_ready);
-        let mut others = pods.iter().enumerate().filter(|(other, _)| *other != ordinal);
-        others.all(|(other, state)| !state.is_changing && (other < ordinal || is_done(state)))
+/// The ordinals of the outdated pods to replace now: those that are down, or else the highest one.
+fn due(pods: &[PodState]) -> Vec<usize> {
+    let outdated = || pods.iter().enumerate().filter(|(_, pod)| !pod.is_updated);
+    // The partition then includes the pods above it. Kubernetes spares those only if they are ready.
+    let may_go_first = |(ordinal, pod): &(usize, &PodState)| {
+        let mut above = outdated().filter(|(other, state)| other > ordinal && state.is_running);
+        !pod.is_running && above.all(|(_, above)| above.is_ready && !pod.is_changing)
     };
-    let waits = |(ordinal, pod): &(usize, &PodState)| !pod.is_updated && pod.is_running && !may_go(*ordinal, pod);
-    pods.iter().enumerate().rfind(waits).map_or(0, |(ordinal, _)| ordinal + 1)
+    let down: Vec<usize> = outdated().filter(may_go_first).map(|(ordinal, _)| ordinal).collect();
+    let (Some((ordinal, pod)), true) = (outdated().next_back(), down.is_empty()) else { return down };
+    // Updated daemons that aren't ready may be waiting for this one, if that isn't ready either.
+    let is_done = |other: &PodState| other.is_ready || other.is_running && !pod.is_ready;
+    let mut others = pods.iter().enumerate().filter(|(other, _)| *other != ordinal);
+    let is_its_turn = others.all(|(_, other)| !other.is_changing && (!other.is_updated || is_done(other)));
+    is_its_turn.then_some(ordinal).into_iter().collect()
 }
 
 #[cfg(test)]
@@ -149,40 +162,46 @@ mod tests {
     use super::*;
 
     /// A letter for each pod: ready, unready, starting or down. Capitals are updated.
-    fn lowest(pods: &str) -> usize {
+    fn next(pods: &str) -> Vec<usize> {
         let state = |letter: char| PodState {
             is_updated: letter.is_ascii_uppercase(),
             is_running: !"dD".contains(letter),
             is_ready: "rR".contains(letter),
             is_changing: "sS".contains(letter),
         };
-        lowest_replaceable(&pods.chars().map(state).collect::<Vec<_>>())
+        due(&pods.chars().map(state).collect::<Vec<_>>())
     }
 
     #[test]
     fn running_daemons_are_replaced_one_at_a_time() {
         for (pods, expected, case) in [
-            ("rrr", 2, "the highest begins"),
-            ("rrS", 2, "it starts"),
-            ("rrR", 1, "it is ready"),
-            ("rRR", 0, "the last one"),
-            ("uuu", 2, "all are overloaded"),
-            ("uuS", 2, "the others became unready meanwhile"),
-            ("srr", 3, "another pod has just restarted"),
-            ("rrD", 2, "the new template doesn't start"),
-            ("uuD", 2, "the same, under load"),
-            ("rrU", 2, "the new template doesn't become ready"),
+            ("rrr", Some(2), "the highest begins"),
+            ("rrS", None, "it starts"),
+            ("rrR", Some(1), "it is ready"),
+            ("uuu", Some(2), "all are overloaded"),
+            ("uuS", None, "the others became unready meanwhile"),
+            ("srr", None, "another pod has just restarted"),
+            ("rrD", None, "the new template doesn't start"),
+            ("Drr", None, "the same, in a pod that was down before"),
+            ("uuD", None, "the same, under load"),
+            ("rrU", None, "the new template doesn't become ready"),
         ] {
-            assert_eq!(lowest(pods), expected, "{case}");
+            assert_eq!(next(pods), expected.as_slice(), "{case}");
         }
     }
 
     #[test]
-    fn broken_pods_do_not_block_what_would_mend_them() {
-        for (pods, expected) in
-            [("ddd", 0), ("ddU", 0), ("uuU", 1), ("drr", 2), ("drR", 0), ("RRd", 0), ("rrd", 2), ("", 0)]
-        {
-            assert_eq!(lowest(pods), expected, "{pods}");
+    fn broken_pods_go_first_and_do_not_block_what_would_mend_them() {
+        for (pods, expected) in [
+            ("ddd", &[0, 1, 2][..]),
+            ("ddU", &[0, 1]),
+            ("uuU", &[1]),
+            ("dr", &[0]),
+            ("Rr", &[1]),
+            ("duu", &[2]),
+            ("", &[]),
+        ] {
+            assert_eq!(next(pods), expected, "{pods}");
         }
     }
 }

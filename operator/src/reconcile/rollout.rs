@@ -16,10 +16,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::apply::Writer;
 use super::backoff::Backoff;
 use super::dereference::{PodCounts, Reader};
-use super::earlier_daemons::Release;
 use super::problem::describe;
 use crate::admin_client;
-use crate::api::OverlayNode;
+use crate::api::{OverlayNode, Release};
 use crate::build::{ADMIN_PORT, Inputs, labels, names};
 
 /// Longest time between two checks of the same OverlayNode.
@@ -39,8 +38,8 @@ pub(super) struct TargetConfig {
     config: String,
     /// What daemons of the first and the second release report instead.
     earlier: [String; 2],
-    /// The version of the token that these read.
-    token_version: u16,
+    /// The oldest release that files and tokens were written for.
+    oldest: Release,
     /// The hash of each daemon's peers file, by the daemon's name.
     peers: BTreeMap<String, String>,
 }
@@ -50,10 +49,10 @@ impl TargetConfig {
     ///
     /// # Errors
     /// One of them cannot be written as TOML.
-    pub(super) fn new(inputs: &Inputs<'_>, token_version: u16) -> Result<Self, toml::ser::Error> {
+    pub(super) fn new(inputs: &Inputs<'_>, oldest: Release) -> Result<Self, toml::ser::Error> {
         let peers = inputs.peers.iter().map(|peers| peers.hash().map(|hash| (peers.name.clone(), hash)));
         let earlier = [inputs.earlier_config.first_release_hash()?, inputs.earlier_config.hash()?];
-        Ok(Self { config: inputs.config.hash()?, earlier, token_version, peers: peers.collect::<Result<_, _>>()? })
+        Ok(Self { config: inputs.config.hash()?, earlier, oldest, peers: peers.collect::<Result<_, _>>()? })
     }
 
     /// Compares what the daemon `name` runs with the target.
@@ -79,7 +78,7 @@ impl TargetConfig {
     pub(super) fn hash(&self) -> String {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.config.as_bytes()).update(self.earlier.concat().as_bytes());
-        hasher.update(&self.token_version.to_be_bytes());
+        hasher.update(&[u8::from(self.oldest == Release::First)]); // its tokens differ
         for (name, hash) in &self.peers {
             // The zero byte ends the name, and hashes have a fixed length, so the input is
             // unambiguous.
@@ -100,15 +99,17 @@ pub(super) struct Rollout {
     pub total: usize,
     /// Running pods whose daemon does not respond.
     pub unreachable: Vec<String>,
-    /// The version of tokens that daemons need, if they were given another.
-    pub needed_token_version: Option<u16>,
+    /// The oldest release that runs, if the answers show it.
+    pub oldest: Option<Release>,
+    /// Whether the target is for another release than that, and has to be built again.
+    pub is_for_other_release: bool,
 }
 
 impl Rollout {
     /// Whether all daemons run their target configuration.
     #[must_use]
     pub(super) fn is_complete(&self) -> bool {
-        self.current == self.total && self.needed_token_version.is_none()
+        self.current == self.total && !self.is_for_other_release
     }
 }
 
@@ -231,11 +232,13 @@ fn summarize(target: &TargetConfig, states: &BTreeMap<String, DaemonState>) -> R
             Some(DaemonState::Outdated) | None => {}
         }
     }
-    let needed = states.values().filter_map(|state| match state {
-        DaemonState::Current(release) => release.token_version(),
+    let releases = states.values().filter_map(|state| match state {
+        DaemonState::Current(release) => Some(*release),
         DaemonState::Outdated | DaemonState::Unreachable => None,
     });
-    Rollout { needed_token_version: needed.min().filter(|version| *version != target.token_version), ..rollout }
+    // Those that haven't answered may be older.
+    let oldest = releases.min().filter(|oldest| *oldest <= target.oldest || rollout.is_complete());
+    Rollout { oldest, is_for_other_release: oldest.is_some_and(|oldest| oldest != target.oldest), ..rollout }
 }
 
 /// Annotates a pod with the target's hash and a counter. A changed annotation makes the kubelet
@@ -273,7 +276,7 @@ mod tests {
     fn target(peers: &[(&str, &str)]) -> TargetConfig {
         let text = |(a, b): &(&str, &str)| ((*a).to_owned(), (*b).to_owned());
         let earlier = ["first".into(), "second".into()];
-        TargetConfig { config: "c".into(), earlier, token_version: 2, peers: peers.iter().map(text).collect() }
+        TargetConfig { config: "c".into(), earlier, oldest: Release::Later, peers: peers.iter().map(text).collect() }
     }
 
     #[test]
@@ -295,14 +298,19 @@ mod tests {
     }
 
     #[test]
-    fn earlier_daemons_need_their_version_of_the_tokens() {
+    fn one_answer_shows_an_older_release_and_all_show_a_newer_one() {
         use Release::{First, Later, Second};
-        for (token_version, release, needed) in
-            [(2, First, Some(1)), (1, Second, Some(2)), (1, First, None), (1, Later, None)]
-        {
-            let target = TargetConfig { token_version, ..target(&[("m-0", "p0")]) };
-            let rollout = summarize(&target, &[("m-0".to_owned(), DaemonState::Current(release))].into());
-            assert_eq!((rollout.needed_token_version, rollout.is_complete()), (needed, needed.is_none()));
+        for (assumed, answers, oldest, is_complete) in [
+            (Later, vec![First], Some(First), false),
+            (Later, vec![Later, Second], Some(Second), false),
+            (First, vec![Later], None, false),
+            (First, vec![Later, First], Some(First), true),
+            (First, vec![Later, Later], Some(Later), false),
+        ] {
+            let target = TargetConfig { oldest: assumed, ..target(&[("m-0", "p0"), ("m-1", "p1")]) };
+            let states = target.peers.keys().cloned().zip(answers.into_iter().map(DaemonState::Current)).collect();
+            let rollout = summarize(&target, &states);
+            assert_eq!((rollout.oldest, rollout.is_complete()), (oldest, is_complete));
         }
     }
 

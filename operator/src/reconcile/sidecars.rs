@@ -25,11 +25,13 @@ pub(super) fn handed_out(node: &OverlayNode, latest: SidecarStatus, is_proven: b
     let pull = |SidecarStatus { container, image_pull_secrets, .. }: &SidecarStatus| {
         (container.image.clone(), container.image_pull_policy.clone(), image_pull_secrets.clone())
     };
+    let is_default_image =
+        node.spec.image.iter().all(|i| i.repository.is_none() && i.tag.is_none() && i.digest.is_none());
     match node.status.as_ref().and_then(|status| status.sidecar.as_ref()) {
         Some(previous) if !is_proven && pull(previous) != pull(&latest) => Some(previous.clone()),
         Some(_) => Some(latest),
         // No daemon will try the image of a mesh without replicas. The installation's own is taken on trust.
-        None => (is_proven || node.spec.replicas == 0 && node.spec.image.is_none()).then_some(latest),
+        None => (is_proven || node.spec.replicas == 0 && is_default_image).then_some(latest),
     }
 }
 

@@ -73,6 +73,7 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     let conditions = assessments.into_iter().map(|(kind, assessment)| condition(facts, kind, assessment));
     status.conditions = conditions.chain(trust_ready(facts)).collect();
     status.observed_generation = facts.generation;
+    status.oldest_daemon = facts.rollout.as_ref().and_then(|rollout| rollout.oldest).or(status.oldest_daemon);
     status.warnings.clone_from(&facts.warnings);
     status.replicas = facts.pods.existing;
     status.ready_replicas = facts.pods.ready;

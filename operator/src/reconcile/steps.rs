@@ -66,9 +66,7 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         _ => None,
     };
     let (rollout, next_check) = rollout.unzip();
-    let token_version = rollout.as_ref().and_then(|rollout| rollout.needed_token_version);
-    let needs_renewal = problem.is_some() || token_version.is_some();
-    let renewal_problem = if needs_renewal { renew(context, node, token_version).await.err() } else { None };
+    let renewal_problem = if problem.is_some() { renew(context, node).await.err() } else { None };
     if let Some(problem) = &renewal_problem {
         tracing::warn!(namespace, name, "cannot renew certificate and tokens: {}", problem.message);
     }
@@ -108,20 +106,22 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     let mode = CertificateMode::new(source, stateful_set);
     let pod_identities = uses_pod_identities(mode, stateful_set, existing.config_map.as_deref());
     let image = build::image(node, &context.daemon_image);
-    let connected = earlier_daemons::fully_connected(node, &existing, &image);
+    let oldest = earlier_daemons::oldest(node, &existing);
+    let connected = earlier_daemons::fully_connected(oldest, node);
     let valid = validate(connected.as_ref().unwrap_or(node), &context.trust_domain, source, pod_identities)?;
 
     // Build.
     let uid = node.uid().unwrap_or_default();
     let clients = build::clients(node, &valid.identity).map_err(|error| Problem::invalid_spec(&error))?;
     let tenants = &valid.config.overlay.tenants;
-    let subject = Subject { uid: &uid, id: &valid.identity, tenants, mode, clients: &clients, token_version: None };
+    let token_version = earlier_daemons::token_version(oldest);
+    let subject = Subject { uid: &uid, id: &valid.identity, tenants, mode, clients: &clients, token_version };
     let credentials = credentials_for(context, &existing.secrets, &keys, subject)?;
     progress.renew_after = Some(credentials.renew_at.duration_since(SystemTime::now()).unwrap_or_default());
     let inputs = Inputs {
         node,
         config: &valid.config,
-        earlier_config: &earlier_daemons::config(node, &existing, &valid.config),
+        earlier_config: &earlier_daemons::config(oldest, &valid.config),
         peers: &valid.peers,
         image: &image,
         pull_policy: build::pull_policy(node, context.daemon_pull_policy),
@@ -129,7 +129,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
         cluster_assigns_user,
         credentials: &credentials.credentials,
     };
-    let target = TargetConfig::new(&inputs, credentials.token_version).map_err(|e| Problem::invalid_spec(&e))?;
+    let target = TargetConfig::new(&inputs, oldest).map_err(|e| Problem::invalid_spec(&e))?;
     let built = progress.built.insert(built(node, inputs.image, source, &credentials, &target));
     progress.target = Some(target);
     let objects = build::objects(&inputs).map_err(|error| build_problem(&error))?;

@@ -220,8 +220,6 @@ fn private_keys_are_never_printed() {
 }
 
 /// OpenSSL cannot read version 2 of PKCS #8.
-///
-/// The risk: keys are in PKCS #8 version 2, which OpenSSL does not read. The defence: they are in version 1.
 #[test]
 fn private_keys_use_version_1_of_pkcs8() {
     let leaf = leaf(&Ca::generate(now()).unwrap());

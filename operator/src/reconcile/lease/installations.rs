@@ -51,6 +51,6 @@ impl Installations {
 fn is_held(lease: &Lease) -> bool {
     lease.spec.as_ref().is_some_and(|spec| {
         spec.holder_identity.as_ref().is_some_and(|holder| !holder.is_empty())
-            && spec.renew_time.as_ref().is_some_and(|at| Timestamp::now().duration_since(at.0) < MAX_AGE)
+            && spec.renew_time.as_ref().is_some_and(|at| Timestamp::now().duration_since(at.0).abs() < MAX_AGE)
     })
 }

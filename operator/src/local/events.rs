@@ -51,10 +51,18 @@ pub(super) struct ReadySidecar<'a> {
     pub(super) token_file: &'a Path,
 }
 
+/// An event with the version of the output. New members don't change it.
+#[derive(Serialize)]
+struct Line<'a> {
+    #[serde(flatten)]
+    event: &'a Event<'a>,
+    format: u32,
+}
+
 impl Event<'_> {
     /// The event as one line of JSON, without a line break.
     pub(super) fn to_line(&self) -> Result<String, serde_json::Error> {
-        serde_json::to_string(self)
+        serde_json::to_string(&Line { event: self, format: 1 })
     }
 }
 
@@ -86,11 +94,11 @@ mod tests {
         let table = [
             (
                 Event::Ready { daemons: vec![daemon], sidecars: vec![] },
-                r#"{"event":"ready","daemons":[{"namespace":"default","name":"mesh-0","socket":"/run/user/1000/overlay/default.mesh-0/overlay.sock","address":"127.0.0.1:21001","admin":"127.0.0.1:21002"}]}"#,
+                r#"{"event":"ready","daemons":[{"namespace":"default","name":"mesh-0","socket":"/run/user/1000/overlay/default.mesh-0/overlay.sock","address":"127.0.0.1:21001","admin":"127.0.0.1:21002"}],"format":1}"#,
             ),
             (
                 Event::Ready { daemons: vec![], sidecars: vec![sidecar] },
-                r#"{"event":"ready","daemons":[],"sidecars":[{"namespace":"default","name":"mesh-sidecar","url":"http://127.0.0.1:1","token_file":"/t"}]}"#,
+                r#"{"event":"ready","daemons":[],"sidecars":[{"namespace":"default","name":"mesh-sidecar","url":"http://127.0.0.1:1","token_file":"/t"}],"format":1}"#,
             ),
             (
                 Event::Exited {
@@ -99,10 +107,13 @@ mod tests {
                     reason: "killed by \"SIGKILL\"\nline",
                     restart_in: Duration::from_millis(1_500),
                 },
-                r#"{"event":"exited","namespace":"default","name":"mesh-0","reason":"killed by \"SIGKILL\"\nline","restart_in_ms":1500}"#,
+                r#"{"event":"exited","namespace":"default","name":"mesh-0","reason":"killed by \"SIGKILL\"\nline","restart_in_ms":1500,"format":1}"#,
             ),
-            (Event::Started { namespace, name }, r#"{"event":"started","namespace":"default","name":"mesh-0"}"#),
-            (Event::Stopped, r#"{"event":"stopped"}"#),
+            (
+                Event::Started { namespace, name },
+                r#"{"event":"started","namespace":"default","name":"mesh-0","format":1}"#,
+            ),
+            (Event::Stopped, r#"{"event":"stopped","format":1}"#),
         ];
         for (event, want) in table {
             let line = event.to_line().unwrap();

@@ -193,7 +193,7 @@ mod tests {
         let (out, err) = run(OutputFormat::Json, false);
         assert_eq!(
             out,
-            "{\"event\":\"ready\",\"daemons\":[]}\n{\"event\":\"started\",\"namespace\":\"default\",\"name\":\"mesh-0\"}\n"
+            "{\"event\":\"ready\",\"daemons\":[],\"format\":1}\n{\"event\":\"started\",\"namespace\":\"default\",\"name\":\"mesh-0\",\"format\":1}\n"
         );
         assert_eq!(err, "mesh-0 exited early\nmesh-0 | a log line\nwords\n", "the first line of output is `ready`");
 

@@ -9,6 +9,9 @@ use overlay_core::message::MessageId;
 use overlay_transport::clock::Clock;
 
 /// A place in what a subscription delivers. Its text can be saved, and read in another process.
+///
+/// The text of version 1 begins with a digit. That of a later version begins with `v`, its number and a dot. Version 1
+/// is written without such a prefix, because released readers accept none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     /// Everything that was published before was delivered. In milliseconds since 1970, by this machine's clock.
@@ -18,6 +21,18 @@ pub struct Position {
 }
 
 impl Position {
+    /// Reads the text of a position. Unlike [`str::parse`], it tells a later version from a text that is no position.
+    ///
+    /// # Errors
+    /// The text is no position of version 1.
+    pub fn parse(text: &str) -> Result<Self, PositionError> {
+        let version = text.strip_prefix('v').and_then(|rest| rest.split_once('.')?.0.parse().ok());
+        match version {
+            Some(version @ 2..) => Err(PositionError::Version(version)),
+            _ => Ok(text.parse()?),
+        }
+    }
+
     pub(super) fn age(&self, clock: Clock) -> Duration {
         Duration::from_millis(clock.unix_ms().saturating_sub(self.unix_ms))
     }
@@ -34,6 +49,17 @@ impl fmt::Display for Position {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is no position of a subscription")]
 pub struct InvalidPosition;
+
+/// Why [`Position::parse`] refuses a text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PositionError {
+    /// It is no position.
+    #[error(transparent)]
+    Invalid(#[from] InvalidPosition),
+    /// A later release wrote it.
+    #[error("this position has version {0}, and this release reads version 1: upgrade, or subscribe without it")]
+    Version(u32),
+}
 
 impl FromStr for Position {
     type Err = InvalidPosition;
@@ -62,5 +88,13 @@ mod tests {
         for other in ["", "x", "1.", "1.2", "1.a.b", &MessageId([9; 32]).to_string()] {
             assert_eq!(other.parse::<Position>(), Err(InvalidPosition), "{other}");
         }
+    }
+
+    #[test]
+    fn version_1_has_no_prefix_and_later_versions_are_named() {
+        let text = format!("1700000000123.0000000000000007.{}", "09".repeat(32));
+        assert_eq!(Position::parse(&text).unwrap().to_string(), text);
+        assert!(Position::parse("v2.anything").unwrap_err().to_string().contains("has version 2"));
+        assert_eq!(Position::parse("very.odd"), Err(InvalidPosition.into()));
     }
 }

@@ -39,6 +39,7 @@ Output formats:
         incarnation and sequence are for scripts from before there were publishers.
         {\"gap\":N,\"topic\":\"...\"} means that N messages were lost, or that this client read too
         slowly. N is 0 if older messages were asked for than the daemon still has.
+        Every object has the member format, which is 1.
 
 If the connection fails, sub says so on standard error, connects again, to another daemon if
 the address stands for several, and goes on where it was interrupted.

@@ -60,9 +60,17 @@ impl Format {
     }
 }
 
+/// A line of JSON output. New members don't change its `format`.
+#[derive(Serialize)]
+struct Line<T> {
+    #[serde(flatten)]
+    value: T,
+    format: u32,
+}
+
 fn json_line(value: &impl Serialize) -> Bytes {
     // Serialization cannot fail: all keys are strings, and no serializer here returns an error.
-    let mut out = serde_json::to_vec(value).unwrap_or_default();
+    let mut out = serde_json::to_vec(&Line { value, format: 1 }).unwrap_or_default();
     out.push(b'\n');
     out.into()
 }
@@ -141,7 +149,7 @@ mod tests {
         assert_eq!(written(Format::Lines, b""), &b"\n"[..]);
         assert_eq!(
             (Format::Lines.gap(3, None), Format::Json.gap(3, None)),
-            (None, Some(Bytes::from_static(b"{\"gap\":3}\n")))
+            (None, Some(Bytes::from_static(b"{\"gap\":3,\"format\":1}\n")))
         );
     }
 
@@ -160,7 +168,7 @@ mod tests {
             "topic": "news", "tenant": "00000000-0000-0000-0000-000000000001", "id": id,
             "publisher": "09".repeat(16), "number": 9,
             "origin": "spiffe://overlay.local/ns/default/overlaynode/mesh", "incarnation": "09".repeat(8),
-            "sequence": 9, "time": "2023-11-14T22:13:20.123Z", "size": 9,
+            "sequence": 9, "time": "2023-11-14T22:13:20.123Z", "size": 9, "format": 1,
             "b3": format!("b3:{}", blake3::hash(b"two\nlines").to_hex()), "payload": "two\nlines",
         });
         assert_eq!(text, want);

@@ -39,9 +39,8 @@ pub(super) async fn subscribe(
 ) -> Result<Response, Problem> {
     let mut options = parse_query(query.as_deref().unwrap_or_default())?;
     if let Some(id) = headers.get("last-event-id") {
-        let position = id.to_str().ok().and_then(|id| id.parse().ok());
-        options.after =
-            Some(position.ok_or_else(|| Problem::bad_request("Last-Event-ID is not the id of an event from here"))?);
+        let position = Position::parse(id.to_str().unwrap_or_default());
+        options.after = Some(position.map_err(|error| Problem::bad_request(format!("Last-Event-ID: {error}")))?);
     }
     let permit = Arc::clone(&sidecar.subscriptions).try_acquire_owned().map_err(|_| {
         Problem::unavailable(format!(

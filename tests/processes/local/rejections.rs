@@ -161,7 +161,7 @@ fn exit_when_ready_ends_with_success() -> Result<()> {
     ensure!(output.status.success(), "{lines}");
     let lines: Vec<_> = lines.lines().collect();
     ensure!(
-        lines.len() == 2 && lines[0].contains(r#""event":"ready""#) && lines[1] == r#"{"event":"stopped"}"#,
+        lines.len() == 2 && lines[0].contains(r#""event":"ready""#) && lines[1] == r#"{"event":"stopped","format":1}"#,
         "{lines:?}"
     );
     ensure!(fs::read_dir(folder.path())?.next().is_none(), "a file is left in the runtime folder");

@@ -39,7 +39,7 @@ async fn count_limits_the_messages() {
 async fn json_output_contains_gaps() {
     let events = vec![Ok(Event::Gap { missed: 12, topic: "news".parse().ok() }), message(13, b"hello")];
     let (output, result) = print(Some(1), Format::Json, events).await;
-    assert!(output.starts_with("{\"gap\":12,\"topic\":\"news\"}\n{\"topic\":\"news\",") && result.is_ok());
+    assert!(output.starts_with("{\"gap\":12,\"topic\":\"news\",\"format\":1}\n{\"topic\":\"news\",") && result.is_ok());
 }
 
 /// A reconnect is no output.

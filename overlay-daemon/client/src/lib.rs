@@ -43,6 +43,7 @@ mod topic_queue;
 mod publisher;
 
 mod reassembly;
+mod elapsed;
 mod position;
 mod subscription;
 

@@ -33,6 +33,24 @@ impl Position {
         }
     }
 
+    /// The position before the messages that are published from `unix_ms` on, or right after `last` at its daemon.
+    #[must_use]
+    pub fn new(unix_ms: u64, last: Option<(Incarnation, MessageId)>) -> Self {
+        Self { unix_ms, last }
+    }
+
+    /// The time before which every published message was delivered, in milliseconds since 1970.
+    #[must_use]
+    pub fn unix_ms(&self) -> u64 {
+        self.unix_ms
+    }
+
+    /// The last message, and the daemon that delivered it.
+    #[must_use]
+    pub fn last(&self) -> Option<(Incarnation, MessageId)> {
+        self.last
+    }
+
     pub(super) fn age(&self, clock: Clock) -> Duration {
         Duration::from_millis(clock.unix_ms().saturating_sub(self.unix_ms))
     }

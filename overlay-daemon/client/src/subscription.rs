@@ -17,6 +17,7 @@ use overlay_core::message::{MessageId, PublisherId};
 use overlay_core::time::Millis;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::elapsed::ElapsedClock;
 use super::endpoint::{AnySession, ConnectError, Connector};
 use super::error::{Rejection, SessionError};
 use super::position::Position;
@@ -103,7 +104,7 @@ impl Subscription {
         token: Token,
         options: SubscribeOptions,
     ) -> Result<Self, SubscribeError> {
-        let follower = Follower::open(connector, tenant, token, options).await?;
+        let mut follower = Follower::open(connector, tenant, token, options).await?;
         let position = follower.position();
         let progress = futures::stream::unfold(Some(follower), async |follower| {
             let mut follower = follower?;
@@ -164,6 +165,7 @@ struct Follower {
     token: Token,
     options: SubscribeOptions,
     active: Option<Active>,
+    clock: ElapsedClock,
     backoff: ExponentialBackoff,
     /// Nothing is delivered that was published before.
     begin: Millis,
@@ -189,7 +191,8 @@ impl Follower {
             Some(position) => Some(position.age(connector.clock)),
             None => options.since,
         };
-        let begin = connector.clock.now().before(since.map_or(0, as_millis));
+        let mut clock = ElapsedClock::new(connector.clock);
+        let begin = clock.now().before(since.map_or(0, as_millis));
         let mut follower = Self {
             connector,
             tenant,
@@ -198,6 +201,7 @@ impl Follower {
             options,
             active: None,
             backoff: timeouts::reconnect_backoff(),
+            clock,
             begin,
             complete_until: begin,
             last_numbers: LruCache::new(MAX_PUBLISHERS),
@@ -207,8 +211,12 @@ impl Follower {
             Some(_) => Some(follower.resume_since_ms()),
             None => since.map(as_millis),
         };
-        follower.start(session, since_ms).await?;
-        Ok(follower)
+        let daemon = session.daemon();
+        let started = follower.start(session, since_ms).await;
+        if matches!(&started, Err(SubscribeError::Session(SessionError::Rejected(r))) if r.retry_after.is_some()) {
+            follower.connector.handle_unavailable(daemon);
+        }
+        started.map(|()| follower)
     }
 
     /// Starts the subscription in a session, right after the last message if its daemon is the same one.
@@ -238,14 +246,12 @@ impl Follower {
     }
 
     /// How many milliseconds ago another session has to begin. The daemon counts back from when it is asked.
-    fn resume_since_ms(&self) -> u64 {
-        self.connector.clock.now().since(self.resume_from()) + START_DELAY_MS
+    fn resume_since_ms(&mut self) -> u64 {
+        self.clock.now().since(self.resume_from()) + START_DELAY_MS
     }
 
-    fn position(&self) -> Position {
-        let clock = self.connector.clock;
-        let age_ms = clock.now().since(self.resume_from());
-        Position { unix_ms: clock.unix_ms().saturating_sub(age_ms), last: self.last }
+    fn position(&mut self) -> Position {
+        Position { unix_ms: self.clock.unix_ms_at(self.resume_from()), last: self.last }
     }
 
     /// Waits for the next event. `None` says that nothing happened for a while.
@@ -260,8 +266,8 @@ impl Follower {
             };
             match active.receive(self.tenant).await {
                 Ok(None) => {
-                    if let Some(at) = active.complete_until() {
-                        self.complete_until = self.complete_until.max(self.connector.clock.millis_at(at));
+                    if let Some(at) = active.complete_until().and_then(|at| self.clock.millis_at(at)) {
+                        self.complete_until = self.complete_until.max(at);
                     }
                     return Ok(None);
                 }
@@ -323,9 +329,7 @@ impl Follower {
         *last = envelope.number;
         // More recent ones may still wait at the daemon. A publisher's wrong clock only makes the resumption ask for
         // too much, or for no more than the margin.
-        let clock = self.connector.clock;
-        let age_ms = clock.unix_ms().saturating_sub(message.origin.time_ms);
-        self.complete_until = self.complete_until.max(clock.now().before(age_ms));
+        self.complete_until = self.complete_until.max(self.clock.millis_at_unix(message.origin.time_ms));
         Some(Event::Message(message))
     }
 
@@ -335,7 +339,8 @@ impl Follower {
             sleep(self.backoff.next().unwrap_or(timeouts::RECONNECT_MAX)).await;
             let Ok(session) = self.connector.connect().await else { continue };
             let daemon = session.daemon();
-            match self.start(session, Some(self.resume_since_ms())).await {
+            let since_ms = self.resume_since_ms();
+            match self.start(session, Some(since_ms)).await {
                 Ok(()) => return Ok(()),
                 Err(SubscribeError::Session(SessionError::Rejected(rejection))) => match rejection.retry_after {
                     None => return Err(SessionError::Rejected(rejection).into()),

@@ -59,10 +59,13 @@ overlay-token-root in that namespace. The manifest must have the namespace of th
 
 With --key, it is for daemons that you run by hand. 'overlay-operator token keys' creates the key.
 
+A token works in one place: over HTTP with --sidecar, over TLS with --client or --principal, and
+otherwise on a daemon's Unix socket.
+
 Everybody who has the token can use it. Keep it in a file with mode 0600, or in a Secret.
 
 Examples:
-  overlay-operator token create --file mesh.yaml --subscribe news --ttl 1h
+  overlay-operator token create --file mesh.yaml --sidecar --subscribe news --ttl 1h
   overlay-operator token create --file mesh.yaml --publish 'log.*,news' \\
       --namespace overlay-system --client collector
   kubectl get overlaynode mesh -n prod -o yaml | overlay-operator token create --file - \\
@@ -117,6 +120,9 @@ pub struct CreateArgs {
     /// Only this client, from spec.auth.clients, can use the token. With --topics, any client of the namespace [default: every client on a daemon's Unix socket]
     #[arg(long, value_name = "NAME", conflicts_with = "principal")]
     pub client: Option<String>,
+    /// The token is for applications that use HTTP, through a sidecar of the OverlayNode
+    #[arg(long, conflicts_with_all = ["client", "principal", "admin", "key", "topics"])]
+    pub sidecar: bool,
     /// Only certificates with this SPIFFE ID, or one below it, can use the token
     #[arg(long, value_name = "SPIFFE-ID", visible_alias = "holder")]
     pub principal: Option<SpiffeId>,

@@ -156,6 +156,9 @@ fn choose(manifests: Vec<Manifest>, name: Option<&str>) -> Result<OverlayNode, T
 /// The claim `sub`: who can use the token. `mesh` is the identity of the daemons.
 fn subject(args: &CreateArgs, mesh: &SpiffeId) -> Result<String, TokenError> {
     match (&args.client, &args.principal) {
+        (None, None) if args.sidecar => names::client_identity(mesh, names::SIDECAR_CLIENT)
+            .map(Into::into)
+            .map_err(|error| option("--sidecar", error)),
         (None, None) => Ok(LOCAL_SUBJECT.to_owned()),
         (None, Some(id)) => Ok(id.to_string()),
         (Some(name), _) if !args.topics.is_empty() => version1::client_identity(mesh, name).map(Into::into),
@@ -186,8 +189,18 @@ fn check(args: &CreateArgs, node: &OverlayNode) -> Result<(), TokenError> {
     let id = || format!("{}/{}", names::namespace(node), names::name(node));
     let clients: Vec<&str> = node.spec.auth.clients.iter().map(|client| client.name.as_str()).collect();
     if let Some(name) = args.client.as_deref().filter(|name| args.topics.is_empty() && !clients.contains(name)) {
-        let message = format!("{name} is not in spec.auth.clients of OverlayNode {}: {}", id(), clients.join(", "));
-        return Err(option("--client", message));
+        let advice = match &clients[..] {
+            _ if name == names::SIDECAR_CLIENT => "for applications that use HTTP, pass --sidecar instead".to_owned(),
+            [] => "it has no clients yet, so add this one there".to_owned(),
+            _ => clients.join(", "),
+        };
+        return Err(option(
+            "--client",
+            format!("{name} is not in spec.auth.clients of OverlayNode {}: {advice}", id()),
+        ));
+    }
+    if args.sidecar && node.spec.sidecar.is_none() {
+        return Err(option("--sidecar", format!("OverlayNode {} has no sidecars: add spec.sidecar", id())));
     }
     let allowed = &node.spec.auth.tenants;
     if let Some(tenant) = args.tenant.iter().find(|tenant| !allowed.contains(tenant)) {

@@ -173,3 +173,18 @@ fn topics_and_actions_create_a_token_of_version_1() {
         assert!(error.contains(part), "{line:?}: {error}");
     }
 }
+
+#[test]
+fn a_mesh_without_clients_or_sidecars_says_what_to_add() {
+    let mut node = node();
+    node.spec.auth.clients.clear();
+    for (option, end) in [
+        ("--client=a", "add this one there"),
+        ("--client=sidecar", "--sidecar instead"),
+        ("--sidecar", "add spec.sidecar"),
+    ] {
+        let args = parse(&["--file", "m.yaml", "--publish", "news", option]).unwrap();
+        let error = check(&args, &node).unwrap_err().to_string();
+        assert!(error.ends_with(end), "{error}");
+    }
+}

@@ -84,6 +84,17 @@ impl LogTail {
     }
 }
 
+/// Formats a JSON log line for a person, with its level. Returns other lines unchanged.
+pub(super) fn readable(line: &str) -> String {
+    let log: Value = serde_json::from_str(line).unwrap_or_default();
+    log["level"].as_str().map_or_else(|| line.to_owned(), |level| printable(&format!("{level} {}", message(line))))
+}
+
+/// Whether a line only tells that all is well.
+pub(super) fn is_info(line: &str) -> bool {
+    serde_json::from_str::<Value>(line).is_ok_and(|log| log["level"] == "INFO")
+}
+
 fn is_error(line: &str) -> bool {
     match serde_json::from_str::<Value>(line) {
         Ok(log) => log.get("level").and_then(Value::as_str).is_some_and(|level| level.eq_ignore_ascii_case("error")),

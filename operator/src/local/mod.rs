@@ -113,7 +113,8 @@ async fn try_run(args: &Args) -> Result<Outcome, LocalError> {
     let tokens = credentials::write(&mut dir, &nodes, &daemons, &sidecars, SystemTime::now())?;
 
     let programs = daemons.into_iter().map(Program::Daemon).chain(sidecars.into_iter().map(Program::Sidecar)).collect();
-    let output = Output::new(output_format(args.output), args.quiet, io::stdout(), io::stderr());
+    let output = Output::new(output_format(args.output), args.quiet, io::stdout(), io::stderr())
+        .with_terminal(io::stderr().is_terminal());
     let stop = if args.exit_when_ready { StopCondition::Ready(args.ready_timeout) } else { StopCondition::Signal };
     let (supervisor, lines) = Supervisor::new(programs, tokens, program, stop, output);
     let (outcome, mut output) = supervisor.run(lines, &mut signals).await;

@@ -4,7 +4,7 @@
 use std::io::{self, Write};
 
 use super::events::Event;
-use super::table;
+use super::{log, table};
 
 /// The format of standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -28,6 +28,8 @@ pub(super) struct Size {
 pub(super) struct Output<O, E> {
     format: OutputFormat,
     quiet: bool,
+    /// Whether a person reads standard error.
+    is_terminal: bool,
     out: O,
     err: E,
     /// The table's lines on the screen.
@@ -44,6 +46,7 @@ impl<O: Write, E: Write> Output<O, E> {
         Self {
             format,
             quiet,
+            is_terminal: false,
             out,
             err,
             drawn: Vec::new(),
@@ -51,6 +54,12 @@ impl<O: Write, E: Write> Output<O, E> {
             wrote_ready: false,
             closed: false,
         }
+    }
+
+    /// Says whether standard error is a terminal. It gets logs as text, and without those of the level info, which
+    /// would push the addresses of the daemons off the screen.
+    pub(super) fn with_terminal(self, is_terminal: bool) -> Self {
+        Self { is_terminal, ..self }
     }
 
     pub(super) fn format(&self) -> OutputFormat {
@@ -85,8 +94,13 @@ impl<O: Write, E: Write> Output<O, E> {
 
     /// Prints a line of a daemon's log, except above a table, which it would push off the screen.
     pub(super) fn print_log(&mut self, daemon: &str, line: &str) {
-        if !self.quiet && self.format != OutputFormat::Table {
+        if self.quiet || self.format == OutputFormat::Table {
+            return;
+        }
+        if !self.is_terminal {
             self.warn(&format!("{daemon} | {line}"));
+        } else if !log::is_info(line) {
+            self.warn(&format!("{daemon} | {}", log::readable(line)));
         }
     }
 
@@ -249,5 +263,14 @@ mod tests {
         assert!(!output.is_closed());
         output.report("ready", Some(&ready()));
         assert!(output.is_closed());
+    }
+
+    #[test]
+    fn a_terminal_gets_no_json_logs() {
+        let mut err = Vec::new();
+        let mut output = Output::new(OutputFormat::Plain, false, Vec::new(), &mut err).with_terminal(true);
+        output.print_log("mesh-0", r#"{"level":"INFO","message":"ready"}"#);
+        output.print_log("mesh-0", r#"{"level":"WARN","message":"lost","peer":"a\u001b"}"#);
+        assert_eq!(String::from_utf8(err).unwrap(), "mesh-0 | WARN lost, peer: a\u{fffd}\n");
     }
 }

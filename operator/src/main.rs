@@ -2,8 +2,9 @@
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use overlay_operator::{api, inject, local, reconcile, token};
+use overlay_service::completion;
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 
@@ -24,6 +25,7 @@ enum Command {
     Inject(inject::Args),
     /// Print the CustomResourceDefinition of OverlayNode
     Crd,
+    Completion(completion::Args),
 }
 
 #[tokio::main]
@@ -36,6 +38,7 @@ async fn main() -> ExitCode {
         Command::Local(args) => local::run(args).await,
         Command::Token(args) => token::run(args).await,
         Command::Inject(args) => inject::run(args).await,
+        Command::Completion(args) => completion::run(args, Cli::command()),
         Command::Crd => match api::crd_yaml() {
             Ok(text) => {
                 write_text(&mut std::io::stdout(), &text).map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS)

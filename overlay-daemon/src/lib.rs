@@ -29,6 +29,8 @@ pub mod confine;
 pub mod config_file;
 pub mod logging;
 mod time_format;
+mod json_line;
+mod content_type;
 pub mod runtime;
 
 pub mod metrics;

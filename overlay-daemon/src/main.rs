@@ -5,10 +5,11 @@ mod allocator;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use overlay_daemon::cli;
 use overlay_daemon::run::{Prepared, RunArgs, run};
 use overlay_daemon::runtime::Runtimes;
+use overlay_service::completion;
 
 /// Daemon of an overlay mesh, and client for publishing and subscribing
 #[derive(Debug, Parser)]
@@ -28,12 +29,14 @@ enum Command {
     Run(RunArgs),
     #[command(flatten)]
     Other(cli::Command),
+    Completion(completion::Args),
 }
 
 fn main() -> ExitCode {
     match Cli::parse().command {
         Command::Run(args) => daemon(&args),
         Command::Other(command) => cli::execute(command),
+        Command::Completion(args) => completion::run(args, Cli::command()),
     }
 }
 

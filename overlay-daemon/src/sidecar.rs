@@ -2,12 +2,13 @@
 //!
 //! The sidecar is a client of the mesh like any other. It passes the token of each request on, and the daemon checks
 //! it, so HTTP has the same admission, quotas and rules as every session. Only a request that repeats an
-//! `Idempotency-Key` and its message is answered from memory.
+//! `Idempotency-Key` and its message is answered from memory, and subscriptions with the same token share what the
+//! daemon has granted to it. `HTTP.md` is the reference for applications.
 //!
 //! | Request | Module |
 //! | --- | --- |
 //! | `POST /topics/TOPIC` | `publish` |
-//! | `GET /messages?topic=TOPIC` | `subscribe` |
+//! | `GET /messages?topic=TOPIC`, `POST /messages` | `subscribe` |
 //! | `GET /healthz`, `GET /openapi.json` | here |
 
 use std::net::SocketAddr;
@@ -22,32 +23,40 @@ use overlay_client::{Client, Endpoint, FixedToken, Token};
 use overlay_service::http::{self, Limits, WhenFull};
 use overlay_service::listen;
 use overlay_service::signals::{Signals, TERMINATION};
-use tokio::sync::Semaphore;
+use overlay_transport::DescriptorLimit;
 use tokio_util::sync::CancellationToken;
 
 mod problem;
 mod authorization;
+mod bodies;
+mod event;
 mod idempotency;
 mod publish;
-mod cloud_event;
+mod feed;
+mod parameters;
+mod framing;
 mod subscribe;
 
+use bodies::Bodies;
+use feed::Feeds;
 use idempotency::Idempotency;
-use publish::Bodies;
+use subscribe::Subscriptions;
 
 /// Describes the requests and their answers. `tests/processes` checks it against a running sidecar.
 const OPENAPI: &str = include_str!("sidecar/openapi.json");
 
 /// What HTTP clients may do. The application is on the same machine, and may keep its connections.
 const LIMITS: Limits = Limits {
-    max_connections: 256,
+    // Subscriptions leave some for publishing.
+    max_connections: subscribe::MAX_SUBSCRIPTIONS as usize + 1_024,
     when_full: WhenFull::Wait,
     keep_alive: true,
     head_timeout: Duration::from_secs(60),
     total_timeout: None,
-    max_headers: 64,
-    max_head_bytes: 16 * 1_024,
+    max_headers: 100,
+    max_head_bytes: 64 * 1_024,
     max_body_bytes: overlay_core::frame::MAX_MESSAGE_BYTES,
+    linger: Some(bodies::BODY_TIMEOUT),
 };
 
 /// What all requests share.
@@ -56,7 +65,8 @@ struct Sidecar {
     client: Client,
     bodies: Bodies,
     idempotency: Idempotency,
-    subscriptions: Arc<Semaphore>,
+    feeds: Arc<Feeds>,
+    subscriptions: Subscriptions,
 }
 
 /// Serves applications on `listen` until SIGTERM or SIGINT.
@@ -65,16 +75,26 @@ struct Sidecar {
 /// The address cannot be used, or signals cannot be caught.
 pub async fn run(listen: SocketAddr, endpoint: Endpoint) -> anyhow::Result<()> {
     let mut signals = Signals::catch(&TERMINATION).context("cannot catch signals")?;
+    // Raises the limit on open files, which is often 1,024.
+    let _ = DescriptorLimit::from_system();
     let listener = listen::tcp(listen).with_context(|| format!("cannot listen on {listen}"))?;
     crate::stderr::print_line(format_args!("listening on http://{}", listener.local_addr()?));
     // Every request brings its own token.
     let client = Client::new(endpoint, Token::Fixed(FixedToken::default()));
+    let sidecar = Arc::new(Sidecar {
+        client: client.clone(),
+        bodies: Bodies::default(),
+        idempotency: Idempotency::default(),
+        feeds: Arc::new(Feeds::new(client.clone())),
+        subscriptions: Subscriptions::default(),
+    });
     let cancel = CancellationToken::new();
-    let serving = http::serve(listener, router(client.clone()), LIMITS, |_| {}, cancel.clone());
+    let serving = http::serve(listener, router(Arc::clone(&sidecar)), LIMITS, |_| {}, cancel.clone());
     tokio::pin!(serving);
     tokio::select! {
         () = &mut serving => {}
         () = signals.next() => {
+            sidecar.subscriptions.stop().await;
             cancel.cancel();
             serving.await;
         }
@@ -83,16 +103,10 @@ pub async fn run(listen: SocketAddr, endpoint: Endpoint) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn router(client: Client) -> Router {
-    let sidecar = Arc::new(Sidecar {
-        client,
-        bodies: Bodies::default(),
-        idempotency: Idempotency::default(),
-        subscriptions: Arc::new(Semaphore::new(subscribe::MAX_SUBSCRIPTIONS)),
-    });
+fn router(sidecar: Arc<Sidecar>) -> Router {
     Router::new()
         .route("/topics/{*topic}", post(publish::publish))
-        .route("/messages", get(subscribe::subscribe))
+        .route("/messages", get(subscribe::subscribe).post(subscribe::subscribe))
         .route("/healthz", get(async || "ok\n"))
         .route("/openapi.json", get(async || ([(CONTENT_TYPE, "application/json")], OPENAPI)))
         .fallback(problem::not_found)

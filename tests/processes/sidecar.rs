@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use overlay_core::config::Profile;
@@ -15,11 +16,14 @@ use ureq::{Agent, Body};
 
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 
+mod requests;
+mod subscriptions;
+
 on_both_profiles!(
     every_answer_is_as_documented,
     a_subscriber_resumes_after_its_last_event,
     a_message_is_published_once_for_each_key,
-    without_a_daemon_requests_are_answered_with_503,
+    without_a_daemon_messages_are_answered_with_503,
 );
 
 /// A mesh of one daemon, and a sidecar for it.
@@ -62,16 +66,20 @@ impl Target {
 }
 
 struct Sidecar {
-    _process: Process,
+    process: Process,
     address: SocketAddr,
     agent: Agent,
 }
 
 impl Sidecar {
     fn start(mesh: &Mesh, daemon: &Daemon, name: &str) -> Result<Self> {
+        Self::at(&daemon.socket, &mesh.folder().join(name))
+    }
+
+    fn at(socket: &Path, log: &Path) -> Result<Self> {
         let program = programs::built("overlay-daemon")?;
-        let mut process = Process::start("overlay-daemon sidecar", &program, &mesh.folder().join(name), |command| {
-            command.args(["sidecar", "--listen", "127.0.0.1:0", "--socket"]).arg(&daemon.socket);
+        let mut process = Process::start("overlay-daemon sidecar", &program, log, |command| {
+            command.args(["sidecar", "--listen", "127.0.0.1:0", "--socket"]).arg(socket);
         })?;
         let address = wait::until("the sidecar to listen", || {
             process.check()?;
@@ -80,8 +88,9 @@ impl Sidecar {
             Ok(address.map_or_else(|| Poll::Pending(log.clone()), |address| Poll::Ready(address.parse())))
         })??;
         // Errors are answers too.
-        let agent = Agent::config_builder().http_status_as_error(false).build().into();
-        Ok(Self { _process: process, address, agent })
+        let config = Agent::config_builder().http_status_as_error(false).timeout_global(Some(2 * wait::DEADLINE));
+        let agent = config.input_buffer_size(16_384).output_buffer_size(16_384).build().into();
+        Ok(Self { process, address, agent })
     }
 
     fn send(&self, method: &str, path: &str, body: &str, headers: &[(&str, &str)]) -> Result<Response<Body>> {
@@ -106,6 +115,9 @@ fn every_answer_is_as_documented(profile: Profile) -> Result<()> {
     let token = target.token()?;
     let token = ("authorization", token.as_str());
     let document: Value = target.sidecar.send("GET", "/openapi.json", "", &[])?.body_mut().read_json()?;
+    // Generators leave out an operation whose body has no schema.
+    let bodies = &document["paths"]["/topics/{topic}"]["post"]["requestBody"]["content"];
+    ensure!(bodies["application/octet-stream"]["schema"].is_object(), "{bodies}");
     let large = "x".repeat((1 << 20) + 1);
     for (operation, method, path, body, headers, status) in [
         ("/healthz", "GET", "/healthz", "", &[][..], 200),
@@ -203,17 +215,15 @@ fn a_message_is_published_once_for_each_key(profile: Profile) -> Result<()> {
 }
 
 /// The sidecar goes on, and so does the application.
-fn without_a_daemon_requests_are_answered_with_503(profile: Profile) -> Result<()> {
+fn without_a_daemon_messages_are_answered_with_503(profile: Profile) -> Result<()> {
     let target = Target::start(profile)?;
     let token = target.token()?;
     let aside = target.daemon.socket.with_file_name("aside");
     fs::rename(&target.daemon.socket, &aside)?;
-    for (method, path) in [("POST", "/topics/news"), ("GET", "/messages?topic=news")] {
-        let mut answer = target.sidecar.send(method, path, "hello", &[("authorization", &token)])?;
-        let problem: Value = answer.body_mut().read_json()?;
-        ensure!(answer.status() == 503 && answer.headers().contains_key("retry-after"), "{answer:?}");
-        ensure!(problem["detail"].as_str().is_some_and(|detail| detail.contains("cannot connect")), "{problem}");
-    }
+    let mut answer = target.sidecar.send("POST", "/topics/news", "hello", &[("authorization", &token)])?;
+    let problem: Value = answer.body_mut().read_json()?;
+    ensure!(answer.status() == 503 && answer.headers().contains_key("retry-after"), "{answer:?}");
+    ensure!(problem["detail"].as_str().is_some_and(|detail| detail.contains("cannot connect")), "{problem}");
     ensure!(target.sidecar.send("GET", "/healthz", "", &[])?.status() == 200);
     fs::rename(&aside, &target.daemon.socket)?;
     ensure!(target.publish("news", "hello", &[])?.status() == 200);

@@ -5,14 +5,19 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::DefaultBodyLimit;
+use axum::{Router, middleware};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
+
+mod invalid_head;
+mod unread_body;
+
+use invalid_head::Socket;
 
 /// The pause after a failed accept. The usual cause is a lack of file descriptors, and an
 /// immediate retry would fail too.
@@ -50,6 +55,8 @@ pub struct Limits {
     /// Bytes of a request's body, for handlers that read it with an extractor of axum. Beyond it:
     /// 413.
     pub max_body_bytes: usize,
+    /// How long a client may go on sending after its last answer. Without that time, it may see a reset instead.
+    pub linger: Option<Duration>,
 }
 
 impl Default for Limits {
@@ -63,6 +70,7 @@ impl Default for Limits {
             max_headers: 64,
             max_head_bytes: 16 * 1_024,
             max_body_bytes: 64 * 1_024,
+            linger: None,
         }
     }
 }
@@ -76,6 +84,7 @@ pub async fn serve(
     cancel: CancellationToken,
 ) {
     let router = router.layer(DefaultBodyLimit::max(limits.max_body_bytes));
+    let router = router.layer(middleware::from_fn(unread_body::announce_close));
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
     loop {
@@ -103,19 +112,40 @@ pub async fn serve(
     connections.shutdown().await;
 }
 
-/// Answers the requests of a connection. Errors are the client's, and it already knows: they are not logged.
-async fn serve_connection(stream: TcpStream, router: Router, limits: Limits) {
+async fn serve_connection(mut stream: TcpStream, router: Router, limits: Limits) {
+    // The parts of a streamed response must not wait for each other.
+    let _ = stream.set_nodelay(true);
+    let answering = answer_requests(&mut stream, router, limits);
+    match limits.total_timeout {
+        Some(total) => tokio::time::timeout(total, answering).await.unwrap_or(()),
+        None => answering.await,
+    }
+    if let Some(linger) = limits.linger {
+        let _ = tokio::time::timeout(linger, unread_body::linger(&mut stream)).await;
+    }
+}
+
+/// Answers the requests of a connection. Errors are the client's, and it is told: they are not logged.
+async fn answer_requests(stream: &mut TcpStream, router: Router, limits: Limits) {
+    let (max_headers, max_bytes) = (limits.max_headers, limits.max_head_bytes.max(MIN_HEAD_BYTES));
+    let mut socket = Socket::new(stream);
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(limits.head_timeout)
         .keep_alive(limits.keep_alive)
-        .max_headers(limits.max_headers)
-        .max_buf_size(limits.max_head_bytes.max(MIN_HEAD_BYTES))
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
-    let _ = match limits.total_timeout {
-        Some(total) => tokio::time::timeout(total, served).await.unwrap_or(Ok(())),
-        None => served.await,
+        .max_headers(max_headers)
+        .max_buf_size(max_bytes)
+        .serve_connection(TokioIo::new(&mut socket), TowerToHyperService::new(router))
+        .await;
+    let detail = match served {
+        Err(error) if error.is_parse_too_large() => format!(
+            "a request has at most {max_headers} headers, and {max_bytes} bytes of URL and headers: send what is \
+             longer in the body of a POST"
+        ),
+        Err(error) => format!("this is no valid HTTP/1.1 request: {error}"),
+        Ok(()) => "the request is not valid".to_owned(),
     };
+    let _ = tokio::time::timeout(limits.head_timeout, socket.explain(&detail)).await;
 }
 
 #[cfg(test)]

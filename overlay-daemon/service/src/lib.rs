@@ -1,7 +1,8 @@
 //! What `overlay-daemon` and `overlay-operator` both need as long-running services: an HTTP server
 //! with limits on connections, time and sizes ([`http`]), sockets for IPv4 and IPv6 ([`listen`]), and signal
-//! handling ([`signals`]). Their commands write with [`stdout`] and [`stderr`].
+//! handling ([`signals`]). Their commands write with [`stdout`] and [`stderr`], and shells get [`completion`].
 
+pub mod completion;
 pub mod http;
 pub mod listen;
 pub mod signals;

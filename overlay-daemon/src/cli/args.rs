@@ -8,6 +8,7 @@ use clap::{Args, ValueEnum};
 use overlay_core::config::KeyExchange;
 use overlay_core::identity::{SpiffeId, TenantId, Topic, TopicFilter};
 
+use crate::content_type::Form;
 use crate::time_format::parse_duration;
 
 const PUBLISH_HELP: &str = "\
@@ -17,7 +18,7 @@ repeated until --timeout. Subscribers still get it once.
 
 Examples:
   overlay-daemon pub news hello
-  overlay-daemon pub news --file report.pdf
+  overlay-daemon pub news --file report.pdf --content-type application/pdf
   date | overlay-daemon pub news
   tail -f app.log | overlay-daemon pub log.app --lines --quiet
   overlay-daemon pub news hello --connect mesh.default.svc:9500 --certificate tls.crt \\
@@ -39,6 +40,8 @@ Output formats:
         incarnation and sequence are for scripts from before there were publishers.
         {\"gap\":N,\"topic\":\"...\"} means that N messages were lost, or that this client read too
         slowly. N is 0 if older messages were asked for than the daemon still has.
+        A message with headers, such as content-type and sender, has them in headers. With a
+        binary content type it always has payload_base64.
         Every object has the member format, which is 1.
 
 If the connection fails, sub says so on standard error, connects again, to another daemon if
@@ -72,7 +75,7 @@ const SIDECAR_HELP: &str = "\
 Applications publish with POST /topics/TOPIC and subscribe with GET /messages?topic=TOPIC, with
 their capability token in the header Authorization. GET /openapi.json describes it.
 
-The sidecar starts without a connection, and answers requests with 503 while the mesh is away.
+The sidecar starts without a connection, and requests wait while the mesh is away.
 Certificate, key and CA are read again for each connection, so they may appear or change later.
 
 Examples:
@@ -96,6 +99,12 @@ pub struct PublishArgs {
     /// Publish each line of the input as a message, without its newline
     #[arg(long, short = 'l')]
     pub lines: bool,
+    /// The media type of the message, such as application/json
+    #[arg(long, value_name = "TYPE", value_parser = content_type)]
+    pub content_type: Option<String>,
+    /// A name that subscribers get with the message, to recognise their own
+    #[arg(long, value_name = "NAME")]
+    pub sender: Option<String>,
     /// The tenant: 0, a UUID, a ULID or 32 hexadecimal digits
     #[arg(long, default_value = "0")]
     pub tenant: TenantId,
@@ -268,6 +277,10 @@ impl From<KeyExchangePolicy> for KeyExchange {
     }
 }
 
+fn content_type(text: &str) -> Result<String, &'static str> {
+    Form::of(text).map(|_| text.to_owned()).ok_or("must be a media type, such as application/json")
+}
+
 /// Validates `HOST:PORT`. An IPv6 address must be in brackets.
 fn address(text: &str) -> Result<String, String> {
     let port = |port: &str| port.bytes().all(|b| b.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|port| port > 0);
@@ -333,6 +346,7 @@ mod tests {
             (long.as_str(), "1 to 255 bytes"),
             ("pub news x --file f", "--file"),
             ("pub news x --tenant 7", "UUID"),
+            ("pub news x --content-type json", "application/json"),
             ("pub news x --timeout 0", "--timeout"),
             ("pub news x --connect h:1", "--certificate"),
             ("pub news x --connect h:1 --certificate c --key k", "--ca"),

@@ -1,5 +1,7 @@
 //! Formats received messages: the payload alone, or one JSON object per line.
 
+use std::collections::BTreeMap;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -8,8 +10,10 @@ use overlay_core::record::version1;
 use serde::Serialize;
 
 use super::args::OutputFormat;
+use crate::content_type::Form;
+use crate::json_line;
 use crate::time_format::rfc3339;
-use overlay_client::ReceivedMessage;
+use overlay_client::{Headers, ReceivedMessage};
 
 /// How a message is written to standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,10 +73,7 @@ struct Line<T> {
 }
 
 fn json_line(value: &impl Serialize) -> Bytes {
-    // Serialization cannot fail: all keys are strings, and no serializer here returns an error.
-    let mut out = serde_json::to_vec(&Line { value, format: 1 }).unwrap_or_default();
-    out.push(b'\n');
-    out.into()
+    (json_line::to_string(&Line { value, format: 1 }) + "\n").into()
 }
 
 /// A message as JSON. Scripts depend on the member names.
@@ -92,6 +93,8 @@ struct Message<'a> {
     time: Option<String>,
     size: u32,
     b3: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    headers: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -102,6 +105,8 @@ impl<'a> Message<'a> {
     fn new(tenant: TenantId, node: Option<&'a SpiffeId>, message: &'a ReceivedMessage) -> Self {
         let ReceivedMessage { origin, envelope, payload } = message;
         let text = std::str::from_utf8(payload).ok();
+        let headers = Headers::decode(&envelope.headers);
+        let is_binary = text.is_none() || headers.get("content-type").and_then(Form::of) == Some(Form::Binary);
         Self {
             topic: envelope.topic.as_str(),
             tenant,
@@ -114,8 +119,9 @@ impl<'a> Message<'a> {
             time: rfc3339(origin.time_ms),
             size: envelope.size,
             b3: format!("b3:{}", blake3::Hash::from_bytes(envelope.hash).to_hex()),
+            headers: headers.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             payload: text,
-            payload_base64: text.is_none().then(|| STANDARD.encode(payload)),
+            payload_base64: is_binary.then(|| STANDARD.encode(payload)),
         }
     }
 }
@@ -183,5 +189,15 @@ mod tests {
         {
             assert_eq!(rfc3339(ms).as_deref(), want);
         }
+    }
+
+    #[test]
+    fn a_binary_content_type_always_has_base64() {
+        let mut message = received(1, "\u{2028}".as_bytes());
+        std::sync::Arc::make_mut(&mut message.envelope).headers = r#"{"content-type":"image/png"}"#.into();
+        let line = Format::Json.message(TenantId(0), None, message);
+        assert!(line.is_ascii(), "some line readers split at U+2028");
+        let value: serde_json::Value = serde_json::from_slice(&line).unwrap();
+        assert!(value["payload_base64"] == "4oCo" && value["headers"]["content-type"] == "image/png", "{value}");
     }
 }

@@ -6,7 +6,6 @@ use std::path::Path;
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt};
 use overlay_client::{Client, OutgoingMessage, PublishError};
-use overlay_core::identity::Topic;
 use overlay_core::message::MessageId;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
@@ -24,7 +23,13 @@ pub(super) async fn run(args: PublishArgs) -> Result<(), CliError> {
     let (client, token_file) = connect(&args.target).await?;
     let client = client.with_tenant(args.tenant).with_publish_timeout(args.timeout);
     let report = Report::new(args.quiet, tokio::io::stdout());
-    let result = publish(&client, &args.topic, input, report).await;
+    let mut template = OutgoingMessage::new(args.topic, "");
+    for (name, value) in [("content-type", args.content_type), ("sender", args.sender)] {
+        if let Some(value) = value {
+            template.headers.insert(name, value);
+        }
+    }
+    let result = publish(&client, &template, input, report).await;
     client.close().await;
     result.map_err(|error| error.with_token_file(&token_file))
 }
@@ -44,10 +49,10 @@ async fn open_input(message: Option<String>, file: Option<&Path>, lines: bool) -
     }
 }
 
-/// Publishes all messages of `input`, and waits for their answers.
+/// Publishes all messages of `input` with the topic and headers of `template`, and waits for their answers.
 async fn publish(
     client: &Client,
-    topic: &Topic,
+    template: &OutgoingMessage,
     mut input: Input,
     mut report: Report<impl AsyncWrite + Unpin>,
 ) -> Result<(), CliError> {
@@ -59,7 +64,7 @@ async fn publish(
                 None => has_more = false,
                 Some(message) => {
                     let sent = match message.payload {
-                        Some(payload) => client.send(OutgoingMessage::new(topic.clone(), payload)).await,
+                        Some(payload) => client.send(OutgoingMessage { payload, ..template.clone() }).await,
                         None => Err(PublishError::TooLarge("a message has at most 1 MiB")),
                     };
                     let answer = async { match sent { Ok(receipt) => receipt.await, Err(error) => Err(error) } };

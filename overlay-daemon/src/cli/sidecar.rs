@@ -1,19 +1,24 @@
 //! `overlay-daemon sidecar`: starts the HTTP server of [`crate::sidecar`], or checks that one answers.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay_client::Endpoint;
+use overlay_client::{ConnectError, Endpoint};
+use overlay_transport::clock::Clock;
+use overlay_transport::kms::ClientKeys;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::args::SidecarArgs;
 use super::connect::mesh;
 use super::error::CliError;
-use crate::sidecar;
+use crate::{sidecar, stderr};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the files are looked at that the sidecar needs to connect.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
     if args.probe {
@@ -21,9 +26,42 @@ pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
     }
     let endpoint = match args.socket {
         Some(socket) => Endpoint::Unix(socket),
+        None if args.remote.identity.is_none() => {
+            return Err(CliError::Failed("the daemons' identity is unknown: pass --identity SPIFFE-ID".to_owned()));
+        }
         None => Endpoint::Mesh(mesh(&args.remote, None)?),
     };
-    sidecar::run(args.listen, endpoint).await.map_err(|error| CliError::Failed(format!("{error:#}")))
+    tokio::select! {
+        biased;
+        result = sidecar::run(args.listen, endpoint.clone()) => {
+            result.map_err(|error| CliError::Failed(format!("{error:#}")))
+        }
+        never = report_missing_files(&endpoint) => match never {},
+    }
+}
+
+/// Logs which files are missing or unusable, whenever that changes.
+async fn report_missing_files(endpoint: &Endpoint) -> Infallible {
+    let (clock, mut reported) = (Clock::start(), None);
+    loop {
+        let error = match endpoint {
+            Endpoint::Unix(path) => {
+                path.metadata().err().map(|source| ConnectError::Socket { path: path.clone(), source })
+            }
+            Endpoint::Mesh(mesh) => ClientKeys::read(&mesh.tls, clock.unix_ms()).err().map(ConnectError::Keys),
+        };
+        let problem = error.map(|error| CliError::Connect(error).to_string());
+        if problem != reported {
+            match &problem {
+                Some(problem) => stderr::print_line(format_args!(
+                    "warning: the sidecar lacks what it needs to connect:\n  {problem}"
+                )),
+                None => stderr::print_line("the sidecar has what it needs to connect"),
+            }
+            reported = problem;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
 }
 
 async fn probe(address: SocketAddr) -> Result<(), CliError> {

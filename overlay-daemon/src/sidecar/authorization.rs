@@ -4,14 +4,39 @@ use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use overlay_client::{FixedToken, Token};
+use overlay_core::grant::Claims;
 
 use super::problem::Problem;
 
 const HOW: &str = "send the header 'Authorization: Bearer TOKEN', with the content of the file $OVERLAY_TOKEN_FILE";
 
 /// The token in the header `Authorization`. The daemon verifies it.
-pub(super) struct BearerToken(pub(super) Token);
+#[derive(Debug)]
+pub(super) struct BearerToken {
+    token: Token,
+    hash: blake3::Hash,
+}
+
+impl BearerToken {
+    pub(super) fn token(&self) -> Token {
+        self.token.clone()
+    }
+
+    /// Tells it from other tokens. Hashes are compared in constant time.
+    pub(super) fn hash(&self) -> blake3::Hash {
+        self.hash
+    }
+
+    /// What it claims, unverified.
+    pub(super) fn claims(&self) -> Option<Claims> {
+        let token = self.token.read().ok()?;
+        let json = URL_SAFE_NO_PAD.decode(token.split(|byte| *byte == b'.').nth(1)?).ok()?;
+        serde_json::from_slice(&json).ok()
+    }
+}
 
 impl<S: Sync> FromRequestParts<S> for BearerToken {
     type Rejection = Problem;
@@ -19,13 +44,14 @@ impl<S: Sync> FromRequestParts<S> for BearerToken {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         let unauthorized = |detail: String| Problem::new(StatusCode::UNAUTHORIZED, detail);
         let value =
-            parts.headers.get(AUTHORIZATION).ok_or_else(|| unauthorized(format!("there is no token: {HOW}")))?;
+            parts.headers.get(AUTHORIZATION).ok_or_else(|| Problem::no_token(format!("there is no token: {HOW}")))?;
         let (scheme, token) = value.as_bytes().split_at_checked(7).unwrap_or_default();
         if !scheme.eq_ignore_ascii_case(b"Bearer ") {
-            return Err(unauthorized(format!("this is no bearer token: {HOW}")));
+            return Err(Problem::no_token(format!("this is no bearer token: {HOW}")));
         }
+        let hash = blake3::hash(token);
         let token =
             FixedToken::parse(token).map_err(|error| unauthorized(format!("the header Authorization {error}")))?;
-        Ok(Self(Token::Fixed(token)))
+        Ok(Self { token: Token::Fixed(token), hash })
     }
 }

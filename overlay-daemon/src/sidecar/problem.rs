@@ -10,6 +10,10 @@ use overlay_client::{PublishError, Rejection, SessionError, SubscribeError};
 use serde::Serialize;
 
 const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
+/// The daemon doesn't know that the session is a sidecar's.
+const OTHER_SUBJECT: &str = ": it must be for this sidecar. Pass --sidecar to 'overlay-operator token create'. For a \
+                             sidecar that you run by hand, pass --principal with the SPIFFE ID of its certificate, \
+                             or neither if it uses --socket";
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -22,6 +26,9 @@ pub(super) struct Problem {
     /// For `Retry-After`.
     #[serde(skip)]
     retry_after: Option<Duration>,
+    /// For `WWW-Authenticate`.
+    #[serde(skip)]
+    challenge: Option<&'static str>,
 }
 
 fn code<S: serde::Serializer>(status: &StatusCode, serializer: S) -> Result<S::Ok, S::Error> {
@@ -32,13 +39,17 @@ impl Problem {
     pub(super) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         let title = status.canonical_reason().unwrap_or("Error");
         let retry_after = (status == StatusCode::SERVICE_UNAVAILABLE).then_some(Duration::from_secs(1));
-        Self { status, title, detail: detail.into(), retry_after }
+        let challenge = match status {
+            StatusCode::UNAUTHORIZED => Some(r#"Bearer realm="overlay", error="invalid_token""#),
+            StatusCode::FORBIDDEN => Some(r#"Bearer realm="overlay", error="insufficient_scope""#),
+            _ => None,
+        };
+        Self { status, title, detail: detail.into(), retry_after, challenge }
     }
 
-    /// Its JSON, on one line.
-    pub(super) fn json(&self) -> String {
-        // Serialization can't fail: all keys are strings.
-        serde_json::to_string(self).unwrap_or_default()
+    /// A request without a token gets a challenge without an error code (RFC 6750, 3.1).
+    pub(super) fn no_token(detail: String) -> Self {
+        Self { challenge: Some(r#"Bearer realm="overlay""#), ..Self::new(StatusCode::UNAUTHORIZED, detail) }
     }
 
     /// The request has an `Idempotency-Key`, so it may be repeated even if the mesh has its message.
@@ -60,7 +71,8 @@ impl Problem {
 impl From<Rejection> for Problem {
     fn from(rejection: Rejection) -> Self {
         let status = StatusCode::from_u16(rejection.code).unwrap_or(StatusCode::BAD_GATEWAY);
-        Self { retry_after: rejection.retry_after, ..Self::new(status, rejection.message) }
+        let advice = if rejection.message.ends_with("another subject") { OTHER_SUBJECT } else { "" };
+        Self { retry_after: rejection.retry_after, ..Self::new(status, rejection.message + advice) }
     }
 }
 
@@ -68,7 +80,10 @@ impl From<PublishError> for Problem {
     fn from(error: PublishError) -> Self {
         match error {
             PublishError::Rejected(rejection) => rejection.into(),
-            PublishError::TooLarge(limit) => Self::new(StatusCode::PAYLOAD_TOO_LARGE, limit),
+            PublishError::TooLarge(limit) => Self::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                format!("{limit}. A CloudEvent in structured mode has its attributes in the body"),
+            ),
             PublishError::Unknown(_) => Self::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 format!("{error}. If the request has an Idempotency-Key, repeat it with that"),
@@ -90,14 +105,15 @@ impl From<SubscribeError> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let retry_after = self.retry_after.map(|wait| wait.as_millis().div_ceil(1_000).max(1).to_string());
+        let challenge = self.challenge;
         let mut response = (self.status, Json(self)).into_response();
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, MEDIA_TYPE);
         if let Some(seconds) = retry_after.and_then(|seconds| HeaderValue::try_from(seconds).ok()) {
             headers.insert(RETRY_AFTER, seconds);
         }
-        if response.status() == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        if let Some(challenge) = challenge {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         }
         response
     }
@@ -116,7 +132,7 @@ pub(super) async fn method_not_allowed(uri: Uri) -> Problem {
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("use {method} for {}", uri.path()))
 }
 
-/// Gives errors of the framework, such as a request that is too large, the same form as all others.
+/// Gives errors of the framework, such as a topic that is not UTF-8, the same form as all others.
 pub(super) async fn complete(response: Response) -> Response {
     let status = response.status();
     if !(status.is_client_error() || status.is_server_error())
@@ -125,7 +141,9 @@ pub(super) async fn complete(response: Response) -> Response {
         return response;
     }
     let allow = response.headers().get(ALLOW).cloned();
-    let mut problem = Problem::new(status, status.canonical_reason().unwrap_or_default()).into_response();
+    let reason = axum::body::to_bytes(response.into_body(), 1_024).await.unwrap_or_default();
+    let reason = str::from_utf8(&reason).ok().filter(|reason| !reason.is_empty()).or(status.canonical_reason());
+    let mut problem = Problem::new(status, reason.unwrap_or_default()).into_response();
     if let Some(allow) = allow {
         problem.headers_mut().insert(ALLOW, allow);
     }

@@ -4,59 +4,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::{Bytes, HttpBody};
-use axum::extract::{FromRequest, Path, Request, State};
+use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use overlay_client::{Client, OutgoingMessage, PublishError};
-use overlay_core::frame::MAX_MESSAGE_BYTES;
 use overlay_core::identity::Topic;
 use serde::Serialize;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::Sidecar;
 use super::authorization::BearerToken;
-use super::cloud_event::EVENT_ID;
+use super::event::{EVENT_ID, EventName, Publication};
 use super::problem::Problem;
 
-/// How long an application may take to send a message.
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request waits for its message to be accepted: long enough to try another daemon if one has failed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a message with an idempotency key is repeated. Requests with the same key wait for its answer meanwhile.
 const KEYED_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_KEY_BYTES: usize = 255;
-
-/// Bounds the memory for messages that are read or wait for their acceptance, in bytes. Other requests wait before theirs
-/// are read.
-#[derive(Debug)]
-pub(super) struct Bodies(Semaphore);
-
-impl Default for Bodies {
-    fn default() -> Self {
-        Self(Semaphore::new(16 * MAX_MESSAGE_BYTES))
-    }
-}
-
-impl Bodies {
-    async fn read(&self, request: Request) -> Result<(SemaphorePermit<'_>, Bytes), Problem> {
-        let size = request.body().size_hint().upper().and_then(|size| usize::try_from(size).ok());
-        let size = size.unwrap_or(MAX_MESSAGE_BYTES).min(MAX_MESSAGE_BYTES);
-        let size = u32::try_from(size).unwrap_or(u32::MAX);
-        let permit = timeout(ANSWER_TIMEOUT, self.0.acquire_many(size)).await;
-        let Ok(Ok(mut permit)) = permit else { return Err(Problem::unavailable("too many earlier messages wait")) };
-        let payload = timeout(BODY_TIMEOUT, Bytes::from_request(request, &())).await;
-        let payload =
-            payload.map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive within 30 s"))?;
-        let payload = payload.map_err(|rejection| match rejection.status() {
-            status @ StatusCode::PAYLOAD_TOO_LARGE => Problem::new(status, "a message has at most 1 MiB"),
-            status => Problem::new(status, rejection.body_text()),
-        })?;
-        // Without a Content-Length, the size was unknown.
-        drop(permit.split(permit.num_permits().saturating_sub(payload.len())));
-        Ok((permit, payload))
-    }
-}
 
 /// The answer to an accepted message.
 #[derive(Serialize)]
@@ -68,30 +32,20 @@ pub(super) struct Accepted {
 pub(super) async fn publish(
     State(sidecar): State<Arc<Sidecar>>,
     Path(topic): Path<String>,
-    BearerToken(token): BearerToken,
+    token: BearerToken,
     headers: HeaderMap,
     request: Request,
 ) -> Result<Json<Accepted>, Problem> {
     let topic: Topic = topic.parse().map_err(|error| Problem::bad_request(format!("the topic {topic:?}: {error}")))?;
     let key = text(&headers, "idempotency-key")?;
     let (_permit, payload) = sidecar.bodies.read(request).await?;
-    let mut message = OutgoingMessage::new(topic, payload);
-    for name in ["content-type", "traceparent", "tracestate"] {
-        if let Some(value) = text(&headers, name)?.filter(|value| !is_default_of_curl(value)) {
-            message = message.with_header(name, value);
-        }
-    }
-    let client = sidecar.client.with_token(token);
+    let Publication { message, event } = Publication::of(topic, &headers, payload)?;
+    let client = sidecar.client.with_token(token.token());
     let id = match key {
         None => client.with_publish_timeout(ANSWER_TIMEOUT).publish(message).await?.to_string(),
-        Some(key) => publish_once(&sidecar, client, key, message).await?,
+        Some(key) => publish_once(&sidecar, client, key, message, event.as_ref()).await?,
     };
-    Ok(Json(Accepted { id }))
-}
-
-/// `curl -d` says so whatever it sends.
-fn is_default_of_curl(content_type: &str) -> bool {
-    content_type == "application/x-www-form-urlencoded"
+    Ok(Json(Accepted { id: event.map_or(id, |event| event.id) }))
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
@@ -106,6 +60,7 @@ async fn publish_once(
     client: Client,
     key: &str,
     message: OutgoingMessage,
+    event: Option<&EventName>,
 ) -> Result<String, Problem> {
     if key.is_empty() || key.len() > MAX_KEY_BYTES {
         return Err(Problem::bad_request(format!("an Idempotency-Key has 1 to {MAX_KEY_BYTES} bytes")));
@@ -113,6 +68,9 @@ async fn publish_once(
     let key = *blake3::hash(key.as_bytes()).as_bytes();
     let mut content = blake3::Hasher::new();
     content.update(message.topic.as_str().as_bytes()).update(&[0]).update(&message.payload);
+    if let Some(EventName { source, id }) = event {
+        content.update(&[0]).update(source.as_bytes()).update(&[0]).update(id.as_bytes());
+    }
     let content = *content.finalize().as_bytes();
     let event_id = blake3::hash(&[key, content].concat()).to_string();
     let message = message.with_header(EVENT_ID, &*event_id);

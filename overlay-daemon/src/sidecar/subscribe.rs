@@ -1,189 +1,134 @@
-//! `GET /messages?topic=TOPIC`: messages as they arrive, as server-sent events or as one JSON object per line.
+//! `GET /messages?topic=TOPIC`: messages as they arrive. `POST /messages` takes more topics than fit into a URL.
 
 use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::extract::{RawQuery, State};
-use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
-use axum::http::{HeaderMap, HeaderValue};
-use axum::response::sse::{self, Sse};
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use axum::http::header::ACCEPT;
+use axum::http::{HeaderMap, Method};
 use axum::response::{IntoResponse, Response};
-use futures::future::ready;
-use futures::{Stream, StreamExt, stream};
-use overlay_client::{Event, Position, SubscribeOptions, Subscription};
-use overlay_core::control::MAX_TOPICS;
-use overlay_core::identity::TopicFilter;
-use tokio::sync::OwnedSemaphorePermit;
+use futures::{StreamExt, stream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::Sidecar;
 use super::authorization::BearerToken;
-use super::cloud_event::CloudEvent;
+use super::feed::{Interest, Reader};
+use super::framing::Framing;
+use super::parameters::Parameters;
 use super::problem::Problem;
-use crate::time_format::parse_duration;
 
-const JSON_LINES: HeaderValue = HeaderValue::from_static("application/x-ndjson");
-/// Without a message for this long, a client gets an event that only has an id, so that it doesn't ask for old messages
-/// when it comes back. It also keeps proxies from closing the connection.
+/// Without an event for this long, a client gets a sign of life. With the position in it, the client doesn't ask for old
+/// messages when it comes back.
 const HEARTBEAT: Duration = Duration::from_secs(15);
-/// Maximum number at the same time. It leaves connections for publishing.
-pub(super) const MAX_SUBSCRIPTIONS: usize = 128;
+/// Maximum number at the same time.
+pub(super) const MAX_SUBSCRIPTIONS: u32 = 4_096;
+/// A subscription counts once for each so many topics.
+const TOPICS_PER_PERMIT: usize = 64;
+/// How long subscriptions may take to send their last event when the sidecar stops.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Bounds the open subscriptions. One more gets 503.
+#[derive(Debug)]
+pub(super) struct Subscriptions {
+    permits: Arc<Semaphore>,
+    stopping: CancellationToken,
+}
+
+impl Default for Subscriptions {
+    fn default() -> Self {
+        Self { permits: Arc::new(Semaphore::new(MAX_SUBSCRIPTIONS as usize)), stopping: CancellationToken::new() }
+    }
+}
+
+impl Subscriptions {
+    async fn admit(&self, topics: usize) -> Result<OwnedSemaphorePermit, Problem> {
+        if self.stopping.is_cancelled() {
+            // EventSource tries again after a lost connection, but not after an error status.
+            return pending().await;
+        }
+        let permits = u32::try_from(topics.div_ceil(TOPICS_PER_PERMIT)).unwrap_or(u32::MAX);
+        Arc::clone(&self.permits).try_acquire_many_owned(permits).map_err(|_| {
+            Problem::unavailable(format!(
+                "at most {MAX_SUBSCRIPTIONS} subscriptions can be open, and {TOPICS_PER_PERMIT} topics count as one"
+            ))
+        })
+    }
+
+    /// Tells every client its position.
+    pub(super) async fn stop(&self) {
+        self.stopping.cancel();
+        let _ = timeout(STOP_TIMEOUT, self.permits.acquire_many(MAX_SUBSCRIPTIONS)).await;
+    }
+}
 
 pub(super) async fn subscribe(
     State(sidecar): State<Arc<Sidecar>>,
-    BearerToken(token): BearerToken,
-    RawQuery(query): RawQuery,
+    token: BearerToken,
     headers: HeaderMap,
+    request: Request,
 ) -> Result<Response, Problem> {
-    let mut options = parse_query(query.as_deref().unwrap_or_default())?;
-    if let Some(id) = headers.get("last-event-id") {
-        let position = Position::parse(id.to_str().unwrap_or_default());
-        options.after = Some(position.map_err(|error| Problem::bad_request(format!("Last-Event-ID: {error}")))?);
+    let mut form = Vec::from(request.uri().query().unwrap_or_default());
+    if request.method() == Method::POST {
+        let (_permit, body) = sidecar.bodies.read(request).await?;
+        form = [&form[..], b"&", body.trim_ascii_end()].concat();
     }
-    let permit = Arc::clone(&sidecar.subscriptions).try_acquire_owned().map_err(|_| {
-        Problem::unavailable(format!(
-            "{MAX_SUBSCRIPTIONS} subscriptions are open, which is the maximum: one can have up to {MAX_TOPICS} topics"
-        ))
-    })?;
-    let subscription = sidecar.client.with_token(token).subscribe(options).await?;
-    let feed = feed(subscription, permit);
-    let accepts = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    let mut response = if prefers_lines(accepts) {
-        let lines = feed.filter_map(async |sent| sent.line().map(Ok::<_, Infallible>));
-        ([(CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response()
-    } else {
-        let events = feed.map(|sent| Ok::<_, Infallible>(sent.server_sent()));
-        Sse::new(events).into_response()
-    };
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
+    let Parameters { topics, start, positions } = Parameters::parse(&form, &headers)?;
+    drop(form);
+    let permit = sidecar.subscriptions.admit(topics.len()).await?;
+    let reader = Reader::open(Arc::clone(&sidecar.feeds), Interest::new(token, topics)?, start).await?;
+    let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
+    let (mut framing, position) = (Framing::new(accept, positions), reader.position());
+    let headers = [
+        ("content-type", framing.content_type()),
+        ("cache-control", "no-store"),
+        ("overlay-position", &position.to_string()),
+    ];
+    let first = stream::iter([framing.start(position)]);
+    let stopping = sidecar.subscriptions.stopping.clone();
+    let events = Events { reader, framing, stopping, stage: Stage::Open, _permit: permit };
+    let parts = first.chain(stream::unfold(events, Events::next)).flat_map(stream::iter);
+    Ok((headers, Body::from_stream(parts.map(Ok::<_, Infallible>))).into_response())
 }
 
-/// Whether the header `Accept` names a kind of JSON, but not server-sent events.
-fn prefers_lines(accept: &str) -> bool {
-    let names = |wanted: &[&str]| {
-        let mut types = accept.split(',').filter_map(|part| part.split(';').next());
-        types.any(|name| wanted.iter().any(|wanted| name.trim().eq_ignore_ascii_case(wanted)))
-    };
-    names(&["application/x-ndjson", "application/json"]) && !names(&["text/event-stream"])
+enum Stage {
+    Open,
+    Failed,
+    Stopped,
 }
 
-/// Reads `topic=…&topic=…&since=…`.
-fn parse_query(query: &str) -> Result<SubscribeOptions, Problem> {
-    let mut options = SubscribeOptions::default();
-    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
-        match &*name {
-            "topic" => {
-                let topic = TopicFilter::from_input(&value);
-                options
-                    .topics
-                    .push(topic.map_err(|error| Problem::bad_request(format!("the topic {value:?}: {error}")))?);
-            }
-            "since" => {
-                let since =
-                    parse_duration(&value).map_err(|error| Problem::bad_request(format!("since={value} {error}")))?;
-                options.since = Some(since);
-            }
-            other => {
-                let detail = format!("there is no parameter {other:?}: topic and since are possible");
-                return Err(Problem::bad_request(detail));
+/// The body of a response.
+struct Events {
+    reader: Reader,
+    framing: Framing,
+    stopping: CancellationToken,
+    stage: Stage,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Events {
+    async fn next(mut self) -> Option<(Vec<Bytes>, Self)> {
+        match self.stage {
+            Stage::Open => {}
+            Stage::Failed => return None,
+            Stage::Stopped => {
+                // The connection is cut instead: some libraries don't reconnect after a complete response.
+                drop(self);
+                return pending().await;
             }
         }
-    }
-    if options.topics.is_empty() || options.topics.len() > MAX_TOPICS {
-        let detail = format!("name 1 to {MAX_TOPICS} topics, such as ?topic=news&topic=orders.*");
-        return Err(Problem::bad_request(detail));
-    }
-    Ok(options)
-}
-
-/// What a client gets.
-enum Sent {
-    /// A message, and where to go on after it.
-    Message(Box<CloudEvent>, Position),
-    Gap(CloudEvent),
-    /// The subscription has ended.
-    Error(Problem),
-    /// Where to go on. Nothing happened, or the session with the mesh was lost or is back.
-    Heartbeat(Position),
-}
-
-impl Sent {
-    fn server_sent(self) -> sse::Event {
-        let event = sse::Event::default();
-        match self {
-            Self::Message(message, position) => event.id(position.to_string()).data(message.json()),
-            Self::Gap(gap) => event.event("gap").data(gap.json()),
-            Self::Error(problem) => event.event("error").data(problem.json()),
-            Self::Heartbeat(position) => event.id(position.to_string()),
-        }
-    }
-
-    fn line(self) -> Option<String> {
-        match self {
-            Self::Message(event, _) => Some(event.json() + "\n"),
-            Self::Gap(gap) => Some(gap.json() + "\n"),
-            Self::Error(problem) => Some(problem.json() + "\n"),
-            Self::Heartbeat(_) => None,
-        }
-    }
-}
-
-/// Everything that a client gets. It begins with the position, so that a client that loses its connection before the
-/// first message misses none.
-fn feed(subscription: Subscription, permit: OwnedSemaphorePermit) -> impl Stream<Item = Sent> {
-    let start = Sent::Heartbeat(subscription.position());
-    let events = stream::unfold((subscription, 0, permit), async |(mut subscription, mut gaps, permit)| {
-        let event = timeout(HEARTBEAT, subscription.next()).await;
-        let position = subscription.position();
-        let sent = match event {
-            Ok(event) => match event? {
-                Ok(Event::Message(message)) => Sent::Message(Box::new(CloudEvent::message(&message)), position),
-                Ok(Event::Gap { missed, topic }) => {
-                    gaps += 1;
-                    Sent::Gap(CloudEvent::gap(format!("{position}.{gaps}"), missed, topic))
-                }
-                Ok(Event::Disconnected(_) | Event::Resumed) => Sent::Heartbeat(position),
-                Err(error) => Sent::Error(error.into()),
-            },
-            Err(_) => Sent::Heartbeat(position),
+        let next = self.stopping.run_until_cancelled(timeout(HEARTBEAT, self.reader.next())).await;
+        let position = self.reader.position();
+        let (parts, stage) = match next {
+            Some(Ok(Ok(item))) => (self.framing.item(item, position), Stage::Open),
+            Some(Ok(Err(problem))) => (self.framing.error(&problem, position), Stage::Failed),
+            Some(Err(_)) => (self.framing.heartbeat(position), Stage::Open),
+            None => (self.framing.stop(position), Stage::Stopped),
         };
-        Some((sent, (subscription, gaps, permit)))
-    });
-    stream::once(ready(start)).chain(events)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_who_asks_for_json_gets_lines() {
-        for (accept, want) in [
-            ("application/x-ndjson", true),
-            ("Application/JSON; q=0.9, */*", true),
-            ("text/event-stream, application/json", false),
-            ("application/problem+json", false),
-            ("", false),
-        ] {
-            assert_eq!(prefers_lines(accept), want, "{accept}");
-        }
-    }
-
-    #[test]
-    fn wrong_queries_are_explained() {
-        let options = parse_query("topic=news&topic=orders.*&since=10m").unwrap();
-        assert_eq!((options.topics.len(), options.since), (2, Some(Duration::from_secs(600))));
-        for (query, part) in [
-            ("", "?topic=news"),
-            ("topics=news", "\"topics\""),
-            ("topic=w/%23", "news.*"),
-            ("topic=news&since=10", "500ms"),
-        ] {
-            let problem = parse_query(query).unwrap_err().json();
-            assert!(problem.replace("\\\"", "\"").contains(part), "{query}: {problem}");
-        }
+        Some((parts, Self { stage, ..self }))
     }
 }

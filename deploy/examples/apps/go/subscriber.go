@@ -20,7 +20,7 @@ import (
 )
 
 var lastID string
-var seen []string // the ids of the last messages, oldest first
+var seen []string // source and id of the last messages, oldest first
 
 // subscribe handles events until the response ends. It returns why, and how long to wait before the next request.
 func subscribe(topic string) (time.Duration, error) {
@@ -61,8 +61,8 @@ func read(body io.Reader) error {
 	lines.Buffer(nil, 8<<20) // a message has at most 1 MiB, and more as JSON
 	event := map[string]string{}
 	for lines.Scan() {
-		if name, value, _ := strings.Cut(lines.Text(), ": "); name != "" {
-			event[name] = value
+		if name, value, _ := strings.Cut(lines.Text(), ":"); name != "" {
+			event[name] = strings.TrimPrefix(value, " ")
 		} else if len(event) > 0 {
 			handle(event)
 			clear(event)
@@ -74,19 +74,21 @@ func read(body io.Reader) error {
 func handle(event map[string]string) {
 	lastID = cmp.Or(event["id"], lastID)
 	var content struct {
-		ID, Subject, Detail string
-		Data                any
+		ID, Source, Subject, Detail string
+		Data                        any
+		Base64                      any `json:"data_base64"`
 	}
 	json.Unmarshal([]byte(event["data"]), &content)
+	key := content.Source + " " + content.ID
 	switch {
 	case event["event"] == "gap":
 		data, _ := content.Data.(map[string]any)
 		fmt.Println("gap:", data["missed"], "or more messages were lost")
 	case event["event"] == "error":
 		log.Print(content.Detail)
-	case content.ID != "" && !slices.Contains(seen, content.ID):
-		seen = append(seen[max(0, len(seen)-9_999):], content.ID)
-		fmt.Println(content.Subject, content.Data)
+	case event["event"] == "" && content.ID != "" && !slices.Contains(seen, key):
+		seen = append(seen[max(0, len(seen)-9_999):], key)
+		fmt.Println(content.Subject, cmp.Or(content.Base64, content.Data))
 	}
 }
 

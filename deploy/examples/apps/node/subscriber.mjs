@@ -7,20 +7,21 @@ const { OVERLAY_URL, OVERLAY_TOKEN_FILE, TOPIC = "news" } = process.env;
 const MAX_SEEN = 10_000;
 
 let lastId;
-const seen = new Set(); // the ids of the last messages, oldest first
+const seen = new Set(); // source and id of the last messages, oldest first
 
 function handle({ id, event, data }) {
   lastId = id ?? lastId;
   if (!data) return;
   const content = JSON.parse(data);
+  const key = `${content.source} ${content.id}`;
   if (event === "gap") {
     console.log(`gap: ${content.data.missed} or more messages were lost`);
   } else if (event === "error") {
     console.error(content.detail);
-  } else if (!seen.has(content.id)) {
-    seen.add(content.id);
+  } else if (!event && !seen.has(key)) {
+    seen.add(key);
     if (seen.size > MAX_SEEN) seen.delete(seen.values().next().value);
-    console.log(content.subject, content.data);
+    console.log(content.subject, content.data_base64 ?? content.data);
   }
 }
 
@@ -43,7 +44,7 @@ async function subscribe() {
     const events = (text + chunk).split("\n\n");
     text = events.pop();
     for (const event of events) {
-      handle(Object.fromEntries(event.split("\n").map((line) => line.split(/: (.*)/s, 2))));
+      handle(Object.fromEntries(event.split("\n").map((line) => line.split(/: ?(.*)/s, 2))));
     }
   }
   return 1;

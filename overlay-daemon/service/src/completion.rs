@@ -1,0 +1,31 @@
+//! The command `completion` of both programs.
+
+use std::io;
+use std::process::ExitCode;
+
+use clap_complete::Shell;
+
+use crate::stderr::print_line;
+use crate::stdout::write_text;
+
+/// Print a script with which a shell completes commands and options
+///
+/// For bash, add this to ~/.bashrc: source <(PROGRAM completion bash)
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct Args {
+    /// The shell
+    shell: Shell,
+}
+
+/// Prints the script for `program`.
+#[must_use]
+pub fn run(args: Args, mut program: clap::Command) -> ExitCode {
+    // Into memory first: the generator panics if it can't write.
+    let (name, mut script) = (program.get_name().to_owned(), Vec::new());
+    clap_complete::generate(args.shell, &mut program, name, &mut script);
+    if let Err(error) = write_text(&mut io::stdout(), &String::from_utf8_lossy(&script)) {
+        print_line(format_args!("error: cannot write to standard output: {error}"));
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}

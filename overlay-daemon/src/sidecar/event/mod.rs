@@ -1,0 +1,18 @@
+//! CloudEvents 1.0: how a request becomes a message, and a message an event in the JSON format.
+//!
+//! A message keeps the body of its request, and the headers that describe it. The subscriber's sidecar makes the event.
+//! It checks everything again, because other clients of the mesh can publish any bytes.
+
+mod attributes;
+mod portable_json;
+mod data;
+mod structured;
+mod request;
+mod render;
+
+pub(super) use attributes::{EVENT_ID, Notice, POSITION};
+pub(super) use render::{message, notice};
+pub(super) use request::{EventName, Publication};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,154 @@
+//! What a subscriber gets for a request.
+
+use std::sync::Arc;
+
+use axum::http::HeaderValue;
+use bytes::Bytes;
+use overlay_client::ReceivedMessage;
+use overlay_client::testing::{ORIGIN, envelope};
+use serde_json::{Value, json};
+
+use super::*;
+
+const JSON: (&str, &str) = ("content-type", "application/json");
+const STRUCTURED: (&str, &str) = ("content-type", "application/cloudevents+json; charset=utf-8");
+const BINARY: [(&str, &str); 4] =
+    [("ce-specversion", "1.0"), ("ce-id", "7"), ("ce-source", "/a%20b"), ("ce-type", "paid")];
+
+/// The line for a message that any client has published.
+fn line<'a>(headers: impl IntoIterator<Item = (&'a str, &'a str)>, payload: &[u8]) -> String {
+    let mut envelope = envelope(1, payload.len(), blake3::hash(payload).into());
+    Arc::make_mut(&mut envelope).headers = Value::from_iter(headers).to_string().into();
+    message(&ReceivedMessage { origin: ORIGIN, envelope, payload: Bytes::copy_from_slice(payload) })
+}
+
+/// The event for a request, or the problem.
+fn event(headers: &[(&str, &str)], payload: &[u8]) -> Value {
+    let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_str(value).unwrap()));
+    match Publication::of("news".parse().unwrap(), &headers.collect(), Bytes::copy_from_slice(payload)) {
+        Ok(Publication { message, .. }) => serde_json::from_str(&line(message.headers.iter(), payload)).unwrap(),
+        Err(problem) => json!(problem),
+    }
+}
+
+fn structured(members: &Value) -> Vec<u8> {
+    let mut event = json!({"specversion": "1.0", "id": "7", "source": "/shop", "type": "paid"});
+    event.as_object_mut().unwrap().extend(members.as_object().unwrap().clone());
+    event.to_string().into()
+}
+
+#[track_caller]
+fn assert_has(event: &Value, members: &Value) {
+    for (name, value) in members.as_object().unwrap() {
+        assert_eq!(&event[name], value, "{name} of {event}");
+    }
+}
+
+#[test]
+fn the_content_type_decides_on_the_form_of_the_data() {
+    for (content_type, payload, want) in [
+        ("", &b"12"[..], json!({"data": "12", "datacontenttype": "text/plain; charset=utf-8"})),
+        ("", b"\xff\x00", json!({"data_base64": "/wA=", "datacontenttype": null})),
+        ("Application/JSON", b"{\"a\": 1}", json!({"data": {"a": 1}})),
+        ("application/cloud+json ; charset=utf-8;", b"[1]", json!({"data": [1]})),
+        ("text/plain", b"[1]", json!({"data": "[1]", "datacontenttype": "text/plain"})),
+        ("text/json ; a=b", b"[1]", json!({"data": [1], "datacontenttype": "text/json; a=b"})),
+        ("image/svg+xml", b"<a/>", json!({"data": "<a/>"})),
+        ("text/csv; charset=ISO-8859-1", b"\xe9", json!({"data": "é", "datacontenttype": "text/csv; charset=utf-8"})),
+        (
+            "application/protobuf",
+            b"\x08\x01",
+            json!({"data_base64": "CAE=", "datacontenttype": "application/protobuf"}),
+        ),
+        ("application/protobuf", b"", json!({"data_base64": ""})),
+        ("text/plain", b"\xff", json!({"data_base64": "/w==", "declaredcontenttype": "text/plain"})),
+        ("nonsense", b"a", json!({"data_base64": "YQ==", "datacontenttype": "application/octet-stream"})),
+    ] {
+        let event = event(&[("content-type", content_type)], payload);
+        assert_has(&event, &want);
+        assert_ne!(event.get("data").is_some(), event.get("data_base64").is_some(), "{event}");
+    }
+}
+
+#[test]
+fn json_that_a_parser_may_refuse_arrives_as_bytes() {
+    let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
+    let want = json!({"data": null, "datacontenttype": "application/octet-stream", "declaredcontenttype": JSON.1});
+    let long = format!("0.{}", "1".repeat(1_000));
+    for payload in ["", "no", "\"a\nb\"", "1 2", "[1e999]", r#"{"\ud800":1}"#, &long, &nested(64), &nested(500_000)] {
+        assert_has(&event(&[JSON], payload.as_bytes()), &want);
+    }
+    for payload in [&nested(63), r#"{"é\"[1e999":["\ud83d\ude00",-1E+2,true]}"#] {
+        assert_eq!(event(&[JSON], payload.as_bytes())["data"], payload.parse::<Value>().unwrap());
+    }
+}
+
+/// Reading a number and writing it again would change it.
+#[test]
+fn json_stays_as_it_was_written_on_one_line() {
+    let line = line([JSON], "[\r\n1.10, 123456789012345678901234567890,\"\u{85}\u{2028}\u{2029}\"]\n".as_bytes());
+    assert!(line.ends_with(r#":[  1.10, 123456789012345678901234567890,"\u0085\u2028\u2029"]}"#), "{line}");
+}
+
+#[test]
+fn headers_about_the_body_arrive() {
+    let headers =
+        [JSON, ("content-encoding", "gzip"), ("content-language", "de"), ("tracestate", "a=1"), ("tracestate", "b=2")];
+    let want =
+        json!({"data_base64": "MQ==", "contentencoding": "gzip", "contentlanguage": "de", "tracestate": "a=1,b=2"});
+    assert_has(&event(&headers, b"1"), &want);
+    assert_eq!(event(&[JSON, ("content-encoding", "identity")], b"1")["data"], 1);
+}
+
+#[test]
+fn an_event_in_binary_mode_keeps_its_attributes() {
+    let headers = [&BINARY[..], &[("ce-subject", "5%20%E2%82%AC"), ("ce-tenant", r#""a\"b""#)]].concat();
+    let want = json!({"id": "7", "source": "/a%20b", "type": "paid", "subject": "5 €", "tenant": "a\"b", "data": [1]});
+    assert_has(&event(&headers, b"[1]"), &want);
+    let want = json!({"subject": "news", "data": null, "data_base64": null, "datacontenttype": JSON.1});
+    assert_has(&event(&[&BINARY[..], &[JSON]].concat(), b""), &want);
+}
+
+#[test]
+fn an_event_in_structured_mode_arrives_as_itself() {
+    for members in [
+        json!({"data": {"a": 1}, "count": 3, "urgent": true, "time": "2020-01-01T01:00:00.5+01:00"}),
+        json!({"data_base64": "CAE=", "subject": "x".repeat(2_000)}),
+        json!({"data": "<a/>", "datacontenttype": "text/xml", "dataschema": null}),
+    ] {
+        let sent = structured(&members);
+        assert_has(&event(&[STRUCTURED], &sent), &serde_json::from_slice(&sent).unwrap());
+    }
+    let forwarded = structured(&json!({"overlaytopic": "other", "overlayposition": "1"}));
+    assert_has(&event(&[STRUCTURED], &forwarded), &json!({"overlaytopic": "news", "overlayposition": null}));
+}
+
+/// From another client of the mesh, it arrives as the data of a valid one.
+#[test]
+fn an_invalid_event_is_refused() {
+    for (name, value) in [
+        ("id", json!(null)),
+        ("id", json!(1)),
+        ("specversion", json!("0.3")),
+        ("source", json!("a b")),
+        ("time", json!("2020-01-01 00:00:00Z")),
+        ("type", json!("io.rustyonions.overlay.gap")),
+        ("Tenant", json!("a")),
+        ("tenant", json!([])),
+        ("subject", json!("a\nb")),
+        ("data_base64", json!("?")),
+    ] {
+        let sent = structured(&json!({name: value}));
+        let problem = event(&[STRUCTURED], &sent);
+        assert!(problem["status"] == 400 && problem["detail"].as_str().unwrap().contains(name), "{problem}");
+        assert_eq!(line([STRUCTURED], &sent).parse::<Value>().unwrap()["source"], "/messages");
+    }
+    for (headers, status) in [
+        (&BINARY[..3], 400),
+        (&[("content-type", "application/cloudevents-batch+json")], 415),
+        (&[STRUCTURED, ("content-encoding", "gzip")], 415),
+        (&[("transfer-encoding", "gzip, chunked")], 415),
+    ] {
+        assert_eq!(event(headers, b"[]")["status"], status);
+    }
+}

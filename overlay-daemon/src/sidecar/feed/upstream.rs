@@ -1,0 +1,269 @@
+//! A feed: one subscription to the mesh, and the task that receives it into a buffer.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use backon::{BackoffBuilder, ExponentialBuilder};
+use futures::StreamExt;
+use overlay_client::{Client, Event, Position, SessionError, SubscribeError, SubscribeOptions, Subscription};
+use overlay_transport::clock::Clock;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{sleep, timeout};
+
+use super::buffer::{Buffer, Cursor, End, Item};
+use super::topics::Topics;
+use crate::sidecar::event;
+use crate::sidecar::problem::Problem;
+
+/// Sessions with the mesh for each kind of feed. One more live feed is refused; one more replay waits.
+const MAX_SESSIONS: usize = 128;
+const LIVE_BYTES: usize = 4 << 20;
+const REPLAY_BYTES: usize = 1 << 20;
+/// How often the position of a quiet feed is updated.
+const TICK: Duration = Duration::from_secs(1);
+/// A replay that nobody has read for this long gives up its session, if sessions are scarce.
+const STALLED: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+const LOG_INTERVAL_MS: u64 = 30_000;
+
+/// Where a subscription begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sidecar) enum Start {
+    /// With new messages.
+    Now,
+    /// With the messages that were published within this time.
+    Since(Duration),
+    After(Position),
+}
+
+impl Start {
+    pub(super) fn position(self, unix_ms: u64) -> Position {
+        match self {
+            Self::Now => Position::new(unix_ms, None),
+            Self::Since(since) => {
+                Position::new(unix_ms.saturating_sub(since.as_millis().try_into().unwrap_or(u64::MAX)), None)
+            }
+            Self::After(position) => position,
+        }
+    }
+}
+
+/// What all feeds have in common.
+#[derive(Debug)]
+pub(super) struct Sessions {
+    pub(super) clock: Clock,
+    live: Arc<Semaphore>,
+    replays: Arc<Semaphore>,
+    /// When the log last said that the mesh is away.
+    logged_at: AtomicU64,
+}
+
+impl Default for Sessions {
+    fn default() -> Self {
+        let [live, replays] = [MAX_SESSIONS; 2].map(|permits| Arc::new(Semaphore::new(permits)));
+        Self { clock: Clock::start(), live, replays, logged_at: AtomicU64::new(0) }
+    }
+}
+
+impl Sessions {
+    fn log_delay(&self, error: &SubscribeError) {
+        let now = self.clock.now().0;
+        if now >= self.logged_at.load(Ordering::Relaxed) + LOG_INTERVAL_MS {
+            self.logged_at.store(now, Ordering::Relaxed);
+            crate::stderr::print_line(format_args!("warning: subscriptions wait for the mesh: {error}"));
+        }
+    }
+}
+
+/// What the mesh has said to a feed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Admission {
+    Unanswered,
+    /// The first attempt has failed, or can't be made yet.
+    Delayed,
+    Accepted,
+    Refused(Problem),
+}
+
+/// What a feed's task and its readers both use.
+#[derive(Debug)]
+struct State {
+    buffer: Mutex<Buffer>,
+    demand: Notify,
+    admission: watch::Sender<Admission>,
+}
+
+impl State {
+    fn buffer(&self) -> MutexGuard<'_, Buffer> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A subscription to the mesh. It ends when this is dropped.
+#[derive(Debug)]
+pub(super) struct Feed {
+    pub(super) topics: Topics,
+    /// Where a replay begins. `None` for a live feed.
+    pub(super) replay_from: Option<Position>,
+    state: Arc<State>,
+    _task: JoinSet<()>,
+}
+
+impl Feed {
+    /// Starts a feed. Also returns the cursor at its start.
+    pub(super) fn open(
+        sessions: &Arc<Sessions>,
+        client: Client,
+        topics: Topics,
+        start: Start,
+    ) -> Result<(Self, Cursor), Problem> {
+        let (is_live, position) = (start == Start::Now, start.position(sessions.clock.unix_ms()));
+        let permit = Arc::clone(if is_live { &sessions.live } else { &sessions.replays }).try_acquire_owned().ok();
+        if is_live && permit.is_none() {
+            let detail = format!(
+                "all {MAX_SESSIONS} sessions with the mesh are in use: subscriptions with the same token share one"
+            );
+            return Err(Problem::unavailable(detail));
+        }
+        let mut buffer = Buffer::new(position, if is_live { LIVE_BYTES } else { REPLAY_BYTES });
+        if is_live {
+            buffer.handle_start(u64::MAX); // not before the mesh accepts it
+        }
+        let (cursor, admission) = (buffer.head(), watch::Sender::new(Admission::Unanswered));
+        let state = Arc::new(State { buffer: Mutex::new(buffer), demand: Notify::new(), admission });
+        let options = topics.iter().cloned().collect::<Vec<_>>().into();
+        let receiver = Receiver { state: Arc::clone(&state), sessions: Arc::clone(sessions), start, position };
+        let mut task = JoinSet::new();
+        task.spawn(receiver.run(client, options, permit));
+        Ok((Self { topics, replay_from: (!is_live).then_some(position), state, _task: task }, cursor))
+    }
+
+    pub(super) fn is_live(&self) -> bool {
+        self.replay_from.is_none()
+    }
+
+    pub(super) fn buffer(&self) -> MutexGuard<'_, Buffer> {
+        self.state.buffer()
+    }
+
+    /// A reader has begun to wait.
+    pub(super) fn handle_demand(&self) {
+        self.state.demand.notify_one();
+    }
+
+    /// Whether the mesh accepts the feed within `patience`. The first attempt may take longer.
+    pub(super) async fn is_accepted(&self, patience: Duration) -> Result<bool, Problem> {
+        let mut admission = self.state.admission.subscribe();
+        let _ = timeout(patience, admission.wait_for(|now| matches!(now, Admission::Accepted | Admission::Refused(_))))
+            .await;
+        let _ = admission.wait_for(|now| *now != Admission::Unanswered).await;
+        match &*admission.borrow() {
+            Admission::Refused(problem) => Err(problem.clone()),
+            other => Ok(*other == Admission::Accepted),
+        }
+    }
+}
+
+/// The task of a feed.
+struct Receiver {
+    state: Arc<State>,
+    sessions: Arc<Sessions>,
+    start: Start,
+    position: Position,
+}
+
+impl Receiver {
+    async fn run(self, client: Client, options: SubscribeOptions, mut permit: Option<OwnedSemaphorePermit>) {
+        if permit.is_none() {
+            self.state.admission.send_replace(Admission::Delayed);
+            permit = Arc::clone(&self.sessions.replays).acquire_owned().await.ok();
+        }
+        let end = match self.subscribe(&client, options).await {
+            Ok(subscription) => {
+                if self.start == Start::Now {
+                    self.state.buffer().handle_start(self.sessions.clock.unix_ms());
+                }
+                self.state.admission.send_replace(Admission::Accepted);
+                self.receive(subscription).await
+            }
+            Err(problem) => {
+                self.state.admission.send_replace(Admission::Refused(problem.clone()));
+                End::Failed(problem)
+            }
+        };
+        self.state.buffer().close(end);
+        drop(permit);
+    }
+
+    /// Tries until a daemon accepts the subscription, or rejects it for good.
+    async fn subscribe(&self, client: &Client, mut options: SubscribeOptions) -> Result<Subscription, Problem> {
+        let backoff = ExponentialBuilder::new().with_jitter().with_min_delay(Duration::from_millis(50));
+        let mut backoff = backoff.with_max_delay(MAX_RETRY_DELAY).without_max_times().build();
+        loop {
+            match self.start {
+                Start::Now => {}
+                // Once the application may have its answer, the start must not move any more.
+                Start::Since(since) if *self.state.admission.borrow() == Admission::Unanswered => {
+                    options.since = Some(since)
+                }
+                Start::Since(_) | Start::After(_) => options.after = Some(self.position),
+            }
+            let error = match client.subscribe(options.clone()).await {
+                Ok(subscription) => return Ok(subscription),
+                Err(error) => error,
+            };
+            let wait = match &error {
+                SubscribeError::Session(SessionError::Rejected(rejection)) => {
+                    rejection.retry_after.ok_or_else(|| rejection.clone())?
+                }
+                _ => Duration::ZERO,
+            };
+            self.sessions.log_delay(&error);
+            self.state.admission.send_replace(Admission::Delayed);
+            sleep(wait.max(backoff.next().unwrap_or(MAX_RETRY_DELAY))).await;
+        }
+    }
+
+    async fn receive(&self, mut subscription: Subscription) -> End {
+        loop {
+            while self.start != Start::Now && !self.state.buffer().has_demand() {
+                let is_stalled = timeout(STALLED, self.state.demand.notified()).await.is_err();
+                if is_stalled && self.sessions.replays.available_permits() == 0 {
+                    return End::Evicted;
+                }
+            }
+            let item = match timeout(TICK, subscription.next()).await {
+                Ok(Some(Ok(event))) => self.handle_event(event),
+                Ok(Some(Err(error))) => return End::Failed(error.into()),
+                Ok(None) => return End::Failed(Problem::unavailable("the subscription has ended")),
+                Err(_) => None,
+            };
+            self.state.buffer().advance(item, subscription.position(), self.sessions.clock.unix_ms());
+            // Readers take their turn, so that a burst doesn't evict what they had no chance to read.
+            yield_now().await;
+        }
+    }
+
+    fn handle_event(&self, event: Event) -> Option<Item> {
+        match event {
+            Event::Message(message) => {
+                // Without spare capacity, which the buffer would not count.
+                let (json, envelope) =
+                    (event::message(&message).into_bytes().into_boxed_slice().into(), &message.envelope);
+                Some(Item::Message {
+                    publisher: envelope.publisher,
+                    topic: envelope.topic.clone(),
+                    number: envelope.number,
+                    json,
+                })
+            }
+            Event::Gap { missed, topic } => Some(Item::Gap { missed, topic }),
+            Event::Disconnected(_) | Event::Resumed => {
+                self.state.buffer().handle_resumption(self.sessions.clock.unix_ms());
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Writes the events of a subscription as server-sent events, or as lines of JSON.
+
+use bytes::Bytes;
+use overlay_client::Position;
+use serde_json::{Value, json};
+
+use super::event::{self, Notice, POSITION};
+use super::feed::Item;
+use super::problem::Problem;
+use crate::content_type::essence;
+
+const EVENT_STREAM: &str = "text/event-stream";
+const JSON_LINES: [&str; 4] = ["application/x-ndjson", "application/ndjson", "application/jsonl", "application/json"];
+/// A larger event is not copied for each of its subscribers.
+const MAX_COPIED_BYTES: usize = 16 * 1_024;
+
+/// How a client learns its position while there is no message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Positions {
+    /// From events of the type `position`. Some libraries fail on an event without data, and others ignore its id.
+    Events,
+    /// From server-sent events that have only an id. Scripts take every line with data for a message.
+    Ids,
+    Never,
+}
+
+/// The format of one response. Its methods return the bytes to send, in parts.
+#[derive(Debug)]
+pub(super) struct Framing {
+    is_lines: bool,
+    positions: Positions,
+    /// Makes the ids of notices at one position differ.
+    notices: u64,
+}
+
+impl Framing {
+    /// Lines are for a client whose `Accept` names a kind of JSON, but not server-sent events.
+    pub(super) fn new(accept: &str, positions: Option<bool>) -> Self {
+        let names = |wanted: &[&str]| accept.split(',').any(|part| wanted.contains(&essence(part).as_str()));
+        let is_lines = names(&JSON_LINES) && !names(&[EVENT_STREAM]);
+        let positions = match positions {
+            Some(true) => Positions::Events,
+            None if names(&[EVENT_STREAM]) => Positions::Events,
+            None if !is_lines => Positions::Ids,
+            Some(false) | None => Positions::Never,
+        };
+        Self { is_lines, positions, notices: 0 }
+    }
+
+    pub(super) fn content_type(&self) -> &'static str {
+        if self.is_lines { JSON_LINES[0] } else { EVENT_STREAM }
+    }
+
+    /// The beginning: with its position, a client that loses its connection before the first message misses none.
+    pub(super) fn start(&mut self, position: Position) -> Vec<Bytes> {
+        if self.positions == Positions::Never { Vec::new() } else { self.heartbeat(position) }
+    }
+
+    pub(super) fn heartbeat(&mut self, position: Position) -> Vec<Bytes> {
+        match self.positions {
+            Positions::Events => self.notice(Notice::Position, json!({ "data": {} }), position),
+            Positions::Ids => vec![format!("id: {position}\n\n").into()],
+            // JSON may begin with spaces, but an empty line is no JSON.
+            Positions::Never if self.is_lines => vec![" ".into()],
+            // With an empty line after the comment, some libraries would report an event.
+            Positions::Never => vec![":\n".into()],
+        }
+    }
+
+    pub(super) fn item(&mut self, item: Item, position: Position) -> Vec<Bytes> {
+        match item {
+            Item::Message { json, .. } => self.frame("data: ", json, position),
+            Item::Gap { missed, topic } => {
+                let mut members = json!({ "data": { "missed": missed } });
+                if let Some(topic) = topic {
+                    members["subject"] = topic.as_str().into();
+                }
+                self.notice(Notice::Gap, members, position)
+            }
+        }
+    }
+
+    /// The problem is the data. Its members are attributes too, so that the event can be read as a problem.
+    pub(super) fn error(&mut self, problem: &Problem, position: Position) -> Vec<Bytes> {
+        let mut members = json!(problem);
+        members["data"] = json!(problem);
+        self.notice(Notice::Error, members, position)
+    }
+
+    /// The last event before the sidecar stops.
+    pub(super) fn stop(&mut self, position: Position) -> Vec<Bytes> {
+        match self.positions {
+            Positions::Never => self.error(&Problem::unavailable("the sidecar is stopping: subscribe again"), position),
+            Positions::Events | Positions::Ids => self.heartbeat(position),
+        }
+    }
+
+    fn notice(&mut self, notice: Notice, members: Value, position: Position) -> Vec<Bytes> {
+        self.notices += 1;
+        let json = event::notice(notice, format!("{position}.{}", self.notices), members);
+        // The space is optional. Programs that look for "data: " and know no position events, such as copies of the
+        // released examples, see only an id without it.
+        let space = if matches!(notice, Notice::Position) { "" } else { " " };
+        self.frame(&format!("event: {}\ndata:{space}", notice.name()), json.into(), position)
+    }
+
+    /// Adds the position to a JSON object. In a server-sent event, `fields` stand before the object.
+    fn frame(&self, fields: &str, json: Bytes, position: Position) -> Vec<Bytes> {
+        let is_large = json.len() > MAX_COPIED_BYTES;
+        let parts: Vec<Bytes> = if self.is_lines {
+            vec![json.slice(..json.len().saturating_sub(1)), format!(",\"{POSITION}\":\"{position}\"}}\n").into()]
+        } else {
+            vec![format!("id: {position}\n{fields}").into(), json, "\n\n".into()]
+        };
+        if is_large { parts } else { vec![parts.concat().into()] }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(parts: &[Bytes]) -> String {
+        String::from_utf8(parts.concat()).unwrap()
+    }
+
+    #[test]
+    fn every_format_has_a_sign_of_life() {
+        let event = r#"{"specversion":"1.0","id":"5.1","source":"/positions","type":"io.rustyonions.overlay.position","data":{}"#;
+        for (accept, positions, want) in [
+            ("text/event-stream, application/json", None, &*format!("id: 5\nevent: position\ndata:{event}}}\n\n")),
+            ("text/event-stream", Some(false), ":\n"),
+            ("*/*", None, "id: 5\n\n"),
+            ("application/problem+json", None, "id: 5\n\n"),
+            ("Application/JSON; q=0.9, */*", None, " "),
+            ("application/x-ndjson", Some(true), &format!("{event},\"overlayposition\":\"5\"}}\n")),
+        ] {
+            assert_eq!(text(&Framing::new(accept, positions).heartbeat(Position::new(5, None))), want);
+        }
+    }
+
+    #[test]
+    fn gaps_and_errors_have_a_position() {
+        let (mut framing, position) = (Framing::new(EVENT_STREAM, None), Position::new(5, None));
+        let gap = text(&framing.item(Item::Gap { missed: 12, topic: "news".parse().ok() }, position));
+        let gap: Value = gap.strip_prefix("id: 5\nevent: gap\ndata: ").unwrap().parse().unwrap();
+        assert!(gap["source"] == "/gaps" && gap["subject"] == "news" && gap["data"]["missed"] == 12, "{gap}");
+        let error = text(&framing.error(&Problem::unavailable("why"), position));
+        let error: Value = error.strip_prefix("id: 5\nevent: error\ndata: ").unwrap().parse().unwrap();
+        assert!(error["specversion"] == "1.0" && error["detail"] == "why" && error["status"] == 503, "{error}");
+    }
+}

@@ -242,8 +242,8 @@ mod tests {
     #[test]
     fn errors_say_what_is_wrong() {
         let root = TokenIssuer::new();
-        let mut unknown = local_claims();
-        unknown["roles"] = 1.into();
+        let mut wrong = local_claims();
+        wrong["admin"] = 1.into();
         let header = root.header().to_string();
         for (text, part) in [
             ("".to_owned(), "is empty"),
@@ -252,7 +252,7 @@ mod tests {
             ("\u{0}\u{1}.\u{ff}.x".to_owned(), "a header that is not base64url"),
             ("e30.e30.e30".to_owned(), "a header that daemons reject: missing field `alg`"),
             (root.sign(&header, "[]"), "a claims set that daemons reject"),
-            (root.issue(&unknown), "unknown field `roles`"),
+            (root.issue(&wrong), "expected a boolean"),
             (root.sign(r#"{"alg":"EdDSA","crit":["exp"]}"#, "{}"), "unknown field `crit`"),
             ("a".repeat(3_000), "at most 2048 bytes"),
             ("a".repeat(70_000), "at most 2048 bytes"),

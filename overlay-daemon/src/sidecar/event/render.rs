@@ -42,9 +42,9 @@ pub(in crate::sidecar) fn message(message: &ReceivedMessage) -> String {
         }
     }
     if let Some(Value::String(content_type)) = others.get_mut(CONTENT_TYPE) {
-        // The Go SDK takes spaces before a semicolon for a part of the type.
+        // The Go SDK recognises JSON only in lower case, and without spaces before a semicolon.
         let parameters = content_type.find(';').unwrap_or(content_type.len());
-        *content_type = format!("{}{}", content_type[..parameters].trim(), &content_type[parameters..]);
+        *content_type = format!("{}{}", essence(content_type), &content_type[parameters..]);
     }
     // An event that was received and published again has these two from its earlier way.
     others.insert("overlaytopic".to_owned(), topic.into());

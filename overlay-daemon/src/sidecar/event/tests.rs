@@ -52,7 +52,7 @@ fn the_content_type_decides_on_the_form_of_the_data() {
         ("Application/JSON", b"{\"a\": 1}", json!({"data": {"a": 1}})),
         ("application/cloud+json ; charset=utf-8;", b"[1]", json!({"data": [1]})),
         ("text/plain", b"[1]", json!({"data": "[1]", "datacontenttype": "text/plain"})),
-        ("text/json ; a=b", b"[1]", json!({"data": [1], "datacontenttype": "text/json; a=b"})),
+        ("Text/JSON ; a=b", b"[1]", json!({"data": [1], "datacontenttype": "text/json; a=b"})),
         ("image/svg+xml", b"<a/>", json!({"data": "<a/>"})),
         ("text/csv; charset=ISO-8859-1", b"\xe9", json!({"data": "é", "datacontenttype": "text/csv; charset=utf-8"})),
         (

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::metrics::Metrics;
 use crate::session::{self, SessionContext};
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::{KeySet, Keys};
+use overlay_transport::credentials::{KeySet, Keys};
 use overlay_transport::{
     AcceptError, Connection, HandshakeError, IncomingQuic, IncomingTls, LocalListener, QuicListener, TlsListener,
 };
@@ -279,7 +279,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use overlay_transport::kms::QuicKeys;
+    use overlay_transport::credentials::QuicKeys;
     use overlay_transport::testing::TestCa;
     use overlay_transport::testing::{CONFIG, keys};
     use overlay_transport::{DialError, QuicEndpoints, dial_quic};

@@ -7,7 +7,7 @@ use overlay_core::node::CredentialExpiry;
 
 use crate::metrics::ReloadMetrics;
 use crate::time_format::{duration, rfc3339};
-use overlay_transport::kms::KeySet;
+use overlay_transport::credentials::KeySet;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;

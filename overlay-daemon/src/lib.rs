@@ -4,7 +4,7 @@
 //! # The path of a frame
 //!
 //! [`accept`] and [`dial`] get an authenticated connection from [`overlay_transport`], which uses the TLS
-//! configurations of [`overlay_transport::kms`]. Each connection becomes a [`session`] with two tasks:
+//! configurations of [`overlay_transport::credentials`]. Each connection becomes a [`session`] with two tasks:
 //!
 //! ```text
 //! socket ──> reader ──mpsc──> hub (owns the core's Node) ──oneshot──> writer ──> socket

@@ -14,7 +14,7 @@ use crate::expiry::ExpiryMonitor;
 use crate::hub::{Heartbeat, ReadinessState};
 use crate::metrics::Metrics;
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::Keys;
+use overlay_transport::credentials::Keys;
 use overlay_transport::{DescriptorLimit, ProxyHealth};
 
 const INTERVAL: Duration = Duration::from_millis(200);

@@ -99,7 +99,7 @@ const CASES: &[Case<World>] = &[
 ];
 
 /// The beginnings of cases that need admission policies or pod certificates, which the oldest Kubernetes lacks.
-const NEWEST_ONLY: [&str; 3] = ["pod_certificates_", "sidecars_pods_", "sidecars_inject_"];
+const NEWEST_ONLY: [&str; 4] = ["pod_certificates_", "sidecars_pods_", "sidecars_inject_", "shortage_rejected_"];
 
 fn main() -> ExitCode {
     let mut cases = CASES.to_vec();

@@ -104,6 +104,9 @@ impl Kubectl {
 
     /// `kubectl apply -f -`.
     pub fn apply(&self, namespace: &str, manifest: &str) -> Result<String> {
+        // kubectl 1.29 takes whatever begins with a brace for JSON.
+        let is_flow = manifest.starts_with("{apiVersion");
+        let manifest = if is_flow { &format!("---\n{manifest}") } else { manifest };
         self.run_with(&["apply", "-n", namespace, "-f", "-"], Some(manifest))
     }
 

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use k8s_openapi::api::core::v1::Secret;
-use kube::{Api, Client};
+use kube::Api;
 use overlay_core::frame::MAX_TOKEN_BYTES;
 use overlay_core::grant::{Claims, LOCAL_SUBJECT, MAX_CLAIM_ENTRIES};
 use overlay_core::identity::SpiffeId;
@@ -252,7 +252,8 @@ fn sign(
 /// Reads the token root of a cluster, with the user's kubeconfig.
 async fn cluster_token_root(namespace: &str) -> Result<TokenRoot, TokenError> {
     let wrong = |message: String| TokenError::Cluster { namespace: namespace.to_owned(), message };
-    let client = Client::try_default().await.map_err(|error| wrong(format!("cannot connect to a cluster: {error}")))?;
+    let client =
+        crate::cluster::client().await.map_err(|error| wrong(format!("cannot connect to a cluster: {error}")))?;
     let secret = Api::<Secret>::namespaced(client, namespace).get_opt(names::TOKEN_ROOT_SECRET).await;
     let secret = secret.map_err(|error| wrong(format!("cannot be read: {error}")))?;
     let secret =

@@ -4,6 +4,7 @@ use overlay_core::grant::{Claims, LOCAL_SUBJECT, Version1Action, Version1Claims}
 use overlay_core::identity::SpiffeId;
 
 use super::{CreateArgs, TokenError, option};
+use crate::build::names;
 
 /// An action of `--actions`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -47,7 +48,6 @@ pub(super) fn claims(args: &CreateArgs, common: Claims) -> Result<Version1Claims
 
 /// The identity of the client `name` in the namespace of `mesh`, whether the OverlayNode lists it or not.
 pub(super) fn client_identity(mesh: &SpiffeId, name: &str) -> Result<SpiffeId, TokenError> {
-    let namespace = mesh.as_str().split("/overlaynode/").next().unwrap_or_default();
-    let id = format!("{namespace}/client/{name}").parse();
+    let id = names::namespace_client_identity(mesh, name);
     id.map_err(|_| option("--client", format!("{name}: must be letters, digits, '-', '_' and '.'")))
 }

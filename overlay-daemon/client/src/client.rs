@@ -10,7 +10,7 @@ use futures::FutureExt;
 use overlay_core::config::{KeyExchange, Tls};
 use overlay_core::identity::TenantId;
 use overlay_core::message::{MessageId, PublisherNonce};
-use overlay_transport::kms::KmsError;
+use overlay_transport::credentials::KmsError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};

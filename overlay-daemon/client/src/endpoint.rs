@@ -9,7 +9,7 @@ use overlay_core::compress::MAX_RATIO;
 use overlay_core::config::Tls;
 use overlay_core::identity::{Incarnation, SpiffeId};
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::{ClientKeys, KmsError};
+use overlay_transport::credentials::{ClientKeys, KmsError};
 use overlay_transport::{DialError, QuicEndpoints, TransportConfig, dial, dial_quic, first_success};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixStream, lookup_host};

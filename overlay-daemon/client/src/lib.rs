@@ -61,7 +61,7 @@ pub use message::{Headers, OutgoingMessage};
 pub use overlay_core::config::{KeyExchange, Tls};
 pub use overlay_core::identity::{SpiffeId, TenantId, Topic, TopicFilter};
 pub use overlay_core::message::MessageId;
-pub use overlay_transport::kms::KmsError;
+pub use overlay_transport::credentials::KmsError;
 pub use position::{InvalidPosition, Position, PositionError};
 pub use reassembly::ReceivedMessage;
 pub use session::{Session, StreamId};

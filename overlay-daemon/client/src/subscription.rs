@@ -83,7 +83,7 @@ pub enum SubscribeError {
     Session(#[from] SessionError),
     /// The capability token can't be read.
     #[error(transparent)]
-    Token(#[from] overlay_transport::kms::KmsError),
+    Token(#[from] overlay_transport::credentials::KmsError),
 }
 
 /// A stream of [`Event`]s. It reconnects and resumes by itself, and ends only after an error that no other session can

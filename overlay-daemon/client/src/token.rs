@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use overlay_core::identity::SpiffeId;
-use overlay_transport::kms::{self, KmsError};
+use overlay_transport::credentials::{self, KmsError};
 use serde::Deserialize;
 
 /// A file that contains a capability token. Whoever issues the token replaces the file's content
@@ -25,7 +25,7 @@ impl TokenFile {
     /// # Errors
     /// The file cannot be read or does not contain a token.
     pub fn read(&self) -> Result<Bytes, KmsError> {
-        kms::read_token(self.label, &self.path)
+        credentials::read_token(self.label, &self.path)
     }
 }
 
@@ -67,7 +67,7 @@ impl FixedToken {
     /// # Errors
     /// Says what is wrong, as in "holds 3000 bytes, a token has at most 2048".
     pub fn parse(token: &[u8]) -> Result<Self, String> {
-        kms::parse_token(token).map(Self)
+        credentials::parse_token(token).map(Self)
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use crate::config_file;
 use overlay_core::config::Peer;
 use overlay_service::stdout::write_text;
-use overlay_transport::kms::{Keys, KmsError};
+use overlay_transport::credentials::{Keys, KmsError};
 
 /// Arguments of `overlay-daemon check`.
 #[derive(Debug, clap::Args)]

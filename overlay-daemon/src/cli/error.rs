@@ -6,7 +6,7 @@ use rustls::AlertDescription;
 
 use super::locate::LocateError;
 use overlay_client::{ConnectError, PublishError, SessionError, SubscribeError, TokenFile};
-use overlay_transport::kms::{KmsError, read_problem};
+use overlay_transport::credentials::{KmsError, read_problem};
 use overlay_transport::{DialError, HandshakeError};
 
 /// Why a command failed.

@@ -17,7 +17,7 @@ use crate::stderr;
 use crate::time_format::{duration, rfc3339};
 use overlay_client::printable;
 use overlay_service::stdout::write_text;
-use overlay_transport::kms::{self, KmsError};
+use overlay_transport::credentials::{self, KmsError};
 
 /// Maximum input that is read, in bytes. A longer token is rejected by its length.
 const MAX_INPUT: u64 = 64 * 1024;
@@ -98,10 +98,11 @@ pub(super) fn inspect(args: &InspectArgs, unix_ms: u64, out: &mut impl Write) ->
     }
     let text = read(path.as_deref()).map_err(|source| InspectError::Read { name: name.clone(), source })?;
     let invalid = |message| InspectError::Invalid { name: name.clone(), message };
-    let text = kms::decode_text(text);
+    let text = credentials::decode_text(text);
     let token = text.trim_ascii();
     let (header, claims) = parse(token).map_err(invalid)?;
-    let signature = args.keys.as_deref().map(|path| kms::verify_signature("--keys", path, token)).transpose()?;
+    let signature =
+        args.keys.as_deref().map(|path| credentials::verify_signature("--keys", path, token)).transpose()?;
     let report = report(&header, &claims, signature.as_ref(), unix_ms);
     write_text(out, &report)?;
     Ok(signature.is_none_or(|verified| verified.is_ok()))

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::args::SocketArgs;
 use overlay_client::{TokenFile, UnverifiedClaims};
 use overlay_core::grant::LOCAL_SUBJECT;
-use overlay_transport::kms::KmsError;
+use overlay_transport::credentials::KmsError;
 
 /// The daemon's socket in a pod.
 const POD_SOCKET: &str = "/run/overlay/overlay.sock";

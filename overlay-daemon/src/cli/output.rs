@@ -115,7 +115,7 @@ impl<'a> Message<'a> {
             number: envelope.number,
             origin: node,
             incarnation: version1::incarnation(envelope),
-            sequence: envelope.number,
+            sequence: version1::number(envelope),
             time: rfc3339(origin.time_ms),
             size: envelope.size,
             b3: format!("b3:{}", blake3::Hash::from_bytes(envelope.hash).to_hex()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use overlay_client::{ConnectError, Endpoint};
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::ClientKeys;
+use overlay_transport::credentials::ClientKeys;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::schedule::DialSchedule;
 use crate::hub::Input;
 use crate::session::{self, SessionContext};
-use overlay_transport::kms::{KeySet, Keys, QuicKeys};
+use overlay_transport::credentials::{KeySet, Keys, QuicKeys};
 use overlay_transport::{
     CircuitIsolation, Connection, DialError, ProxyHealth, QuicEndpoints, TorRoute, dial, dial_quic, dial_tor,
 };

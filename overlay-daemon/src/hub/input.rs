@@ -17,7 +17,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use crate::metrics::Route;
-use overlay_transport::kms::KeyExchangeGroup;
+use overlay_transport::credentials::KeyExchangeGroup;
 
 /// Frames for a writer, in the order in which they are sent.
 pub type Batch = Vec<Frame>;

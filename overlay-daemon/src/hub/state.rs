@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::input::{BatchSender, Heartbeat, Input, Peers, ReadinessState};
 use crate::metrics::{ActiveSession, Metrics, Route};
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::KeyExchangeGroup;
+use overlay_transport::credentials::KeyExchangeGroup;
 
 /// How often the hub publishes its heartbeat.
 pub(super) const HEARTBEAT_MS: u64 = 200;

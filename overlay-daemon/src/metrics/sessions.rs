@@ -3,7 +3,7 @@
 use prometheus::{Error, IntCounter, IntGauge};
 
 use super::registry::MetricsRegistry;
-use overlay_transport::kms::KeyExchangeGroup;
+use overlay_transport::credentials::KeyExchangeGroup;
 
 /// Metrics of sessions.
 pub struct SessionMetrics {

@@ -3,7 +3,7 @@
 use overlay_core::gossip::GossipStats;
 
 use super::*;
-use overlay_transport::kms::KeyExchangeGroup;
+use overlay_transport::credentials::KeyExchangeGroup;
 
 /// C-5, I-8, G-8: all series of the golden set exist at startup and have the label `amnesia`.
 #[test]

@@ -16,7 +16,7 @@ use crate::hub::Input;
 use crate::logging::LevelHandle;
 use crate::metrics::Metrics;
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::Keys;
+use overlay_transport::credentials::Keys;
 use overlay_transport::{LiveConfig, TransportConfigs};
 
 /// How often the files are read.

@@ -9,7 +9,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::hub::Input;
 use crate::metrics::Metrics;
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::{Keys, Reload};
+use overlay_transport::credentials::{Keys, Reload};
 
 /// How often the files are read. A removed token key must be rejected within a second.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 
 use crate::runtime::AcceptRuntimes;
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::KeySet;
+use overlay_transport::credentials::KeySet;
 use overlay_transport::{DescriptorLimit, LiveConfig, LocalListener, QuicListener, TlsListener};
 
 /// The listening sockets of a daemon.

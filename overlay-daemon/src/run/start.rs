@@ -27,7 +27,7 @@ use crate::reload::{ConfigReloader, ConfigSubscribers, KeyReloader, RunningConfi
 use crate::runtime::AcceptRuntimes;
 use crate::session::SessionContext;
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::Keys;
+use overlay_transport::credentials::Keys;
 use overlay_transport::{DescriptorLimit, ProxyHealth, QuicEndpoints};
 
 /// Starts a daemon.

@@ -12,7 +12,7 @@ use crate::hub::{BatchSender, Input};
 use crate::metrics::Metrics;
 use overlay_transport::LiveConfig;
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::TokenVerifier;
+use overlay_transport::credentials::TokenVerifier;
 
 /// The channels and services that all sessions share.
 #[derive(Clone)]

@@ -25,7 +25,7 @@ use tokio::time::{sleep_until, timeout};
 use tracing::Instrument;
 
 use crate::hub::{Input, SessionEnd};
-use overlay_transport::kms::KeyExchangeGroup;
+use overlay_transport::credentials::KeyExchangeGroup;
 use overlay_transport::{Connection, LocalConnection};
 
 mod context;

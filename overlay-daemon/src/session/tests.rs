@@ -19,7 +19,7 @@ use super::*;
 use crate::hub::{Heartbeat, Hub, Peers, QUEUE_CAPACITY, ReadinessState};
 use crate::metrics::Metrics;
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::Keys;
+use overlay_transport::credentials::Keys;
 use overlay_transport::testing::{KeyVolume, LeafOptions, TestCa, TokenIssuer, local_claims};
 use overlay_transport::{LiveConfig, TransportConfig};
 

@@ -10,7 +10,7 @@ use tokio_rustls::TlsStream;
 use super::descriptors::DescriptorPermit;
 use super::error::HandshakeError;
 use super::stream::{QuicStream, Stream};
-use crate::kms::{ALPN, KeyExchangeGroup, Leaf};
+use crate::credentials::{ALPN, KeyExchangeGroup, Leaf};
 
 /// An authenticated connection.
 #[derive(Debug)]

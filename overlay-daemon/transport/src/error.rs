@@ -7,7 +7,7 @@ use quinn::{ConnectionError, TransportErrorCode};
 
 use super::accept_backoff::is_connection_error;
 use super::socks::SocksError;
-use crate::kms::IdentityError;
+use crate::credentials::IdentityError;
 
 /// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]

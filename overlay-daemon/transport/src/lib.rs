@@ -11,7 +11,10 @@
 //! Each of them but the Unix socket returns a [`Connection`] with the identity of the other side.
 
 pub mod clock;
-pub mod kms;
+pub mod credentials;
+/// The name that [`credentials`] has in version 0.1.
+#[doc(hidden)]
+pub use credentials as kms;
 
 mod config;
 mod descriptors;

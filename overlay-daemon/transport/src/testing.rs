@@ -22,7 +22,7 @@ use tempfile::TempDir;
 
 use crate::TransportConfig;
 use crate::clock::Clock;
-use crate::kms::{ClientKeys, Keys};
+use crate::credentials::{ClientKeys, Keys};
 
 pub const CONFIG: TransportConfig = TransportConfig {
     handshake_timeout: Duration::from_secs(3),

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 
 use super::*;
 use crate::clock::Clock;
-use crate::kms::{ALPN, KeyExchangeGroup, Keys};
+use crate::credentials::{ALPN, KeyExchangeGroup, Keys};
 use crate::testing::{CONFIG, DAEMON, LeafOptions, TestCa, client, keys};
 
 async fn listener(config: TransportConfig) -> TlsListener {

@@ -21,7 +21,7 @@ use super::error::{AcceptError, HandshakeError};
 use super::handshakes::HandshakeLimiter;
 use super::pending::{PendingConnections, PendingSlot};
 use crate::clock::Clock;
-use crate::kms::{ALPN, KeySet};
+use crate::credentials::{ALPN, KeySet};
 
 /// A listening TCP socket.
 pub struct TlsListener {

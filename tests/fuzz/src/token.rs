@@ -9,7 +9,7 @@ use overlay_core::grant::{
     Action, CLOCK_SKEW_MS, Claims, Grant, LOCAL_SUBJECT, MAX_CLAIM_ENTRIES, Principal, SignedBy, TokenKey,
 };
 use overlay_core::identity::{SpiffeId, TenantId, Topic, TopicFilter};
-use overlay_transport::kms::TokenKeys;
+use overlay_transport::credentials::TokenKeys;
 
 use crate::split_selector;
 

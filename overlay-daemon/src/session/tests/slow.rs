@@ -18,7 +18,7 @@ use crate::hub::BatchSender;
 use crate::metrics::Metrics;
 use overlay_transport::TransportConfig;
 use overlay_transport::clock::Clock;
-use overlay_transport::kms::Keys;
+use overlay_transport::credentials::Keys;
 use overlay_transport::testing::{KeyVolume, LeafOptions, TestCa, TokenIssuer};
 
 const CONFIG: TransportConfig = TransportConfig {

@@ -16,9 +16,9 @@ use super::parameters;
 use crate::clock::Clock;
 use crate::config::{LiveConfig, TransportConfig};
 use crate::connection::Connection;
+use crate::credentials::{KeySet, QuicKeys};
 use crate::error::HandshakeError;
 use crate::handshakes::HandshakeLimiter;
-use crate::kms::{KeySet, QuicKeys};
 use crate::stream::QuicStream;
 
 /// Bytes that a client may send before it is answered, beyond its first datagram: the rest of a

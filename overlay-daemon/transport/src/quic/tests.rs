@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 use crate::clock::Clock;
-use crate::kms::{KeyExchangeGroup, KeySet, QuicKeys};
+use crate::credentials::{KeyExchangeGroup, KeySet, QuicKeys};
 use crate::testing::{CONFIG, DAEMON, TestCa, keys};
 use crate::{DialError, HandshakeError, TransportConfig};
 
@@ -16,7 +16,7 @@ fn client_keys(keys: &KeySet) -> Option<&Arc<QuicClientConfig>> {
     keys.quic().map(QuicKeys::client)
 }
 
-fn listener(keys: &crate::kms::Keys, config: TransportConfig) -> QuicListener {
+fn listener(keys: &crate::credentials::Keys, config: TransportConfig) -> QuicListener {
     let current = keys.current();
     QuicListener::bind("127.0.0.1:0".parse().unwrap(), current.quic().unwrap(), config, Clock::start()).unwrap()
 }

@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 
 use super::super::{DescriptorLimit, HandshakeError, LiveConfig, Reply, TlsListener};
 use super::*;
-use crate::kms::KeyExchangeGroup;
+use crate::credentials::KeyExchangeGroup;
 use crate::testing::{CONFIG, client, keys};
 use crate::testing::{DAEMON, TestCa};
 

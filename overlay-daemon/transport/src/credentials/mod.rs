@@ -1,4 +1,4 @@
-//! Keys (the seam `ron-kms`): the certificate and token that this daemon presents, and the CAs and
+//! Credentials: the certificate and token that this daemon presents, and the CAs and
 //! token keys that it trusts.
 //!
 //! [`Keys`] loads a [`KeySet`] from the files that the configuration names, and replaces it as a whole

@@ -12,7 +12,8 @@ use overlay_transport::credentials::KeySet;
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 /// The first warning comes this long before the end, or when a quarter is left of the time for which the credential was
-/// valid when the daemon read it. The shorter time counts: many credentials live for a day.
+/// valid when the daemon read it. The shorter time counts: many credentials live for a day. In the last hour there is
+/// always a warning.
 const FIRST_WARNING_MS: u64 = 7 * DAY_MS;
 
 /// Follows when the credentials in use expire.

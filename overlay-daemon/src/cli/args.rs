@@ -248,7 +248,7 @@ pub struct RemoteArgs {
     #[arg(long, value_name = "PATH", requires = "connect")]
     pub ca: Option<PathBuf>,
     /// The identity that the daemon must have, or a prefix of it in whole path segments [default:
-    /// the audience of the token]
+    /// the audience of the token; a sidecar has no token, and needs this]
     #[arg(long, value_name = "SPIFFE-ID", requires = "connect")]
     pub identity: Option<SpiffeId>,
     /// The key exchange [default: require-hybrid]

@@ -25,7 +25,7 @@ pub enum HandshakeError {
     #[error("the connection was closed during the handshake")]
     Closed,
     /// TLS rejected the version, the key exchange or a certificate.
-    #[error("{0}")]
+    #[error("{0}{hint}", hint = likely_cause(.0))]
     Tls(rustls::Error),
     /// QUIC, or its TLS, rejected the connection.
     #[error("{0}")]
@@ -48,6 +48,18 @@ pub enum HandshakeError {
     /// The socket failed.
     #[error(transparent)]
     Io(io::Error),
+}
+
+/// The setting to look at, for errors whose own text names none.
+fn likely_cause(error: &rustls::Error) -> &'static str {
+    use rustls::CertificateError::BadSignature;
+    use rustls::Error::{AlertReceived, InvalidCertificate, PeerIncompatible};
+    match error {
+        InvalidCertificate(BadSignature) => " (another CA with the same name signed it: compare tls.ca on both sides)",
+        AlertReceived(rustls::AlertDescription::HandshakeFailure)
+        | PeerIncompatible(rustls::PeerIncompatible::NoKxGroupsInCommon) => " (compare tls.key_exchange on both sides)",
+        _ => "",
+    }
 }
 
 impl HandshakeError {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use overlay_core::config;
-use overlay_core::grant::{PeerTokens, TokenKey};
+use overlay_core::grant::{PeerTokens, TokenKey, VersionedClaims};
 use overlay_core::identity::SpiffeId;
 use overlay_core::status::Rejection;
 use quinn::crypto::rustls::QuicClientConfig;
@@ -158,12 +158,15 @@ impl KeySet {
     }
 }
 
-/// The token of each version, or else the one that the configuration names.
+/// The token that the configuration names, and for the other version the one beside it, if there is one. Whoever
+/// replaces the named file must not be overruled by a file that they don't know of.
 fn peer_tokens(file: &KeyFile<'_>, contents: &Contents) -> Result<PeerTokens, KmsError> {
     let token = parse_token(&contents.peer_token).map_err(|message| file.invalid(message))?;
+    let claims = jsonwebtoken::dangerous::insecure_decode_claims::<VersionedClaims>(&token[..]);
+    let own = claims.ok().map(|claims| usize::from(claims.version) - 1);
     let of = |version: usize| {
         let (text, path) = (&contents.peer_token_versions[version], file.path_with(PEER_TOKEN_SUFFIXES[version]));
-        if text.is_empty() {
+        if text.is_empty() || own == Some(version) {
             return Ok(token.clone());
         }
         parse_token(text).map_err(|message| KeyFile { path: &path, ..*file }.invalid(message))

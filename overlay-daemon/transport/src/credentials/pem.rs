@@ -52,11 +52,12 @@ pub(super) fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String>
     }
 }
 
-/// Removes the white space around each line. Whoever copies PEM out of YAML takes the indentation along.
+/// Removes the white space around each line. Whoever copies PEM out of YAML takes the indentation along. A file
+/// that was joined from others has their byte-order marks at the start of lines.
 fn unindent(text: &[u8]) -> Zeroizing<Vec<u8>> {
     let mut lines = Zeroizing::new(Vec::with_capacity(text.len() + 1));
     for line in text.split(|byte| *byte == b'\n') {
-        lines.extend_from_slice(line.trim_ascii());
+        lines.extend_from_slice(line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line).trim_ascii());
         lines.push(b'\n');
     }
     lines

@@ -77,7 +77,14 @@ pub async fn dial_quic(
             connected.await.map_err(|source| DialError::Handshake { address: address.to_owned(), source })
         }
     };
-    happy_eyeballs::connect(address, deadline, attempt).await
+    happy_eyeballs::connect(address, deadline, attempt).await.map_err(|error| match error {
+        // A closed UDP port is as silent as a machine that is down.
+        DialError::Connect { address, source } if source.kind() == io::ErrorKind::TimedOut => {
+            let message = format!("{source} (QUIC needs overlay.listen_quic there, and UDP on the way)");
+            DialError::Connect { address, source: io::Error::new(source.kind(), message) }
+        }
+        other => other,
+    })
 }
 
 fn start(

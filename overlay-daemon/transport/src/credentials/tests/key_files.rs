@@ -181,9 +181,14 @@ fn peers_of_each_version_get_a_token_that_they_read() {
     assert_eq!(tokens(&keys), [&b"o.l.d"[..], &file, &file]);
     std::fs::write(volume.path("peer.v2"), "n.e.w\n").unwrap();
     assert!(matches!(keys.reload(NOW_MS), Reload::Replaced));
-    assert_eq!(tokens(&keys), ["o.l.d", "n.e.w", "n.e.w"]);
+    assert_eq!(tokens(&keys), [&b"o.l.d"[..], &file, &file], "the named file wins for its own version");
 
-    std::fs::write(volume.path("peer.v1"), "no token").unwrap();
+    let version1 = include_str!("../../../../../tests/releases/6432908/trust/peer");
+    std::fs::write(volume.path("peer"), version1).unwrap();
+    assert!(matches!(keys.reload(NOW_MS), Reload::Replaced));
+    assert_eq!(tokens(&keys), [version1, "n.e.w", "n.e.w"]);
+
+    std::fs::write(volume.path("peer.v2"), "no token").unwrap();
     let Reload::Rejected(errors) = keys.reload(NOW_MS) else { panic!("accepted") };
-    assert!(errors[0].to_string().contains("peer.v1: does not hold a token"), "{}", errors[0]);
+    assert!(errors[0].to_string().contains("peer.v2: does not hold a token"), "{}", errors[0]);
 }

@@ -46,9 +46,10 @@ fn files_are_accepted_however_they_were_saved() {
     };
     let indented = |file: &[u8]| String::from_utf8_lossy(file).replace('\n', "\n    ").into_bytes();
     let text_before = |file: &[u8]| [b"Bag Attributes\n    friendlyName: mesh\nsubject=CN = a\n", file].concat();
-    let saved: [(&str, Save<'_>, &[&str]); 5] = [
+    let saved: [(&str, Save<'_>, &[&str]); 6] = [
         ("CRLF", &crlf, &FILE_NAMES),
         ("a byte-order mark", &mark, &FILE_NAMES),
+        ("joined files", &|file: &[u8]| [&b"\n"[..], &mark(file)].concat(), &FILE_NAMES[..3]),
         ("UTF-16", &utf16, &FILE_NAMES),
         ("indented", &indented, &FILE_NAMES),
         ("text before PEM", &text_before, &FILE_NAMES[..3]),

@@ -20,7 +20,7 @@ import (
 )
 
 var lastID string
-var seen []string // source and id of the last messages, oldest first
+var seen []string // topic, source and id of the last messages, oldest first
 
 // subscribe handles events until the response ends. It returns why, and how long to wait before the next request.
 func subscribe(topic string) (time.Duration, error) {
@@ -74,12 +74,13 @@ func read(body io.Reader) error {
 func handle(event map[string]string) {
 	lastID = cmp.Or(event["id"], lastID)
 	var content struct {
-		ID, Source, Subject, Detail string
-		Data                        any
-		Base64                      any `json:"data_base64"`
+		ID, Source, Subject, OverlayTopic, Detail string
+		Data                                      any
+		Base64                                    any `json:"data_base64"`
 	}
 	json.Unmarshal([]byte(event["data"]), &content)
-	key := content.Source + " " + content.ID
+	topic := cmp.Or(content.OverlayTopic, content.Subject) // sidecars of version 0.1 send only the subject
+	key := topic + " " + content.Source + " " + content.ID
 	switch {
 	case event["event"] == "gap":
 		data, _ := content.Data.(map[string]any)
@@ -88,7 +89,7 @@ func handle(event map[string]string) {
 		log.Print(content.Detail)
 	case event["event"] == "" && content.ID != "" && !slices.Contains(seen, key):
 		seen = append(seen[max(0, len(seen)-9_999):], key)
-		fmt.Println(content.Subject, cmp.Or(content.Base64, content.Data))
+		fmt.Println(topic, cmp.Or(content.Base64, content.Data))
 	}
 }
 

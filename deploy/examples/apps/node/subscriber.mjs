@@ -7,13 +7,13 @@ const { OVERLAY_URL, OVERLAY_TOKEN_FILE, TOPIC = "news" } = process.env;
 const MAX_SEEN = 10_000;
 
 let lastId;
-const seen = new Set(); // source and id of the last messages, oldest first
+const seen = new Set(); // topic, source and id of the last messages, oldest first
 
 function handle({ id, event, data }) {
   lastId = id ?? lastId;
   if (!data) return;
   const content = JSON.parse(data);
-  const key = `${content.source} ${content.id}`;
+  const key = `${content.overlaytopic} ${content.source} ${content.id}`;
   if (event === "gap") {
     console.log(`gap: ${content.data.missed} or more messages were lost`);
   } else if (event === "error") {
@@ -21,7 +21,7 @@ function handle({ id, event, data }) {
   } else if (!event && !seen.has(key)) {
     seen.add(key);
     if (seen.size > MAX_SEEN) seen.delete(seen.values().next().value);
-    console.log(content.subject, content.data_base64 ?? content.data);
+    console.log(content.overlaytopic, content.data_base64 ?? content.data);
   }
 }
 

@@ -39,7 +39,7 @@ def publish(message: str) -> None:
                 sys.exit(problem)
             wait = int(error.headers.get("Retry-After", 1))
         except (OSError, http.client.HTTPException) as error:
-            problem, wait = error, 1
+            problem, wait = str(error), 1
         print(f"trying again in {wait} s: {problem}", file=sys.stderr, flush=True)
         time.sleep(wait)
 

@@ -38,7 +38,7 @@ def subscribe(last_id: str | None) -> Iterator[dict[str, str]]:
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
 last_id = None
-seen: dict[tuple[str, str], None] = {}  # source and id of the last messages, oldest first
+seen: dict[tuple[str, str, str], None] = {}  # topic, source and id of the last messages, oldest first
 while True:
     wait = 1
     try:
@@ -51,11 +51,11 @@ while True:
                 print(f"gap: {data['data']['missed']} or more messages were lost", flush=True)
             elif event.get("event") == "error":
                 print(data["detail"], file=sys.stderr, flush=True)
-            elif "event" not in event and (data["source"], data["id"]) not in seen:
-                seen[data["source"], data["id"]] = None
+            elif "event" not in event and (key := (data["overlaytopic"], data["source"], data["id"])) not in seen:
+                seen[key] = None
                 if len(seen) > MAX_SEEN:
                     del seen[next(iter(seen))]
-                print(data["subject"], data.get("data", data.get("data_base64")), flush=True)
+                print(data["overlaytopic"], data.get("data", data.get("data_base64")), flush=True)
     except HTTPError as error:
         problem = f"{error.code} {error.read().decode()}"
         if "Retry-After" not in error.headers:  # a retry is pointless

@@ -82,7 +82,7 @@ fn add_attributes(request: &HeaderMap, headers: &mut Headers) -> Result<(), Prob
         let decoded = decoded.map_err(|_| {
             Problem::bad_request(format!("the header {header} is not percent-encoded UTF-8: write % as %25"))
         })?;
-        // The SDKs for Go and JavaScript encode nothing, so the escapes in a URI are its own.
+        // The SDKs for Go and JavaScript encode nothing. If decoding breaks a URI, its escapes were its own.
         let is_valid = broken_rule(name, &decoded.as_ref().into()).is_none();
         headers.insert(header, if is_valid { &*decoded } else { &*sent });
     }

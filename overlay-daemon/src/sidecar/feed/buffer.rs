@@ -6,7 +6,7 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use overlay_client::{Position, Topic};
-use overlay_core::message::PublisherId;
+use overlay_core::message::{MessageId, PublisherId};
 
 use super::topics::Topics;
 use crate::sidecar::problem::Problem;
@@ -175,6 +175,11 @@ impl Buffer {
             None => self.base.filter(|base| base.last() == position.last()).map(|_| 0)?,
         };
         Some(Cursor { index: self.first_index() + offset as u64, position })
+    }
+
+    /// Whether this message is here.
+    pub(super) fn contains(&self, message: MessageId) -> bool {
+        self.entries.iter().rev().any(|entry| entry.position.last().is_some_and(|(_, last)| last == message))
     }
 
     /// The cursor at the time of `position`. It misses nothing, but may repeat messages.

@@ -15,6 +15,7 @@ mod topics;
 mod buffer;
 mod upstream;
 mod registry;
+mod delivered;
 mod reader;
 
 pub(super) use buffer::Item;

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use lru::LruCache;
-use overlay_client::{Position, Topic};
-use overlay_core::message::PublisherId;
+use overlay_client::Position;
 use tokio::time::{Instant, timeout};
 
 use super::buffer::{Cursor, End, Item};
+use super::delivered::{Delivered, Novelty};
 use super::registry::{Feeds, Interest};
 use super::upstream::{Feed, Start};
 use crate::sidecar::problem::Problem;
@@ -19,8 +18,6 @@ use crate::sidecar::problem::Problem;
 const PATIENCE: Duration = Duration::from_secs(3);
 /// How often a reader tries to move to the newest live feed.
 const MOVE_INTERVAL: Duration = Duration::from_secs(2);
-/// Pairs of publisher and topic whose last message a reader remembers. The least recent one is forgotten first.
-const MAX_PUBLISHERS: usize = 512;
 
 /// Reads the messages and gaps of its topics.
 #[derive(Debug)]
@@ -36,6 +33,8 @@ pub(in crate::sidecar) struct Reader {
     live: Option<Arc<Feed>>,
     move_at: Instant,
     delivered: Delivered,
+    /// A message that follows the gap which was just returned.
+    after_gap: Option<Item>,
 }
 
 impl Reader {
@@ -46,6 +45,7 @@ impl Reader {
             _ => feeds.replay(&interest, start, true)?,
         };
         let now = feeds.unix_ms();
+        let delivered = Delivered::new(interest.topics.len(), now);
         let mut reader = Self {
             id: feeds.next_reader_id(),
             feeds,
@@ -55,7 +55,8 @@ impl Reader {
             joined_at: Some(start.position(now).unix_ms().min(now)),
             live: None,
             move_at: Instant::now() + MOVE_INTERVAL,
-            delivered: Delivered { last: LruCache::unbounded(), known_since: now },
+            delivered,
+            after_gap: None,
         };
         if !reader.feed.is_accepted(PATIENCE).await? && reader.feed.is_live() {
             // A live feed would begin whenever the mesh is back, and others may publish before that.
@@ -72,6 +73,9 @@ impl Reader {
 
     /// Waits for the next message or gap. An error ends the subscription. Cancel safe.
     pub(in crate::sidecar) async fn next(&mut self) -> Result<Item, Problem> {
+        if let Some(item) = self.after_gap.take() {
+            return Ok(item);
+        }
         let mut is_quiet = false;
         loop {
             if Instant::now() >= self.move_at {
@@ -81,10 +85,17 @@ impl Reader {
             let read = timeout(MOVE_INTERVAL, poll_fn(|cx| self.poll_read(cx))).await;
             is_quiet = read.is_err();
             match read {
-                Ok(Ok(item)) if self.delivered.insert(&item, self.feeds.unix_ms()) => return Ok(self.narrow(item)),
+                Ok(Ok(item)) => match self.delivered.insert(&item, self.feeds.unix_ms()) {
+                    Novelty::Repeated => {}
+                    Novelty::New => return Ok(self.narrow(item)),
+                    Novelty::After(gap) => {
+                        self.after_gap = Some(item);
+                        return Ok(gap);
+                    }
+                },
                 Ok(Err(End::Evicted)) => self.replay(false)?,
                 Ok(Err(End::Failed(problem))) => return Err(problem),
-                Ok(Ok(_)) | Err(_) => {}
+                Err(_) => {}
             }
         }
     }
@@ -124,9 +135,11 @@ impl Reader {
             return;
         }
         let position = self.position();
-        // Times depend on the clocks of publishers' daemons, so they decide only where no message can.
+        // Times depend on the clocks of publishers' daemons. So they decide only where no message can, and only once this
+        // reader has caught up.
         let daemons = position.last().zip(head.position.last());
-        let lacks_message = is_quiet || daemons.is_some_and(|((own, _), (other, _))| own != other);
+        let lacks_message =
+            is_quiet || daemons.is_some_and(|((own, last), (other, _))| own != other && live.buffer().contains(last));
         let by_time = lacks_message && position.unix_ms() > self.delivered.known_since;
         let cursor = live.buffer().seek_exactly(position);
         if let Some(cursor) = cursor.or_else(|| by_time.then(|| live.buffer().seek_by_time(position)).flatten()) {
@@ -143,35 +156,5 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         self.feed.buffer().remove_reader(self.id);
-    }
-}
-
-/// Recognises the messages that a reader got from another feed. Times are milliseconds since 1970.
-#[derive(Debug)]
-struct Delivered {
-    /// Number and time of the last message, for at most [`MAX_PUBLISHERS`].
-    last: LruCache<(PublisherId, Topic), (u64, u64)>,
-    /// Every item that was delivered after this time is recognised.
-    known_since: u64,
-}
-
-impl Delivered {
-    /// Whether the item is new.
-    fn insert(&mut self, item: &Item, now: u64) -> bool {
-        let Item::Message { publisher, topic, number, .. } = item else {
-            self.known_since = now;
-            return true;
-        };
-        let last = self.last.get_or_insert_mut((*publisher, topic.clone()), || (0, now));
-        if *number <= last.0 {
-            return false;
-        }
-        *last = (*number, now);
-        if self.last.len() > MAX_PUBLISHERS
-            && let Some((_, (_, at))) = self.last.pop_lru()
-        {
-            self.known_since = self.known_since.max(at);
-        }
-        true
     }
 }

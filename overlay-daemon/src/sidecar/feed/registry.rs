@@ -18,8 +18,10 @@ use crate::sidecar::problem::Problem;
 
 /// Once a token has so many live feeds, the next one asks for prefixes: more topics are likely to follow.
 const MANY_LIVE: usize = 4;
-/// Once a token has so many feeds, new readers share replays even if that repeats messages.
+/// Once a token has so many feeds, new replays ask for the topics of all, so that readers can share them.
 const CROWDED: usize = 32;
+/// With so many, sessions run out, and readers share replays even if that repeats messages.
+const NEARLY_ALL: usize = 96;
 /// How much earlier than a reader's position a replay may begin that it shares.
 const MAX_EARLIER_MS: u64 = 15_000;
 
@@ -57,7 +59,11 @@ impl Interest {
         let topics: Topics =
             others.iter().flat_map(|feed| feed.topics.iter()).chain(self.topics.iter()).cloned().collect();
         match &self.allowed {
-            Some((allowed, _)) if widen || !topics.fit_a_subscription() => topics.widen(allowed),
+            Some((allowed, _)) if !topics.fit_a_subscription() => topics.widen(allowed),
+            // Unrelated topics have no prefix, and are no reason to receive every message of the mesh.
+            Some((allowed, _)) if widen => {
+                Some(topics.widen(allowed)).filter(|wide| wide.iter().all(|f| f.prefix() != Some(""))).unwrap_or(topics)
+            }
             _ => topics,
         }
     }
@@ -112,7 +118,7 @@ impl Feeds {
     ) -> Result<(Arc<Feed>, Cursor), Problem> {
         let (feeds, position) = (self.shared(interest), start.position(self.unix_ms()));
         let is_crowded = feeds.len() >= CROWDED;
-        let by_time = is_crowded && may_repeat;
+        let by_time = feeds.len() >= NEARLY_ALL && may_repeat;
         let is_near = |from: Position| position.unix_ms().saturating_sub(from.unix_ms()) <= MAX_EARLIER_MS;
         let usable = || {
             feeds

@@ -68,7 +68,7 @@ impl Default for Sessions {
 }
 
 impl Sessions {
-    fn log_delay(&self, error: &SubscribeError) {
+    fn log_delay(&self, error: &dyn std::fmt::Display) {
         let now = self.clock.now().0;
         if now >= self.logged_at.load(Ordering::Relaxed) + LOG_INTERVAL_MS {
             self.logged_at.store(now, Ordering::Relaxed);
@@ -177,6 +177,7 @@ struct Receiver {
 impl Receiver {
     async fn run(self, client: Client, options: SubscribeOptions, mut permit: Option<OwnedSemaphorePermit>) {
         if permit.is_none() {
+            self.sessions.log_delay(&"all sessions that read the log are in use");
             self.state.admission.send_replace(Admission::Delayed);
             permit = Arc::clone(&self.sessions.replays).acquire_owned().await.ok();
         }

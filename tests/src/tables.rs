@@ -197,5 +197,5 @@ fn false_tables_are_rejected() {
         assert_eq!(check("a table", &table(row), &expected).is_ok(), is_valid, "{row}");
     }
     assert_eq!(attacks_of("z1_z3_a_payload"), ["Z1", "Z3"].map(str::to_owned).into());
-    assert!(attacks_of("a_message").is_empty() && attacks_of("g10_gossip").is_empty());
+    assert!(attacks_of("a_message").is_empty() && attacks_of("g99_gossip").is_empty());
 }

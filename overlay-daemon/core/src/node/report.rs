@@ -125,7 +125,7 @@ impl Node {
         self.engine.history_ms(now)
     }
 
-    /// Requests in flight with each configured peer, by [`PeerIndex`](crate::config::PeerIndex). The last
+    /// Requests in flight with each configured peer, by [`PeerIndex`]. The last
     /// number is that of all other sessions.
     #[must_use]
     pub fn requests_in_flight(&self) -> Vec<u32> {

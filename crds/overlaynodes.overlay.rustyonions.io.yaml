@@ -4675,7 +4675,7 @@ spec:
                 format: int32
                 type: integer
               warnings:
-                description: Settings of the spec that are applied, but probably not what was meant.
+                description: What does not stop the mesh, but is probably a mistake.
                 items:
                   type: string
                 type: array

@@ -88,6 +88,17 @@ pub(crate) fn a_budget_of_an_administrator_stays(world: &World) -> Result<()> {
         );
         assert_eq!(world.admin().must_get(namespace, "pdb", budget)?["spec"]["minAvailable"], 2);
     }
+    world.admin().run(&[
+        "create",
+        "pdb",
+        "-n",
+        namespace,
+        "late",
+        "--selector=overlay.rustyonions.io/name=c",
+        "--min-available=2",
+    ])?;
+    let warnings = world.apply_node(namespace, "c", "{replicas: 2}")?["status"]["warnings"].to_string();
+    ensure!(warnings.contains("c and late: delete one"), "{warnings}");
     Ok(())
 }
 

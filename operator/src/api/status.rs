@@ -38,7 +38,7 @@ pub struct OverlayNodeStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub oldest_daemon: Option<Release>,
-    /// Settings of the spec that are applied, but probably not what was meant.
+    /// What does not stop the mesh, but is probably a mistake.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The settings in use, including defaults that depend on the profile or the cluster.

@@ -1,7 +1,7 @@
 //! Settings that are probably mistakes. They are no errors, because released versions accept them.
 
 use super::config::effective;
-use crate::api::{OverlayNode, quantity_units};
+use crate::api::{OverlayNode, equal_quantities, quantity_units};
 
 const MIB: u64 = 1 << 20;
 /// Memory that a daemon needs beside its budget: for its program, its stacks and its allocator.
@@ -20,7 +20,7 @@ fn memory(node: &OverlayNode) -> Option<String> {
     let budget = u64::try_from(effective(node, None).limits.memory_bytes).ok()?;
     let needed = budget + OVERHEAD_BYTES;
     // To the kubelet, 0 is no limit.
-    (1..needed).contains(&quantity_units(limit)?).then(|| {
+    (quantity_units(limit)? < needed && !equal_quantities(limit, "0")).then(|| {
         format!(
             "spec.resources.limits.memory is {limit}, so the kernel kills a daemon under load before it rejects publishing: set at least {}Mi, or lower spec.limits.memory ({}Mi)",
             needed.div_ceil(MIB),
@@ -39,6 +39,7 @@ mod tests {
     fn a_container_needs_more_memory_than_the_budget() {
         for (limit, budget, advice) in [
             ("48Mi", None, Some("at least 160Mi")),
+            ("256m", None, Some("at least 160Mi")),
             ("128Mi", None, Some("at least 160Mi")),
             ("1G", Some("1Gi"), Some("at least 1056Mi")),
             ("160Mi", None, None),

@@ -137,27 +137,24 @@ impl Reader {
         set.map(|set| PodCounts::new(node, &set)).unwrap_or_default()
     }
 
-    /// Whether somebody else's PodDisruptionBudget has the name of `node`, or covers pods with `pod_labels`. The mesh
+    /// Somebody else's PodDisruptionBudget that has the name of `node`, or covers pods with `pod_labels`. The mesh
     /// then gets none of its own: Kubernetes evicts no pod that has two.
     ///
     /// # Errors
     /// The request fails.
-    pub(super) async fn has_foreign_budget(
+    pub(super) async fn foreign_budget(
         &self,
         node: &OverlayNode,
         pod_labels: &BTreeMap<String, String>,
-    ) -> Result<bool, Problem> {
+    ) -> Result<Option<String>, Problem> {
         let (kind, namespace, name) = (ObjectKind::PodDisruptionBudget, names::namespace(node), names::name(node));
-        if self.caches.object(kind, namespace, name).is_some() {
-            return Ok(false);
-        }
         let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), namespace);
         let others = ListParams::default().labels(&format!("{}!={}", labels::MANAGED_BY, labels::OPERATOR));
         let budgets = api.list(&others.limit(MAX_BUDGETS)).await;
         let budgets = budgets.map_err(|error| Problem::request_failed(kind.as_str(), name, &error))?;
-        Ok(budgets.into_iter().filter(|budget| !is_controlled_by(budget, node)).any(|budget| {
+        Ok(budgets.into_iter().filter(|budget| !is_controlled_by(budget, node)).find_map(|budget| {
             let selector = budget.spec.and_then(|spec| Selector::try_from(spec.selector?).ok());
-            budget.metadata.name.as_deref() == Some(name) || selector.is_some_and(|s| s.matches(pod_labels))
+            budget.metadata.name.filter(|its| its == name || selector.is_some_and(|s| s.matches(pod_labels)))
         }))
     }
 

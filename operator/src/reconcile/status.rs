@@ -247,6 +247,9 @@ fn has_lost_daemons(facts: &Facts<'_>) -> bool {
 /// Reason and message while some daemons do not run their target configuration.
 fn pending_rollout(facts: &Facts<'_>) -> Option<(Reason, String)> {
     let rollout = facts.rollout.as_ref().filter(|rollout| !rollout.is_complete())?;
+    if rollout.is_for_other_release {
+        return Some((Reason::ConfigPending, "writing the configuration for the release of the daemons".to_owned()));
+    }
     let running = format!("{} of {} daemons run the new configuration", rollout.current, rollout.total);
     if rollout.unreachable.is_empty() {
         return Some((Reason::ConfigPending, running));

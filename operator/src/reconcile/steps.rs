@@ -45,6 +45,7 @@ struct Progress {
     target: Option<TargetConfig>,
     renew_after: Option<Duration>,
     next_restart_step: Option<Duration>,
+    warnings: Vec<String>,
 }
 
 /// Applies the spec of `node` and updates its status.
@@ -53,7 +54,8 @@ struct Progress {
 /// The status cannot be written. Other problems are in the outcome and in the status.
 pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<Outcome, kube::Error> {
     let (namespace, name) = (names::namespace(node), names::name(node));
-    let mut progress = Progress { pods: context.reader.pod_counts(node), ..Progress::default() };
+    let mut progress =
+        Progress { pods: context.reader.pod_counts(node), warnings: build::warnings(node), ..Progress::default() };
     let problem = apply_spec(context, node, &mut progress).await.err();
     if let Some(problem) = &problem {
         tracing::warn!(namespace, name, reason = problem.reason.as_str(), "cannot apply the spec: {}", problem.message);
@@ -82,7 +84,7 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         built: progress.built,
         problem: problem.clone(),
         renewal_problem,
-        warnings: build::warnings(node),
+        warnings: progress.warnings,
         cause: diagnosis.cause,
         rollout,
         now: Timestamp::now(),
@@ -130,38 +132,44 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
         credentials: &credentials.credentials,
     };
     let target = TargetConfig::new(&inputs, oldest).map_err(|e| Problem::invalid_spec(&e))?;
-    let built = progress.built.insert(built(node, inputs.image, source, &credentials, &target));
+    let built = built(node, inputs.image, source, &credentials, &target);
+    progress.built = Some(built.clone());
     progress.target = Some(target);
     let objects = build::objects(&inputs).map_err(|error| build_problem(&error))?;
 
     // Diff and apply.
-    progress.next_restart_step = apply_objects(context, node, &existing, objects, &mut progress.pods).await?;
-    built.sidecar = sidecar(context, &inputs, &valid.identity, progress.pods)?;
+    apply_objects(context, node, &existing, objects, progress).await?;
+    progress.built = Some(Built { sidecar: sidecar(context, &inputs, &valid.identity, progress.pods)?, ..built });
     Ok(())
 }
 
-/// Writes what differs, and takes the next step of a rolling restart. Returns when the one after it may be due.
+/// Writes what differs, and takes the next step of a rolling restart.
 async fn apply_objects(
     Context { reader, writer, .. }: &Context,
     node: &OverlayNode,
     existing: &Existing,
     mut objects: Objects,
-    pods: &mut PodCounts,
-) -> Result<Option<Duration>, Problem> {
+    progress: &mut Progress,
+) -> Result<(), Problem> {
     let step = restart::pace(reader, existing.stateful_set.as_deref(), &mut objects.stateful_set).await?;
     let mut desired = DesiredObject::all(&objects)?;
     let pod_labels = objects.stateful_set.spec.and_then(|spec| spec.template.metadata?.labels).unwrap_or_default();
-    if reader.has_foreign_budget(node, &pod_labels).await? {
-        desired.retain(|object| object.kind != ObjectKind::PodDisruptionBudget);
+    if let Some(other) = reader.foreign_budget(node, &pod_labels).await? {
+        let (kind, name) = (ObjectKind::PodDisruptionBudget, names::name(node));
+        desired.retain(|object| object.kind != kind);
+        progress.warnings.extend(reader.caches.object(kind, names::namespace(node), name).map(|_| {
+            format!("no drain can evict the pods, which have the {kind}s {name} and {other}: delete one of them")
+        }));
     }
-    apply_changes(reader, writer, node, &existing.secrets, &desired, pods).await?;
+    apply_changes(reader, writer, node, &existing.secrets, &desired, &mut progress.pods).await?;
     for pod in &step.delete {
         // No problem of the spec: in most cases Kubernetes deletes it too.
         if let Err(error) = writer.delete_pod(pod).await {
             tracing::warn!(pod = pod.metadata.name, "cannot delete an outdated pod: {}", describe(&error));
         }
     }
-    Ok(step.next)
+    progress.next_restart_step = step.next;
+    Ok(())
 }
 
 /// Chooses where the certificates come from. Queries the cluster's capabilities only if the choice

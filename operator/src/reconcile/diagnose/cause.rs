@@ -38,7 +38,7 @@ pub(super) fn cause(pods: &[Pod], events: &[Event], replicas: i32, now: Timestam
         .or_else(|| observed.crash())
         .or_else(|| observed.rejected_pod())
         .or_else(|| observed.failed_container())
-        .or_else(|| observed.failed_mount())
+        .or_else(|| observed.failed_preparation())
         .or_else(|| observed.unschedulable())
         .or_else(|| observed.not_ready())
 }
@@ -173,15 +173,24 @@ impl<'a> Observed<'a> {
         })
     }
 
-    fn failed_mount(&self) -> Option<Problem> {
-        self.pod_problem(Reason::VolumeNotMounted, |pod| {
-            if statuses(pod).any(|status| started(status).is_some() || ended(status).is_some()) {
-                return None;
-            }
-            let mut events = self.events_of(pod, "FailedMount").chain(self.events_of(pod, "FailedAttachVolume"));
-            let event = events.find(|event| self.now.duration_since(time(event)) < MOUNT_EVENT_AGE)?;
-            Some(quote(event.message.as_deref().unwrap_or("a volume cannot be mounted")))
-        })
+    /// The kubelet mounts a pod's volumes and then creates its sandbox. It reports failures of both only as events.
+    fn failed_preparation(&self) -> Option<Problem> {
+        let reported = |(event_reason, reason)| {
+            self.pod_problem(reason, |pod| {
+                if statuses(pod).any(|status| started(status).is_some() || ended(status).is_some()) {
+                    return None;
+                }
+                let mut events = self.events_of(pod, event_reason);
+                let event = events.find(|event| self.now.duration_since(time(event)) < MOUNT_EVENT_AGE)?;
+                Some(quote(event.message.as_deref().unwrap_or(event_reason)))
+            })
+        };
+        let failures = [
+            ("FailedCreatePodSandBox", Reason::ContainerNotCreated),
+            ("FailedMount", Reason::VolumeNotMounted),
+            ("FailedAttachVolume", Reason::VolumeNotMounted),
+        ];
+        failures.into_iter().find_map(reported)
     }
 
     fn unschedulable(&self) -> Option<Problem> {

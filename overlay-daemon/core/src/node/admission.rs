@@ -15,7 +15,10 @@ const TOO_MANY_SESSIONS: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "the daemon has too many sessions", 1_000);
 pub(super) const OUT_OF_MEMORY: Rejection =
     Rejection::retry_after(Status::Unavailable, "the daemon's memory is used up", 1_000);
-const UNKNOWN_CLIENT: Rejection = Rejection::new(Status::Forbidden, "the daemon does not accept this client");
+const UNKNOWN_CLIENT: Rejection = Rejection::new(
+    Status::Forbidden,
+    "the daemon does not accept this client: list it in auth.clients, or in overlay.clients",
+);
 const SHEDDING: Rejection = Rejection::retry_after(Status::Unavailable, "the daemon sheds writes under pressure", 500);
 pub(super) const STOPPING: Rejection = Rejection::retry_after(Status::Unavailable, "the daemon is stopping", 1_000);
 

@@ -240,6 +240,12 @@ fn unready_pods_show_the_cause() {
             vec![about("FailedMount", -500, "no")],
             Some((Reason::VolumeNotMounted, "no")),
         ),
+        (
+            "sandbox",
+            creating(),
+            vec![about("FailedMount", 80, "no"), about("FailedCreatePodSandBox", 90, "no network")],
+            Some((Reason::ContainerNotCreated, "no network")),
+        ),
         ("volume, long ago", creating(), vec![about("FailedMount", -1_500, "MountVolume.SetUp failed")], None),
         (
             "volume, mounted since",

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::backlog::RECENT_MS;
 use super::cut_off::Comparison;
 use super::links::{LinkId, LinkSet};
-use super::log::{Entry, Message, Seen};
-use super::logged::LoggedFrames;
+use super::log::{Entry, Seen};
+use super::logged::{LoggedFrames, LoggedMessage};
 use super::{CONTROL, Engine, LinkOutboxes};
 use crate::record::{LogPage, Next, Record};
 use crate::status::Reason;
@@ -278,13 +278,7 @@ impl Engine {
             match self.history.frames.push(frame) {
                 Ok(None) => {}
                 Ok(Some(message)) => {
-                    let read = message.into_message(now);
-                    if self.is_behind_others(link, &read.0, now) {
-                        self.history.read.insert(link);
-                        self.history.look_further();
-                        return Ok(());
-                    }
-                    if !self.add_history(link, read, now, out) {
+                    if !self.add_history(link, message, now, out) {
                         match self.history.comparison.take() {
                             Some(comparison) => self.finish_comparison(comparison, true, link, now, out),
                             None => self.finish_history(true, now),
@@ -336,21 +330,9 @@ impl Engine {
         Ok(())
     }
 
-    /// Whether a message shows that its neighbour lags, and another one's log can be read instead. A hole between the
-    /// history and what has come since could never be filled.
-    fn is_behind_others(&self, link: LinkId, message: &Message, now: Millis) -> bool {
-        let unread = self.links.with_log_pages().difference(self.history.read);
-        !self.history.is_comparing() && unread.iter().any(|other| other != link) && self.order.leaves_hole(message, now)
-    }
-
     /// Puts a message of a neighbour's log where it belongs. False if there is no room for earlier ones.
-    fn add_history(
-        &mut self,
-        link: LinkId,
-        (message, logged_at, missed): (Message, Millis, u64),
-        now: Millis,
-        out: &mut impl LinkOutboxes,
-    ) -> bool {
+    fn add_history(&mut self, link: LinkId, read: LoggedMessage, now: Millis, out: &mut impl LinkOutboxes) -> bool {
+        let (message, logged_at, missed) = read.into_message(now);
         let (id, tenant) = (message.id, message.tenant);
         if !self.tenants.contains(&tenant) {
             return true;
@@ -365,9 +347,7 @@ impl Engine {
             return true;
         }
         let holders = LinkSet::from_iter([link]);
-        // A neighbour that lags logs old messages late.
-        let is_earlier = self.history.is_from_before(logged_at) || self.order.has_only_later(&message);
-        if !is_earlier || !self.order.is_history(&message) {
+        if !self.history.is_from_before(logged_at) || !self.order.is_history(&message) {
             // Subscriptions here are waiting for it, or have later messages of its publisher.
             if self.log.seen(&id).is_none() {
                 let _is_accepted = self.accept(message, holders, Some(link), now, out);

@@ -10,18 +10,16 @@ use super::{CONFIRM_MS, Engine};
 use crate::status::Reason;
 use crate::time::Millis;
 
-/// Whether the message before this one may still come from a link. `has_earlier` says that the log has earlier
-/// ones of its publisher and topic.
+/// Whether the message before this one may still come from a link.
 pub(super) fn may_get_previous(
     (missing, assemblies, links, history): (&MissingMessages, &Assemblies, &Links, &History),
     message: &Message,
-    has_earlier: bool,
     now: Millis,
 ) -> bool {
     let (tenant, previous) = (message.tenant, message.envelope.previous);
     let key = (tenant, previous);
-    // A message from before the start finds its place whenever it comes, unless that place is between two others.
-    let is_history = !has_earlier && missing.published_at(&key).is_some_and(|at| history.may_bring(at));
+    // A message from before the start finds its place whenever it comes.
+    let is_history = missing.published_at(&key).is_some_and(|at| history.may_bring(at));
     !is_history && missing.may_come(&key, now)
         || assemblies.contains(tenant, previous)
         || links.may_announce(message.published_at, history.read_until(), now)
@@ -55,7 +53,7 @@ impl Engine {
         }
         let sources = (&self.missing, &self.assemblies, &self.links, &self.history);
         let may_wait = self.order.holds(&previous) || self.order.holds_earlier(message);
-        if !may_wait && !may_get_previous(sources, message, is_missing, now) {
+        if !may_wait && !may_get_previous(sources, message, now) {
             return Ok(Turn::Now);
         }
         self.postpone(message, known, now);

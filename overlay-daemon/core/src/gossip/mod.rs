@@ -420,11 +420,6 @@ impl Engine {
         while let Some(mut entry) = next.pop_front() {
             let Envelope { previous, number, .. } = *entry.message.envelope;
             let before = self.log.seen(&previous);
-            // A neighbour that lags pushes old messages as new ones. The log that is being read brings them in order.
-            if self.history.is_reading() && self.order.has_only_later(&entry.message) {
-                self.log.forget(&entry.message.id);
-                continue;
-            }
             if !self.order.is_plausible(&entry.message, before, now) {
                 self.log.remember(entry.message.id, Seen::Stale, now);
                 self.stats.lost += 1;

@@ -212,22 +212,6 @@ impl Order {
         self.flows.peek(&flow_key(message)).is_none_or(|flow| message.envelope.number < flow.lowest)
     }
 
-    /// Whether the log has messages of its publisher and topic, and only later ones.
-    pub(super) fn has_only_later(&self, message: &Message) -> bool {
-        self.flows.peek(&flow_key(message)).is_some_and(|flow| message.envelope.number < flow.lowest)
-    }
-
-    /// Whether messages are missing between this one, the newest of its publisher and topic in a neighbour's log, and those
-    /// that have come since the start. After a message that is new itself, they are still under way.
-    pub(super) fn leaves_hole(&self, message: &Message, now: Millis) -> bool {
-        let key = flow_key(message);
-        let next = match self.flows.peek(&key) {
-            Some(flow) => flow.joint.map(|_| flow.lowest),
-            None => self.first_of(key).map(|(first, _)| first).filter(|_| now.since(message.published_at) > LATE_MS),
-        };
-        next.is_some_and(|next| message.envelope.number.saturating_add(1) < next)
-    }
-
     /// A message of a neighbour's log was put before the others. If it is the first one before what was delivered here,
     /// returns the position of that and how many are missing between them.
     pub(super) fn handle_prepended(&mut self, message: &Message, logged_at: Millis) -> Option<(u64, u64)> {
@@ -290,19 +274,15 @@ impl Order {
     }
 
     /// Takes the messages that have waited long enough. `may_get_previous` says whether the message before one may
-    /// still come, given whether earlier ones of its publisher and topic are logged.
-    pub(super) fn take_due(&mut self, now: Millis, may_get_previous: impl Fn(&Message, bool) -> bool) -> Vec<Entry> {
+    /// still come.
+    pub(super) fn take_due(&mut self, now: Millis, may_get_previous: impl Fn(&Message) -> bool) -> Vec<Entry> {
         let mut due = Vec::new();
         while let Some((at, id)) = self.checks.first().copied().filter(|(at, _)| *at <= now) {
             self.checks.remove(&(at, id));
             let Some(held) = self.held.get(&id) else { continue };
             let message = &held.entry.message;
             let follows = self.holds(&message.envelope.previous);
-            let since = if follows || may_get_previous(message, self.flows.contains(&flow_key(message))) {
-                now
-            } else {
-                held.since
-            };
+            let since = if follows || may_get_previous(message) { now } else { held.since };
             // An earlier message of the same flow may wait for another one.
             let is_first = !self.holds_earlier(message);
             if since == now || now.since(since) < MAX_WAIT_MS && !is_first {

@@ -31,9 +31,7 @@ impl Engine {
         self.ask_for_messages(now, out);
         self.ask_for_chunks(now, out);
         let sources = (&self.missing, &self.assemblies, &self.links, &self.history);
-        for entry in
-            self.order.take_due(now, |message, has_earlier| may_get_previous(sources, message, has_earlier, now))
-        {
+        for entry in self.order.take_due(now, |message| may_get_previous(sources, message, now)) {
             self.deliver(entry, now);
         }
         self.deliver_sequences(now);

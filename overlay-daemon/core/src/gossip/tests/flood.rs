@@ -90,7 +90,7 @@ fn g3_messages_that_wait_are_rarely_checked() {
     }
     let checked = std::cell::Cell::new(0);
     for now in (1..10_000).map(Millis) {
-        let due = engine.order.take_due(now, |_, _| {
+        let due = engine.order.take_due(now, |_| {
             checked.set(checked.get() + 1);
             true
         });

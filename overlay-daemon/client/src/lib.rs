@@ -58,6 +58,7 @@ pub use client::{Client, Receipt};
 pub use endpoint::{AnySession, ByteStream, ConnectError, Endpoint, MeshEndpoint};
 pub use error::{PublishError, Rejection, SessionError, printable};
 pub use message::{Headers, OutgoingMessage};
+pub use overlay_core::application::ApplicationName;
 pub use overlay_core::config::{KeyExchange, Tls};
 pub use overlay_core::identity::{SpiffeId, TenantId, Topic, TopicFilter};
 pub use overlay_core::message::MessageId;

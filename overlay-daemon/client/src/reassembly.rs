@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use overlay_core::application::ApplicationName;
 use overlay_core::identity::{TenantId, Topic};
 use overlay_core::message::{Envelope, Origin};
 use overlay_core::record::{Chunk, Record};
@@ -41,6 +42,14 @@ pub struct ReceivedMessage {
     pub envelope: Arc<Envelope>,
     /// Its content.
     pub payload: Bytes,
+}
+
+impl ReceivedMessage {
+    /// The application that published it, as the mesh has verified. None if the publisher has no name.
+    #[must_use]
+    pub fn application(&self) -> Option<ApplicationName> {
+        ApplicationName::of(&self.envelope)
+    }
 }
 
 /// A message whose chunks are still coming. No other event comes in between.

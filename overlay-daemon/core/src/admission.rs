@@ -42,6 +42,12 @@ impl TokenBucket {
         has_token
     }
 
+    /// Milliseconds until the bucket is half full.
+    #[must_use]
+    pub fn wait_for_half(&self, now: Millis) -> u64 {
+        self.wait_for(u32::try_from(self.capacity / 2000).unwrap_or(u32::MAX), now)
+    }
+
     /// Milliseconds until there is a token; 0 if there is one.
     #[must_use]
     pub fn wait_ms(&self, now: Millis) -> u64 {
@@ -62,7 +68,7 @@ impl TokenBucket {
     }
 }
 
-const RETRY_SOON_MS: u64 = 50;
+pub(crate) const RETRY_SOON_MS: u64 = 50;
 const TOO_MANY_IN_FLIGHT: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "too many requests in flight", RETRY_SOON_MS);
 
@@ -112,6 +118,12 @@ impl Quota {
     /// 429, with the time to wait.
     pub fn admit_long(&self) -> Result<(), Rejection> {
         if self.inflight >= self.max_inflight.div_ceil(2) { Err(TOO_MANY_IN_FLIGHT) } else { Ok(()) }
+    }
+
+    /// Whether at most half of a burst is used up.
+    #[must_use]
+    pub fn has_spare_rate(&self, now: Millis) -> bool {
+        self.bucket.wait_for_half(now) == 0
     }
 
     /// Counts one more request in flight.

@@ -10,7 +10,7 @@
 //! | --- | --- |
 //! | [`time`], [`identity`], [`transport`], [`status`] | values that all others use |
 //! | [`frame`], [`codec`], [`message`], [`control`], [`record`], [`compress`] | OAP/1: frames, and what is in their payloads |
-//! | [`grant`] | what a capability token allows |
+//! | [`grant`], [`application`] | what a capability token allows; the names of applications |
 //! | [`config`] | configuration files |
 //! | [`admission`], [`backoff`], [`flood`], [`memory`] | limits |
 //! | [`session`], [`outbox`] | one session: its streams, and what it still has to send |
@@ -31,6 +31,7 @@ pub mod record;
 pub mod compress;
 
 pub mod grant;
+pub mod application;
 pub mod config;
 
 pub mod admission;

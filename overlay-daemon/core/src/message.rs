@@ -131,7 +131,7 @@ pub struct Origin {
 /// Everything that names a message, except its tenant, which the frame's header has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// Bit 0: the payload is encrypted end to end. The others are 0.
+    /// Bit 0: the payload is encrypted end to end. Bit 1: [`crate::application::NAMED`].
     pub attributes: u8,
     /// The topic.
     pub topic: Topic,

@@ -13,7 +13,7 @@ use super::args::OutputFormat;
 use crate::content_type::Form;
 use crate::json_line;
 use crate::time_format::rfc3339;
-use overlay_client::{Headers, ReceivedMessage};
+use overlay_client::{ApplicationName, Headers, ReceivedMessage};
 
 /// How a message is written to standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +83,8 @@ struct Message<'a> {
     tenant: TenantId,
     id: String,
     publisher: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    application: Option<ApplicationName>,
     number: u64,
     /// With `incarnation` and `sequence`, what named a message in version 1 of the records.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -111,6 +113,7 @@ impl<'a> Message<'a> {
             topic: envelope.topic.as_str(),
             tenant,
             id: envelope.id(tenant).to_string(),
+            application: message.application(),
             publisher: envelope.publisher.to_string(),
             number: envelope.number,
             origin: node,

@@ -34,6 +34,8 @@ struct Report {
     #[serde(default)]
     peers: Vec<PeerReport>,
     #[serde(default)]
+    applications: Vec<ApplicationReport>,
+    #[serde(default)]
     sessions: Vec<SessionReport>,
     messages: MessagesReport,
 }
@@ -69,6 +71,14 @@ struct PeerReport {
 }
 
 #[derive(Debug, Deserialize)]
+struct ApplicationReport {
+    name: String,
+    rps: u32,
+    requests: u64,
+    rejected: u64,
+}
+
+#[derive(Debug, Deserialize)]
 struct SessionReport {
     id: u64,
     kind: String,
@@ -76,6 +86,8 @@ struct SessionReport {
     /// The name of a daemon that is not configured as a peer.
     #[serde(default)]
     daemon: Option<String>,
+    #[serde(default)]
+    application: Option<String>,
     identity: String,
     state: String,
     direction: String,
@@ -181,6 +193,14 @@ fn table(report: &Report, unix_ms: u64) -> String {
         .collect();
     if !troubled.is_empty() {
         columns(&mut out, &["PEER", "READY", "ADDRESS", "PROBLEM"], troubled);
+    }
+
+    if !report.applications.is_empty() {
+        let rows = report.applications.iter().map(|ApplicationReport { name, rps, requests, rejected }| {
+            let sessions = report.sessions.iter().filter(|session| session.application.as_ref() == Some(name)).count();
+            vec![name.clone(), sessions.to_string(), format!("{rps}/s"), requests.to_string(), rejected.to_string()]
+        });
+        columns(&mut out, &["APPLICATION", "SESSIONS", "RESERVED", "REQUESTS", "REJECTED"], rows.collect());
     }
 
     let sessions = report.sessions.iter().map(|session| {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use overlay_core::config::PeerIndex;
 use overlay_core::gossip::GossipStats;
-use overlay_core::node::{Node, Output, PeerProblem, SessionId};
+use overlay_core::node::{ApplicationStats, Node, Output, PeerProblem, SessionId};
 use overlay_core::time::Millis;
 use overlay_sync::ReadGate;
 use tokio::sync::watch;
@@ -40,6 +40,7 @@ pub(super) struct HubState {
     sessions: HashMap<SessionId, SessionHandle>,
     /// What the metrics already include.
     gossip_stats: GossipStats,
+    application_stats: Vec<ApplicationStats>,
 }
 
 impl HubState {
@@ -51,7 +52,7 @@ impl HubState {
         heartbeat: watch::Sender<Heartbeat>,
     ) -> Self {
         let (sessions, gossip_stats) = (HashMap::new(), GossipStats::default());
-        Self { node, clock, metrics, peers, heartbeat, sessions, gossip_stats }
+        Self { node, clock, metrics, peers, heartbeat, sessions, gossip_stats, application_stats: Vec::new() }
     }
 
     /// When the node needs a turn, even if nothing happens.
@@ -226,6 +227,11 @@ impl HubState {
         }
         for (gauge, value) in self.peers.inflight.iter().zip(self.node.requests_in_flight()) {
             gauge.set(i64::from(value));
+        }
+        if !self.node.application_stats().eq(&self.application_stats) {
+            let stats: Vec<_> = self.node.application_stats().cloned().collect();
+            self.metrics.applications.update(&self.application_stats, &stats);
+            self.application_stats = stats;
         }
         self.metrics.set_memory(self.node.memory_used());
         self.metrics.gossip.set_history(self.node.history_ms(now), self.node.max_lag_ms(now));

@@ -1,6 +1,6 @@
 //! The metrics of a daemon: the golden set (C-5, I-10) and more. All series are created at startup, so
-//! that updates are cheap. Label values come from closed enums, except `peer`, whose values are the
-//! configured peers.
+//! that updates are cheap. Label values come from closed enums, except `peer` and `application`, whose
+//! values are configured.
 
 use overlay_core::status::Reason;
 use prometheus::{Error, Histogram, IntCounter, IntGauge, IntGaugeVec};
@@ -8,6 +8,7 @@ use prometheus::{Error, Histogram, IntCounter, IntGauge, IntGaugeVec};
 use self::registry::MetricsRegistry;
 use crate::confine::{Confinement, Measure};
 
+mod applications;
 mod gossip;
 mod registry;
 mod reloads;
@@ -16,6 +17,7 @@ mod sessions;
 #[cfg(test)]
 mod tests;
 
+pub use applications::ApplicationMetrics;
 pub use gossip::GossipMetrics;
 pub use reloads::ReloadMetrics;
 pub use route::Route;
@@ -31,6 +33,8 @@ const OTHER: &str = "other";
 pub struct Metrics {
     /// Sessions.
     pub sessions: SessionMetrics,
+    /// Applications.
+    pub applications: ApplicationMetrics,
     /// Gossip.
     pub gossip: GossipMetrics,
     /// Configuration and keys.
@@ -78,6 +82,7 @@ impl Metrics {
         )?;
         Ok(Self {
             sessions: SessionMetrics::new(&registry)?,
+            applications: ApplicationMetrics::new(&registry)?,
             gossip: GossipMetrics::new(&registry)?,
             reloads: ReloadMetrics::new(&registry, config_hash)?,
             inflight: registry.gauges(

@@ -20,7 +20,11 @@ impl MetricsRegistry {
     }
 
     pub(super) fn counters(&self, name: &str, help: &str, label: &str) -> Result<IntCounterVec, Error> {
-        self.register(IntCounterVec::new(Opts::new(name, help), &[label])?)
+        self.counters_by(name, help, &[label])
+    }
+
+    pub(super) fn counters_by(&self, name: &str, help: &str, labels: &[&str]) -> Result<IntCounterVec, Error> {
+        self.register(IntCounterVec::new(Opts::new(name, help), labels)?)
     }
 
     pub(super) fn gauge(&self, name: &str, help: &str) -> Result<IntGauge, Error> {

@@ -5,10 +5,22 @@ use super::{DaemonConfig, KeyExchange, Observability, Overlay, Profile, Tls, Tor
 
 impl DaemonConfig {
     /// Returns this configuration with the settings of `new` that don't need a restart: limits, timeouts, the Tor
-    /// proxy, gossip, readiness, key exchange and log level.
+    /// proxy, gossip, readiness, applications, key exchange and log level.
     #[must_use]
     pub fn with_live_settings(&self, new: &Self) -> Self {
-        let Self { format: _, overlay, tor, observability, tls, token: _, unix: _, gossip, readiness, drain: _ } = new;
+        let Self {
+            format: _,
+            overlay,
+            tor,
+            observability,
+            tls,
+            token: _,
+            unix: _,
+            gossip,
+            readiness,
+            drain: _,
+            applications,
+        } = new;
         let Observability { metrics: _, log_level, log_format: _ } = observability;
         let Tls { certificate: _, key: _, ca: _, key_exchange } = tls;
         Self {
@@ -18,6 +30,7 @@ impl DaemonConfig {
             tls: Tls { key_exchange: *key_exchange, ..self.tls.clone() },
             gossip: gossip.clone(),
             readiness: readiness.clone(),
+            applications: applications.clone(),
             ..self.clone()
         }
     }
@@ -25,10 +38,12 @@ impl DaemonConfig {
     /// Lists the settings that differ in `other`, as `section.key = value`.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<String> {
+        let applications = (self.applications != other.applications)
+            .then(|| format!("application ({} entries)", other.applications.len()));
         let (Ok(own), Ok(other)) = (toml::Table::try_from(self), toml::Table::try_from(other)) else {
             return Vec::new();
         };
-        let mut found = Vec::new();
+        let mut found = Vec::from_iter(applications);
         for (section, value) in &other {
             let sections = (value.as_table(), own.get(section).and_then(toml::Value::as_table));
             let (Some(keys), Some(own)) = sections else { continue };

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
+use crate::application::ApplicationName;
 use crate::identity::{SpiffeId, TenantId};
 use crate::transport::Transport;
 
@@ -98,6 +99,25 @@ pub struct DaemonConfig {
     pub readiness: Readiness,
     /// What happens after SIGTERM.
     pub drain: Drain,
+    /// Clients with a name and a quota of their own, at most [`MAX_APPLICATIONS`].
+    #[serde(rename = "application", skip_serializing_if = "Vec::is_empty")]
+    pub applications: Vec<Application>,
+}
+
+/// Entries of `[[application]]`, at most.
+pub const MAX_APPLICATIONS: usize = 100;
+
+/// `[[application]]`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Application {
+    /// Its name in messages, metrics and reports.
+    pub name: ApplicationName,
+    /// The identity in the certificate of its sessions.
+    pub identity: SpiffeId,
+    /// Requests a second of all its sessions: reserved for it, and its limit. Without it, the application has an equal
+    /// share of the rest of `overlay.rps`, and may use what others leave.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rps: Option<u32>,
 }
 
 /// `[overlay]`.
@@ -289,6 +309,7 @@ impl DaemonConfig {
             gossip: Gossip::defaults(profile),
             readiness: Readiness::default(),
             drain: Drain::default(),
+            applications: Vec::new(),
         }
     }
 

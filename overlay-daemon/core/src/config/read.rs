@@ -11,6 +11,7 @@ use super::{
 };
 use crate::identity::{SpiffeId, TenantId};
 
+mod applications;
 mod table;
 mod transports;
 
@@ -50,6 +51,7 @@ pub fn parse_daemon(text: &str) -> Result<DaemonConfig, Vec<ConfigError>> {
     let gossip = gossip(root.table("gossip", e), profile, memory, e);
     let readiness = readiness(root.table("readiness", e), e);
     let drain = drain(root.table("drain", e), e);
+    let applications = applications::parse(&mut root, overlay.as_ref(), e);
     root.finish(e);
     let config = (|| {
         Some(DaemonConfig {
@@ -63,6 +65,7 @@ pub fn parse_daemon(text: &str) -> Result<DaemonConfig, Vec<ConfigError>> {
             gossip: gossip?,
             readiness: readiness?,
             drain: drain?,
+            applications,
         })
     })();
     errors.finish(config)

@@ -3,6 +3,7 @@
 use super::{NewSession, Node, SessionId, StreamKind};
 use crate::grant::Principal;
 use crate::memory::SESSION_BYTES;
+use crate::message::chunk_count;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::{Millis, Time};
 use crate::transport::Transport;
@@ -108,10 +109,11 @@ impl Node {
         closing.into_iter().for_each(|id| self.sessions.close(id, Some(Reason::Quota)));
     }
 
-    /// Admits a request by both quotas (I-9).
-    pub(super) fn admit_request(&mut self, id: SessionId, time: Time) -> Result<(), Rejection> {
+    /// Admits a request with a payload of `bytes` by all quotas (I-9). For its application, each chunk counts.
+    pub(super) fn admit_request(&mut self, id: SessionId, bytes: u64, time: Time) -> Result<(), Rejection> {
         self.sessions.admit_for_session(id, time.now)?;
-        self.sessions.admit_for_daemon(time.now)
+        let chunks = chunk_count(u32::try_from(bytes).unwrap_or(u32::MAX));
+        self.sessions.admit_for_daemon(id, chunks.max(1), time.now)
     }
 
     /// Admits a write of `bytes`: writes are the first to fail under pressure (I-6). Memory is looked

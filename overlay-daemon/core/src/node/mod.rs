@@ -48,7 +48,7 @@
 //!
 //! | Module | Decides |
 //! | --- | --- |
-//! | `admission` | whether a session, stream or write may start |
+//! | `admission`, `shares` | whether a session, stream or write may start |
 //! | `peering` | which sessions are with peers |
 //! | `peer_health` | whether messages can be exchanged with them, and if not, why |
 //! | `streams` | what a START opens, and where the frames of a stream go |
@@ -59,6 +59,7 @@
 //! | `sessions` | what is sent next, and how much memory is left |
 
 mod session_limits;
+mod shares;
 mod publisher;
 mod session_state;
 mod sessions;
@@ -107,6 +108,7 @@ use token_expiry::StreamTokens;
 pub use peer_health::PeerProblem;
 pub use report::CredentialExpiry;
 pub use sessions::BATCH_BYTES;
+pub use shares::ApplicationStats;
 
 /// Identifies a session. Numbers are never used again by the same process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]

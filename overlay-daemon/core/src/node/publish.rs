@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use super::admission::STOPPING;
 use super::session_state::{Announcement, Upload};
 use super::{Node, SessionId, StreamKind};
+use crate::application::NAMED;
 use crate::control::LastMessage;
 use crate::frame::{CHUNK_BYTES, Flags, Frame, MAX_MESSAGE_BYTES};
 use crate::gossip::digest;
@@ -66,7 +67,7 @@ impl Node {
         size: u64,
         time: Time,
     ) -> Result<(), Rejection> {
-        self.admit_request(id, time)?;
+        self.admit_request(id, size, time)?;
         self.admit_write(size)?;
         match self.sessions.stream_kind_mut(id, corr_id) {
             Some(StreamKind::Publish { validity, publisher, .. }) => {
@@ -119,7 +120,7 @@ impl Node {
         if size as usize <= CHUNK_BYTES {
             return Err(Rejection::new(Status::BadRequest, "up to 64 KiB a message is sent whole"));
         }
-        self.sessions.admit_upload()?;
+        self.sessions.admit_upload(id)?;
         self.admit_message(id, corr_id, announcement.number, size.into(), time)
     }
 
@@ -207,6 +208,10 @@ impl Node {
         if self.load.draining {
             return Err(STOPPING); // an upload that began before the drain: subscriptions have ended
         }
+        let (attributes, headers) = match self.sessions.application(id) {
+            Some(name) => (attributes | NAMED, name.add_to(&headers)?),
+            None => (attributes, headers),
+        };
         let Some(state) = self.sessions.get_mut(id) else { return Ok(()) };
         let stream = state.protocol.stream_mut(frame.corr_id);
         let Some(StreamKind::Publish { topic, publisher, .. }) = stream.map(|stream| &mut stream.kind) else {

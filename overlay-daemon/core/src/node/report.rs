@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::session_state::SessionState;
-use super::{Node, SessionId, SessionKind, StreamKind};
+use super::{ApplicationStats, Node, SessionId, SessionKind, StreamKind};
 use crate::config::{Peer, PeerIndex};
 use crate::control;
 use crate::grant::Principal;
@@ -51,10 +51,24 @@ impl Node {
             "ready": self.load.readiness.ready,
             "conditions": conditions,
             "peers": self.peer_reports(),
+            "applications": self.application_reports(),
             "sessions": sessions,
             "messages": {"held": messages, "bytes": bytes, "history_ms": self.engine.history_ms(now)},
             "memory": {"used": self.sessions.memory_used(), "limit": self.sessions.memory_limit()},
         }))
+    }
+
+    /// What the clients without a name have done, and then each configured application.
+    pub fn application_stats(&self) -> impl Iterator<Item = &ApplicationStats> {
+        self.sessions.application_stats()
+    }
+
+    fn application_reports(&self) -> Vec<serde_json::Value> {
+        let report = |ApplicationStats { name, rps, requests, rejected }: &ApplicationStats| {
+            let rejected: u64 = rejected.iter().sum();
+            Some(json!({"name": name.as_ref()?, "rps": rps, "requests": requests, "rejected": rejected}))
+        };
+        self.application_stats().filter_map(report).collect()
     }
 
     fn peer_reports(&self) -> Vec<serde_json::Value> {
@@ -86,6 +100,7 @@ impl Node {
             "kind": kind,
             "peer": peer,
             "daemon": state.unknown_daemon.as_ref().map(|daemon| &daemon.name),
+            "application": self.sessions.application(id),
             "identity": state.principal.to_string(),
             "state": state.protocol.state().label(),
             "direction": if state.protocol.role() == Role::Dialer { "out" } else { "in" },

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::NewSession;
 use super::publisher::Publisher;
 use super::session_limits::SessionLimits;
+use super::shares::ShareIndex;
 use crate::admission::Quota;
 use crate::config::{DaemonConfig, PeerIndex};
 use crate::control::DaemonHello;
@@ -40,6 +41,8 @@ pub(super) struct SessionState {
     pub(super) records: Option<ClientRecords>,
     /// Requests per second and in flight.
     pub(super) quota: Quota,
+    /// Its application's share of the daemon's quota.
+    pub(super) share: ShareIndex,
     pub(super) limits: SessionLimits,
     /// The session was not admitted: it is only kept open until its HELLO is answered with this.
     pub(super) rejection: Option<Rejection>,
@@ -192,6 +195,7 @@ impl SessionState {
             unknown_daemon: None,
             records: None,
             quota: Quota::new(config.overlay.per_peer_rps, config.overlay.per_peer_inflight, now),
+            share: ShareIndex::default(),
             limits: SessionLimits::new(now),
             rejection: None,
             ending: Vec::new(),

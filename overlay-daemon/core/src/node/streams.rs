@@ -64,7 +64,7 @@ impl Node {
         if !self.config.overlay.tenants.contains(&start.tenant) {
             return Err(Rejection::new(Status::Forbidden, "this daemon does not carry the tenant"));
         }
-        self.sessions.admit_for_daemon(time.now)?;
+        self.sessions.admit_for_daemon(id, 1, time.now)?;
         let operation = parse(&start.payload);
         let operation =
             operation.ok_or(Rejection::new(Status::BadRequest, "the START's payload is not an operation"))?;

@@ -2,6 +2,7 @@
 
 mod hostile;
 mod random_steps;
+mod applications;
 mod authorization;
 mod clients;
 mod flow_control;

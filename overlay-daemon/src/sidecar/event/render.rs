@@ -11,6 +11,9 @@ use crate::content_type::{Form, essence};
 use crate::json_line;
 use crate::time_format::rfc3339;
 
+/// The attribute that names the application that published a message.
+const APPLICATION: &str = "overlayapplication";
+
 /// An event in the JSON format, with the required attributes first.
 #[derive(Serialize)]
 struct CloudEvent<T> {
@@ -46,9 +49,11 @@ pub(in crate::sidecar) fn message(message: &ReceivedMessage) -> String {
         let parameters = content_type.find(';').unwrap_or(content_type.len());
         *content_type = format!("{}{}", essence(content_type), &content_type[parameters..]);
     }
-    // An event that was received and published again has these two from its earlier way.
+    // An event that was received and published again has these three from its earlier way.
     others.insert("overlaytopic".to_owned(), topic.into());
     others.remove(POSITION);
+    others.remove(APPLICATION);
+    others.extend(message.application().map(|name| (APPLICATION.to_owned(), name.as_str().into())));
     let id = headers.get(EVENT_ID).filter(|id| is_id(id));
     let id = id.map_or_else(|| envelope.id(TenantId(0)).to_string(), ToOwned::to_owned);
     let mut take = |name: &str, default: &str| others.remove(name).unwrap_or_else(|| default.into());

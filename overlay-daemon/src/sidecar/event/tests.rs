@@ -152,3 +152,17 @@ fn an_invalid_event_is_refused() {
         assert_eq!(event(headers, b"[]")["status"], status);
     }
 }
+
+#[test]
+fn a_publisher_cannot_name_its_application() {
+    let forged = structured(&json!({"overlayapplication": "bank"}));
+    assert_has(&event(&[STRUCTURED], &forged), &json!({"id": "7", "overlayapplication": null}));
+    assert!(!line([("overlay-application", "bank")], b"").contains("bank"));
+
+    let mut envelope = envelope(1, forged.len(), blake3::hash(&forged).into());
+    let named = Arc::make_mut(&mut envelope);
+    named.attributes = overlay_core::application::NAMED;
+    named.headers = Value::from_iter([STRUCTURED, ("overlay-application", "cart")]).to_string().into();
+    let line = message(&ReceivedMessage { origin: ORIGIN, envelope, payload: forged.into() });
+    assert!(line.contains(r#""overlayapplication":"cart""#), "{line}");
+}

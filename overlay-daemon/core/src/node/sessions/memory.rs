@@ -1,10 +1,12 @@
 //! What sessions may use: requests in flight, and the memory budget.
 
 use super::{Entry, SessionTable, Usage};
+use crate::application::ApplicationName;
 use crate::frame::Frame;
 use crate::memory::{MemoryBudget, SESSION_BYTES, WRITE_BYTES};
 use crate::node::SessionId;
 use crate::node::session_state::StreamKind;
+use crate::node::shares::{ApplicationStats, ShareIndex};
 use crate::session::Stream;
 use crate::status::Rejection;
 use crate::time::Millis;
@@ -18,24 +20,39 @@ impl SessionTable {
         self.get_mut(id).map_or(Ok(()), |state| state.quota.admit(now))
     }
 
-    /// Admits one request of the daemon, unless all sessions together have too many.
+    /// Admits one request of the daemon, unless the session's application or all sessions together have too many. For
+    /// the application it counts `cost` times.
     ///
     /// # Errors
     /// 429 with the time to wait.
-    pub(in crate::node) fn admit_for_daemon(&mut self, now: Millis) -> Result<(), Rejection> {
-        self.quota.admit(now)
+    pub(in crate::node) fn admit_for_daemon(&mut self, id: SessionId, cost: u32, now: Millis) -> Result<(), Rejection> {
+        let utilization = if self.quota.is_divided() { self.queue_utilization() } else { 0 };
+        self.quota.admit(self.share(id), cost, utilization, now)
+    }
+
+    pub(super) fn share(&self, id: SessionId) -> ShareIndex {
+        self.get(id).map(|state| state.share).unwrap_or_default()
+    }
+
+    /// The application that a session belongs to.
+    pub(in crate::node) fn application(&self, id: SessionId) -> Option<&ApplicationName> {
+        self.quota.name(self.share(id))
+    }
+
+    pub(in crate::node) fn application_stats(&self) -> impl Iterator<Item = &ApplicationStats> {
+        self.quota.stats()
     }
 
     /// Whether an upload may start, which is in flight until its last chunk.
     ///
     /// # Errors
     /// 429 with the time to wait.
-    pub(in crate::node) fn admit_upload(&self) -> Result<(), Rejection> {
-        self.quota.admit_long()
+    pub(in crate::node) fn admit_upload(&self, id: SessionId) -> Result<(), Rejection> {
+        self.quota.admit_long(self.share(id))
     }
 
     pub(in crate::node) fn requests_in_flight(&self) -> u32 {
-        self.quota.inflight()
+        self.quota.total().inflight()
     }
 
     /// A request is in flight until [`Self::finish_requests`]. It counts as answered for [`Self::responses`]: how
@@ -44,7 +61,7 @@ impl SessionTable {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.state.quota.enter();
         }
-        self.quota.enter();
+        self.quota.enter(self.share(id));
         self.responses += 1;
     }
 
@@ -53,7 +70,7 @@ impl SessionTable {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.state.quota.leave(requests);
         }
-        self.quota.leave(requests);
+        self.quota.leave(self.share(id), requests);
     }
 
     /// An upload has started: it is a request in flight, and its size is reserved.
@@ -62,7 +79,7 @@ impl SessionTable {
             entry.state.quota.enter();
             entry.usage.uploads += u64::from(size);
         }
-        self.quota.enter();
+        self.quota.enter(self.share(id));
         self.update_memory_usage(id);
     }
 
@@ -72,7 +89,7 @@ impl SessionTable {
             entry.state.quota.leave(1);
             entry.usage.uploads = entry.usage.uploads.saturating_sub(size.into());
         }
-        self.quota.leave(1);
+        self.quota.leave(self.share(id), 1);
         self.update_memory_usage(id);
     }
 
@@ -141,7 +158,7 @@ impl SessionTable {
     pub(in crate::node) fn queue_utilization(&self) -> u8 {
         let outboxes =
             self.links.values().filter_map(|id| self.entries.get(id)).map(|entry| entry.outbox.utilization());
-        self.quota.utilization().max(outboxes.min().unwrap_or(0))
+        self.quota.total().utilization().max(outboxes.min().unwrap_or(0))
     }
 }
 

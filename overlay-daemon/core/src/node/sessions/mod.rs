@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::session_state::{PeerSession, SessionState, StreamKind};
+use super::shares::SharedQuota;
 use super::{Output, SessionId};
-use crate::admission::Quota;
 use crate::config::DaemonConfig;
 use crate::gossip::LinkId;
 use crate::identity::TenantId;
@@ -78,7 +78,7 @@ pub(super) struct SessionTable {
     sendable: VecDeque<SessionId>,
     deadlines: BTreeSet<(Millis, SessionId)>,
     /// Requests per second and in flight, of all sessions.
-    quota: Quota,
+    quota: SharedQuota,
     max_sessions: u32,
     memory: MemoryBudget,
     /// Bytes of the budget that others use: messages and read buffers.
@@ -97,7 +97,7 @@ impl SessionTable {
             rejected: 0,
             sendable: VecDeque::new(),
             deadlines: BTreeSet::new(),
-            quota: Quota::new(config.overlay.rps, config.overlay.inflight, now),
+            quota: SharedQuota::new(config, now),
             max_sessions: config.overlay.max_sessions,
             memory: MemoryBudget::new(config.overlay.memory_bytes),
             other_memory: 0,
@@ -110,11 +110,12 @@ impl SessionTable {
     /// Applies changed limits to all sessions. Nothing that is queued is dropped.
     pub(super) fn handle_config(&mut self, config: &DaemonConfig, now: Millis) {
         let (overlay, gossip) = (&config.overlay, &config.gossip);
-        self.quota.resize(overlay.rps, overlay.inflight, now);
+        self.quota.handle_config(config, now);
         self.max_sessions = overlay.max_sessions;
         self.memory.resize(overlay.memory_bytes);
         for entry in self.entries.values_mut() {
             let state = &mut entry.state;
+            state.share = self.quota.assign(&state.principal, state.quota.inflight());
             state.quota.resize(overlay.per_peer_rps, overlay.per_peer_inflight, now);
             state.protocol.set_idle_timeout(config.idle_timeout_ms(state.transport));
             entry.outbox.resize(gossip.lane_depth_frames);
@@ -130,7 +131,8 @@ impl SessionTable {
     // The sessions themselves.
 
     /// Adds a session whose transport holds up to `transport_bytes` in this process.
-    pub(super) fn insert(&mut self, id: SessionId, state: SessionState, lane_depth: u32, transport_bytes: u64) {
+    pub(super) fn insert(&mut self, id: SessionId, mut state: SessionState, lane_depth: u32, transport_bytes: u64) {
+        state.share = self.quota.assign(&state.principal, 0);
         self.rejected += usize::from(state.rejection.is_some());
         let entry = Entry {
             state,
@@ -155,7 +157,7 @@ impl SessionTable {
         entry.state.protocol.close();
         self.memory.release(entry.usage.reserved);
         self.rejected -= usize::from(entry.state.rejection.is_some());
-        self.quota.leave(entry.state.quota.inflight());
+        self.quota.leave(entry.state.share, entry.state.quota.inflight());
         if let Some(peer) = entry.state.peer()
             && self.links.get(&peer.link) == Some(&id)
         {
@@ -269,7 +271,9 @@ impl SessionTable {
     pub(super) fn close(&mut self, id: SessionId, reason: Option<Reason>) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.closing = true;
-            self.outputs.extend(reason.map(Output::Rejected));
+            if let Some(reason) = reason {
+                self.count_rejection_of(id, reason);
+            }
             self.outputs.push_back(Output::Close(id));
         }
     }

@@ -46,7 +46,7 @@ impl SessionTable {
         }
         if in_flight {
             entry.state.quota.enter();
-            self.quota.enter();
+            self.quota.enter(entry.state.share);
         }
         entry.update_memory_usage(&mut self.memory);
         entry.mark_sendable(id, &mut self.sendable);
@@ -71,14 +71,14 @@ impl SessionTable {
     pub(in crate::node) fn reject(&mut self, id: SessionId, request: &Frame, rejection: &Rejection, end: bool) {
         let useless = if request.flags.has(Flags::START) { FRAMES_PER_START } else { 1 };
         self.count_useless(id, useless);
-        self.count_rejection(rejection.status.reason());
+        self.count_rejection_of(id, rejection.status.reason());
         let response = Frame::response(request, rejection.status.code(), end, rejection.body(request.corr_id));
         self.push(id, response);
     }
 
     /// Sends a rejection of the session itself, then closes it.
     pub(in crate::node) fn reject_session(&mut self, id: SessionId, rejection: &Rejection) {
-        self.count_rejection(rejection.status.reason());
+        self.count_rejection_of(id, rejection.status.reason());
         self.push(id, Frame::rejection(AppProto::CONTROL, TenantId(0), 0, rejection));
         self.close_when_sent(id);
     }
@@ -92,6 +92,12 @@ impl SessionTable {
 
     pub(in crate::node) fn count_rejection(&mut self, reason: Reason) {
         self.outputs.push_back(Output::Rejected(reason));
+    }
+
+    /// Counts a rejection for a session's application too.
+    pub(super) fn count_rejection_of(&mut self, id: SessionId, reason: Reason) {
+        self.quota.count_rejection(self.share(id), reason);
+        self.count_rejection(reason);
     }
 
     pub(in crate::node) fn output(&mut self, output: Output) {
@@ -220,7 +226,7 @@ impl SessionTable {
             let responses = batch.iter().filter(|frame| counts_as_in_flight(frame)).count();
             let responses = u32::try_from(responses).unwrap_or(u32::MAX);
             entry.state.quota.leave(responses);
-            self.quota.leave(responses);
+            self.quota.leave(entry.state.share, responses);
             return Some((id, batch));
         }
         None

@@ -49,6 +49,7 @@ const ACK: u8 = 8;
 const HISTORY: u8 = 9;
 const READ_LOG: u8 = 10;
 const LOG_PAGE: u8 = 11;
+const ANNOUNCE_NEWEST: u8 = 12;
 
 /// One record of an EVENT or gossip frame. IHAVE, GRAFT and PRUNE are Plumtree's (Leitão, Pereira
 /// and Rodrigues, SRDS 2007).
@@ -108,6 +109,8 @@ pub enum Record {
     },
     /// A part of the answer to that.
     LogPage(LogPage),
+    /// Announce your newest messages now, ahead of the older ones.
+    AnnounceNewest,
 }
 
 /// One chunk of a payload over 64 KiB: 65,536 bytes, the last one fewer.
@@ -171,6 +174,7 @@ impl Record {
                 Self::Ack((0..count).map_while(|_| array(&mut from).map(MessageId)).collect())
             }
             HISTORY => Self::History(from.try_get_u32().ok()?),
+            ANNOUNCE_NEWEST => Self::AnnounceNewest,
             READ_LOG => Self::ReadLog { before: from.try_get_u64().ok()? },
             LOG_PAGE => return LogPage::decode(from).map(Self::LogPage),
             _ => return None,
@@ -220,6 +224,7 @@ impl Record {
                 out.put_u8(HISTORY);
                 out.put_u32(*ms);
             }
+            Self::AnnounceNewest => out.put_u8(ANNOUNCE_NEWEST),
             Self::ReadLog { before } => {
                 out.put_u8(READ_LOG);
                 out.put_u64(*before);

@@ -55,6 +55,8 @@ pub(super) struct History {
     is_first_read: bool,
     /// Links whose log was read, or can't be.
     read: LinkSet,
+    /// Links that were asked to announce their newest messages.
+    asked_for_newest: LinkSet,
     /// A neighbour that was itself reading, and the position before which it may have more by now.
     ask_again: Option<(LinkId, u64)>,
     frames: LoggedFrames,
@@ -79,6 +81,7 @@ impl History {
             begun_at: (!has_peers).then_some(now),
             is_first_read: has_peers,
             read: LinkSet::default(),
+            asked_for_newest: LinkSet::default(),
             ask_again: None,
             frames: LoggedFrames::default(),
             has_found: false,
@@ -150,6 +153,7 @@ impl History {
     /// A link is closed, and its index will name another.
     pub(super) fn remove_link(&mut self, link: LinkId) {
         self.read.remove(link);
+        self.asked_for_newest.remove(link);
         self.ask_again = self.ask_again.filter(|(from, _)| *from != link);
         match self.stage {
             Stage::Reading(from, _) if from == link => self.look_further(),
@@ -164,13 +168,8 @@ impl History {
     }
 
     /// Whether messages from before the start are being read.
-    pub(super) fn is_reading(&self) -> bool {
+    fn is_reading(&self) -> bool {
         matches!(self.stage, Stage::Reading(..))
-    }
-
-    /// Whether a message is from before the start, and may still be read.
-    pub(super) fn may_bring(&self, published_at: Millis) -> bool {
-        self.is_reading() && !self.is_comparing() && published_at < self.started_at
     }
 
     /// Whether it isn't known yet how much this daemon missed while it was cut off, so that nothing is asked for.
@@ -216,12 +215,40 @@ impl Engine {
         has_time && !self.history.was_done && self.awaits_history(now.before(RECENT_MS), now)
     }
 
+    /// Messages that were published before this time are still to come from a neighbour's log. To ask for one would put it
+    /// at the end of this log, and every later one of its publisher would have to be asked for too.
+    pub(super) fn unread_before(&self) -> Option<Millis> {
+        let history = &self.history;
+        let has_unread = || history.ask_again.is_some() || !history.has_read(self.links.with_log_pages());
+        // Pages come newest first. What they have passed over is something that their sender lacks.
+        let reached = self.log.complete_since().max(history.started_at.before(RECENT_MS));
+        (history.is_unfinished() && (history.is_reading() || has_unread())).then(|| reached.min(history.started_at))
+    }
+
+    /// Asks every neighbour for the ids of its newest messages, since the one whose log is read may lag.
+    fn ask_for_newest(&mut self, out: &mut impl LinkOutboxes) {
+        for link in self.links.with_log_pages().difference(self.history.asked_for_newest).iter() {
+            if self.send_question(link, &Record::AnnounceNewest, out) {
+                self.history.asked_for_newest.insert(link);
+            }
+        }
+    }
+
+    /// Sends a record that is about all tenants.
+    fn send_question(&mut self, link: LinkId, record: &Record, out: &mut impl LinkOutboxes) -> bool {
+        let tenant = self.tenants.iter().copied().find(|tenant| out.has_stream(link, *tenant));
+        tenant.is_some_and(|tenant| self.send(link, tenant, CONTROL, record.encode(), out))
+    }
+
     /// Asks the next neighbour for its log, or gives up one that doesn't answer.
     pub(super) fn look_for_history(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
         if self.history.poll_timeout().is_none_or(|at| now < at) {
             return;
         }
         self.history.check_at = None;
+        if self.history.is_unfinished() || self.history.complete.is_some_and(|(_, at)| now.since(at) < PATIENCE_MS) {
+            self.ask_for_newest(out);
+        }
         match self.history.stage {
             Stage::Done => return,
             _ if self.history.comparison.as_ref().is_some_and(|comparison| now >= comparison.until) => {
@@ -248,10 +275,7 @@ impl Engine {
     }
 
     fn read_log(&mut self, link: LinkId, before: u64, now: Millis, out: &mut impl LinkOutboxes) -> bool {
-        let Some(tenant) = self.tenants.iter().copied().find(|tenant| out.has_stream(link, *tenant)) else {
-            return false;
-        };
-        let is_sent = self.send(link, tenant, CONTROL, Record::ReadLog { before }.encode(), out);
+        let is_sent = self.send_question(link, &Record::ReadLog { before }, out);
         if is_sent {
             self.history.stage = Stage::Reading(link, now);
         }
@@ -365,6 +389,11 @@ impl Engine {
         self.history.has_found = true;
         self.bridge.pass_over(&message.envelope, now);
         self.missing.give_up((tenant, id));
+        for (held, from) in self.order.held_after_first(&message) {
+            if self.log.seen(&held.envelope.previous).is_none() {
+                self.ask_for_previous(&held, from, now);
+            }
+        }
         if let Some((position, missed)) = self.order.handle_prepended(&message, logged_at) {
             self.log.set_missed(position, missed);
         }

@@ -5,27 +5,51 @@ use super::history::History;
 use super::links::{LinkId, LinkSet, Links};
 use super::log::Message;
 use super::missing::MissingMessages;
-use super::order::Turn;
+use super::order::{Order, Turn};
 use super::{CONFIRM_MS, Engine};
 use crate::status::Reason;
 use crate::time::Millis;
 
-/// Whether the message before this one may still come from a link.
-pub(super) fn may_get_previous(
-    (missing, assemblies, links, history): (&MissingMessages, &Assemblies, &Links, &History),
-    message: &Message,
-    now: Millis,
-) -> bool {
-    let (tenant, previous) = (message.tenant, message.envelope.previous);
-    let key = (tenant, previous);
-    // A message from before the start finds its place whenever it comes.
-    let is_history = missing.published_at(&key).is_some_and(|at| history.may_bring(at));
-    !is_history && missing.may_come(&key, now)
-        || assemblies.contains(tenant, previous)
-        || links.may_announce(message.published_at, history.read_until(), now)
+/// Where the message before a held one may come from.
+struct Sources<'a> {
+    missing: &'a MissingMessages,
+    assemblies: &'a Assemblies,
+    links: &'a Links,
+    history: &'a History,
+    /// See [`Engine::unread_before`].
+    unread_before: Option<Millis>,
+    is_starting: bool,
+}
+
+impl Sources<'_> {
+    fn may_bring_previous(&self, message: &Message, now: Millis) -> bool {
+        let (tenant, previous) = (message.tenant, message.envelope.previous);
+        let key = (tenant, previous);
+        // Unread history finds its place whenever it comes. But a daemon waits for the recent part, while it isn't ready
+        // anyway: if that lacks something, the hole can't be filled once later messages are logged.
+        let is_unread = self.missing.published_at(&key).is_some_and(|at| Some(at) < self.unread_before);
+        self.is_starting && self.unread_before.is_some()
+            || !is_unread && self.missing.may_come(&key, now)
+            || self.assemblies.contains(tenant, previous)
+            || self.links.may_announce(message.published_at, self.history.read_until(), now)
+    }
 }
 
 impl Engine {
+    fn order_and_sources(&mut self, now: Millis) -> (&mut Order, Sources<'_>) {
+        let (unread_before, is_starting) = (self.unread_before(), self.is_starting(now));
+        let Self { order, missing, assemblies, links, history, .. } = self;
+        (order, Sources { missing, assemblies, links, history, unread_before, is_starting })
+    }
+
+    /// Delivers the messages whose predecessor can't come any more.
+    pub(super) fn deliver_overdue(&mut self, now: Millis) {
+        let (order, sources) = self.order_and_sources(now);
+        for entry in order.take_due(now, |message| sources.may_bring_previous(message, now)) {
+            self.deliver(entry, now);
+        }
+    }
+
     /// When a message is delivered that must wait for the one before it. `is_missing` says that neighbours are worth
     /// asking for that.
     ///
@@ -39,25 +63,27 @@ impl Engine {
         now: Millis,
     ) -> Result<Turn, Reason> {
         let previous = message.envelope.previous;
-        let key = (message.tenant, previous);
-        if (is_missing || self.missing.contains(&key))
-            && self.assemblies.shared_mut(previous).is_none()
-            && let Some(link) = from
-        {
-            // The sender had the message before it, or is about to ask for it too.
-            let due_at = now.after(self.links.timeout_ms(link));
-            self.missing.add(key, link, message.published_at, due_at, now);
+        if let Some(link) = from.filter(|_| is_missing || self.missing.contains(&(message.tenant, previous))) {
+            self.ask_for_previous(message, link, now);
         }
         if self.make_room(message, from, now) {
             return Ok(Turn::Later { missing: is_missing });
         }
-        let sources = (&self.missing, &self.assemblies, &self.links, &self.history);
-        let may_wait = self.order.holds(&previous) || self.order.holds_earlier(message);
-        if !may_wait && !may_get_previous(sources, message, now) {
+        let (order, sources) = self.order_and_sources(now);
+        if !order.holds(&previous) && !order.holds_earlier(message) && !sources.may_bring_previous(message, now) {
             return Ok(Turn::Now);
         }
         self.postpone(message, known, now);
         Err(Reason::Overflow)
+    }
+
+    /// The sender of a message had the one before it, or is about to ask for it too.
+    pub(super) fn ask_for_previous(&mut self, message: &Message, sender: LinkId, now: Millis) {
+        let previous = message.envelope.previous;
+        if self.assemblies.shared_mut(previous).is_none() {
+            let due_at = now.after(self.links.timeout_ms(sender));
+            self.missing.add((message.tenant, previous), sender, message.published_at, due_at, now);
+        }
     }
 
     /// Whether so much of what a link sent waits for other messages that it is only asked for those.

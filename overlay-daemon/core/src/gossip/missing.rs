@@ -48,7 +48,7 @@ pub(super) type Key = (TenantId, MessageId);
 #[derive(Debug)]
 struct Missing {
     holders: LinkSet,
-    /// Those of them that said so. Others sent a message that follows it.
+    /// Those of them that said so. Others sent a message that follows it, and may lack it too.
     announcers: LinkSet,
     /// The latest time at which it can have been published, as far as its holders say.
     published_at: Millis,
@@ -172,6 +172,7 @@ impl MissingMessages {
     pub(super) fn add_again(&mut self, key: Key, holders: LinkSet, published_at: Millis, now: Millis) {
         holders.iter().for_each(|link| self.add(key, link, published_at, now, now));
         if let Some(missing) = self.messages.get_mut(&key) {
+            missing.announcers = missing.announcers.union(holders);
             missing.asked_links = missing.asked_links.union(holders); // they may still answer earlier questions
         }
     }
@@ -215,7 +216,7 @@ impl MissingMessages {
         if was_asked && let Some(holder) = self.links.get_mut(&link) {
             holder.handle_answer();
         }
-        (missing.holders, was_asked.then_some(missing.published_at))
+        (missing.announcers, was_asked.then_some(missing.published_at))
     }
 
     /// A message is of no interest any more.

@@ -336,6 +336,10 @@ impl Engine {
                 self.handle_read_log(link, before, now, out);
                 Ok(())
             }
+            Record::AnnounceNewest => {
+                self.handle_announce_newest(link, now, out);
+                Ok(())
+            }
             Record::LogPage(page) => self.handle_log_page(link, page, now, out),
             Record::Gap { .. } => Err(Reason::Protocol),
         }

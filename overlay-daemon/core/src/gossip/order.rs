@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 
 use lru::LruCache;
 
@@ -210,6 +211,18 @@ impl Order {
     /// Whether a message of a neighbour's log comes before everything that the log has of its publisher and topic.
     pub(super) fn is_history(&self, message: &Message) -> bool {
         self.flows.peek(&flow_key(message)).is_none_or(|flow| message.envelope.number < flow.lowest)
+    }
+
+    /// If this is the first message of its publisher and topic to be logged: the later ones that are held, with their
+    /// senders. Until now, nothing showed that anything before them can be had.
+    pub(super) fn held_after_first(&self, message: &Message) -> Vec<(Arc<Message>, LinkId)> {
+        let key = flow_key(message);
+        if self.flows.contains(&key) {
+            return Vec::new();
+        }
+        let later = self.by_number.range((key.clone(), message.envelope.number, MessageId::NONE)..);
+        let held = later.take_while(|(flow, ..)| *flow == key).filter_map(|(.., id)| self.held.get(id));
+        held.filter_map(|held| Some((Arc::clone(&held.entry.message), held.from?))).collect()
     }
 
     /// A message of a neighbour's log was put before the others. If it is the first one before what was delivered here,

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::links::LinkId;
+use super::links::{LinkId, LinkSet};
 use super::log::Entry;
-use super::{Engine, LinkOutboxes};
+use super::{CONTROL, Engine, LinkOutboxes};
 use crate::identity::TenantId;
 use crate::outbox::{Source, TrafficClass};
-use crate::record::{LogFrame, LogPage, Next, Record};
+use crate::record::{LogFrame, LogPage, MAX_IHAVE_IDS, Next, Record};
 use crate::time::Millis;
 
 /// Pages of one answer, at most, unless one message alone needs more.
@@ -19,6 +19,10 @@ const MAX_PAGES: usize = 16;
 const MAX_LOOKUPS: u64 = 65_536;
 /// What looking up one message costs a link, in bytes of the log.
 const LOOKUP_BYTES: u64 = 64;
+/// The newest messages are those of so many milliseconds, and so many at most: they fit beside the old ones that a
+/// reader notes as missing.
+const NEWEST_MS: u64 = 15_000;
+const MAX_NEWEST: u64 = 3 * MAX_IHAVE_IDS as u64;
 /// How long to wait while a link has no room for an answer.
 const BUSY_MS: u64 = 20;
 /// How long a new link may take to carry all tenants.
@@ -32,6 +36,8 @@ const WINDOW_MS: u64 = 60_000;
 pub(super) struct Readers {
     /// The position before which each wants to read.
     waiting: BTreeMap<LinkId, u64>,
+    /// Those that want to hear of the newest messages.
+    want_newest: LinkSet,
     /// Bytes that each was sent since then.
     sent: BTreeMap<LinkId, (Millis, u64)>,
     check_at: Option<Millis>,
@@ -41,12 +47,17 @@ impl Readers {
     /// A link is closed, and its index will name another.
     pub(super) fn remove_link(&mut self, link: LinkId) {
         self.waiting.remove(&link);
+        self.want_newest.remove(link);
         self.sent.remove(&link);
     }
 
     /// A link carries one more tenant, and may be answered now.
     pub(super) fn handle_link(&mut self, now: Millis) {
-        self.check_at = (!self.waiting.is_empty()).then_some(now);
+        self.check_at = (!self.unanswered().is_empty()).then_some(now);
+    }
+
+    fn unanswered(&self) -> LinkSet {
+        self.want_newest.union(self.waiting.keys().copied().collect())
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
@@ -79,28 +90,67 @@ impl Engine {
         }
     }
 
+    /// A link reads a log, and wants to know what that lacks if its daemon lags.
+    pub(super) fn handle_announce_newest(&mut self, link: LinkId, now: Millis, out: &mut impl LinkOutboxes) {
+        if self.readers.admit(link, self.config.store_bytes, now) {
+            self.readers.count(link, LOOKUP_BYTES * MAX_NEWEST);
+            self.readers.want_newest.insert(link);
+            self.readers.check_at = Some(now);
+            self.serve_readers(now, out);
+        }
+    }
+
     /// Answers the links that have room for it.
     pub(super) fn serve_readers(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
         if self.readers.check_at.is_none_or(|at| now < at) {
             return;
+        }
+        for link in self.readers.want_newest.iter() {
+            for tenant in self.carried_tenants(link, now, out) {
+                self.readers.want_newest.remove(link);
+                self.announce_newest(link, tenant, now, out);
+            }
         }
         for (link, before) in std::mem::take(&mut self.readers.waiting) {
             if !self.serve_reader(link, before, now, out) {
                 self.readers.waiting.insert(link, before);
             }
         }
-        let has_stream = |link: &LinkId| self.tenants.iter().any(|tenant| out.has_stream(*link, *tenant));
-        self.readers.check_at = self.readers.waiting.keys().any(has_stream).then(|| now.after(BUSY_MS));
+        let has_stream = |link| self.tenants.iter().any(|tenant| out.has_stream(link, *tenant));
+        self.readers.check_at = self.readers.unanswered().iter().any(has_stream).then(|| now.after(BUSY_MS));
+    }
+
+    /// The tenants that a link carries. None while it is new, and may be about to carry more.
+    fn carried_tenants(&self, link: LinkId, now: Millis, out: &impl LinkOutboxes) -> Vec<TenantId> {
+        let carried: Vec<_> = self.tenants.iter().copied().filter(|tenant| out.has_stream(link, *tenant)).collect();
+        let is_new = carried.len() < self.tenants.len() && self.links.age_ms(link, now) < TENANTS_MS;
+        if is_new { Vec::new() } else { carried }
+    }
+
+    fn announce_newest(&mut self, link: LinkId, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) {
+        let start = self.log.position_at(now.before(NEWEST_MS)).max(self.log.end() - MAX_NEWEST);
+        let newest: Vec<_> = (start.max(self.links.cursor(link))..self.log.end())
+            .filter_map(|position| self.log.at(position))
+            .filter(|entry| entry.message.tenant == tenant && !entry.known.contains(link))
+            .map(|entry| (entry.message.id, millis(now.since(entry.message.published_at))))
+            .collect();
+        for messages in newest.chunks(MAX_IHAVE_IDS) {
+            self.send(
+                link,
+                tenant,
+                CONTROL,
+                Record::IHave { complete: false, messages: messages.to_vec() }.encode(),
+                out,
+            );
+        }
     }
 
     /// False if a link can't be answered yet.
     fn serve_reader(&mut self, link: LinkId, before: u64, now: Millis, out: &mut impl LinkOutboxes) -> bool {
         const LANE: (TrafficClass, Source) = (TrafficClass::Bulk, Source::Forwarded);
-        let carried: Vec<TenantId> =
-            self.tenants.iter().copied().filter(|tenant| out.has_stream(link, *tenant)).collect();
+        let carried = self.carried_tenants(link, now, out);
         let Some(tenant) = carried.first().copied() else { return false };
-        let is_new = carried.len() < self.tenants.len() && self.links.age_ms(link, now) < TENANTS_MS;
-        if is_new || out.is_busy(link, tenant, LANE.0) {
+        if out.is_busy(link, tenant, LANE.0) {
             return false;
         }
         let room = out.room(link, tenant, LANE.0, LANE.1);

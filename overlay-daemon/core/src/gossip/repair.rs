@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::assembly::{Assembly, Begun, Key as AssemblyKey};
-use super::hold::may_get_previous;
 use super::links::{LinkId, LinkSet};
 use super::missing::{Action, Key, MAX_ASKED_PER_LINK};
 use super::{ANNOUNCE_MS, CONFIRM_MS, CONTROL, Engine, HISTORY_MS, LinkOutboxes, PURGE_MS, STALL_MS, WHOLE};
@@ -30,10 +29,7 @@ impl Engine {
         self.serve_readers(now, out);
         self.ask_for_messages(now, out);
         self.ask_for_chunks(now, out);
-        let sources = (&self.missing, &self.assemblies, &self.links, &self.history);
-        for entry in self.order.take_due(now, |message| may_get_previous(sources, message, now)) {
-            self.deliver(entry, now);
-        }
+        self.deliver_overdue(now);
         self.deliver_sequences(now);
         self.give_up_unconfirmed(now);
         if now >= self.purge_at {
@@ -152,7 +148,7 @@ impl Engine {
             && !self.history.is_too_old(published_at)
             && published_at >= self.backlog.asks_since()
         {
-            if self.history.may_bring(published_at) && self.missing.is_half_full(link) {
+            if self.missing.is_half_full(link) && Some(published_at) < self.unread_before() {
                 return; // most likely it is in the log that this daemon reads
             }
             // Nobody pushes an old message, so there is nothing to wait for.
@@ -172,7 +168,12 @@ impl Engine {
                 self.missing.postpone(key, 0, now);
                 continue;
             }
-            if self.missing.published_at(&key).is_some_and(|at| self.history.may_bring(at)) {
+            let published_at = self.missing.published_at(&key).unwrap_or(now);
+            if self.history.is_too_old(published_at) {
+                self.missing.give_up(key); // neighbours have evicted it, or this log has no room for it
+                continue;
+            }
+            if Some(published_at) < self.unread_before() {
                 self.missing.ask_later(key, now); // it is in the log that this daemon reads, most likely
                 continue;
             }

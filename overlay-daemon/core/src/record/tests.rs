@@ -40,6 +40,7 @@ fn all() -> Vec<Record> {
         Record::Ack(vec![MessageId([1; 32]), MessageId([2; 32])]),
         Record::History(7),
         Record::ReadLog { before: u64::MAX },
+        Record::AnnounceNewest,
         Record::LogPage(LogPage {
             next: Next::Before(9),
             history_ms: 8,

@@ -62,6 +62,55 @@ fn restarts_of_a_busy_mesh_hold_nobody_up() {
     }
 }
 
+/// On a busy machine, the neighbour that is asked first may lack the last seconds, and the new daemon may stall too.
+#[test]
+fn a_neighbour_that_lags_leaves_no_hole_in_the_history() {
+    for_each_seed("a_neighbour_that_lags", 22..32, |seed| {
+        let mut mesh = Mesh::with_config(5, seed, Gossip::defaults(Profile::Micronode));
+        mesh.run(100);
+        let mut publishers = publishers(2, 2);
+        publishers.iter_mut().for_each(|publisher| publisher.at = 3);
+        mesh.publish_steadily(&mut publishers, 9_000);
+        mesh.paused.insert(0);
+        mesh.publish_steadily(&mut publishers, 3_000);
+        (mesh.speed, mesh.bandwidth) = (1, 150 + mesh.random.below(600));
+        mesh.restart(&[2], &mut publishers);
+        for (paused, max_ms) in
+            [(Some(0), 2_500), (None, 1_000), (Some(2).filter(|_| seed % 2 == 1), 2_000), (None, 5_000)]
+        {
+            mesh.paused = paused.into_iter().collect();
+            let ms = mesh.random.below(max_ms);
+            mesh.publish_steadily(&mut publishers, ms);
+        }
+        mesh.run(20_000);
+        assert_eq!(mesh.members[2].as_ref().unwrap().missed, 0);
+        mesh.check(seed);
+    });
+}
+
+/// Two daemons return together, so that one is told to ask again later. Meanwhile others announce their oldest messages.
+#[test]
+fn a_daemon_asks_for_no_history_between_two_reads() {
+    for_each_seed("a_daemon_asks_for_no_history", 0..4, |seed| {
+        let mut mesh =
+            Mesh::with_config(5, seed, Gossip { dedupe_window_ms: 40_000, store_bytes: 8 << 20, ..small_log() });
+        mesh.run(100);
+        let mut publishers = publishers(2, 2);
+        publishers.iter_mut().for_each(|publisher| publisher.at = 3);
+        mesh.publish_steadily(&mut publishers, 42_000);
+        mesh.bandwidth = 1_500 + mesh.random.below(2_000);
+        mesh.restart(&[0], &mut publishers);
+        mesh.restart(&[2], &mut publishers);
+        mesh.publish_steadily(&mut publishers, 8_000);
+        mesh.run(2_000);
+        mesh.check(seed);
+        let Member { engine, missed, .. } = mesh.members[2].as_ref().unwrap();
+        assert_eq!((*missed, engine.stats().lost), (0, 0));
+        assert!(engine.stats().grafts < 200, "{:?}", engine.stats());
+        assert!(engine.history_ms(mesh.now) > 39_000);
+    });
+}
+
 /// The first step of an upgrade from version 2 of the records, with a long log that is full.
 #[test]
 fn a_daemon_among_busy_neighbours_of_version_2_takes_only_recent_history() {

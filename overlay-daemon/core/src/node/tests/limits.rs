@@ -1,7 +1,6 @@
 //! The limits on memory and sessions, and the drain.
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use std::collections::BTreeMap;
 
@@ -332,12 +331,11 @@ fn sigterm_comes(sigterm: u64, depth: u32, fanout: u32, burst: u32) -> Result<()
 #[test]
 fn s5_slow_lanes_lose_nothing_after_sigterm() {
     sigterm_comes(323, 24, 1, 22).unwrap();
+    sigterm_comes(379, 10, 1, 39).unwrap();
 }
 
 proptest! {
-    // The seed is fixed because of a known fault with the narrowest lanes: after `sigterm_comes(379, 10, 1, 39)`, one
-    // daemon reports two messages as gaps, although another one has them.
-    #![proptest_config(ProptestConfig { cases: 32, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
     #[test]
     fn s5_accepted_messages_are_delivered_whenever_sigterm_comes(

@@ -89,9 +89,15 @@ impl ControlPlane {
         let admin = Identity { url: &url, authority: &authority, folder: at }.client("admin", "system:masters")?;
 
         let etcd = start_etcd(&programs, at, etcd_client, etcd_peer)?;
-        let api_server = start_api_server(&programs, at, etcd_client, reach, port, checks_owners)?;
-        let controllers = start_controllers(&programs, at, &admin)?;
+        let mut api_server = start_api_server(&programs, at, etcd_client, reach, port, checks_owners)?;
         let admin = Kubectl::new(programs.program("kubectl"), admin, at.join("kubectl-cache"));
+        // The controller manager would wait for ten seconds only.
+        wait::until("the API server", || {
+            api_server.check()?;
+            let ready = admin.try_run(&["get", "--raw", "/readyz"], None)?;
+            Ok(if ready.ok { Poll::Ready(()) } else { Poll::Pending(ready.stderr) })
+        })?;
+        let controllers = start_controllers(&programs, at, admin.kubeconfig())?;
         let folder = at.to_owned();
         let mut plane =
             Self { controllers, api_server, etcd, url, authority, programs, admin, folder, temporary: None };
@@ -150,10 +156,6 @@ impl ControlPlane {
     fn wait_until_ready(&mut self) -> Result<()> {
         wait::until("the control plane", || {
             self.check()?;
-            let ready = self.admin.try_run(&["get", "--raw", "/readyz"], None)?;
-            if !ready.ok {
-                return Ok(Poll::Pending(ready.stderr));
-            }
             // The controller manager creates it, and pods need it.
             let account = self.admin.try_run(&["get", "-n", "default", "serviceaccount", "default"], None)?;
             Ok(if account.ok { Poll::Ready(()) } else { Poll::Pending(account.stderr) })

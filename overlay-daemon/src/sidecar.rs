@@ -10,6 +10,7 @@
 //! | `POST /topics/TOPIC` | `publish` |
 //! | `GET /messages?topic=TOPIC`, `POST /messages` | `subscribe` |
 //! | `GET /healthz`, `GET /openapi.json` | here |
+//! | `GET /metrics`, on another port | `metrics` |
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use anyhow::Context;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::{get, post};
 use axum::{Router, middleware};
+use futures::future::{OptionFuture, join};
 use overlay_client::{Client, Endpoint, FixedToken, Token};
 use overlay_service::http::{self, Limits, WhenFull};
 use overlay_service::listen;
@@ -36,10 +38,12 @@ mod feed;
 mod parameters;
 mod framing;
 mod subscribe;
+mod metrics;
 
 use bodies::Bodies;
 use feed::Feeds;
 use idempotency::Idempotency;
+use metrics::Metrics;
 use subscribe::Subscriptions;
 
 /// Describes the requests and their answers. `tests/processes` checks it against a running sidecar.
@@ -67,17 +71,23 @@ struct Sidecar {
     idempotency: Idempotency,
     feeds: Arc<Feeds>,
     subscriptions: Subscriptions,
+    metrics: Arc<Metrics>,
 }
 
-/// Serves applications on `listen` until SIGTERM or SIGINT.
+/// Serves applications on `listen`, and Prometheus on `metrics_listen`, until SIGTERM or SIGINT.
 ///
 /// # Errors
-/// The address cannot be used, or signals cannot be caught.
-pub async fn run(listen: SocketAddr, endpoint: Endpoint) -> anyhow::Result<()> {
+/// An address cannot be used, or signals cannot be caught.
+pub async fn run(listen: SocketAddr, metrics_listen: Option<SocketAddr>, endpoint: Endpoint) -> anyhow::Result<()> {
     let mut signals = Signals::catch(&TERMINATION).context("cannot catch signals")?;
     // Raises the limit on open files, which is often 1,024.
     let _ = DescriptorLimit::from_system();
     let listener = listen::tcp(listen).with_context(|| format!("cannot listen on {listen}"))?;
+    let bind = |address| listen::tcp(address).with_context(|| format!("cannot listen on {address} (--metrics-listen)"));
+    let metrics_listener = metrics_listen.map(bind).transpose()?;
+    if let Some(listener) = &metrics_listener {
+        crate::stderr::print_line(format_args!("metrics on http://{}/metrics", listener.local_addr()?));
+    }
     crate::stderr::print_line(format_args!("listening on http://{}", listener.local_addr()?));
     // Every request brings its own token.
     let client = Client::new(endpoint, Token::Fixed(FixedToken::default()));
@@ -87,12 +97,16 @@ pub async fn run(listen: SocketAddr, endpoint: Endpoint) -> anyhow::Result<()> {
         idempotency: Idempotency::default(),
         feeds: Arc::new(Feeds::new(client.clone())),
         subscriptions: Subscriptions::default(),
+        metrics: Arc::new(Metrics::new()?),
     });
     let cancel = CancellationToken::new();
     let serving = http::serve(listener, router(Arc::clone(&sidecar)), LIMITS, |_| {}, cancel.clone());
+    let metrics = metrics_listener
+        .map(|listener| http::serve(listener, sidecar.metrics.router(), Limits::default(), |_| {}, cancel.clone()));
+    let serving = join(serving, OptionFuture::from(metrics));
     tokio::pin!(serving);
     tokio::select! {
-        () = &mut serving => {}
+        _ = &mut serving => {}
         () = signals.next() => {
             sidecar.subscriptions.stop().await;
             cancel.cancel();
@@ -112,5 +126,6 @@ fn router(sidecar: Arc<Sidecar>) -> Router {
         .fallback(problem::not_found)
         .method_not_allowed_fallback(problem::method_not_allowed)
         .layer(middleware::map_response(problem::complete))
+        .layer(middleware::from_fn_with_state(Arc::clone(&sidecar.metrics), metrics::observe))
         .with_state(sidecar)
 }

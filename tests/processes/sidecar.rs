@@ -16,6 +16,7 @@ use ureq::{Agent, Body};
 
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 
+mod metrics;
 mod requests;
 mod subscriptions;
 
@@ -80,6 +81,7 @@ impl Sidecar {
         let program = programs::built("overlay-daemon")?;
         let mut process = Process::start("overlay-daemon sidecar", &program, log, |command| {
             command.args(["sidecar", "--listen", "127.0.0.1:0", "--socket"]).arg(socket);
+            command.env("OVERLAY_METRICS_LISTEN", "127.0.0.1:0");
         })?;
         let address = wait::until("the sidecar to listen", || {
             process.check()?;

@@ -172,6 +172,9 @@ pub struct SidecarArgs {
     /// Where applications reach it. Only loopback addresses are safe: tokens are sent in clear text
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9580")]
     pub listen: SocketAddr,
+    /// Serve /metrics here, and nothing else
+    #[arg(long, value_name = "ADDRESS:PORT", env = "OVERLAY_METRICS_LISTEN")]
+    pub metrics_listen: Option<SocketAddr>,
     /// Only check that a sidecar answers at --listen: exit with 0 if it does, with 1 if not
     #[arg(long, group = "target")]
     pub probe: bool,

@@ -33,7 +33,7 @@ pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
     };
     tokio::select! {
         biased;
-        result = sidecar::run(args.listen, endpoint.clone()) => {
+        result = sidecar::run(args.listen, args.metrics_listen, endpoint.clone()) => {
             result.map_err(|error| CliError::Failed(format!("{error:#}")))
         }
         never = report_missing_files(&endpoint) => match never {},

@@ -235,6 +235,8 @@ impl HubState {
         }
         self.metrics.set_memory(self.node.memory_used());
         self.metrics.gossip.set_history(self.node.history_ms(now), self.node.max_lag_ms(now));
+        // The last gauge is that of all other sessions.
+        self.metrics.gossip.set_peers(self.peers.inflight.len().saturating_sub(1), self.node.ready_peers());
         self.heartbeat.send_replace(Heartbeat {
             at: now,
             queue_utilization: self.node.queue_utilization(),

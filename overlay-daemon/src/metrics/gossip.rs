@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use overlay_core::gossip::GossipStats;
-use prometheus::{Error, Gauge, IntCounter};
+use prometheus::{Error, Gauge, IntCounter, IntGauge};
 
 use super::registry::MetricsRegistry;
 
@@ -16,6 +16,8 @@ pub struct GossipMetrics {
     lost: IntCounter,
     history: Gauge,
     lag: Gauge,
+    configured_peers: IntGauge,
+    connected_peers: IntGauge,
 }
 
 impl GossipMetrics {
@@ -46,7 +48,15 @@ impl GossipMetrics {
                 "overlay_subscription_lag_seconds",
                 "How far the slowest subscription is behind. Above overlay_history_seconds, it loses messages.",
             )?,
+            configured_peers: registry.gauge("overlay_peers_configured", "Peers in the daemon's peers file.")?,
+            connected_peers: registry.gauge("overlay_peers_connected", "Configured peers with a working session.")?,
         })
+    }
+
+    /// Sets how many peers are configured, and how many of them have a working session.
+    pub fn set_peers(&self, configured: usize, connected: u32) {
+        self.configured_peers.set(i64::try_from(configured).unwrap_or(i64::MAX));
+        self.connected_peers.set(connected.into());
     }
 
     /// Sets how far the log goes back, and how far the slowest subscription is behind, both in milliseconds.

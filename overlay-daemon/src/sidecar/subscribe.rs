@@ -19,6 +19,7 @@ use super::Sidecar;
 use super::authorization::BearerToken;
 use super::feed::{Interest, Reader};
 use super::framing::Framing;
+use super::metrics::OpenSubscription;
 use super::parameters::Parameters;
 use super::problem::Problem;
 
@@ -90,7 +91,8 @@ pub(super) async fn subscribe(
     ];
     let first = stream::iter([framing.start(position)]);
     let stopping = sidecar.subscriptions.stopping.clone();
-    let events = Events { reader, framing, stopping, stage: Stage::Open, _permit: permit };
+    let metrics = OpenSubscription::new(Arc::clone(&sidecar.metrics));
+    let events = Events { metrics, reader, framing, stopping, stage: Stage::Open, _permit: permit };
     let parts = first.chain(stream::unfold(events, Events::next)).flat_map(stream::iter);
     Ok((headers, Body::from_stream(parts.map(Ok::<_, Infallible>))).into_response())
 }
@@ -107,6 +109,7 @@ struct Events {
     framing: Framing,
     stopping: CancellationToken,
     stage: Stage,
+    metrics: OpenSubscription,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -124,7 +127,10 @@ impl Events {
         let next = self.stopping.run_until_cancelled(timeout(HEARTBEAT, self.reader.next())).await;
         let position = self.reader.position();
         let (parts, stage) = match next {
-            Some(Ok(Ok(item))) => (self.framing.item(item, position), Stage::Open),
+            Some(Ok(Ok(item))) => {
+                self.metrics.count(&item);
+                (self.framing.item(item, position), Stage::Open)
+            }
             Some(Ok(Err(problem))) => (self.framing.error(&problem, position), Stage::Failed),
             Some(Err(_)) => (self.framing.heartbeat(position), Stage::Open),
             None => (self.framing.stop(position), Stage::Stopped),

@@ -1,0 +1,121 @@
+//! The sidecar's metrics. They have a port of their own, because only the pod may reach that of the application.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::middleware::Next;
+use axum::response::Response;
+use axum::routing::get;
+use prometheus::core::Collector;
+use prometheus::{
+    Error, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
+};
+
+use super::feed::Item;
+
+/// The beginning of a path, and its label `route`. Other requests are not counted.
+const ROUTES: [(&str, &str); 2] = [("/topics/", "publish"), ("/messages", "subscribe")];
+/// The values of the label `result`.
+const RESULTS: [&str; 5] = ["ok", "invalid", "denied", "throttled", "unavailable"];
+
+/// All series exist from the start, with value 0.
+#[derive(Debug)]
+pub(super) struct Metrics {
+    registry: Registry,
+    requests: IntCounterVec,
+    duration: HistogramVec,
+    subscriptions: IntGauge,
+    messages: IntCounter,
+    gaps: IntCounter,
+}
+
+impl Metrics {
+    pub(super) fn new() -> Result<Self, Error> {
+        let registry = Registry::new();
+        let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help)?);
+        let gauge = |options| register(&registry, IntGauge::with_opts(options)?);
+        let info = Opts::new("overlay_sidecar_build_info", "The version of the running program.");
+        gauge(info.const_label("version", env!("CARGO_PKG_VERSION")))?.set(1);
+        let requests = Opts::new("overlay_sidecar_requests_total", "Answered requests of the application.");
+        let requests = register(&registry, IntCounterVec::new(requests, &["route", "result"])?)?;
+        let duration =
+            HistogramOpts::new("overlay_sidecar_request_duration_seconds", "Seconds until a response begins.");
+        // From 1 ms to 16 s. Few, because there is a sidecar in every pod.
+        let duration = duration.buckets(prometheus::exponential_buckets(0.001, 4.0, 8)?);
+        let duration = register(&registry, HistogramVec::new(duration, &["route"])?)?;
+        for (_, route) in ROUTES {
+            duration.with_label_values(&[route]);
+            for result in RESULTS {
+                requests.with_label_values(&[route, result]);
+            }
+        }
+        Ok(Self {
+            requests,
+            duration,
+            subscriptions: gauge(Opts::new("overlay_sidecar_subscriptions", "Open subscriptions."))?,
+            messages: counter("overlay_sidecar_messages_delivered_total", "Messages sent to subscribers.")?,
+            gaps: counter("overlay_sidecar_gaps_total", "Gap events sent to subscribers, who have missed messages.")?,
+            registry,
+        })
+    }
+
+    /// Serves `/metrics`.
+    pub(super) fn router(&self) -> Router {
+        let render =
+            async |State(registry): State<Registry>| match TextEncoder::new().encode_to_string(&registry.gather()) {
+                Ok(text) => Ok(([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], text)),
+                Err(_) => Err(StatusCode::INTERNAL_SERVER_ERROR),
+            };
+        Router::new().route("/metrics", get(render)).with_state(self.registry.clone())
+    }
+}
+
+fn register<C: Collector + Clone + 'static>(registry: &Registry, metric: C) -> Result<C, Error> {
+    registry.register(Box::new(metric.clone())).map(|()| metric)
+}
+
+/// Middleware that counts and times the application's requests.
+pub(super) async fn observe(State(metrics): State<Arc<Metrics>>, request: Request, next: Next) -> Response {
+    let Some((_, route)) = ROUTES.into_iter().find(|(path, _)| request.uri().path().starts_with(path)) else {
+        return next.run(request).await;
+    };
+    let _timer = metrics.duration.with_label_values(&[route]).start_timer();
+    let response = next.run(request).await;
+    let [ok, invalid, denied, throttled, unavailable] = RESULTS;
+    let result = match response.status().as_u16() {
+        200..=299 => ok,
+        401 | 403 => denied,
+        429 => throttled,
+        500.. => unavailable,
+        _ => invalid,
+    };
+    metrics.requests.with_label_values(&[route, result]).inc();
+    response
+}
+
+/// Counts a subscription as open until it is dropped.
+pub(super) struct OpenSubscription(Arc<Metrics>);
+
+impl OpenSubscription {
+    pub(super) fn new(metrics: Arc<Metrics>) -> Self {
+        metrics.subscriptions.inc();
+        Self(metrics)
+    }
+
+    /// Counts what the subscriber is sent.
+    pub(super) fn count(&self, item: &Item) {
+        match item {
+            Item::Message { .. } => self.0.messages.inc(),
+            Item::Gap { .. } => self.0.gaps.inc(),
+        }
+    }
+}
+
+impl Drop for OpenSubscription {
+    fn drop(&mut self) {
+        self.0.subscriptions.dec();
+    }
+}

@@ -1,0 +1,37 @@
+//! The sidecar's port for Prometheus.
+
+use overlay_tests::http;
+
+use super::*;
+
+#[test]
+fn the_metrics_port_counts_requests_and_serves_none() -> Result<()> {
+    let target = Target::start(Profile::Micronode)?;
+    let log = target.sidecar.process.log();
+    let address = log.lines().find_map(|line| line.strip_prefix("metrics on http://")?.strip_suffix("/metrics"));
+    let address: SocketAddr = address.context("no address in the log")?.parse()?;
+    let mut lines = target.subscribe("topic=news", &[])?;
+    target.publish("news", "hello", &[])?;
+    target.sidecar.send("POST", "/topics/news", "without a token", &[])?;
+    lines.find(|line| line.as_ref().map_or(true, |line| line.starts_with("data: "))).context("no message")??;
+
+    let text = http::get(address, "/metrics")?.body;
+    for line in [
+        r#"overlay_sidecar_requests_total{result="ok",route="publish"} 1"#,
+        r#"overlay_sidecar_requests_total{result="denied",route="publish"} 1"#,
+        r#"overlay_sidecar_requests_total{result="unavailable",route="publish"} 0"#,
+        r#"overlay_sidecar_request_duration_seconds_count{route="subscribe"} 1"#,
+        "overlay_sidecar_subscriptions 1",
+        "overlay_sidecar_messages_delivered_total 1",
+        "overlay_sidecar_gaps_total 0",
+    ] {
+        ensure!(text.lines().any(|found| found == line), "no {line} in:\n{text}");
+    }
+    for path in ["/topics/news", "/messages?topic=news"] {
+        assert_eq!(http::get(address, path)?.status, 404);
+    }
+    drop(lines);
+    wait::until_true("the subscription to end", || {
+        Ok(http::metric_sum(&http::get(address, "/metrics")?.body, "overlay_sidecar_subscriptions") == Some(0.0))
+    })
+}

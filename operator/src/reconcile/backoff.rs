@@ -11,8 +11,8 @@ use crate::api::OverlayNode;
 /// Delay after the first attempt.
 const FIRST: Duration = Duration::from_secs(1);
 
-/// Counts unsuccessful attempts in a row. Holds at most one entry per existing OverlayNode:
-/// entries of deleted ones are removed with the next failure.
+/// Counts unsuccessful attempts in a row. Entries of deleted OverlayNodes are removed when there would be more entries
+/// than OverlayNodes.
 pub(super) struct Backoff {
     failures: Mutex<HashMap<ObjectRef<OverlayNode>, u32>>,
     longest: Duration,
@@ -28,8 +28,11 @@ impl Backoff {
     /// OverlayNodes.
     pub(super) fn failed(&self, node: &OverlayNode, existing: &Store<OverlayNode>) -> Duration {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        failures.retain(|node, _| existing.get(node).is_some());
-        let count = failures.entry(ObjectRef::from_obj(node)).or_insert(0);
+        let key = ObjectRef::from_obj(node);
+        if failures.len() + usize::from(!failures.contains_key(&key)) > existing.len() {
+            failures.retain(|node, _| existing.get(node).is_some());
+        }
+        let count = failures.entry(key).or_insert(0);
         let delay = doubled(FIRST, *count, self.longest);
         *count = count.saturating_add(1);
         delay

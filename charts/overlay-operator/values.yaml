@@ -20,6 +20,10 @@ daemonImage:
   # For OverlayNodes that do not set spec.image.pullPolicy. If it is empty, the kubelet decides.
   pullPolicy: ""
 
+upgrades:
+  # How many meshes change to a new daemonImage at the same time. The next one begins when one is ready again.
+  maxConcurrent: 1
+
 # Secrets with credentials for the registry of the operator's image. Daemons use spec.imagePullSecrets of
 # their OverlayNode.
 imagePullSecrets: []

@@ -7,6 +7,7 @@ mod installation;
 mod leader;
 mod manifests;
 mod mesh;
+mod operations;
 mod pods;
 mod releases;
 mod restarts;
@@ -79,6 +80,9 @@ const CASES: &[Case<World>] = &[
         faults::renewal_needs_no_configuration_and_says_when_it_stops,
     ),
     ("restarts_unready_daemons_are_replaced_one_at_a_time", restarts::unready_daemons_are_replaced_one_at_a_time),
+    ("operations_a_paused_mesh_only_gets_credentials", operations::a_paused_mesh_only_gets_credentials),
+    ("operations_the_client_service_can_be_exposed", operations::the_client_service_can_be_exposed),
+    ("operations_meshes_are_upgraded_in_turn", operations::meshes_are_upgraded_in_turn),
     ("releases_their_values_render_the_same_chart", releases::their_values_render_the_same_chart),
     ("releases_they_can_read_what_the_operator_writes", releases::they_can_read_what_the_operator_writes),
     ("releases_the_first_is_upgraded_as_a_full_mesh", releases::the_first_is_upgraded_as_a_full_mesh),

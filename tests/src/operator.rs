@@ -100,6 +100,22 @@ impl Operator {
         })
     }
 
+    /// Sets an option such as `--daemon-image` for the next start.
+    pub fn set_option(&mut self, option: &str, value: &str) {
+        self.arguments.retain(|argument| argument.split('=').next() != Some(option));
+        self.arguments.push(format!("{option}={value}"));
+    }
+
+    /// Sets a variable of the environment, such as `KUBECONFIG`, for the next start.
+    pub fn set_variable(&mut self, name: &str, value: &str) {
+        self.environment.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// The running process.
+    pub fn process(&self) -> Result<&Process> {
+        self.process.as_ref().context("the operator is not running")
+    }
+
     /// Starts the process and waits until it is the leader.
     pub fn start(&mut self) -> Result<()> {
         self.start_as(LEADER)
@@ -108,8 +124,8 @@ impl Operator {
     /// Starts the process and waits until `/readyz` reports `role`.
     pub fn start_as(&mut self, role: &str) -> Result<()> {
         let prepare = |command: &mut Command| {
-            command.args(&self.arguments).envs(self.environment.iter().map(|(name, value)| (name, value)));
             command.env("KUBECONFIG", self.identity.kubeconfig());
+            command.args(&self.arguments).envs(self.environment.iter().map(|(name, value)| (name, value)));
         };
         let mut process = Process::start("overlay-operator", &self.program, &self.log, prepare)?;
         let (address, role) = (self.address, format!("\"role\":\"{role}\""));

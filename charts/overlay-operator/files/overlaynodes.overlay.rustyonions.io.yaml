@@ -852,6 +852,9 @@ spec:
                   restarts the pods.
                 maxProperties: 32
                 type: object
+              paused:
+                description: "If true, the operator leaves the pods, their configuration and the Services as they are: it applies no change of the spec, reverts no edit and restarts no pod. It still renews certificates and tokens, and updates the status."
+                type: boolean
               peers:
                 default:
                   transport: TCP
@@ -4057,12 +4060,57 @@ spec:
                     maxProperties: 16
                     type: object
                 type: object
+              service:
+                description: >-
+                  The Service with the OverlayNode's name, at which clients reach the ready
+                  daemons.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      maxLength: 4096
+                      type: string
+                    description: >-
+                      Annotations of the Service, such as those that configure a load balancer. At
+                      most 32. A change applies without a restart.
+                    maxProperties: 32
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "must not contain keys that the operator sets: overlay.rustyonions.io/*"
+                      rule: self.all(key, !key.startsWith('overlay.rustyonions.io/'))
+                  loadBalancerSourceRanges:
+                    description: >-
+                      The networks from which a load balancer accepts clients, such as 192.0.2.0/24.
+                      At most 64. Without them it accepts all. A change applies without a restart.
+                    items:
+                      maxLength: 49
+                      type: string
+                    maxItems: 64
+                    type: array
+                  type:
+                    default: ClusterIP
+                    description: "With NodePort or LoadBalancer, clients outside the cluster can connect. They need a certificate and a token like all others. Default: ClusterIP. A change applies without a restart."
+                    enum:
+                    - ClusterIP
+                    - NodePort
+                    - LoadBalancer
+                    type: string
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .loadBalancerSourceRanges
+                  message: must be empty unless type is LoadBalancer
+                  rule: "!has(self.loadBalancerSourceRanges) || size(self.loadBalancerSourceRanges) == 0 || self.type == 'LoadBalancer'"
               sidecar:
                 description: >-
                   Gives applications in other pods access to the mesh over HTTP. Each pod of this
                   namespace that has the label overlay.rustyonions.io/sidecar with the
                   OverlayNode's name gets a sidecar when it is created. status.sidecar counts these pods.
                 properties:
+                  metricsPort:
+                    description: "The port at which each sidecar serves /metrics to other pods, such as 9581. The applications must not use it themselves. Without it, sidecars serve no metrics. Range: 1024 to 65535. A change applies to new pods, and does not restart others."
+                    format: int32
+                    maximum: 65535
+                    minimum: 1024
+                    type: integer
                   port:
                     default: 9580
                     description: "The port on 127.0.0.1 at which the applications reach their sidecar. Default: 9580. Range: 1024 to 65535. `overlay-operator local` ignores it and picks a free port. A change applies to new pods, and does not restart others."
@@ -4423,6 +4471,10 @@ spec:
               message: "must leave each daemon at most 64 peers, counting gossip.fanout of the other replicas: remove static peers or lower gossip.fanout"
               reason: FieldValueInvalid
               rule: "!has(self.peers.static) || self.gossip.fanout + size(self.peers.static) <= 64 || self.replicas + size(self.peers.static) <= 65"
+            - fieldPath: .sidecar.metricsPort
+              message: must differ from sidecar.port, which only the application may reach
+              reason: FieldValueInvalid
+              rule: "!has(self.sidecar) || !has(self.sidecar.metricsPort) || self.sidecar.metricsPort != self.sidecar.port"
             - fieldPath: .transports.tor.port
               message: must differ from transports.tcp.port
               reason: FieldValueInvalid
@@ -4674,6 +4726,34 @@ spec:
                 description: Number of daemon pods that have the current image, ports and other pod settings.
                 format: int32
                 type: integer
+              upgrade:
+                description: Present until the mesh runs the operator's new default image.
+                properties:
+                  image:
+                    description: The new image.
+                    type: string
+                  phase:
+                    description: "Waiting: other meshes go first. Rolling: it is this one's turn, until all its daemons are ready with the image."
+                    type: string
+                required:
+                - image
+                - phase
+                type: object
+              versions:
+                description: Which versions may run together.
+                properties:
+                  compatible:
+                    description: >-
+                      The versions of daemons, sidecars and clients that work with this operator and
+                      with each other.
+                    type: string
+                  operator:
+                    description: The version of the operator that wrote this status.
+                    type: string
+                required:
+                - compatible
+                - operator
+                type: object
               warnings:
                 description: What does not stop the mesh, but is probably a mistake.
                 items:

@@ -1,5 +1,5 @@
 {{- /*
-Each is "true" or empty. `helm upgrade --reuse-values` doesn't read values.yaml, so a value that an earlier release
+Switches are "true" or empty. `helm upgrade --reuse-values` doesn't read values.yaml, so a value that an earlier release
 lacks has its default here too.
 */ -}}
 
@@ -17,4 +17,8 @@ lacks has its default here too.
 
 {{- define "overlay-operator.aggregatesRoles" -}}
 {{- if and .Values.rbac.create (dig "aggregateClusterRoles" true .Values.rbac) }}true{{ end -}}
+{{- end -}}
+
+{{- define "overlay-operator.maxConcurrentUpgrades" -}}
+{{- dig "maxConcurrent" 1 (.Values.upgrades | default dict) -}}
 {{- end -}}

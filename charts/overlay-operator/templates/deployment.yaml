@@ -72,6 +72,8 @@ spec:
             - {{ printf "--log-level=%s" .Values.logging.level | quote }}
             - {{ printf "--log-format=%s" (lower .Values.logging.format) | quote }}
           env:
+            - name: OVERLAY_MAX_CONCURRENT_UPGRADES
+              value: {{ include "overlay-operator.maxConcurrentUpgrades" . | quote }}
             - name: POD_NAME
               valueFrom:
                 fieldRef:

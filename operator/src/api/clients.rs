@@ -28,6 +28,12 @@ pub struct Sidecar {
     #[serde(default = "default_port")]
     #[schemars(schema_with = "port")]
     pub port: u16,
+    /// The port at which each sidecar serves /metrics to other pods, such as 9581. The applications must not use it
+    /// themselves. Without it, sidecars serve no metrics. Range: 1024 to 65535. A change applies to new pods, and does
+    /// not restart others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1_024, max = 65_535))]
+    pub metrics_port: Option<i32>,
     /// Compute resources of the sidecar's container. Autoscalers need requests of every container, so cpu and
     /// memory are requested if they are not set here: 10m and 32Mi. A change applies to new pods, and does not
     /// restart others.

@@ -11,6 +11,7 @@
 mod spec;
 mod pod;
 mod transports;
+mod service;
 mod security;
 mod clients;
 mod peers;
@@ -36,9 +37,13 @@ pub use pod::{Image, PodMetadata, PodOverrides, PullPolicy, QUANTITY_PATTERN, Re
 pub(crate) use quantity::{equal as equal_quantities, units as quantity_units};
 pub use readiness::{Drain, Readiness};
 pub use security::{Auth, CertificateSource, KeyExchange, Tls};
+pub use service::{ClientService, ServiceType};
 pub use size::Size;
 pub use spec::{OverlayNode, OverlayNodeSpec, Profile};
-pub use status::{Effective, EffectiveLimits, OverlayNodeStatus, Release, SidecarStatus, TlsSource, TlsStatus};
+pub use status::{
+    Effective, EffectiveLimits, OverlayNodeStatus, Release, SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase,
+    Versions,
+};
 pub use transports::{Quic, Tcp, Tor, TorTimeouts, Transports};
 
 /// The API group.

@@ -15,6 +15,7 @@ use super::peers::Peers;
 use super::pod::{self, Image, PodMetadata, PodOverrides, Resources, SecretName};
 use super::readiness::{Drain, Readiness};
 use super::security::{Auth, Tls};
+use super::service::ClientService;
 use super::status::OverlayNodeStatus;
 use super::transports::Transports;
 
@@ -86,6 +87,10 @@ use super::transports::Transports;
         .message("must leave each daemon at most 64 peers, counting gossip.fanout of the other replicas: remove static peers or lower gossip.fanout")
         .field_path(".peers.static")
         .reason(Reason::FieldValueInvalid),
+    validation = Rule::new("!has(self.sidecar) || !has(self.sidecar.metricsPort) || self.sidecar.metricsPort != self.sidecar.port")
+        .message("must differ from sidecar.port, which only the application may reach")
+        .field_path(".sidecar.metricsPort")
+        .reason(Reason::FieldValueInvalid),
     validation = Rule::new("!has(self.transports.tor.port) || self.transports.tor.port != self.transports.tcp.port")
         .message("must differ from transports.tcp.port")
         .field_path(".transports.tor.port")
@@ -106,6 +111,10 @@ pub struct OverlayNodeSpec {
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 0, max = 100))]
     pub replicas: i32,
+    /// If true, the operator leaves the pods, their configuration and the Services as they are: it applies no change of
+    /// the spec, reverts no edit and restarts no pod. It still renews certificates and tokens, and updates the status.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
     /// The daemon's image. What is left out comes from the operator's own setting (the chart's value
     /// `daemonImage`). A change restarts the pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -118,6 +127,9 @@ pub struct OverlayNodeSpec {
     /// How clients and peers can connect: TCP always, QUIC and Tor if enabled.
     #[serde(default)]
     pub transports: Transports,
+    /// The Service with the OverlayNode's name, at which clients reach the ready daemons.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<ClientService>,
     /// Certificates and key exchange. Every session is TLS 1.3 with certificates on both sides.
     #[serde(default)]
     pub tls: Tls,
@@ -227,9 +239,11 @@ impl Default for OverlayNodeSpec {
             profile: Profile::default(),
             amnesia: default_amnesia(),
             replicas: default_replicas(),
+            paused: false,
             image: None,
             image_pull_secrets: Vec::new(),
             transports: Transports::default(),
+            service: None,
             tls: Tls::default(),
             auth: Auth::default(),
             sidecar: None,

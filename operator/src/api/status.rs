@@ -38,6 +38,12 @@ pub struct OverlayNodeStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub oldest_daemon: Option<Release>,
+    /// Which versions may run together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub versions: Option<Versions>,
+    /// Present until the mesh runs the operator's new default image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Upgrade>,
     /// What does not stop the mesh, but is probably a mistake.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -50,6 +56,59 @@ pub struct OverlayNodeStatus {
     /// The sidecar of applications, with spec.sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sidecar: Option<SidecarStatus>,
+}
+
+/// Which versions may run together.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Versions {
+    /// The version of the operator that wrote this status.
+    pub operator: String,
+    /// The versions of daemons, sidecars and clients that work with this operator and with each other.
+    pub compatible: String,
+}
+
+impl Versions {
+    /// Those of this program: every release up to its own minor version.
+    #[must_use]
+    pub fn current() -> Self {
+        let compatible =
+            concat!("0.1.0 to ", env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"), ".x");
+        Self { operator: env!("CARGO_PKG_VERSION").to_owned(), compatible: compatible.to_owned() }
+    }
+}
+
+/// The change of a mesh to a new default image.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Upgrade {
+    /// Waiting: other meshes go first. Rolling: it is this one's turn, until all its daemons are ready with the image.
+    #[schemars(with = "String")]
+    pub phase: UpgradePhase,
+    /// The new image.
+    pub image: String,
+}
+
+/// How far an [`Upgrade`] is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UpgradePhase {
+    /// It is this mesh's turn.
+    Rolling,
+    /// Other meshes go first.
+    #[serde(other)]
+    Waiting,
+}
+
+impl OverlayNodeStatus {
+    /// The condition of this type.
+    #[must_use]
+    pub fn condition(&self, kind: &str) -> Option<&Condition> {
+        self.conditions.iter().find(|condition| condition.type_ == kind)
+    }
+
+    /// Whether the condition of this type exists and is true.
+    #[must_use]
+    pub fn is(&self, kind: &str) -> bool {
+        self.condition(kind).is_some_and(|condition| condition.status == "True")
+    }
 }
 
 /// The release of a daemon. The first two have the same version, and are named by their commits.

@@ -85,7 +85,7 @@ pub fn objects(inputs: &Inputs<'_>) -> Result<Objects, BuildError> {
         config: config_map(inputs)?,
         clients: client_secrets(node, credentials),
         peers: service(inputs, names::peers_service(node), true),
-        client: service(inputs, names::name(node).to_owned(), false),
+        client: client_service(inputs),
         disruption_budget: disruption_budget(node),
         stateful_set: stateful_set::stateful_set(inputs, &restart_hash)?,
     })
@@ -195,6 +195,16 @@ fn config_map(inputs: &Inputs<'_>) -> Result<ConfigMap, BuildError> {
         metadata.annotations = Some([(labels::CLIENT_SECRETS.to_owned(), clients.join(","))].into());
     }
     Ok(ConfigMap { metadata, data: Some(data), ..Default::default() })
+}
+
+fn client_service(inputs: &Inputs<'_>) -> Service {
+    let mut service = service(inputs, names::name(inputs.node).to_owned(), false);
+    if let (Some(settings), Some(spec)) = (inputs.node.spec.service.clone(), &mut service.spec) {
+        spec.type_ = Some(settings.type_.as_str().to_owned());
+        spec.load_balancer_source_ranges = Some(settings.load_balancer_source_ranges).filter(|all| !all.is_empty());
+        service.metadata.annotations = Some(settings.annotations).filter(|all| !all.is_empty());
+    }
+    service
 }
 
 fn service(inputs: &Inputs<'_>, name: String, headless: bool) -> Service {

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::{
-    Container, EnvVar, ExecAction, KeyToPath, LocalObjectReference, Probe, SeccompProfile, SecretVolumeSource,
-    SecurityContext, Volume,
+    Container, ContainerPort, EnvVar, ExecAction, KeyToPath, LocalObjectReference, Probe, SeccompProfile,
+    SecretVolumeSource, SecurityContext, Volume,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use overlay_core::identity::SpiffeId;
@@ -15,6 +15,8 @@ use super::stateful_set::{UID, mount, security_context};
 use super::{layout, names};
 use crate::api::{KeyExchange, OverlayNode, PullPolicy, Resources, Sidecar, SidecarStatus};
 
+/// The name by which the chart's PodMonitor finds the port.
+const METRICS_PORT: &str = "overlay-metrics";
 /// Volume with the sidecar's certificate and key.
 const TLS_VOLUME: &str = "overlay-sidecar-tls";
 /// Volume with the application's token.
@@ -51,6 +53,8 @@ pub fn sidecar(
         message: None,
         hash: String::new(),
         container: Container {
+            // No argument: a sidecar of version 0.1 would refuse it.
+            env: sidecar.metrics_port.map(|port| vec![variable("OVERLAY_METRICS_LISTEN", format!("[::]:{port}"))]),
             image: Some(image.to_owned()),
             image_pull_policy: pull_policy.map(|policy| policy.as_str().to_owned()),
             security_context: Some(SecurityContext {
@@ -111,6 +115,9 @@ fn container(node: &OverlayNode, sidecar: &Sidecar, identity: &SpiffeId, listen:
         name: names::SIDECAR_CONTAINER.to_owned(),
         command: Some(vec![program]),
         args: Some(sidecar_arguments(node, identity, &addresses, Path::new(layout::POD_TLS), listen)),
+        ports: sidecar.metrics_port.map(|container_port| {
+            vec![ContainerPort { name: Some(METRICS_PORT.to_owned()), container_port, ..Default::default() }]
+        }),
         // A native sidecar: it starts before the application, and doesn't keep a Job from completing.
         restart_policy: Some("Always".to_owned()),
         // The application starts when the sidecar listens. Other probes could take it out of service.

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
 use kube::runtime::events::EventType;
@@ -148,6 +148,20 @@ impl Writer {
         } });
         self.metrics.count_write(WriteKind::Object(object.kind));
         unless_outdated(api.patch(&object.name, &merge_params(), &Patch::Merge(&patch)).await)
+    }
+
+    /// Replaces one file of `config`, if it has the file with another content.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub(super) async fn replace_file(&self, config: &ConfigMap, file: &str, content: &[u8]) -> Result<(), kube::Error> {
+        if config.data.as_ref().and_then(|data| data.get(file)).is_none_or(|old| old.as_bytes() == content) {
+            return Ok(());
+        }
+        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &config.namespace().unwrap_or_default());
+        let patch = json!({ "metadata": { "uid": config.uid() }, "data": { file: String::from_utf8_lossy(content) } });
+        self.metrics.count_write(WriteKind::Object(ObjectKind::ConfigMap));
+        api.patch(&config.name_any(), &merge_params(), &Patch::Merge(&patch)).await.map(drop)
     }
 
     /// Tells whoever has changed `field` of an owned object why it changed back.

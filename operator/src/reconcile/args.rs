@@ -1,6 +1,7 @@
 //! The options of `overlay-operator run`.
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
@@ -35,6 +36,9 @@ pub struct Args {
     /// When to pull it, for OverlayNodes without spec.image.pullPolicy: Always, IfNotPresent or Never
     #[arg(long, env = "OVERLAY_DAEMON_IMAGE_PULL_POLICY", value_name = "POLICY")]
     pub daemon_image_pull_policy: Option<PullPolicy>,
+    /// How many meshes change to a new --daemon-image at the same time
+    #[arg(long, env = "OVERLAY_MAX_CONCURRENT_UPGRADES", default_value = "1", value_name = "MESHES")]
+    pub max_concurrent_upgrades: NonZeroUsize,
     /// Address of the HTTP server for /metrics, /healthz, /readyz and /version
     #[arg(long, env = "OVERLAY_ADMIN_ADDR", default_value = "[::]:8080")]
     pub admin_addr: SocketAddr,

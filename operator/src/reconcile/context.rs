@@ -19,6 +19,8 @@ pub(super) struct Context {
     pub daemon_image: String,
     /// When it is pulled, for OverlayNodes without `spec.image.pullPolicy`.
     pub daemon_pull_policy: Option<PullPolicy>,
+    /// How many meshes change to a new `daemon_image` at the same time.
+    pub max_concurrent_upgrades: usize,
     /// Reads from caches and API server.
     pub reader: Reader,
     /// Writes to the API server.

@@ -69,6 +69,7 @@ pub(super) async fn run(
         trust_domain: args.trust_domain,
         daemon_image: args.daemon_image,
         daemon_pull_policy: args.daemon_image_pull_policy,
+        max_concurrent_upgrades: args.max_concurrent_upgrades.get(),
         reader,
         writer,
         installation,
@@ -92,6 +93,10 @@ async fn reconcile_all(watches: Watches, context: Context, stop: CancellationTok
         .watches_stream(watches.service_accounts, overlay_nodes_of)
         .watches_stream(watches.disruption_budgets, overlay_nodes_of)
         .watches_stream(watches.applications, overlay_nodes_of)
+        .reconcile_all_on(futures::stream::unfold(watches.listed, |listed| async move {
+            listed.notified().await;
+            Some(((), listed))
+        }))
         .graceful_shutdown_on(stop.cancelled_owned())
         .run(reconcile, handle_error, reconciler)
         .for_each(|result| async move {

@@ -13,6 +13,7 @@ mod context;
 mod dereference;
 mod installation;
 mod capabilities;
+mod upgrade;
 mod tls_source;
 mod validate;
 mod earlier_daemons;

@@ -7,6 +7,8 @@ pub(super) enum Reason {
     AllReady,
     /// `spec.replicas` is 0, and no daemon runs.
     ScaledToZero,
+    /// `spec.paused` is true.
+    Paused,
     /// Pods are being created, updated or deleted.
     Progressing,
     /// All daemons are ready, but some still run an older configuration.
@@ -68,6 +70,7 @@ impl Reason {
         match self {
             Self::AllReady => "AllReady",
             Self::ScaledToZero => "ScaledToZero",
+            Self::Paused => "Paused",
             Self::Progressing => "Progressing",
             Self::ConfigPending => "ConfigPending",
             Self::DaemonUnreachable => "DaemonUnreachable",
@@ -119,6 +122,7 @@ impl Reason {
             self,
             Self::AllReady
                 | Self::ScaledToZero
+                | Self::Paused
                 | Self::Progressing
                 | Self::ConfigPending
                 | Self::AwaitingCollection

@@ -1,5 +1,5 @@
-//! Keeps certificates and tokens valid, also while a problem prevents the spec from being applied: the daemons that run
-//! would stop within a day.
+//! Keeps certificates and tokens valid, also while the spec is not applied because of a problem or a pause: the daemons
+//! that run would stop within a day.
 
 use std::time::SystemTime;
 
@@ -9,7 +9,7 @@ use overlay_core::identity::TenantId;
 use super::apply::apply_changes;
 use super::context::Context;
 use super::credentials::{Subject, ValidCredentials, reuse_or_issue};
-use super::dereference::{ExistingSecrets, PodCounts};
+use super::dereference::{ExistingSecrets, PodCounts, is_controlled_by};
 use super::diff::DesiredObject;
 use super::installation::InstallationKeys;
 use super::kind::ObjectKind;
@@ -38,16 +38,17 @@ pub(super) fn credentials_for(
     Ok(credentials)
 }
 
-/// Renews what is due in the Secrets of a mesh that was applied before, and writes nothing else.
+/// Renews what is due in the Secrets of a mesh that was applied before, and the CA in its ConfigMap. Writes nothing else.
+/// Returns when the certificate expires that the pods share, if they do.
 ///
 /// # Errors
 /// The first Secret that cannot be renewed. All others were.
-pub(super) async fn renew(context: &Context, node: &OverlayNode) -> Result<(), Problem> {
+pub(super) async fn renew(context: &Context, node: &OverlayNode) -> Result<Option<SystemTime>, Problem> {
     let existing = context.reader.existing(node).await?;
     let (set, secrets) = (existing.stateful_set.as_deref(), &existing.secrets);
     // Pods may outlive their StatefulSet.
     let reported = node.status.as_ref().and_then(|status| Some(status.tls.as_ref()?.source));
-    let Some(source) = set.map(source_of_set).or(reported) else { return Ok(()) };
+    let Some(source) = set.map(source_of_set).or(reported) else { return Ok(None) };
     // The daemons may carry other tenants than those of the spec.
     let of_spec = || build::daemon_config(node, &Layout::pod(node, source)).overlay.tenants;
     let tenants: Vec<TenantId> = existing.stored_setting("tenants").unwrap_or_else(of_spec);
@@ -68,5 +69,9 @@ pub(super) async fn renew(context: &Context, node: &OverlayNode) -> Result<(), P
         let (desired, pods) = ([DesiredObject::new(ObjectKind::Secret, &secret)?], &mut PodCounts::default());
         problems.extend(apply_changes(&context.reader, &context.writer, node, secrets, &desired, pods).await.err());
     }
-    problems.into_iter().next().map_or(Ok(()), Err)
+    if let Some(config) = existing.config_map.as_deref().filter(|config| is_controlled_by(*config, node)) {
+        let replaced = context.writer.replace_file(config, build::TLS_CA, &valid.credentials.ca).await;
+        problems.extend(replaced.err().map(|error| Problem::request_failed("ConfigMap", &config.name_any(), &error)));
+    }
+    problems.into_iter().next().map_or(Ok(valid.not_after), Err)
 }

@@ -10,7 +10,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::dereference::PodCounts;
 use super::problem::{Problem, Reason, truncate};
 use super::rollout::Rollout;
-use crate::api::{Effective, OverlayNodeStatus, SidecarStatus, TlsSource, TlsStatus};
+use crate::api::{Effective, OverlayNodeStatus, SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase, Versions};
 
 /// Longest message of a condition, in bytes. Errors of the API server can be much longer.
 const MAX_MESSAGE: usize = 1_024;
@@ -34,18 +34,35 @@ pub(super) struct Built {
     pub sidecar: Option<SidecarStatus>,
 }
 
+/// A mesh whose objects were left alone on purpose.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Held {
+    /// Whether `spec.paused` is the reason. Otherwise the mesh waits for its upgrade.
+    pub is_paused: bool,
+    /// The replicas of its StatefulSet, if it has one.
+    pub replicas: Option<i32>,
+    /// The sidecar that it had, with current counts.
+    pub sidecar: Option<SidecarStatus>,
+}
+
 /// Everything that a status depends on.
 pub(super) struct Facts<'a> {
     /// The current status.
     pub previous: Option<&'a OverlayNodeStatus>,
     /// The generation of the spec that was reconciled.
     pub generation: Option<i64>,
-    /// `spec.replicas`.
+    /// The daemons that should run.
     pub replicas: i32,
     /// The pods.
     pub pods: PodCounts,
     /// None if a problem prevented the build.
     pub built: Option<Built>,
+    /// Set instead of `built` if the objects were left alone.
+    pub held: Option<Held>,
+    /// The change to a new default image.
+    pub upgrade: Option<Upgrade>,
+    /// When the shared certificate expires, if renewal went on without the spec being applied.
+    pub renewed_until: Option<Time>,
     /// What prevents the spec from being applied.
     pub problem: Option<Problem>,
     /// What prevents certificates or tokens from being renewed.
@@ -78,6 +95,14 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     status.replicas = facts.pods.existing;
     status.ready_replicas = facts.pods.ready;
     status.updated_replicas = facts.pods.updated;
+    status.versions = Some(Versions::current());
+    status.upgrade.clone_from(&facts.upgrade);
+    if let Some(held) = &facts.held {
+        status.sidecar.clone_from(&held.sidecar);
+    }
+    if let (Some(tls), Some(time)) = (&mut status.tls, &facts.renewed_until) {
+        tls.not_after = Some(time.clone());
+    }
     if let Some(built) = &facts.built {
         status.selector = Some(built.selector.clone());
         status.effective = Some(built.effective.clone());
@@ -137,7 +162,7 @@ fn condition(facts: &Facts<'_>, kind: &str, assessment: Assessment) -> Condition
 }
 
 fn find<'a>(status: Option<&'a OverlayNodeStatus>, kind: &str) -> Option<&'a Condition> {
-    status?.conditions.iter().find(|c| c.type_ == kind)
+    status?.condition(kind)
 }
 
 /// The API server stores times without fractions. With them, the status would always differ from
@@ -150,11 +175,15 @@ pub(super) fn whole_seconds(time: Timestamp) -> Time {
 fn ready(facts: &Facts<'_>) -> Assessment {
     if let Some(problem) = &facts.problem {
         Assessment::no(problem.reason, problem.message.clone())
+    } else if let Some(held) = facts.held.as_ref().filter(|held| held.is_paused) {
+        let message = format!("{}; no change is applied until you remove spec.paused", ready_count(facts));
+        let (reason, message) = with_cause(facts, Reason::Paused, message);
+        Assessment { is_true: held.replicas.is_some() && facts.pods.ready >= facts.replicas, reason, message }
     } else if is_complete(facts) {
         match pending_rollout(facts) {
             _ if facts.replicas == 0 => Assessment::yes(Reason::ScaledToZero, "spec.replicas is 0"),
             Some((reason, message)) => Assessment::no(reason, message),
-            None => Assessment::yes(Reason::AllReady, ready_count(facts)),
+            None => Assessment::yes(Reason::AllReady, ready_count(facts) + &upgrade_note(facts)),
         }
     } else if has_lost_daemons(facts) {
         let (reason, message) = with_cause(facts, Reason::DaemonsNotReady, ready_count(facts));
@@ -169,6 +198,7 @@ fn reconciling(facts: &Facts<'_>) -> Assessment {
     match &facts.problem {
         Some(problem) if problem.reason.is_stall() => Assessment::no(problem.reason, ""),
         Some(problem) => Assessment::yes(problem.reason, problem.message.clone()),
+        None if facts.held.as_ref().is_some_and(|held| held.is_paused) => Assessment::no(Reason::Paused, ""),
         None if is_complete(facts) => match pending_rollout(facts) {
             Some((reason, message)) => Assessment::yes(reason, message),
             None => Assessment::no(Reason::UpToDate, ""),
@@ -263,6 +293,11 @@ fn pending_rollout(facts: &Facts<'_>) -> Option<(Reason, String)> {
 
 fn ready_count(facts: &Facts<'_>) -> String {
     format!("{} of {} daemons are ready", facts.pods.ready, facts.replicas)
+}
+
+fn upgrade_note(facts: &Facts<'_>) -> String {
+    let waiting = facts.upgrade.as_ref().filter(|upgrade| upgrade.phase == UpgradePhase::Waiting);
+    waiting.map(|upgrade| format!("; they get the image {} after other meshes", upgrade.image)).unwrap_or_default()
 }
 
 fn progress(facts: &Facts<'_>) -> String {

@@ -22,16 +22,16 @@ use super::problem::{Problem, Reason, describe};
 use super::renewal::{credentials_for, renew};
 use super::rollout::TargetConfig;
 use super::sidecars::{count_pods, handed_out};
-use super::status::{Built, Facts, status, transition};
+use super::status::{Built, Facts, Held, status, transition};
 use super::tls_source::{self, CertificateMode, uses_pod_identities};
 use super::validate::validate;
-use super::{earlier_daemons, restart};
-use crate::api::{OverlayNode, SidecarStatus, TlsSource, TlsStatus};
+use super::{earlier_daemons, restart, upgrade};
+use crate::api::{OverlayNode, SidecarStatus, TlsSource, TlsStatus, Upgrade};
 use crate::build::{self, BuildError, Inputs, Layout, Objects, labels, names};
 
 /// The result of a reconciliation.
 pub(super) struct Outcome {
-    /// What prevents the spec from being applied.
+    /// What prevents the spec from being applied, or credentials from being renewed.
     pub problem: Option<Problem>,
     /// When to reconcile again at the latest: a certificate, a diagnosis or a check is due.
     pub requeue_after: Option<Duration>,
@@ -42,6 +42,9 @@ pub(super) struct Outcome {
 struct Progress {
     pods: PodCounts,
     built: Option<Built>,
+    held: Option<Held>,
+    upgrade: Option<Upgrade>,
+    next_upgrade_step: Option<Duration>,
     target: Option<TargetConfig>,
     renew_after: Option<Duration>,
     next_restart_step: Option<Duration>,
@@ -54,13 +57,18 @@ struct Progress {
 /// The status cannot be written. Other problems are in the outcome and in the status.
 pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<Outcome, kube::Error> {
     let (namespace, name) = (names::namespace(node), names::name(node));
-    let mut progress =
-        Progress { pods: context.reader.pod_counts(node), warnings: build::warnings(node), ..Progress::default() };
+    let mut progress = Progress {
+        pods: context.reader.pod_counts(node),
+        warnings: build::warnings(node),
+        upgrade: node.status.as_ref().and_then(|status| status.upgrade.clone()),
+        ..Progress::default()
+    };
     let problem = apply_spec(context, node, &mut progress).await.err();
     if let Some(problem) = &problem {
         tracing::warn!(namespace, name, reason = problem.reason.as_str(), "cannot apply the spec: {}", problem.message);
     }
-    let diagnosis = context.diagnoses.diagnose(&context.reader, node, progress.pods, problem.is_some()).await;
+    let replicas = progress.held.as_ref().and_then(|held| held.replicas).unwrap_or(node.spec.replicas);
+    let diagnosis = context.diagnoses.diagnose(&context.reader, node, replicas, progress.pods, problem.is_some()).await;
     let rollout = match &progress.target {
         Some(target) if problem.is_none() => {
             context.rollouts.check(&context.reader, &context.writer, node, target, progress.pods).await
@@ -68,46 +76,63 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         _ => None,
     };
     let (rollout, next_check) = rollout.unzip();
-    let renewal_problem = if problem.is_some() { renew(context, node).await.err() } else { None };
-    if let Some(problem) = &renewal_problem {
+    let renewal = if problem.is_some() || progress.held.is_some() { renew(context, node).await } else { Ok(None) };
+    if let Err(problem) = &renewal {
         tracing::warn!(namespace, name, "cannot renew certificate and tokens: {}", problem.message);
     }
-    let requeue_after = [progress.renew_after, progress.next_restart_step, diagnosis.next, next_check.flatten()]
-        .into_iter()
-        .flatten()
-        .min();
+    let requeue_after = [
+        progress.renew_after,
+        progress.next_restart_step,
+        progress.next_upgrade_step,
+        diagnosis.next,
+        next_check.flatten(),
+    ]
+    .into_iter()
+    .flatten()
+    .min();
     let facts = Facts {
         previous: node.status.as_ref(),
         generation: node.metadata.generation,
-        replicas: node.spec.replicas,
+        replicas,
         pods: progress.pods,
         built: progress.built,
         problem: problem.clone(),
-        renewal_problem,
+        held: progress.held,
+        upgrade: progress.upgrade,
+        renewed_until: renewal.clone().ok().flatten().and_then(time),
+        renewal_problem: renewal.clone().err(),
         warnings: progress.warnings,
         cause: diagnosis.cause,
         rollout,
         now: Timestamp::now(),
     };
     update_status(context, node, facts).await?;
-    Ok(Outcome { problem, requeue_after })
+    Ok(Outcome { problem: problem.or(renewal.err()), requeue_after })
 }
 
 async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progress) -> Result<(), Problem> {
     // Dereference.
     let existing = context.reader.existing(node).await?;
     let stateful_set = existing.stateful_set.as_deref();
+    if node.spec.paused {
+        progress.upgrade = upgrade::while_paused(node, &context.daemon_image);
+        hold(context, node, stateful_set, progress);
+        return Ok(());
+    }
     let cluster_assigns_user = context.capabilities.assigns_users().await.map_err(|error| {
         let message = format!("cannot find out whether the cluster assigns user ids: {}", describe(&error));
         Problem { reason: Reason::ApplyFailed, message }
     })?;
-    let source = choose_tls_source(context, node, stateful_set, cluster_assigns_user).await?;
+    let Some(image) = choose_image(context, node, stateful_set, cluster_assigns_user, progress) else {
+        hold(context, node, stateful_set, progress);
+        return Ok(());
+    };
+    let source = choose_tls_source(context, node, &image, stateful_set, cluster_assigns_user).await?;
     let keys = context.installation.keys().await?;
 
     // Validate.
     let mode = CertificateMode::new(source, stateful_set);
     let pod_identities = uses_pod_identities(mode, stateful_set, existing.config_map.as_deref());
-    let image = build::image(node, &context.daemon_image);
     let oldest = earlier_daemons::oldest(node, &existing);
     let connected = earlier_daemons::fully_connected(oldest, node);
     let valid = validate(connected.as_ref().unwrap_or(node), &context.trust_domain, source, pod_identities)?;
@@ -141,6 +166,39 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     apply_objects(context, node, &existing, objects, progress).await?;
     progress.built = Some(Built { sidecar: sidecar(context, &inputs, &valid.identity, progress.pods)?, ..built });
     Ok(())
+}
+
+/// Notes what the status says about a mesh whose objects stay as they are.
+fn hold(context: &Context, node: &OverlayNode, set: Option<&StatefulSet>, progress: &mut Progress) {
+    let sidecar = node.status.as_ref().and_then(|status| status.sidecar.clone());
+    progress.pods = set.map(PodCounts::of).unwrap_or_default();
+    progress.held = Some(Held {
+        is_paused: node.spec.paused,
+        replicas: set.and_then(|set| set.spec.as_ref()?.replicas),
+        sidecar: sidecar.map(|sidecar| with_counts(context, node, sidecar)),
+    });
+}
+
+/// The image to apply. None if the mesh waits for its upgrade, and this version of the operator builds other pods from
+/// the same spec: applying that would restart all waiting meshes at once.
+fn choose_image(
+    context: &Context,
+    node: &OverlayNode,
+    set: Option<&StatefulSet>,
+    cluster_assigns_user: bool,
+    progress: &mut Progress,
+) -> Option<String> {
+    let all = || context.reader.caches.nodes.state();
+    let upgrade::Decision { image, upgrade, wait } =
+        upgrade::decide(node, set, &context.daemon_image, context.max_concurrent_upgrades, all);
+    (progress.upgrade, progress.next_upgrade_step) = (upgrade, wait);
+    let is_applied = node.status.as_ref().is_some_and(|status| {
+        let has_failed = status.condition("Ready").is_some_and(|ready| ready.reason == Reason::ApplyFailed.as_str());
+        status.observed_generation == node.metadata.generation && !status.is("Stalled") && !has_failed
+    });
+    let restarts =
+        |set| restarts_pods(context, node, &image, set, tls_source::source_of_set(set), cluster_assigns_user);
+    (!(wait.is_some() && is_applied && set.is_some_and(restarts))).then_some(image)
 }
 
 /// Writes what differs, and takes the next step of a rolling restart.
@@ -177,11 +235,13 @@ async fn apply_objects(
 async fn choose_tls_source(
     context: &Context,
     node: &OverlayNode,
+    image: &str,
     existing: Option<&StatefulSet>,
     cluster_assigns_user: bool,
 ) -> Result<TlsSource, Problem> {
     let requested = node.spec.tls.source;
-    let will_restart = |set: &StatefulSet, source| restarts_pods(context, node, set, source, cluster_assigns_user);
+    let will_restart =
+        |set: &StatefulSet, source| restarts_pods(context, node, image, set, source, cluster_assigns_user);
     if let Some(source) = tls_source::choose(requested, existing, will_restart) {
         return Ok(source);
     }
@@ -196,14 +256,14 @@ async fn choose_tls_source(
 fn restarts_pods(
     context: &Context,
     node: &OverlayNode,
+    image: &str,
     set: &StatefulSet,
     source: TlsSource,
     cluster_assigns_user: bool,
 ) -> bool {
     let config = build::daemon_config(node, &Layout::pod(node, source));
-    let image = build::image(node, &context.daemon_image);
     let pull_policy = build::pull_policy(node, context.daemon_pull_policy);
-    let template = build::pod_template(node, &config, &image, pull_policy, source, cluster_assigns_user);
+    let template = build::pod_template(node, &config, image, pull_policy, source, cluster_assigns_user);
     // If the template cannot be built, nothing is applied.
     let (Ok(desired), Some(spec)) = (template.map(serde_json::to_value), &set.spec) else { return false };
     match (desired, serde_json::to_value(&spec.template)) {
@@ -227,11 +287,15 @@ fn built(
         effective: build::effective(node, Some(image.to_owned())),
         tls: TlsStatus {
             source,
-            not_after: not_after.and_then(|time| Timestamp::try_from(time).ok()).map(Time),
+            not_after: not_after.and_then(time),
             secret_name: not_after.map(|_| names::tls_secret(node)),
         },
         sidecar: None,
     }
+}
+
+fn time(time: SystemTime) -> Option<Time> {
+    Timestamp::try_from(time).ok().map(Time)
 }
 
 /// The sidecar that applications get, and how many have it.
@@ -245,10 +309,13 @@ fn sidecar(
     let Some(sidecar) = &node.spec.sidecar else { return Ok(None) };
     let latest = build::sidecar(node, sidecar, identity, inputs.image, inputs.pull_policy, inputs.cluster_assigns_user);
     let latest = latest.map_err(|error| Problem::invalid_spec(&error))?;
-    let Some(mut status) = handed_out(node, latest, daemons.has_ready_update) else { return Ok(None) };
+    Ok(handed_out(node, latest, daemons.has_ready_update).map(|status| with_counts(context, node, status)))
+}
+
+fn with_counts(context: &Context, node: &OverlayNode, mut status: SidecarStatus) -> SidecarStatus {
     let pods = context.reader.caches.applications(names::namespace(node), names::name(node));
     count_pods(&mut status, pods.iter().map(Arc::as_ref));
-    Ok(Some(status))
+    status
 }
 
 fn build_problem(error: &BuildError) -> Problem {

@@ -20,6 +20,7 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::backoff::doubled;
@@ -60,6 +61,8 @@ pub(super) struct Watches {
     pub disruption_budgets: Changes<PodDisruptionBudget>,
     /// Pods of applications that should have a sidecar, when they appear or disappear.
     pub applications: Changes<PartialObjectMeta<Pod>>,
+    /// Notified when a list has replaced a cache. No change reports what was deleted while its watch was broken.
+    pub listed: Arc<Notify>,
 }
 
 /// The watched objects, as the API server last sent them. They lag behind the operator's own
@@ -132,7 +135,8 @@ where
 /// Prepares all watches and their caches. Nothing is requested before the watches are polled.
 #[must_use]
 pub(super) fn start(client: &Client, health: &Arc<Health>, metrics: &Arc<Metrics>) -> (Watches, Caches) {
-    let reporter = |watch| Reporter { watch, health: health.clone(), metrics: metrics.clone() };
+    let listed = Arc::new(Notify::new());
+    let reporter = |watch| Reporter { watch, listed: listed.clone(), health: health.clone(), metrics: metrics.clone() };
     let nodes = watch::<DeserializeGuard<OverlayNode>>(client, watcher::Config::default());
     let nodes = nodes.filter_map(|event| std::future::ready(event.map(valid_node).transpose()));
     let (nodes, cached_nodes) = reflect(nodes, reporter(Watch::OverlayNode), |node: &mut OverlayNode| {
@@ -155,8 +159,16 @@ pub(super) fn start(client: &Client, health: &Arc<Health>, metrics: &Arc<Metrics
         disruption_budgets: cached_disruption_budgets,
         applications: cached_applications,
     };
-    let watches =
-        Watches { nodes, stateful_sets, config_maps, services, service_accounts, disruption_budgets, applications };
+    let watches = Watches {
+        nodes,
+        stateful_sets,
+        config_maps,
+        services,
+        service_accounts,
+        disruption_budgets,
+        applications,
+        listed,
+    };
     (watches, caches)
 }
 
@@ -250,6 +262,7 @@ where
 /// Reports the state of one watch to health and metrics.
 struct Reporter {
     watch: Watch,
+    listed: Arc<Notify>,
     health: Arc<Health>,
     metrics: Arc<Metrics>,
 }
@@ -261,6 +274,7 @@ impl Reporter {
                 self.health.handle_event(self.watch);
                 if matches!(event, Event::InitDone) {
                     self.health.handle_synced(self.watch);
+                    self.listed.notify_one();
                 }
             }
             Err(error) => {

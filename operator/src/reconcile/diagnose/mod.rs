@@ -33,16 +33,16 @@ pub(super) struct Diagnosis {
 }
 
 impl Diagnoses {
-    /// Diagnoses `node`, if daemons are not ready for long enough and a diagnosis is due.
+    /// Diagnoses `node`, if fewer than `replicas` daemons are ready for long enough and a diagnosis is due.
     /// `has_problem` says that the spec could not be applied, which explains missing daemons.
     pub(super) async fn diagnose(
         &self,
         reader: &Reader,
         node: &OverlayNode,
+        replicas: i32,
         pods: PodCounts,
         has_problem: bool,
     ) -> Diagnosis {
-        let replicas = node.spec.replicas;
         if has_problem || (pods.ready >= replicas && pods.existing >= replicas) {
             self.schedule.remove(node);
             return Diagnosis::default();
@@ -52,7 +52,7 @@ impl Diagnoses {
         }
         let (namespace, name) = (names::namespace(node), names::name(node));
         let previous = self.schedule.cause(node);
-        let cause = find_cause(reader, node).await.unwrap_or_else(|error| {
+        let cause = find_cause(reader, node, replicas).await.unwrap_or_else(|error| {
             tracing::warn!(namespace, name, "cannot read pods and events: {}", describe(&error));
             previous.clone()
         });
@@ -64,7 +64,7 @@ impl Diagnoses {
     }
 }
 
-async fn find_cause(reader: &Reader, node: &OverlayNode) -> Result<Option<Problem>, kube::Error> {
+async fn find_cause(reader: &Reader, node: &OverlayNode, replicas: i32) -> Result<Option<Problem>, kube::Error> {
     let (namespace, name) = (names::namespace(node), names::name(node));
     let set = reader.caches.stateful_set(namespace, name).filter(|set| belongs_to(node, set));
     let Some(uid) = set.and_then(|set| set.metadata.uid.clone()) else { return Ok(None) };
@@ -72,5 +72,5 @@ async fn find_cause(reader: &Reader, node: &OverlayNode) -> Result<Option<Proble
     let unready = pods.iter().filter(|pod| cause::is_unready(pod)).filter_map(|pod| pod.metadata.uid.clone());
     let uids: Vec<String> = [uid].into_iter().chain(unready.take(PODS_WITH_EVENTS)).collect();
     let events = reader.events(namespace, &uids).await?;
-    Ok(cause::cause(&pods, &events, node.spec.replicas, Timestamp::now()))
+    Ok(cause::cause(&pods, &events, replicas, Timestamp::now()))
 }

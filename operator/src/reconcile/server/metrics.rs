@@ -9,8 +9,8 @@ use prometheus::{
     Encoder, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
+use super::meshes;
 use crate::api::OverlayNode;
-use crate::build::names;
 use crate::reconcile::kind::ObjectKind;
 
 /// What a write to the API server changes.
@@ -189,7 +189,7 @@ impl Metrics {
         let nodes = self.nodes.get().map(Store::state).unwrap_or_default();
         self.node_count.set(i64::try_from(nodes.len()).unwrap_or(i64::MAX));
         let mut families = self.registry.gather();
-        families.extend(conditions(nodes.iter().map(AsRef::as_ref))?.gather());
+        families.extend(meshes::gauges(&nodes)?.gather());
         let renamed = families.iter().find(|family| family.name() == WRITES_BLOCKED).cloned();
         families.extend(renamed.map(|mut family| {
             family.set_name(WRITES_REFUSED.to_owned());
@@ -198,23 +198,6 @@ impl Metrics {
         TextEncoder::new().encode(&families, &mut text)?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
-}
-
-/// Gauges for the conditions of each OverlayNode. They are made for each scrape, so that those of a deleted one end.
-fn conditions<'a>(nodes: impl Iterator<Item = &'a OverlayNode> + Clone) -> Result<Registry, prometheus::Error> {
-    let registry = Registry::new();
-    for (metric, kind) in
-        [("overlay_operator_overlaynode_ready", "Ready"), ("overlay_operator_overlaynode_trust_ready", "TrustReady")]
-    {
-        let options = Opts::new(metric, format!("1 if the condition {kind} of an OverlayNode is true, else 0."));
-        let gauges = register(&registry, IntGaugeVec::new(options, &["namespace", "name"])?)?;
-        for node in nodes.clone() {
-            let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
-            let is_true = conditions.any(|condition| condition.type_ == kind && condition.status == "True");
-            gauges.with_label_values(&[names::namespace(node), names::name(node)]).set(is_true.into());
-        }
-    }
-    Ok(registry)
 }
 
 fn increment<K: PartialEq>(counters: &[(K, IntCounter)], key: K) {

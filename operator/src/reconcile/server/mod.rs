@@ -2,6 +2,7 @@
 
 pub(super) mod health;
 pub(super) mod metrics;
+mod meshes;
 
 use std::sync::Arc;
 

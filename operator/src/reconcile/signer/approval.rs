@@ -174,7 +174,7 @@ pub(super) fn verify_overlay_node(
     if node.namespace() != request.namespace() {
         return pending(format!("{KIND} {} is not in the request's namespace", owner.name));
     }
-    if node.spec.tls.source == CertificateSource::SelfManaged {
+    if node.spec.tls.source == CertificateSource::SelfManaged && !node.spec.paused {
         return pending(format!("{KIND} {} has spec.tls.source SelfManaged", owner.name));
     }
     let id = names::identity(node, trust_domain).and_then(|id| id.pod(&request.spec.pod_name));

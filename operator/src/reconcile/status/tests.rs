@@ -32,6 +32,9 @@ fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) ->
     Facts {
         warnings: Vec::new(),
         renewal_problem: None,
+        held: None,
+        upgrade: None,
+        renewed_until: None,
         previous,
         generation: Some(1),
         replicas: 3,

@@ -1,0 +1,46 @@
+//! The status of each OverlayNode as metrics.
+
+use std::sync::Arc;
+
+use prometheus::{IntGaugeVec, Opts, Registry};
+
+use crate::api::{OverlayNode, OverlayNodeStatus, UpgradePhase};
+use crate::build::names;
+
+/// The end of a metric's name, its help, and its value. A mesh without a value has no series.
+type Gauge = (&'static str, &'static str, fn(&OverlayNodeStatus) -> Option<i32>);
+
+const GAUGES: [Gauge; 8] = [
+    ("ready", "1 if the condition Ready of an OverlayNode is true, else 0.", |status| Some(status.is("Ready").into())),
+    ("trust_ready", "1 if the condition TrustReady of an OverlayNode is true, else 0.", |status| {
+        Some(status.is("TrustReady").into())
+    }),
+    ("ready_replicas", "Daemons that are ready.", |status| Some(status.ready_replicas)),
+    ("sidecars", "Running pods with the sidecar.", |status| Some(status.sidecar.as_ref()?.pods)),
+    ("sidecars_outdated", "Running pods with an older sidecar.", |status| Some(status.sidecar.as_ref()?.outdated_pods)),
+    ("sidecars_missing", "Running pods with the label but no sidecar.", |status| {
+        Some(status.sidecar.as_ref()?.missing_pods)
+    }),
+    ("upgrade_waiting", "1 while it waits for a new default image.", |status| in_phase(status, UpgradePhase::Waiting)),
+    ("upgrade_rolling", "1 while it changes to a new default image.", |status| in_phase(status, UpgradePhase::Rolling)),
+];
+
+fn in_phase(status: &OverlayNodeStatus, phase: UpgradePhase) -> Option<i32> {
+    Some(status.upgrade.as_ref().is_some_and(|upgrade| upgrade.phase == phase).into())
+}
+
+/// Makes the gauges for one scrape, so that those of a deleted OverlayNode end.
+pub(super) fn gauges(nodes: &[Arc<OverlayNode>]) -> Result<Registry, prometheus::Error> {
+    let (registry, unobserved) = (Registry::new(), OverlayNodeStatus::default());
+    for (name, help, value) in GAUGES {
+        let options = Opts::new(format!("overlay_operator_overlaynode_{name}"), help);
+        let gauges = IntGaugeVec::new(options, &["namespace", "name"])?;
+        for node in nodes {
+            if let Some(value) = value(node.status.as_ref().unwrap_or(&unobserved)) {
+                gauges.with_label_values(&[names::namespace(node), names::name(node)]).set(value.into());
+            }
+        }
+        registry.register(Box::new(gauges))?;
+    }
+    Ok(registry)
+}

@@ -1,0 +1,169 @@
+//! Gives a new default image to a limited number of meshes at a time. Performs no I/O.
+//!
+//! The queue is `status.upgrade` of all OverlayNodes, so it survives the operator. A mesh first claims its turn there,
+//! and gets the image in a later reconciliation. The cache then shows its claim and so all earlier ones: if there are
+//! too many, it withdraws.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+
+use super::dereference::PodCounts;
+use crate::api::{OverlayNode, Upgrade, UpgradePhase};
+use crate::build::{self, names};
+
+/// How often the first meshes in the queue look for their turn. Later ones look less often.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The image of a mesh for now.
+#[derive(Debug, PartialEq)]
+pub(super) struct Decision {
+    /// The image to apply.
+    pub image: String,
+    /// The new `status.upgrade`.
+    pub upgrade: Option<Upgrade>,
+    /// When to decide again, if `image` is still the old one.
+    pub wait: Option<Duration>,
+}
+
+/// Decides whether `node`, which has the StatefulSet `set`, follows the `default` image now. At most `limit` of `all`
+/// OverlayNodes do at a time.
+#[must_use]
+pub(super) fn decide(
+    node: &OverlayNode,
+    set: Option<&StatefulSet>,
+    default: &str,
+    limit: usize,
+    all: impl FnOnce() -> Vec<Arc<OverlayNode>>,
+) -> Decision {
+    let wanted = build::image(node, default);
+    let upgrade = |phase| Upgrade { phase, image: wanted.clone() };
+    let proceed = |is_rolling: bool| Decision {
+        image: wanted.clone(),
+        upgrade: is_rolling.then(|| upgrade(UpgradePhase::Rolling)),
+        wait: None,
+    };
+    let Some(set) = set else { return proceed(is_rolling(node)) };
+    if image_of(set) == Some(&wanted) {
+        let pods = PodCounts::of(set);
+        let is_done = pods.settled && pods.ready.min(pods.updated) >= node.spec.replicas;
+        return proceed(is_rolling(node) && !is_done);
+    }
+    let Some(old) = outdated_image(node, &wanted) else { return proceed(is_rolling(node)) };
+
+    let all = all();
+    let others = || all.iter().filter(|other| key(other) != key(node) && !other.spec.paused);
+    let rolling = others().filter(|other| is_rolling(other)).count();
+    if is_rolling(node) && rolling < limit {
+        return proceed(true);
+    }
+    // Ready meshes go first: the others may never finish, whatever their image.
+    let is_ahead = |other: &OverlayNode| (!is(other, "Ready"), key(other)) < (!is(node, "Ready"), key(node));
+    let ahead = others().filter(|other| is_ahead(other) && is_queued(other, default)).count();
+    let rounds = u32::try_from((rolling + ahead) / limit.max(1)).unwrap_or(u32::MAX);
+    let phase = if rounds == 0 && is_queued(node, default) { UpgradePhase::Rolling } else { UpgradePhase::Waiting };
+    Decision {
+        image: old.to_owned(),
+        upgrade: Some(upgrade(phase)),
+        wait: Some(INTERVAL.saturating_mul(rounds.max(1))),
+    }
+}
+
+/// The image that `node` keeps until its turn. None if it needs no turn: its own spec has changed the image, or none of
+/// its daemons was ready when the default changed.
+fn outdated_image<'a>(node: &'a OverlayNode, wanted: &str) -> Option<&'a str> {
+    let status = node.status.as_ref()?;
+    let image = status.effective.as_ref()?.image.as_deref().filter(|image| *image != wanted)?;
+    let is_known = status.upgrade.as_ref().is_some_and(|upgrade| upgrade.image == wanted);
+    let is_same_spec = status.observed_generation == node.metadata.generation;
+    (is_known || is_same_spec && status.ready_replicas > 0).then_some(image)
+}
+
+/// `status.upgrade` of a paused mesh. It gives up its turn, and joins the queue when it is resumed.
+#[must_use]
+pub(super) fn while_paused(node: &OverlayNode, default: &str) -> Option<Upgrade> {
+    let image = build::image(node, default);
+    let is_pinned = node.spec.image.as_ref().is_some_and(|image| image.tag.is_some() || image.digest.is_some());
+    (!is_pinned && outdated_image(node, &image).is_some()).then_some(Upgrade { phase: UpgradePhase::Waiting, image })
+}
+
+fn is_queued(node: &OverlayNode, default: &str) -> bool {
+    let can_start = !is_rolling(node) && !is(node, "Stalled") && node.metadata.deletion_timestamp.is_none();
+    can_start && outdated_image(node, &build::image(node, default)).is_some()
+}
+
+fn is_rolling(node: &OverlayNode) -> bool {
+    node.status.iter().flat_map(|status| &status.upgrade).any(|upgrade| upgrade.phase == UpgradePhase::Rolling)
+}
+
+fn is(node: &OverlayNode, condition: &str) -> bool {
+    node.status.as_ref().is_some_and(|status| status.is(condition))
+}
+
+fn key(node: &OverlayNode) -> (&str, &str) {
+    (names::namespace(node), names::name(node))
+}
+
+fn image_of(set: &StatefulSet) -> Option<&String> {
+    let containers = &set.spec.as_ref()?.template.spec.as_ref()?.containers;
+    containers.iter().find(|container| container.name == names::CONTAINER)?.image.as_ref()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// A ready mesh with the old image, unless `traits` says otherwise.
+    fn mesh(index: usize, traits: &str) -> Arc<OverlayNode> {
+        let has = |word| traits.split('+').any(|found| found == word);
+        let condition = if has("stalled") {
+            "Stalled"
+        } else if has("unready") {
+            "Degraded"
+        } else {
+            "Ready"
+        };
+        let phase = ["Rolling", "Waiting"].into_iter().find(|phase| has(phase));
+        let mut node = OverlayNode::new(&format!("mesh{index}"), Default::default());
+        let status = json!({
+            "observedGeneration": 1, "readyReplicas": if has("down") { 0 } else { 3 },
+            "effective": build::effective(&node, Some("old".to_owned())),
+            "upgrade": phase.map(|phase| json!({ "phase": phase, "image": "new" })),
+            "conditions": [{ "type": condition, "status": "True", "lastTransitionTime": "2027-01-01T00:00:00Z" }],
+        });
+        node.status = serde_json::from_value(status).unwrap();
+        (node.spec.paused, node.metadata.generation) = (has("paused"), Some(1 + i64::from(has("edited"))));
+        Arc::new(node)
+    }
+
+    #[test]
+    fn meshes_take_turns() {
+        for (limit, meshes, expected) in [
+            (1, "ready ready ready", "claims waits waits"),
+            (2, "ready ready ready", "claims claims waits"),
+            (2, "ready ready Rolling", "claims waits rolls"),
+            (1, "Rolling Rolling", "waits waits"),
+            (1, "unready ready", "waits claims"),
+            (1, "stalled unready", "waits claims"),
+            (1, "Rolling+paused ready", "claims"),
+            (1, "Rolling+down down Waiting+down", "rolls skips waits"),
+            (1, "Rolling edited Waiting+edited", "rolls skips waits"),
+        ] {
+            let all: Vec<_> = meshes.split(' ').enumerate().map(|(index, traits)| mesh(index, traits)).collect();
+            let found = all.iter().filter(|node| !node.spec.paused).map(|node| {
+                let decision = decide(node, Some(&StatefulSet::default()), "new", limit, || all.clone());
+                match (decision.image.as_str(), decision.upgrade.map(|upgrade| upgrade.phase)) {
+                    ("old", Some(UpgradePhase::Waiting)) => "waits",
+                    ("old", Some(UpgradePhase::Rolling)) => "claims",
+                    ("new", Some(UpgradePhase::Rolling)) => "rolls",
+                    ("new", None) => "skips",
+                    other => panic!("{other:?}"),
+                }
+            });
+            assert_eq!(found.collect::<Vec<_>>().join(" "), expected, "{meshes}");
+        }
+    }
+}

@@ -123,11 +123,8 @@ impl Operator {
 
     /// Starts the process and waits until `/readyz` reports `role`.
     pub fn start_as(&mut self, role: &str) -> Result<()> {
-        let prepare = |command: &mut Command| {
-            command.env("KUBECONFIG", self.identity.kubeconfig());
-            command.args(&self.arguments).envs(self.environment.iter().map(|(name, value)| (name, value)));
-        };
-        let mut process = Process::start("overlay-operator", &self.program, &self.log, prepare)?;
+        self.spawn()?;
+        let mut process = self.process.take().context("the operator is not running")?;
         let (address, role) = (self.address, format!("\"role\":\"{role}\""));
         wait::until("the operator to be ready", || {
             process.check()?;
@@ -140,6 +137,21 @@ impl Operator {
         .with_context(|| process.log_tail())?;
         self.process = Some(process);
         Ok(())
+    }
+
+    /// Starts the process, and waits for nothing.
+    pub fn spawn(&mut self) -> Result<()> {
+        let prepare = |command: &mut Command| {
+            command.env("KUBECONFIG", self.identity.kubeconfig());
+            command.args(&self.arguments).envs(self.environment.iter().map(|(name, value)| (name, value)));
+        };
+        self.process = Some(Process::start("overlay-operator", &self.program, &self.log, prepare)?);
+        Ok(())
+    }
+
+    /// Fails with the end of the log if the process has ended.
+    pub fn check(&mut self) -> Result<()> {
+        self.process.as_mut().context("the operator is not running")?.check()
     }
 
     /// Sends SIGTERM and waits until the process ends.

@@ -64,6 +64,9 @@ pub(super) async fn apply_changes(
         count_pods(node, object.kind, live.as_ref(), pods);
     }
     let changes = diff(desired, &live, owner).map_err(|conflicts| conflict_problem(&conflicts))?;
+    if !changes.is_empty() {
+        reader.confirm_spec(node).await?;
+    }
     // First, because the names are forgotten with the old ConfigMap.
     for name in removed_secrets(desired, &live) {
         let deleted = delete_secret(reader, writer, node, &name).await;
@@ -230,10 +233,10 @@ impl Writer {
     /// # Errors
     /// The request fails.
     pub(super) async fn delete_pod(&self, pod: &Pod) -> Result<(), kube::Error> {
-        self.delete(pod, WriteKind::PodDeletion, "it is outdated").await
+        unless_outdated(self.delete(pod, WriteKind::PodDeletion, "it is outdated").await)
     }
 
-    /// Deletes an object. Does nothing if it no longer exists, or another one has its name.
+    /// Deletes an object. Does nothing if it no longer exists, and fails if another one has its name.
     async fn delete<K>(&self, object: &K, kind: WriteKind, reason: &str) -> Result<(), kube::Error>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
@@ -243,7 +246,10 @@ impl Writer {
         tracing::info!(namespace, name, "deleting a {}: {reason}", K::kind(&()));
         self.metrics.count_write(kind);
         let params = DeleteParams::default().preconditions(Preconditions { uid: object.uid(), resource_version: None });
-        unless_outdated(api.delete(&name, &params).await)
+        match api.delete(&name, &params).await {
+            Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
+            other => other.map(drop),
+        }
     }
 
     /// Creates a Secret. Returns false if it exists already.

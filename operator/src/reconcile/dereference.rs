@@ -14,9 +14,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::kind::ObjectKind;
-use super::problem::{Problem, truncate};
+use super::problem::{Problem, Reason, truncate};
 use super::watch::Caches;
-use crate::api::OverlayNode;
+use crate::api::{KIND, OverlayNode};
 use crate::build::{labels, names};
 
 /// Pods per page: a pod may be as large as a megabyte.
@@ -128,6 +128,21 @@ impl Reader {
         }
         let live = self.get::<K>(names::namespace(node), name).await;
         live.map(|object| object.map(Arc::new)).map_err(|error| Problem::request_failed(&K::kind(&()), name, &error))
+    }
+
+    /// Confirms with a live read that `node` has the latest spec. An outdated cache must not undo a change.
+    ///
+    /// # Errors
+    /// It has changed or is gone, or the request fails.
+    pub(super) async fn confirm_spec(&self, node: &OverlayNode) -> Result<(), Problem> {
+        let (api, name) =
+            (Api::<OverlayNode>::namespaced(self.client.clone(), names::namespace(node)), names::name(node));
+        match api.get_metadata_opt(name).await.map_err(|error| Problem::request_failed(KIND, name, &error))? {
+            Some(live) if live.uid() == node.uid() && live.metadata.generation == node.metadata.generation => Ok(()),
+            _ => {
+                Err(Problem { reason: Reason::Progressing, message: "it has just been changed or deleted".to_owned() })
+            }
+        }
     }
 
     /// The pods of `node`, as the cached StatefulSet counts them.

@@ -35,6 +35,7 @@ mod certificate_request;
 mod kind;
 mod problem;
 mod backoff;
+mod time_limit;
 
 use std::io::IsTerminal;
 use std::net::SocketAddr;
@@ -50,7 +51,6 @@ use overlay_service::signals::{Signals, TERMINATION};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tower::timeout::TimeoutLayer;
 
 pub use args::{Args, LogFilter, LogFormat};
 use lease::Candidate;
@@ -60,9 +60,6 @@ use lease::installations::Installations;
 use server::health::Health;
 use server::metrics::Metrics;
 
-/// Time limit for the response to one request. The API server usually needs milliseconds. It gives
-/// up after a minute itself, and calls of admission webhooks may take 10 seconds.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the HTTP server may take to close its connections at the end.
 const SERVER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -247,10 +244,8 @@ async fn clients(gate: &Arc<WriteGate>) -> Result<(Client, Client), kube::Error>
     Ok((Client::try_from(config.clone())?, gated_client(config, gate)?))
 }
 
-/// The timeout ends requests whose connection is broken, which TCP may not notice for 15 minutes. It
-/// applies to the start of a response, so it does not end watches.
 fn gated_client(config: Config, gate: &Arc<WriteGate>) -> Result<Client, kube::Error> {
-    let timeout = TimeoutLayer::new(REQUEST_TIMEOUT);
+    let timeout = tower::layer::layer_fn(time_limit::TimeLimit);
     Ok(ClientBuilder::try_from(config)?.with_layer(&timeout).with_layer(&gate::layer(gate)).build())
 }
 
@@ -260,6 +255,7 @@ mod tests {
     use prometheus::IntCounter;
     use tokio::net::TcpListener;
 
+    use super::time_limit::REQUEST_TIMEOUT;
     use super::*;
     use crate::api::OverlayNode;
 

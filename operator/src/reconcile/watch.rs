@@ -218,7 +218,14 @@ fn valid_node(event: Event<DeserializeGuard<OverlayNode>>) -> Option<Event<Overl
     let valid = |DeserializeGuard(node): DeserializeGuard<OverlayNode>| {
         node.inspect_err(|invalid| {
             let (namespace, name) = (invalid.metadata.namespace.as_deref(), invalid.metadata.name.as_deref());
-            tracing::error!(namespace, name, error = invalid.error, "cannot read an OverlayNode: correct its spec");
+            let generation = invalid.metadata.generation;
+            tracing::error!(
+                namespace,
+                name,
+                generation,
+                error = invalid.error,
+                "cannot read an OverlayNode: correct its spec"
+            );
         })
         .ok()
     };

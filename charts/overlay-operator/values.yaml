@@ -47,9 +47,11 @@ injection:
   required: true
 
 serviceAccount:
+  # Create the operator's ServiceAccount.
   create: true
   # Default: the release's full name. Required if create is false.
   name: ""
+  # Annotations of the ServiceAccount.
   annotations: {}
 
 rbac:
@@ -73,14 +75,28 @@ metrics:
     # Create a Service for /metrics. It is always created if monitoring.enabled is true.
     create: true
 
-# Resources for the Prometheus operator: a PodMonitor for the daemons of all namespaces, and a
+# Resources for the Prometheus operator: PodMonitors for daemons and sidecars, and a
 # ServiceMonitor for the operator. They need the CRDs of monitoring.coreos.com/v1.
 monitoring:
   enabled: false
-  # Labels by which your Prometheus selects monitors, such as `release: kube-prometheus-stack`.
+  # Labels by which your Prometheus selects monitors and rules, such as `release: kube-prometheus-stack`.
   labels: {}
   # Scrape interval, such as 30s. Default: that of your Prometheus.
   interval: ""
+  alerts:
+    # With monitoring.enabled, create a PrometheusRule with the alerts of RUNBOOK.md.
+    enabled: true
+    # Names of alerts to leave out.
+    disabled: []
+    # Labels of every alert, by which Alertmanager routes it.
+    labels: {}
+    # Where your people can read RUNBOOK.md. Each alert then links to its section.
+    runbookUrl: ""
+  dashboard:
+    # With monitoring.enabled, create a ConfigMap with a Grafana dashboard.
+    enabled: true
+    # The label, with the value 1, by which Grafana's sidecar finds it.
+    label: grafana_dashboard
 
 # Resources of the operator's container.
 resources:
@@ -90,6 +106,7 @@ resources:
   limits:
     memory: 256Mi
 
+# Names of the chart's objects.
 nameOverride: ""
 fullnameOverride: ""
 

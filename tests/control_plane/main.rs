@@ -80,6 +80,7 @@ const CASES: &[Case<World>] = &[
         faults::renewal_needs_no_configuration_and_says_when_it_stops,
     ),
     ("restarts_unready_daemons_are_replaced_one_at_a_time", restarts::unready_daemons_are_replaced_one_at_a_time),
+    ("operations_every_alert_has_a_runbook_and_a_test", operations::every_alert_has_a_runbook_and_a_test),
     ("operations_a_paused_mesh_only_gets_credentials", operations::a_paused_mesh_only_gets_credentials),
     ("operations_the_client_service_can_be_exposed", operations::the_client_service_can_be_exposed),
     ("operations_meshes_are_upgraded_in_turn", operations::meshes_are_upgraded_in_turn),

@@ -1,10 +1,34 @@
-//! Pausing, exposing and upgrading meshes.
+//! Monitoring, pausing, exposing and upgrading meshes.
 
-use anyhow::{Result, ensure};
-use overlay_tests::wait;
+use anyhow::{Context, Result, ensure};
+use overlay_tests::operator::helm_template;
+use overlay_tests::{programs, wait};
 use serde_json::{Value, json};
 
 use crate::world::World;
+
+pub(crate) fn every_alert_has_a_runbook_and_a_test(world: &World) -> Result<()> {
+    let render = |value: &str| {
+        let values = format!("monitoring.enabled=true,monitoring.alerts.labels.team=a,monitoring.alerts.{value}");
+        let text = helm_template(&world.plane, &["--show-only", "templates/alerts.yaml", "--set", &values])?;
+        serde_yaml::from_str::<Value>(&text)?["spec"]["groups"][0]["rules"].as_array().cloned().context("no rules")
+    };
+    let read = |file| std::fs::read_to_string(programs::repository().join(file));
+    let (runbook, tests) = (read("charts/overlay-operator/RUNBOOK.md")?, read("tests/alerts.yaml")?);
+    let alerts = render("runbookUrl=book")?;
+    assert_eq!(alerts.len(), runbook.matches("\n## ").count());
+    for alert in &alerts {
+        let name = alert["alert"].as_str().context("no name")?;
+        ensure!(runbook.contains(&format!("\n## {name}\n")), "RUNBOOK.md lacks {name}");
+        let test = tests.split("  - name: ").find(|test| test.lines().next() == Some(name));
+        ensure!(test.is_some_and(|test| test.contains(" stale\n")), "no test in which the metric of {name} is gone");
+        assert_eq!(alert["annotations"]["runbook_url"], format!("book#{}", name.to_lowercase()));
+        ensure!(alert["labels"]["team"] == "a" && alert["labels"]["severity"].is_string(), "{alert}");
+    }
+    assert_eq!(render("disabled={OverlayMeshDown}")?.len(), alerts.len() - 1);
+    ensure!(render("disabled={Typo}").is_err_and(|error| error.to_string().contains("no alert Typo")));
+    Ok(())
+}
 
 pub(crate) fn a_paused_mesh_only_gets_credentials(world: &World) -> Result<()> {
     let (namespace, name) = ("paused", "mesh");
@@ -70,7 +94,7 @@ pub(crate) fn meshes_are_upgraded_in_turn(_: &World) -> Result<()> {
     };
     let gets = |name: &str, image: &str| {
         wait::until_true(&format!("{name} to get {image}"), || {
-            let pod = world.admin().get(namespace, "pod", &format!("{name}-0"))?;
+            let pod = world.admin().get(namespace, "pod", name)?;
             Ok(pod.is_some_and(|pod| pod["spec"]["containers"][0]["image"] == image))
         })
     };
@@ -83,12 +107,12 @@ pub(crate) fn meshes_are_upgraded_in_turn(_: &World) -> Result<()> {
     // The first image never becomes ready.
     for image in ["daemon:typo", "daemon:new"] {
         restart(image)?;
-        gets("a", image)?;
+        gets("a-0", image)?;
         waits("b", image)?;
         waits("c", image)?;
     }
     world.mark_ready(namespace, "a")?;
-    gets("b", "daemon:new")?;
+    gets("b-0", "daemon:new")?;
     waits("c", "daemon:new")?;
     assert_eq!(world.observed(namespace, "a")?["status"]["upgrade"], Value::Null);
 
@@ -96,5 +120,5 @@ pub(crate) fn meshes_are_upgraded_in_turn(_: &World) -> Result<()> {
     let set = world.admin().must_get(namespace, "statefulset", "c")?["spec"].take();
     ensure!(set["replicas"] == 2 && !set.to_string().contains("daemon:new"), "a waiting mesh is scaled: {set}");
     world.apply_node(namespace, "b", "{replicas: 1, paused: true}")?;
-    gets("c", "daemon:new")
+    gets("c-1", "daemon:new")
 }

@@ -3,10 +3,15 @@ Switches are "true" or empty. `helm upgrade --reuse-values` doesn't read values.
 lacks has its default here too.
 */ -}}
 
-{{- /* `helm template` knows no kinds, not even Deployment: there, --kube-version decides. */ -}}
+{{- /* `helm template` knows no kinds, not even Deployment. */ -}}
+{{- define "overlay-operator.isOffline" -}}
+{{- if not (.Capabilities.APIVersions.Has "apps/v1/Deployment") }}true{{ end -}}
+{{- end -}}
+
+{{- /* Without a cluster, --kube-version decides. */ -}}
 {{- define "overlay-operator.injects" -}}
 {{- $isServed := .Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy" -}}
-{{- $isOffline := not (.Capabilities.APIVersions.Has "apps/v1/Deployment") -}}
+{{- $isOffline := include "overlay-operator.isOffline" . -}}
 {{- $isExpected := and $isOffline (semverCompare ">=1.36.0-0" .Capabilities.KubeVersion.Version) -}}
 {{- if and (dig "enabled" true (.Values.injection | default dict)) (or $isServed $isExpected) }}true{{ end -}}
 {{- end -}}
@@ -21,4 +26,17 @@ lacks has its default here too.
 
 {{- define "overlay-operator.maxConcurrentUpgrades" -}}
 {{- dig "maxConcurrent" 1 (.Values.upgrades | default dict) -}}
+{{- end -}}
+
+{{- /* Agents that only scrape come with the CRDs of monitors, but not with that of rules. */ -}}
+{{- define "overlay-operator.hasAlerts" -}}
+{{- $isServed := or (.Capabilities.APIVersions.Has "monitoring.coreos.com/v1/PrometheusRule") (include "overlay-operator.isOffline" .) -}}
+{{- if and .Values.monitoring.enabled (dig "alerts" "enabled" true .Values.monitoring) $isServed }}true{{ end -}}
+{{- end -}}
+
+{{- /* Empty without a dashboard. */ -}}
+{{- define "overlay-operator.dashboardLabel" -}}
+{{- if and .Values.monitoring.enabled (dig "dashboard" "enabled" true .Values.monitoring) -}}
+{{- dig "dashboard" "label" "grafana_dashboard" .Values.monitoring -}}
+{{- end -}}
 {{- end -}}

@@ -26,6 +26,33 @@ spec:
       interval: {{ . | quote }}
       {{- end }}
 ---
+# The sidecars of OverlayNodes with spec.sidecar.metricsPort.
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ printf "%s-sidecars" (include "overlay-operator.fullname" . | trunc 54 | trimSuffix "-") }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "overlay-operator.labels" . | nindent 4 }}
+    {{- with .Values.monitoring.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  namespaceSelector:
+    any: true
+  selector:
+    matchExpressions:
+      - { key: overlay.rustyonions.io/sidecar, operator: Exists }
+  podMetricsEndpoints:
+    - port: overlay-metrics
+      path: /metrics
+      relabelings:
+        - sourceLabels: [__meta_kubernetes_pod_label_overlay_rustyonions_io_sidecar]
+          targetLabel: overlay_rustyonions_io_name
+      {{- with .Values.monitoring.interval }}
+      interval: {{ . | quote }}
+      {{- end }}
+---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:

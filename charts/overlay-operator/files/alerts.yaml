@@ -1,0 +1,121 @@
+# Prometheus rules. RUNBOOK.md has a section for each alert, and tests/alerts.yaml its tests.
+# Only the leading operator serves metrics of OverlayNodes: max_over_time bridges a change of leader.
+groups:
+  - name: overlay
+    rules:
+      - alert: OverlayOperatorDown
+        expr: absent(overlay_operator_leader == 1)
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: No overlay-operator is the leader.
+          description: Meshes go on, but new daemons may not start, and certificates expire within a day. Run overlay-operator check.
+      - alert: OverlayOperatorFailing
+        expr: |
+          sum(rate(overlay_operator_reconciles_total{result="failed"}[5m])) > 0
+          or sum(rate(overlay_operator_watch_errors_total[5m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Requests of overlay-operator to the API server keep failing.
+          description: It may lack a permission, or its CRD. Run overlay-operator check.
+      - alert: OverlayMeshNotReady
+        expr: max by (namespace, name) (max_over_time(overlay_operator_overlaynode_ready[2m])) == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Mesh {{ $labels.namespace }}/{{ $labels.name }} is not ready.
+          description: kubectl get overlaynode -n {{ $labels.namespace }} {{ $labels.name }} shows why.
+      - alert: OverlayMeshDown
+        expr: |
+          max by (namespace, name) (max_over_time(overlay_operator_overlaynode_ready_replicas[2m])) == 0
+          and max by (namespace, name) (max_over_time(overlay_operator_overlaynode_ready[2m])) == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Mesh {{ $labels.namespace }}/{{ $labels.name }} has no ready daemon.
+          description: Applications cannot connect. kubectl get overlaynode -n {{ $labels.namespace }} {{ $labels.name }} shows why.
+      - alert: OverlayMeshPartitioned
+        expr: |
+          count by (namespace, overlay_rustyonions_io_name) (overlay_peers_connected < overlay_peers_configured)
+          unless on (namespace, overlay_rustyonions_io_name)
+          label_replace(overlay_operator_overlaynode_ready == 0, "overlay_rustyonions_io_name", "$1", "name", "(.+)")
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Daemons of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} cannot reach their peers.
+          description: Messages may reach only a part of the mesh. overlay-daemon status in a pod names the peers.
+      - alert: OverlayDaemonMetricsMissing
+        expr: |
+          max by (namespace, overlay_rustyonions_io_name) (
+            label_replace(overlay_operator_overlaynode_ready_replicas > 0, "overlay_rustyonions_io_name", "$1", "name", "(.+)")
+          )
+          unless count by (namespace, overlay_rustyonions_io_name) (overlay_ready)
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Prometheus has no metrics of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }}.
+          description: The alerts about its daemons cannot fire. Let Prometheus reach port 9600 of its pods.
+      - alert: OverlayRenewalFailing
+        expr: |
+          max by (namespace, name) (max_over_time(overlay_operator_overlaynode_trust_ready[2m])) == 0
+          and max by (namespace, name) (max_over_time(overlay_operator_overlaynode_ready_replicas[2m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Certificates or tokens of mesh {{ $labels.namespace }}/{{ $labels.name }} are not renewed.
+          description: They expire within a day. The condition TrustReady of the OverlayNode names the Secret.
+      - alert: OverlayCertificateExpiring
+        expr: min by (namespace, overlay_rustyonions_io_name) (overlay_certificate_expiry_timestamp_seconds) - time() < 8 * 3600
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: A certificate of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} expires within 8 hours, or has expired.
+          description: The daemon then loses its sessions. Run overlay-operator check.
+      - alert: OverlayTokenExpiring
+        expr: min by (namespace, overlay_rustyonions_io_name) (overlay_token_expiry_timestamp_seconds) - time() < 8 * 3600
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: A token of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} expires within 8 hours, or has expired.
+          description: The daemon then exchanges no messages with its peers. Run overlay-operator check.
+      - alert: OverlayWritesShed
+        expr: sum by (namespace, overlay_rustyonions_io_name) (rate(overlay_rejected_total{reason="degraded"}[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} is overloaded, and rejects publishing.
+          description: Publish less, or raise spec.limits. More replicas do not help.
+      - alert: OverlayMessagesLost
+        expr: sum by (namespace, overlay_rustyonions_io_name) (increase(overlay_gossip_lost_total[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Daemons of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} have lost messages.
+          description: Their subscribers were told of a gap, and may have to load their state again.
+      - alert: OverlaySubscriberGaps
+        expr: sum by (namespace, pod) (increase(overlay_sidecar_gaps_total[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A subscriber in pod {{ $labels.namespace }}/{{ $labels.pod }} has missed messages.
+          description: It reads too slowly, was away for too long, or the mesh has lost them.
+      - alert: OverlaySidecarsMissing
+        expr: max by (namespace, name) (max_over_time(overlay_operator_overlaynode_sidecars_missing[2m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Pods that ask for the sidecar of mesh {{ $labels.namespace }}/{{ $labels.name }} have none.
+          description: They cannot use the mesh. overlay-operator check names them.
+      - alert: OverlaySidecarsOutdated
+        expr: max by (namespace, name) (max_over_time(overlay_operator_overlaynode_sidecars_outdated[2m])) > 0
+        for: 24h
+        labels: { severity: info }
+        annotations:
+          summary: Pods have run an older sidecar of mesh {{ $labels.namespace }}/{{ $labels.name }} for a day.
+          description: Restart them. overlay-operator check names them.
+      - alert: OverlayUpgradeStuck
+        expr: max by (namespace, name) (max_over_time(overlay_operator_overlaynode_upgrade_rolling[2m])) == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: Mesh {{ $labels.namespace }}/{{ $labels.name }} has been changing to a new image for an hour.
+          description: Other meshes may wait for it. Mend it, roll the release back, or set its spec.paused.

@@ -1,0 +1,35 @@
+{{- if include "overlay-operator.hasAlerts" . }}
+{{- $settings := .Values.monitoring.alerts | default dict }}
+{{- $group := first (.Files.Get "files/alerts.yaml" | fromYaml).groups }}
+{{- $disabled := $settings.disabled | default list }}
+{{- $rules := list }}
+{{- range $rule := $group.rules }}
+  {{- $_ := mergeOverwrite $rule.labels ($settings.labels | default dict) }}
+  {{- with $settings.runbookUrl }}
+    {{- $_ := set $rule.annotations "runbook_url" (printf "%s#%s" . (lower $rule.alert)) }}
+  {{- end }}
+  {{- if has $rule.alert $disabled }}
+    {{- $disabled = without $disabled $rule.alert }}
+  {{- else }}
+    {{- $rules = append $rules $rule }}
+  {{- end }}
+{{- end }}
+{{- with $disabled }}
+  {{- fail (printf "monitoring.alerts.disabled: there is no alert %s. RUNBOOK.md has their names" (first .)) }}
+{{- end }}
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ include "overlay-operator.fullname" . }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "overlay-operator.labels" . | nindent 4 }}
+    {{- with .Values.monitoring.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  groups:
+    - name: {{ $group.name }}
+      rules:
+        {{- toYaml $rules | nindent 8 }}
+{{- end }}

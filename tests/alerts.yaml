@@ -1,0 +1,236 @@
+# promtool test rules tests/alerts.yaml
+#
+# Each alert has one timeline with a sample each minute: all is well, something is wrong, and then its metric is gone.
+# An alert whose metric is gone ends, because OverlayOperatorDown or OverlayDaemonMetricsMissing fires instead.
+rule_files: [../charts/overlay-operator/files/alerts.yaml]
+tests:
+  - name: OverlayOperatorDown
+    interval: 1m
+    input_series:
+      - series: overlay_operator_leader
+        values: 1+0x15 0+0x15 stale
+    promql_expr_test:
+      - expr: &OperatorDown count(ALERTS{alertname="OverlayOperatorDown",alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [] # well
+      - { expr: *OperatorDown, eval_time: 19m, exp_samples: [] } # not for long enough
+      - { expr: *OperatorDown, eval_time: 30m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *OperatorDown, eval_time: 50m, exp_samples: [{ value: 1 }] } # gone
+  - name: OverlayOperatorFailing
+    interval: 1m
+    input_series:
+      - series: overlay_operator_watch_errors_total
+        values: 0+0x25 0+1x25 stale
+    promql_expr_test:
+      - expr: &OperatorFailing count(ALERTS{alertname="OverlayOperatorFailing",alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [] # well
+      - { expr: *OperatorFailing, eval_time: 39m, exp_samples: [] } # not for long enough
+      - { expr: *OperatorFailing, eval_time: 50m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *OperatorFailing, eval_time: 70m, exp_samples: [] } # gone
+  - name: OverlayMeshNotReady
+    interval: 1m
+    input_series:
+      - series: overlay_operator_overlaynode_ready{namespace="shop",name="mesh"}
+        values: 1+0x25 0+0x25 stale
+    promql_expr_test:
+      - expr: &MeshNotReady count(ALERTS{alertname="OverlayMeshNotReady",alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [] # well
+      - { expr: *MeshNotReady, eval_time: 39m, exp_samples: [] } # not for long enough
+      - { expr: *MeshNotReady, eval_time: 50m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *MeshNotReady, eval_time: 70m, exp_samples: [] } # gone
+  - name: OverlayMeshDown
+    interval: 1m
+    input_series:
+      - series: overlay_operator_overlaynode_ready_replicas{namespace="shop",name="mesh"}
+        values: 1+0x15 0+0x15 stale
+      - series: overlay_operator_overlaynode_ready{namespace="shop",name="mesh"}
+        values: 0+0x50
+    promql_expr_test:
+      - expr: &MeshDown count(ALERTS{alertname="OverlayMeshDown",alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [] # well
+      - { expr: *MeshDown, eval_time: 19m, exp_samples: [] } # not for long enough
+      - { expr: *MeshDown, eval_time: 30m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *MeshDown, eval_time: 50m, exp_samples: [] } # gone
+  - name: OverlayMeshPartitioned
+    interval: 1m
+    input_series:
+      - series: overlay_peers_connected{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 2+0x20 1+0x20 stale
+      - series: overlay_peers_configured{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 2+0x60
+      - series: overlay_operator_overlaynode_ready{namespace="shop",name="mesh"}
+        values: 1+0x60
+    promql_expr_test:
+      - expr: &MeshPartitioned count(ALERTS{alertname="OverlayMeshPartitioned",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *MeshPartitioned, eval_time: 29m, exp_samples: [] } # not for long enough
+      - { expr: *MeshPartitioned, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *MeshPartitioned, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayDaemonMetricsMissing
+    interval: 1m
+    input_series:
+      - series: overlay_ready{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 1+0x25 stale
+      - series: overlay_operator_overlaynode_ready_replicas{namespace="shop",name="mesh"}
+        values: 3+0x70
+    promql_expr_test:
+      - expr: &DaemonMetricsMissing count(ALERTS{alertname="OverlayDaemonMetricsMissing",alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [] # well
+      - { expr: *DaemonMetricsMissing, eval_time: 39m, exp_samples: [] } # not for long enough
+      - { expr: *DaemonMetricsMissing, eval_time: 70m, exp_samples: [{ value: 1 }] } # gone
+  - name: OverlayRenewalFailing
+    interval: 1m
+    input_series:
+      - series: overlay_operator_overlaynode_trust_ready{namespace="shop",name="mesh"}
+        values: 1+0x25 0+0x25 stale
+      - series: overlay_operator_overlaynode_ready_replicas{namespace="shop",name="mesh"}
+        values: 3+0x70
+    promql_expr_test:
+      - expr: &RenewalFailing count(ALERTS{alertname="OverlayRenewalFailing",alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [] # well
+      - { expr: *RenewalFailing, eval_time: 39m, exp_samples: [] } # not for long enough
+      - { expr: *RenewalFailing, eval_time: 50m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *RenewalFailing, eval_time: 70m, exp_samples: [] } # gone
+  - name: OverlayCertificateExpiring
+    interval: 1m
+    input_series:
+      - series: overlay_certificate_expiry_timestamp_seconds{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 86400+0x20 3600+0x20 stale
+    promql_expr_test:
+      - expr: &CertificateExpiring count(ALERTS{alertname="OverlayCertificateExpiring",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *CertificateExpiring, eval_time: 29m, exp_samples: [] } # not for long enough
+      - { expr: *CertificateExpiring, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *CertificateExpiring, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayTokenExpiring
+    interval: 1m
+    input_series:
+      - series: overlay_token_expiry_timestamp_seconds{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 86400+0x20 3600+0x20 stale
+    promql_expr_test:
+      - expr: &TokenExpiring count(ALERTS{alertname="OverlayTokenExpiring",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *TokenExpiring, eval_time: 29m, exp_samples: [] } # not for long enough
+      - { expr: *TokenExpiring, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *TokenExpiring, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayWritesShed
+    interval: 1m
+    input_series:
+      - series: overlay_rejected_total{namespace="shop",overlay_rustyonions_io_name="mesh",reason="degraded"}
+        values: 0+0x20 0+1x20 stale
+      - series: overlay_rejected_total{namespace="shop",overlay_rustyonions_io_name="mesh",reason="quota"}
+        values: 0+1x60
+    promql_expr_test:
+      - expr: &WritesShed count(ALERTS{alertname="OverlayWritesShed",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *WritesShed, eval_time: 29m, exp_samples: [] } # not for long enough
+      - { expr: *WritesShed, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *WritesShed, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayMessagesLost
+    interval: 1m
+    input_series:
+      - series: overlay_gossip_lost_total{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x10 0+1x10 stale
+    promql_expr_test:
+      - expr: &MessagesLost count(ALERTS{alertname="OverlayMessagesLost",alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [] # well
+      - { expr: *MessagesLost, eval_time: 20m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *MessagesLost, eval_time: 40m, exp_samples: [] } # gone
+  - name: OverlaySubscriberGaps
+    interval: 1m
+    input_series:
+      - series: overlay_sidecar_gaps_total{namespace="shop",overlay_rustyonions_io_name="mesh",pod="app"}
+        values: 0+0x10 0+1x10 stale
+    promql_expr_test:
+      - expr: &SubscriberGaps count(ALERTS{alertname="OverlaySubscriberGaps",alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [] # well
+      - { expr: *SubscriberGaps, eval_time: 20m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *SubscriberGaps, eval_time: 40m, exp_samples: [] } # gone
+  - name: OverlaySidecarsMissing
+    interval: 1m
+    input_series:
+      - series: overlay_operator_overlaynode_sidecars_missing{namespace="shop",name="mesh"}
+        values: 0+0x25 2+0x25 stale
+    promql_expr_test:
+      - expr: &SidecarsMissing count(ALERTS{alertname="OverlaySidecarsMissing",alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [] # well
+      - { expr: *SidecarsMissing, eval_time: 39m, exp_samples: [] } # not for long enough
+      - { expr: *SidecarsMissing, eval_time: 50m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *SidecarsMissing, eval_time: 70m, exp_samples: [] } # gone
+  - name: OverlaySidecarsOutdated
+    interval: 1m
+    input_series:
+      - series: overlay_operator_overlaynode_sidecars_outdated{namespace="shop",name="mesh"}
+        values: 0+0x1450 2+0x1450 stale
+    promql_expr_test:
+      - expr: &SidecarsOutdated count(ALERTS{alertname="OverlaySidecarsOutdated",alertstate="firing"})
+        eval_time: 1450m
+        exp_samples: [] # well
+      - { expr: *SidecarsOutdated, eval_time: 2889m, exp_samples: [] } # not for long enough
+      - { expr: *SidecarsOutdated, eval_time: 2900m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *SidecarsOutdated, eval_time: 2920m, exp_samples: [] } # gone
+  - name: OverlayUpgradeStuck
+    interval: 1m
+    input_series:
+      - series: overlay_operator_overlaynode_upgrade_rolling{namespace="shop",name="mesh"}
+        values: 0+0x70 1+0x70 stale
+    promql_expr_test:
+      - expr: &UpgradeStuck count(ALERTS{alertname="OverlayUpgradeStuck",alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [] # well
+      - { expr: *UpgradeStuck, eval_time: 129m, exp_samples: [] } # not for long enough
+      - { expr: *UpgradeStuck, eval_time: 140m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *UpgradeStuck, eval_time: 160m, exp_samples: [] } # gone
+  - name: a mesh without replicas needs nobody
+    interval: 1m
+    input_series:
+      - series: overlay_operator_leader
+        values: 1+0x30
+      - series: overlay_operator_overlaynode_ready{namespace="shop",name="mesh"}
+        values: 1+0x30
+      - series: overlay_operator_overlaynode_ready_replicas{namespace="shop",name="mesh"}
+        values: 0+0x30
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
+  - name: a missing daemon is no partition
+    interval: 1m
+    input_series:
+      - series: overlay_operator_leader
+        values: 1+0x30
+      - series: overlay_operator_overlaynode_ready{namespace="shop",name="mesh"}
+        values: 0+0x30
+      - series: overlay_peers_connected{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 1+0x30
+      - series: overlay_peers_configured{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 2+0x30
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="OverlayMeshNotReady"}', value: 1 }]
+  - name: a new leader does not delay an alert
+    interval: 1m
+    input_series:
+      - series: overlay_operator_leader
+        values: 1+0x30
+      - series: overlay_operator_overlaynode_ready{namespace="shop",name="mesh",pod="a"}
+        values: 0+0x9 stale
+      - series: overlay_operator_overlaynode_ready{namespace="shop",name="mesh",pod="b"}
+        values: _x11 0+0x9
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{ labels: '{alertname="OverlayMeshNotReady"}', value: 1 }]

@@ -3,6 +3,10 @@
 # creates a PodDisruptionBudget.
 replicas: 2
 
+# The namespaces of meshes and their applications. They must exist. The operator gets a Role in each, and can do nothing in
+# others. Recommended for production. If the list is empty, it manages all namespaces, with a ClusterRole.
+namespaces: []
+
 # The operator's image. Without tag and digest, the tag is the chart's appVersion. A digest overrides the
 # tag.
 image:
@@ -32,6 +36,10 @@ imagePullSecrets: []
 # different trust domains reject each other. See "Change the trust domain" in the chart's README.
 trustDomain: overlay.local
 
+# Time in which a changed Secret reaches every pod; kubelets need up to two minutes. During a rotation, a new CA or token
+# root is trusted for so long before it signs.
+trustPropagation: 5m
+
 crd:
   # Install the CustomResourceDefinition of OverlayNode. `helm uninstall` keeps it, so that no OverlayNode
   # is deleted. Set it to false if you install it yourself with `kubectl apply -f crds/`.
@@ -45,6 +53,8 @@ injection:
   # Where the cluster adds sidecars, refuse pods that have the label but get none, because their OverlayNode is missing
   # or hasn't started yet. Their controllers try again. With false, such pods run without a sidecar for good.
   required: true
+  # The namespaces whose meshes give sidecars to applications in other namespaces. Default: those in `namespaces`.
+  meshNamespaces: []
 
 serviceAccount:
   # Create the operator's ServiceAccount.
@@ -60,6 +70,16 @@ rbac:
   # Also let users with the role view, edit or admin read OverlayNodes, and those with edit or admin change
   # them.
   aggregateClusterRoles: true
+  # Create an admission policy that lets the operator write only its own objects. Needs Kubernetes 1.30.
+  ownObjectsOnly: true
+
+networkPolicy:
+  # Let only Prometheus connect to the operator. For the daemons, set spec.networkPolicy of their OverlayNode.
+  enabled: false
+  # Where Prometheus runs, as in `from` of a NetworkPolicy. If the list is empty, nobody can connect.
+  monitoring:
+    - namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: monitoring } }
+      podSelector: { matchLabels: { app.kubernetes.io/name: prometheus } }
 
 logging:
   # error, warn, info, debug or trace

@@ -10,6 +10,7 @@
 //! | [`reconcile`] | `overlay-operator run`: applies them to a cluster |
 //! | [`local`] | `overlay-operator local`: runs the daemons as child processes |
 //! | [`token`] | `overlay-operator token create` |
+//! | [`rotate`] | `overlay-operator trust`: replaces the CA and the token root |
 //! | [`inject`] | `overlay-operator inject`: adds sidecars to manifests |
 
 pub mod api;
@@ -18,7 +19,9 @@ pub mod trust;
 pub mod build;
 mod admin_client;
 mod cluster;
+mod key_secrets;
 pub mod reconcile;
 pub mod local;
 pub mod token;
+pub mod rotate;
 pub mod inject;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use overlay_operator::{api, inject, local, reconcile, token};
+use overlay_operator::{api, inject, local, reconcile, rotate, token};
 use overlay_service::completion;
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
@@ -22,6 +22,7 @@ enum Command {
     Run(reconcile::Args),
     Local(local::Args),
     Token(token::Args),
+    Trust(rotate::Args),
     Inject(inject::Args),
     /// Print the CustomResourceDefinition of OverlayNode
     Crd,
@@ -37,6 +38,7 @@ async fn main() -> ExitCode {
         },
         Command::Local(args) => local::run(args).await,
         Command::Token(args) => token::run(args).await,
+        Command::Trust(args) => rotate::run(args).await,
         Command::Inject(args) => inject::run(args).await,
         Command::Completion(args) => completion::run(args, Cli::command()),
         Command::Crd => match api::crd_yaml() {

@@ -58,6 +58,8 @@ pub(crate) fn invalid_values_are_rejected(world: &World) -> Result<()> {
         ("crd.install=maybe", "install"),
         ("trustDomain=Not A Domain", "trustDomain"),
         ("serviceAccount.create=false", "serviceAccount.name"),
+        ("namespaces={Shop}", "namespaces"),
+        ("trustPropagation=soon", "trustPropagation"),
         ("replicas=-1", "replicas"),
         ("replicas=two", "replicas"),
         ("monitoring.enabled=perhaps", "enabled"),
@@ -116,7 +118,7 @@ pub(crate) fn images_have_a_tag_or_a_digest(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// No wildcards, no privilege escalation, and Secrets are only read by name.
+/// No wildcards, no privilege escalation, and no `get` on Secrets but the installation's keys.
 pub(crate) fn roles_grant_only_what_is_needed(world: &World) -> Result<()> {
     // The other ClusterRoles are for users: see `users_get_access_through_their_roles`.
     let aggregate = "rbac.authorization.k8s.io/aggregate-to";
@@ -131,7 +133,7 @@ pub(crate) fn roles_grant_only_what_is_needed(world: &World) -> Result<()> {
             ensure!(!word.contains('*'), "a wildcard: {rule}");
             ensure!(!["bind", "escalate", "impersonate", "deletecollection"].contains(&word), "{rule}");
         }
-        let may_delete = words("resources").all(|resource| ["secrets", "pods"].contains(&resource));
+        let may_delete = words("resources").all(|resource| ["secrets", "pods", "networkpolicies"].contains(&resource));
         ensure!(may_delete || words("verbs").all(|verb| verb != "delete"), "{rule}");
         if words("resources").any(|resource| resource == "leases") && words("verbs").any(|verb| verb != "create") {
             ensure!(words("resourceNames").eq(["overlay-operator"]), "any Lease: {rule}");
@@ -142,7 +144,7 @@ pub(crate) fn roles_grant_only_what_is_needed(world: &World) -> Result<()> {
     }
     let operator = world.operator.borrow();
     for (verb, resource, allowed) in [
-        ("get", "secrets", "yes"),
+        ("get", "secrets", "no"),
         ("list", "secrets", "no"),
         ("watch", "secrets", "no"),
         ("watch", "overlaynodes.overlay.rustyonions.io", "yes"),

@@ -1,6 +1,7 @@
 //! The operator with a real etcd, API server and controller manager, and with the permissions of its
 //! chart. All cases share one control plane, and each uses its own namespaces.
 
+mod applications;
 mod chart;
 mod faults;
 mod installation;
@@ -9,11 +10,13 @@ mod manifests;
 mod mesh;
 mod operations;
 mod pods;
+mod privileges;
 mod releases;
 mod restarts;
 mod shortage;
 mod sidecars;
 mod pod_certificates;
+mod trust;
 mod world;
 
 use std::process::ExitCode;
@@ -55,6 +58,23 @@ const CASES: &[Case<World>] = &[
         "sidecars_an_image_is_handed_out_once_a_daemon_was_ready",
         sidecars::an_image_is_handed_out_once_a_daemon_was_ready,
     ),
+    (
+        "applications_pods_get_the_credentials_of_their_service_account",
+        applications::pods_get_the_credentials_of_their_service_account,
+    ),
+    (
+        "applications_pods_of_another_namespace_ask_for_their_secret",
+        applications::pods_of_another_namespace_ask_for_their_secret,
+    ),
+    ("applications_entries_are_checked_and_removed", applications::entries_are_checked_and_removed),
+    ("privileges_the_operator_writes_only_its_own_objects", privileges::the_operator_writes_only_its_own_objects),
+    ("privileges_a_secret_of_somebody_else_is_a_conflict", privileges::a_secret_of_somebody_else_is_a_conflict),
+    (
+        "privileges_a_network_policy_comes_and_goes_with_its_field",
+        privileges::a_network_policy_comes_and_goes_with_its_field,
+    ),
+    ("privileges_chosen_namespaces_need_only_roles", privileges::chosen_namespaces_need_only_roles),
+    ("trust_keys_are_restored_into_a_new_cluster_and_rotated", trust::keys_are_restored_into_a_new_cluster_and_rotated),
     ("faults_a_restarted_operator_writes_nothing", faults::a_restarted_operator_writes_nothing),
     ("mesh_an_outdated_status_is_recognisable", mesh::an_outdated_status_is_recognisable),
     ("mesh_kubectl_scale_works", mesh::kubectl_scale_works),
@@ -104,10 +124,21 @@ const CASES: &[Case<World>] = &[
 ];
 
 /// The beginnings of cases that need admission policies or pod certificates, which the oldest Kubernetes lacks.
-const NEWEST_ONLY: [&str; 4] = ["pod_certificates_", "sidecars_pods_", "sidecars_inject_", "shortage_rejected_"];
+const NEWEST_ONLY: &[&str] = &[
+    "pod_certificates_",
+    "sidecars_pods_",
+    "sidecars_inject_",
+    "shortage_rejected_",
+    "applications_pods_",
+    "privileges_the_operator_",
+];
 
 fn main() -> ExitCode {
     let mut cases = CASES.to_vec();
+    // Only on demand: it takes minutes to compile.
+    if std::env::args().any(|word| word == "cert_manager") {
+        cases.push(("cert_manager_issues_and_renews_the_ca", trust::cert_manager_issues_and_renews_the_ca));
+    }
     cases.retain(|(name, _)| !(Kubernetes::is_oldest() && NEWEST_ONLY.iter().any(|start| name.starts_with(start))));
     cases::run(World::start, &cases)
 }

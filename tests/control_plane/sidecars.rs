@@ -15,7 +15,7 @@ const ANNOTATION: &str = "overlay.rustyonions.io/sidecar-status";
 const SPEC: &str = "{replicas: 0, sidecar: {publish: ['orders.*'], subscribe: ['orders.*', news]}}";
 
 /// A pod that meets the restricted Pod Security Standard.
-fn pod(name: &str, mesh: &str) -> Value {
+pub(crate) fn pod(name: &str, mesh: &str) -> Value {
     let security = json!({
         "runAsNonRoot": true, "runAsUser": 1, "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] },
         "seccompProfile": { "type": "RuntimeDefault" },
@@ -32,13 +32,13 @@ fn pod(name: &str, mesh: &str) -> Value {
 }
 
 /// Sends the pod to the API server, which returns it as it would store it.
-fn admitted(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
+pub(crate) fn admitted(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
     let arguments = ["create", "-n", namespace, "--dry-run=server", "-o", "json", "-f", "-"];
     Ok(serde_json::from_str(&world.admin().run_with(&arguments, Some(&pod.to_string()))?)?)
 }
 
 /// `overlay-operator inject -`.
-fn inject(world: &World, namespace: &str, manifest: &str) -> Result<Output> {
+pub(crate) fn inject(world: &World, namespace: &str, manifest: &str) -> Result<Output> {
     let mut command = Command::new(programs::built("overlay-operator")?);
     command.args(["inject", "--namespace", namespace, "-"]).env("KUBECONFIG", world.admin().kubeconfig());
     // Nothing listens there.
@@ -53,7 +53,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 /// The policy waits for nobody: the API server may need a moment until it knows a new OverlayNode.
-fn injected(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
+pub(crate) fn injected(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
     wait::until("the pod to get a sidecar", || {
         let pod = match admitted(world, namespace, pod) {
             Ok(pod) => pod,

@@ -33,8 +33,12 @@ pub(crate) fn pod_certificate_keys_are_in_no_secret(world: &World) -> Result<()>
     let mut keys = secrets_with_keys(world)?;
     keys.sort();
     // Sidecars run in the pods of applications, and get their key from a Secret.
-    let expected =
-        [format!("{APPS}/mesh-sidecar"), format!("{SYSTEM}/overlay-ca"), format!("{SYSTEM}/overlay-token-root")];
+    let expected = [
+        format!("{APPS}/mesh-sidecar"),
+        format!("{SYSTEM}/overlay-ca"),
+        format!("{SYSTEM}/overlay-token-root"),
+        format!("{SYSTEM}/overlay-trust"),
+    ];
     ensure!(keys == expected, "private keys are in {keys:?}");
     let issued = world.kubectl(&format!("get podcertificaterequests -n {APPS} -o json"))?;
     ensure!(issued.contains("\"Issued\""), "no certificate was issued: {issued}");

@@ -481,7 +481,7 @@ spec:
                           - message: "must not be sidecar, which is the name of the sidecars: see spec.sidecar"
                             rule: self != 'sidecar'
                         publish:
-                          description: "Topics on which the client may publish: exact, or the beginning of topics and `*`, such as orders.*. At most 64."
+                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running pods with their next token, without a restart."
                           items:
                             maxLength: 255
                             minLength: 1
@@ -497,7 +497,9 @@ spec:
                           type: array
                           x-kubernetes-list-type: set
                         subscribe:
-                          description: Topics to which the client may subscribe, in the same form. At most 64.
+                          description: >-
+                            Topics to which subscribing is allowed, in the same form. At most 64. A change
+                            reaches running pods with their next token, without a restart.
                           items:
                             maxLength: 255
                             minLength: 1
@@ -842,6 +844,74 @@ spec:
                     - debug
                     - trace
                     type: string
+                type: object
+              networkPolicy:
+                description: "If set, even to {}, a NetworkPolicy lets only these connect to the daemons: each other, the operator, Prometheus, pods with the sidecar, and clients in pods that have the label overlay.rustyonions.io/client with the OverlayNode's name."
+                properties:
+                  clients:
+                    description: "Who else may open sessions: clients in other namespaces or outside the cluster, static peers, a Tor proxy. At most 64. A change applies without a restart."
+                    items:
+                      description: Pods, or a range of addresses.
+                      properties:
+                        cidr:
+                          description: A range of addresses, such as 192.0.2.0/24.
+                          maxLength: 49
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be a range of addresses, such as 192.0.2.0/24
+                            rule: self.matches('^[0-9a-fA-F:.]+/[0-9]{1,3}$')
+                        namespace:
+                          description: The namespace of the pods, if it is not that of the OverlayNode.
+                          maxLength: 63
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "must be the name of a namespace: lowercase letters, digits and '-'"
+                            rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+                        podLabels:
+                          additionalProperties:
+                            maxLength: 63
+                            type: string
+                          description: Labels that the pods have. At most 16. Without them, all pods of the namespace.
+                          maxProperties: 16
+                          type: object
+                      type: object
+                      x-kubernetes-validations:
+                      - message: must have either cidr, or namespace, podLabels or both
+                        rule: has(self.cidr) != (has(self.__namespace__) || has(self.podLabels))
+                    maxItems: 64
+                    type: array
+                  monitoring:
+                    description: "Who may read the daemons' metrics. At most 16. Without this field: pods with the label app.kubernetes.io/name: prometheus in the namespace monitoring. A change applies without a restart."
+                    items:
+                      description: Pods, or a range of addresses.
+                      properties:
+                        cidr:
+                          description: A range of addresses, such as 192.0.2.0/24.
+                          maxLength: 49
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be a range of addresses, such as 192.0.2.0/24
+                            rule: self.matches('^[0-9a-fA-F:.]+/[0-9]{1,3}$')
+                        namespace:
+                          description: The namespace of the pods, if it is not that of the OverlayNode.
+                          maxLength: 63
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "must be the name of a namespace: lowercase letters, digits and '-'"
+                            rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+                        podLabels:
+                          additionalProperties:
+                            maxLength: 63
+                            type: string
+                          description: Labels that the pods have. At most 16. Without them, all pods of the namespace.
+                          maxProperties: 16
+                          type: object
+                      type: object
+                      x-kubernetes-validations:
+                      - message: must have either cidr, or namespace, podLabels or both
+                        rule: has(self.cidr) != (has(self.__namespace__) || has(self.podLabels))
+                    maxItems: 16
+                    type: array
                 type: object
               nodeSelector:
                 additionalProperties:
@@ -4105,6 +4175,84 @@ spec:
                   namespace that has the label overlay.rustyonions.io/sidecar with the
                   OverlayNode's name gets a sidecar when it is created. status.sidecar counts these pods.
                 properties:
+                  applications:
+                    description: >-
+                      Applications with a name, credentials and a quota of their own. Other pods of
+                      this namespace share what publish and subscribe allow, and get no sidecar without
+                      these. At most 100. Pods that ran before their entry was added need a restart;
+                      other changes don't.
+                    items:
+                      description: The pods with a sidecar that run as one ServiceAccount.
+                      properties:
+                        namespace:
+                          description: >-
+                            The namespace of the pods, if it is not that of the OverlayNode. Their label
+                            then has the value NAME.NAMESPACE of the OverlayNode, and the application's name is
+                            NAMESPACE/SERVICEACCOUNT.
+                          maxLength: 63
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "must be the name of a namespace: lowercase letters, digits and '-'"
+                            rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+                        publish:
+                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running pods with their next token, without a restart."
+                          items:
+                            maxLength: 255
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "'#', '>' and '+' are no wildcards here: write orders.* for all topics that begin with 'orders.'"
+                              rule: "!self.matches('(^|[./])[#>+][*]?([./]|$)')"
+                            - message: "must have '*' only at its end: orders.* stands for all topics that begin with 'orders.'"
+                              rule: "!self.matches('[*].')"
+                            - message: must have at most 255 bytes and no control characters
+                              rule: size(bytes(self)) <= 255 && !self.matches('\\p{Cc}')
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: set
+                        requestsPerSecond:
+                          description: "Requests that each daemon accepts per second from these pods, and reserves for them. Without it, they have an equal share of the rest of limits.requestsPerSecond, and may use what others leave. Range: 1 to 10000000."
+                          format: int32
+                          maximum: 10000000
+                          minimum: 1
+                          type: integer
+                        serviceAccount:
+                          description: >-
+                            The ServiceAccount of the pods. It is the application's name in messages and
+                            metrics. At most 63 characters.
+                          maxLength: 63
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "must be the name of a ServiceAccount: lowercase letters, digits, '-' and '.'"
+                            rule: self.matches('^[a-z0-9]+((-+|[.])[a-z0-9]+)*$')
+                        subscribe:
+                          description: >-
+                            Topics to which subscribing is allowed, in the same form. At most 64. A change
+                            reaches running pods with their next token, without a restart.
+                          items:
+                            maxLength: 255
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "'#', '>' and '+' are no wildcards here: write orders.* for all topics that begin with 'orders.'"
+                              rule: "!self.matches('(^|[./])[#>+][*]?([./]|$)')"
+                            - message: "must have '*' only at its end: orders.* stands for all topics that begin with 'orders.'"
+                              rule: "!self.matches('[*].')"
+                            - message: must have at most 255 bytes and no control characters
+                              rule: size(bytes(self)) <= 255 && !self.matches('\\p{Cc}')
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: set
+                      required:
+                      - serviceAccount
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"]"
+                        rule: >-
+                          (has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) &&
+                          size(self.subscribe) > 0)
+                    maxItems: 100
+                    type: array
                   metricsPort:
                     description: "The port at which each sidecar serves /metrics to other pods, such as 9581. The applications must not use it themselves. Without it, sidecars serve no metrics. Range: 1024 to 65535. A change applies to new pods, and does not restart others."
                     format: int32
@@ -4119,7 +4267,7 @@ spec:
                     minimum: 1024
                     type: integer
                   publish:
-                    description: "Topics on which the applications may publish: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running applications with their next token, without a restart."
+                    description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running pods with their next token, without a restart."
                     items:
                       maxLength: 255
                       minLength: 1
@@ -4176,8 +4324,8 @@ spec:
                     type: object
                   subscribe:
                     description: >-
-                      Topics to which the applications may subscribe, in the same form. At most 64. A
-                      change reaches running applications with their next token, without a restart.
+                      Topics to which subscribing is allowed, in the same form. At most 64. A change
+                      reaches running pods with their next token, without a restart.
                     items:
                       maxLength: 255
                       minLength: 1
@@ -4197,7 +4345,7 @@ spec:
                 - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"]"
                   rule: >-
                     (has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) &&
-                    size(self.subscribe) > 0)
+                    size(self.subscribe) > 0) || (has(self.applications) && size(self.applications) > 0)
               tls:
                 default:
                   keyExchange: RequireHybrid
@@ -4614,6 +4762,11 @@ spec:
                 - limits
                 - minPeers
                 type: object
+              exportedSecrets:
+                description: The Secrets of applications in other namespaces, as NAMESPACE/NAME.
+                items:
+                  type: string
+                type: array
               observedGeneration:
                 description: The generation of the spec that this status describes.
                 format: int64
@@ -4644,6 +4797,34 @@ spec:
               sidecar:
                 description: The sidecar of applications, with spec.sidecar.
                 properties:
+                  applications:
+                    description: The entries of spec.sidecar.applications.
+                    items:
+                      description: An application, and how its sidecar differs from that of others.
+                      properties:
+                        hash:
+                          description: Identifies that version.
+                          type: string
+                        name:
+                          description: Its name in messages and metrics.
+                          type: string
+                        pods:
+                          description: Running pods with the latest version of its sidecar.
+                          format: int32
+                          type: integer
+                        volumes:
+                          description: Added to the volumes of its pods.
+                          items:
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                          type: array
+                      required:
+                      - hash
+                      - name
+                      - pods
+                      - volumes
+                      type: object
+                    type: array
                   container:
                     description: The sidecar, which becomes the first of the pod's init containers.
                     type: object
@@ -4685,7 +4866,9 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     type: array
                   volumes:
-                    description: Added to the pod's volumes.
+                    description: >-
+                      Added to the volumes of a pod that belongs to none of the applications. If
+                      empty, it gets no sidecar.
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -4720,6 +4903,59 @@ spec:
                     type: string
                 required:
                 - source
+                type: object
+              trust:
+                description: >-
+                  The keys of the installation that the mesh's credentials were last written for,
+                  and how far their rotation is.
+                properties:
+                  ca:
+                    description: The CA, which issues certificates.
+                    properties:
+                      phase:
+                        description: "Stable: one key. Distributing: a new key is trusted too, and the old one still signs. Retiring: the new key signs, and the old one is still trusted."
+                        type: string
+                      signing:
+                        description: The id of the key that signs.
+                        type: string
+                      trusted:
+                        description: The ids of all trusted keys.
+                        items:
+                          type: string
+                        type: array
+                      until:
+                        description: When the phase ends. Absent in Distributing until every mesh has the new key.
+                        type: string
+                    required:
+                    - phase
+                    - signing
+                    - trusted
+                    type: object
+                  tokenRoot:
+                    description: The token root, which signs tokens.
+                    properties:
+                      phase:
+                        description: "Stable: one key. Distributing: a new key is trusted too, and the old one still signs. Retiring: the new key signs, and the old one is still trusted."
+                        type: string
+                      signing:
+                        description: The id of the key that signs.
+                        type: string
+                      trusted:
+                        description: The ids of all trusted keys.
+                        items:
+                          type: string
+                        type: array
+                      until:
+                        description: When the phase ends. Absent in Distributing until every mesh has the new key.
+                        type: string
+                    required:
+                    - phase
+                    - signing
+                    - trusted
+                    type: object
+                required:
+                - ca
+                - tokenRoot
                 type: object
               updatedReplicas:
                 default: 0

@@ -40,3 +40,18 @@ lacks has its default here too.
 {{- dig "dashboard" "label" "grafana_dashboard" .Values.monitoring -}}
 {{- end -}}
 {{- end -}}
+
+{{- define "overlay-operator.restrictsWrites" -}}
+{{- if and (dig "ownObjectsOnly" true .Values.rbac) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}true{{ end -}}
+{{- end -}}
+
+{{- define "overlay-operator.trustPropagation" -}}
+{{- .Values.trustPropagation | default "5m" -}}
+{{- end -}}
+
+{{- /* As YAML. */ -}}
+{{- define "overlay-operator.prometheusPeers" -}}
+{{- $namespace := dict "matchLabels" (dict "kubernetes.io/metadata.name" "monitoring") -}}
+{{- $pods := dict "matchLabels" (dict "app.kubernetes.io/name" "prometheus") -}}
+{{- with dig "monitoring" (list (dict "namespaceSelector" $namespace "podSelector" $pods)) .Values.networkPolicy }}{{ toYaml . }}{{ end -}}
+{{- end -}}

@@ -61,9 +61,36 @@ objectSelector:
 namespaceSelector:
   matchExpressions:
     - { key: overlay.rustyonions.io/injection, operator: NotIn, values: [disabled] }
+    {{- with .Values.namespaces }}
+    - { key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }} }
+    {{- end }}
 resourceRules:
   - apiGroups: [""]
     apiVersions: [v1]
     operations: [CREATE]
     resources: [pods]
+{{- end -}}
+
+{{- /* A binding for the operator, and its role up to the rules. Takes a list: the root, kind, name and namespace. */ -}}
+{{- define "overlay-operator.boundRole" -}}
+{{- $root := index . 0 }}{{ $kind := index . 1 }}{{ $name := index . 2 -}}
+{{- $metadata := dict "name" $name "labels" (include "overlay-operator.labels" $root | fromYaml) -}}
+{{- with index . 3 }}{{ $_ := set $metadata "namespace" . }}{{ end -}}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: {{ $kind }}
+  name: {{ $name }}
+subjects:
+  - kind: ServiceAccount
+    name: {{ include "overlay-operator.serviceAccountName" $root }}
+    namespace: {{ $root.Release.Namespace }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
 {{- end -}}

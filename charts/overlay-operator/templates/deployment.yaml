@@ -4,7 +4,7 @@
 {{- if eq (get $labels "app.kubernetes.io/name") "overlay-operator" }}
 {{- $release := get $labels "app.kubernetes.io/instance" }}
 {{- if not (and (eq .metadata.namespace $.Release.Namespace) (eq $release $.Release.Name)) }}
-{{- fail (printf "overlay-operator is installed already, as release %s in namespace %s. One installation manages all namespaces of a cluster: upgrade or uninstall it" $release .metadata.namespace) }}
+{{- fail (printf "overlay-operator is installed already, as release %s in namespace %s. A cluster has one installation: upgrade or uninstall it" $release .metadata.namespace) }}
 {{- end }}
 {{- end }}
 {{- end -}}
@@ -69,11 +69,16 @@ spec:
             - {{ printf "--daemon-image-pull-policy=%s" . | quote }}
             {{- end }}
             - {{ printf "--trust-domain=%s" .Values.trustDomain | quote }}
+            {{- with .Values.namespaces }}
+            - {{ printf "--watch-namespaces=%s" (join "," .) | quote }}
+            {{- end }}
             - {{ printf "--log-level=%s" .Values.logging.level | quote }}
             - {{ printf "--log-format=%s" (lower .Values.logging.format) | quote }}
           env:
             - name: OVERLAY_MAX_CONCURRENT_UPGRADES
               value: {{ include "overlay-operator.maxConcurrentUpgrades" . | quote }}
+            - name: OVERLAY_TRUST_PROPAGATION
+              value: {{ include "overlay-operator.trustPropagation" . | quote }}
             - name: POD_NAME
               valueFrom:
                 fieldRef:

@@ -20,15 +20,28 @@ spec:
     {{- include "overlay-operator.podsWithSidecar" . | nindent 4 }}
   matchConditions:
     - name: is-mesh-of-pod
-      expression: object.metadata.labels['overlay.rustyonions.io/sidecar'] == params.metadata.name
-    - name: mesh-has-sidecar
-      expression: has(params.status) && has(params.status.sidecar)
+      expression: >-
+        object.metadata.labels['overlay.rustyonions.io/sidecar'] ==
+        params.metadata.name + (params.metadata.namespace == request.namespace ? '' : '.' + params.metadata.namespace)
+    - name: mesh-has-sidecar-for-pod
+      expression: >-
+        has(params.status) && has(params.status.sidecar) && (
+          params.metadata.namespace == request.namespace && size(params.status.sidecar.volumes) > 0 ||
+          has(params.status.sidecar.applications) && params.status.sidecar.applications.exists(a, a.name ==
+            (params.metadata.namespace == request.namespace ? '' : request.namespace + '/') + object.spec.serviceAccountName))
     - name: pod-has-no-sidecar
       expression: >-
         !has(object.spec.initContainers) || !object.spec.initContainers.exists(c, c.name == 'overlay-sidecar')
   variables:
     - name: sidecar
       expression: params.status.sidecar
+    - name: applications
+      expression: >-
+        !has(variables.sidecar.applications) ? [] : variables.sidecar.applications.filter(a, a.name ==
+          (params.metadata.namespace == request.namespace ? '' : request.namespace + '/') + object.spec.serviceAccountName)
+    # Those of the pod's application, or else the shared ones.
+    - name: credentials
+      expression: "size(variables.applications) > 0 ? variables.applications[0] : variables.sidecar"
     - name: hostNetwork
       expression: has(object.spec.hostNetwork) && object.spec.hostNetwork
     - name: initContainers
@@ -43,7 +56,7 @@ spec:
             annotations: {"overlay.rustyonions.io/sidecar-status": "none, because the pod uses hostNetwork"}
           }} : Object{
             metadata: Object.metadata{
-              annotations: {"overlay.rustyonions.io/sidecar-status": string(variables.sidecar.hash)}
+              annotations: {"overlay.rustyonions.io/sidecar-status": string(variables.credentials.hash)}
             },
             spec: Object.spec{
               containers: object.spec.containers.map(c, Object.spec.containers{
@@ -74,7 +87,7 @@ spec:
             JSONPatch{op: "add", path: "/spec/imagePullSecrets", value: []}
           ]) + [
             JSONPatch{op: "add", path: "/spec/initContainers/0", value: variables.sidecar.container}
-          ] + variables.sidecar.volumes.map(v, JSONPatch{op: "add", path: "/spec/volumes/-", value: v})
+          ] + variables.credentials.volumes.map(v, JSONPatch{op: "add", path: "/spec/volumes/-", value: v})
           + variables.pullSecrets.map(s, JSONPatch{op: "add", path: "/spec/imagePullSecrets/-", value: s})
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -89,4 +102,24 @@ spec:
   paramRef:
     selector: {}
     parameterNotFoundAction: Allow
+{{- range (.Values.injection | default dict).meshNamespaces | default .Values.namespaces }}
+---
+# And for each one in this namespace, which may list applications of others.
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicyBinding
+metadata:
+  name: {{ include "overlay-operator.clusterName" $ }}-injection.{{ . }}
+  labels:
+    {{- include "overlay-operator.labels" $ | nindent 4 }}
+spec:
+  policyName: {{ include "overlay-operator.clusterName" $ }}-injection
+  matchResources:
+    namespaceSelector:
+      matchExpressions:
+        - { key: kubernetes.io/metadata.name, operator: NotIn, values: [{{ quote . }}] }
+  paramRef:
+    namespace: {{ quote . }}
+    selector: {}
+    parameterNotFoundAction: Allow
+{{- end }}
 {{- end }}

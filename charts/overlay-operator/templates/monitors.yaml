@@ -12,7 +12,11 @@ metadata:
     {{- end }}
 spec:
   namespaceSelector:
+    {{- with $.Values.namespaces }}
+    matchNames: {{ toJson . }}
+    {{- else }}
     any: true
+    {{- end }}
   selector:
     matchLabels:
       app.kubernetes.io/name: overlay-daemon
@@ -39,7 +43,11 @@ metadata:
     {{- end }}
 spec:
   namespaceSelector:
+    {{- with $.Values.namespaces }}
+    matchNames: {{ toJson . }}
+    {{- else }}
     any: true
+    {{- end }}
   selector:
     matchExpressions:
       - { key: overlay.rustyonions.io/sidecar, operator: Exists }

@@ -1,12 +1,6 @@
-{{- if .Values.rbac.create }}
-# Permissions in all namespaces. Kubernetes deletes the objects of an OverlayNode together with it, not the operator.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: {{ include "overlay-operator.clusterName" . }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
-rules:
+{{- /* Everything that the operator may do. own-objects.yaml restricts its writes further. */ -}}
+
+{{- define "overlay-operator.meshRules" }}
   # To read specs, and to report conditions.
   - apiGroups: [overlay.rustyonions.io]
     resources: [overlaynodes]
@@ -14,33 +8,42 @@ rules:
   - apiGroups: [overlay.rustyonions.io]
     resources: [overlaynodes/status]
     verbs: [patch]
-  # The objects of each OverlayNode.
-  - apiGroups: [apps]
-    resources: [statefulsets]
-    verbs: [get, list, watch, create, patch]
-  - apiGroups: [policy]
-    resources: [poddisruptionbudgets]
-    verbs: [get, list, watch, create, patch]
-  - apiGroups: [""]
-    resources: [configmaps, services, serviceaccounts]
-    verbs: [get, list, watch, create, patch]
+  # The objects of each OverlayNode. Kubernetes deletes them together with it, not the operator.
+  {{- $verbs := "get, list, watch, create, patch" }}
   {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
-  # To adopt objects from a backup. OpenShift lets only those change the owners of an object who may delete it
-  # (OwnerReferencesPermissionEnforcement).
+  {{- $verbs = printf "%s, delete" $verbs }}
+  # But OpenShift lets only those adopt an object from a backup who may delete it.
+  {{- end }}
   - apiGroups: [apps]
     resources: [statefulsets]
-    verbs: [delete]
+    verbs: [{{ $verbs }}]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
-    verbs: [delete]
+    verbs: [{{ $verbs }}]
   - apiGroups: [""]
     resources: [configmaps, services, serviceaccounts]
-    verbs: [delete]
-  {{- end }}
-  # Its certificates and tokens, always by name. Only those of removed clients are deleted.
+    verbs: [{{ $verbs }}]
+  # For spec.networkPolicy, and when that is removed.
+  - apiGroups: [networking.k8s.io]
+    resources: [networkpolicies]
+    verbs: [get, create, patch, delete]
+  # To issue and renew certificates and tokens, and to delete those of removed clients. The answer to a patch tells the
+  # operator what its own Secret holds.
   - apiGroups: [""]
     resources: [secrets]
-    verbs: [get, create, patch, delete]
+    verbs: [create, patch, delete]
+  # To verify pods that request certificates, to diagnose them, to count sidecars, to announce changed files by an
+  # annotation, and to replace outdated daemons.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, list, watch, patch, delete]
+  # To answer the certificate requests of pods.
+  - apiGroups: [certificates.k8s.io]
+    resources: [podcertificaterequests]
+    verbs: [list, watch]
+  - apiGroups: [certificates.k8s.io]
+    resources: [podcertificaterequests/status]
+    verbs: [patch]
   # To find out why daemons are not ready.
   - apiGroups: [""]
     resources: [events]
@@ -49,65 +52,54 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create]
-  # To verify pods that request certificates, to diagnose them, to announce a changed configuration, to count
-  # sidecars, and to replace outdated daemons one at a time.
+{{- end }}
+
+{{- if .Values.rbac.create }}
+{{- range .Values.namespaces }}
+---
+# In a namespace with meshes or applications.
+{{ include "overlay-operator.boundRole" (list $ "Role" (printf "%s-meshes" (include "overlay-operator.clusterName" $)) .) }}
+rules:
+  {{- include "overlay-operator.meshRules" $ }}
+{{- end }}
+---
+# In the whole cluster.
+{{ include "overlay-operator.boundRole" (list . "ClusterRole" (include "overlay-operator.clusterName" .) "") }}
+rules:
+  # To sign pod certificates, under its own name only.
+  - apiGroups: [certificates.k8s.io]
+    resources: [signers]
+    resourceNames: [overlay.rustyonions.io/mesh]
+    verbs: [sign]
+  # To check that every kubelet can request them.
   - apiGroups: [""]
-    resources: [pods]
-    verbs: [get, list, watch, patch, delete]
+    resources: [nodes]
+    verbs: [list]
+  {{- if not .Values.namespaces }}
   # To notice a second installation.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     resourceNames: [overlay-operator]
     verbs: [list]
-  # To check that every kubelet can request certificates.
-  - apiGroups: [""]
-    resources: [nodes]
-    verbs: [list]
-  # To answer the certificate requests of pods.
-  - apiGroups: [certificates.k8s.io]
-    resources: [podcertificaterequests]
-    verbs: [get, list, watch]
-  - apiGroups: [certificates.k8s.io]
-    resources: [podcertificaterequests/status]
-    verbs: [patch]
-  - apiGroups: [certificates.k8s.io]
-    resources: [signers]
-    resourceNames: [overlay.rustyonions.io/mesh]
-    verbs: [sign]
+  {{- include "overlay-operator.meshRules" . }}
+  {{- end }}
 ---
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
-  name: {{ include "overlay-operator.clusterName" . }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: ClusterRole
-  name: {{ include "overlay-operator.clusterName" . }}
-subjects:
-  - kind: ServiceAccount
-    name: {{ include "overlay-operator.serviceAccountName" . }}
-    namespace: {{ .Release.Namespace }}
----
-# Permissions in the operator's own namespace: the Secrets with the CA and the token root, and the Lease for
-# the leader election. They have the same names in every release. RBAC cannot restrict `create` by name. The ClusterRole
-# includes the rules for Secrets: these are for installations that restrict it.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: {{ include "overlay-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
+# In the operator's own namespace. RBAC cannot restrict `create` by name.
+{{ include "overlay-operator.boundRole" (list . "Role" (include "overlay-operator.fullname" .) .Release.Namespace) }}
 rules:
+  # To read the CA and the token root, to create them once, and to keep the state of their rotation.
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [overlay-ca, overlay-token-root]
     verbs: [get]
   - apiGroups: [""]
     resources: [secrets]
+    resourceNames: [overlay-trust]
+    verbs: [get, patch]
+  - apiGroups: [""]
+    resources: [secrets]
     verbs: [create]
+  # To elect a leader.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     resourceNames: [overlay-operator]
@@ -115,20 +107,4 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [create]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: {{ include "overlay-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: {{ include "overlay-operator.fullname" . }}
-subjects:
-  - kind: ServiceAccount
-    name: {{ include "overlay-operator.serviceAccountName" . }}
-    namespace: {{ .Release.Namespace }}
 {{- end }}

@@ -17,7 +17,10 @@ spec:
       reason: Forbidden
       messageExpression: >-
         'the pod asks for the sidecar of OverlayNode "' + object.metadata.labels['overlay.rustyonions.io/sidecar'] +
-        '", which is missing in namespace ' + request.namespace + ', has no spec.sidecar, or is not ready yet. ' +
+        (object.metadata.labels['overlay.rustyonions.io/sidecar'].contains('.')
+        ? '", which is missing, is in none of the namespaces in the chart value injection.meshNamespaces'
+        : '", which is missing in namespace ' + request.namespace) +
+        ', has no spec.sidecar for ServiceAccount ' + object.spec.serviceAccountName + ', or is not ready yet. ' +
         'Try again when it is ready, or remove the label overlay.rustyonions.io/sidecar'
 ---
 apiVersion: admissionregistration.k8s.io/v1

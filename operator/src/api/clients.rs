@@ -1,5 +1,6 @@
 //! `spec.sidecar` and `spec.auth.clients`: who uses the mesh from other pods, and on which topics.
 
+use overlay_core::config::{MAX_APPLICATIONS, bounds};
 use overlay_core::identity::TopicFilter;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
@@ -10,18 +11,17 @@ use super::pod::Resources;
 /// The sidecar that gives applications access to the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(transform = require_topics)]
+#[schemars(transform = require_topics_or_applications)]
 pub struct Sidecar {
-    /// Topics on which the applications may publish: exact, or the beginning of topics and `*`, such as
-    /// orders.*. At most 64. A change reaches running applications with their next token, without a restart.
+    /// What pods may do whose ServiceAccount is not in `applications`.
+    #[serde(flatten)]
+    pub permissions: Permissions,
+    /// Applications with a name, credentials and a quota of their own. Other pods of this namespace share what publish
+    /// and subscribe allow, and get no sidecar without these. At most 100. Pods that ran before their entry was added
+    /// need a restart; other changes don't.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(schema_with = "topics")]
-    pub publish: Vec<TopicFilter>,
-    /// Topics to which the applications may subscribe, in the same form. At most 64. A change reaches running
-    /// applications with their next token, without a restart.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(schema_with = "topics")]
-    pub subscribe: Vec<TopicFilter>,
+    #[schemars(schema_with = "applications")]
+    pub applications: Vec<Application>,
     /// The port on 127.0.0.1 at which the applications reach their sidecar. Default: 9580. Range: 1024 to
     /// 65535. `overlay-operator local` ignores it and picks a free port. A change applies to new pods, and
     /// does not restart others.
@@ -49,15 +49,81 @@ pub struct Client {
     /// The client's name. At most 63 characters.
     #[schemars(schema_with = "client_name")]
     pub name: String,
-    /// Topics on which the client may publish: exact, or the beginning of topics and `*`, such as orders.*. At
-    /// most 64.
+    /// What it may do.
+    #[serde(flatten)]
+    pub permissions: Permissions,
+}
+
+/// The pods with a sidecar that run as one ServiceAccount.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(transform = require_topics)]
+pub struct Application {
+    /// The ServiceAccount of the pods. It is the application's name in messages and metrics. At most 63 characters.
+    #[schemars(schema_with = "service_account")]
+    pub service_account: String,
+    /// The namespace of the pods, if it is not that of the OverlayNode. Their label then has the value NAME.NAMESPACE of
+    /// the OverlayNode, and the application's name is NAMESPACE/SERVICEACCOUNT.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "dns_label")]
+    pub namespace: Option<String>,
+    /// What it may do.
+    #[serde(flatten)]
+    pub permissions: Permissions,
+    /// Requests that each daemon accepts per second from these pods, and reserves for them. Without it, they have an
+    /// equal share of the rest of limits.requestsPerSecond, and may use what others leave. Range: 1 to 10000000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = bounds::RATE.min, max = bounds::RATE.max))]
+    pub requests_per_second: Option<u32>,
+}
+
+/// What a client or an application may do.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Permissions {
+    /// Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64.
+    /// A change reaches running pods with their next token, without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "topics")]
     pub publish: Vec<TopicFilter>,
-    /// Topics to which the client may subscribe, in the same form. At most 64.
+    /// Topics to which subscribing is allowed, in the same form. At most 64. A change reaches running pods with their
+    /// next token, without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "topics")]
     pub subscribe: Vec<TopicFilter>,
+}
+
+impl Permissions {
+    /// The opposite of [`Self::is_empty`], in CEL.
+    const ANY: &str =
+        "(has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) && size(self.subscribe) > 0)";
+
+    /// Whether nothing is allowed.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+fn applications(generator: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "type": "array", "maxItems": MAX_APPLICATIONS, "items": generator.subschema_for::<Application>() })
+}
+
+fn service_account(_: &mut SchemaGenerator) -> Schema {
+    name(
+        "^[a-z0-9]+((-+|[.])[a-z0-9]+)*$",
+        "must be the name of a ServiceAccount: lowercase letters, digits, '-' and '.'",
+    )
+}
+
+pub(super) fn dns_label(_: &mut SchemaGenerator) -> Schema {
+    name("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$", "must be the name of a namespace: lowercase letters, digits and '-'")
+}
+
+fn name(pattern: &str, message: &str) -> Schema {
+    json_schema!({
+        "type": "string", "maxLength": 63,
+        "x-kubernetes-validations": [{ "rule": format!("self.matches('{pattern}')"), "message": message }],
+    })
 }
 
 const fn default_port() -> u16 {
@@ -122,8 +188,16 @@ fn topics(_: &mut SchemaGenerator) -> Schema {
 }
 
 fn require_topics(schema: &mut Schema) {
+    require(schema, Permissions::ANY);
+}
+
+fn require_topics_or_applications(schema: &mut Schema) {
+    require(schema, &format!("{} || (has(self.applications) && size(self.applications) > 0)", Permissions::ANY));
+}
+
+fn require(schema: &mut Schema, rule: &str) {
     let rule = json!([{
-        "rule": "(has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) && size(self.subscribe) > 0)",
+        "rule": rule,
         "message": "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"]",
     }]);
     schema.insert("x-kubernetes-validations".to_owned(), rule);

@@ -14,6 +14,7 @@ mod transports;
 mod service;
 mod security;
 mod clients;
+mod network_policy;
 mod peers;
 mod address;
 mod limits;
@@ -23,15 +24,17 @@ mod logging;
 mod duration;
 mod size;
 mod quantity;
+mod trust;
 mod status;
 mod crd;
 
-pub use clients::{Client, Sidecar};
+pub use clients::{Application, Client, Permissions, Sidecar};
 pub use crd::{CrdError, crd, crd_json, crd_yaml};
 pub use duration::{Duration, DurationError};
 pub use gossip::{Dedupe, Gossip};
 pub use limits::{Limits, Timeouts};
 pub use logging::{LogFormat, LogLevel, Logging};
+pub use network_policy::{NetworkPeer, NetworkPolicy};
 pub use peers::{MAX_PEERS, PeerTransport, Peers, StaticPeer};
 pub use pod::{Image, PodMetadata, PodOverrides, PullPolicy, QUANTITY_PATTERN, Resources, SecretName};
 pub(crate) use quantity::{equal as equal_quantities, units as quantity_units};
@@ -41,10 +44,11 @@ pub use service::{ClientService, ServiceType};
 pub use size::Size;
 pub use spec::{OverlayNode, OverlayNodeSpec, Profile};
 pub use status::{
-    Effective, EffectiveLimits, OverlayNodeStatus, Release, SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase,
-    Versions,
+    ApplicationStatus, Effective, EffectiveLimits, OverlayNodeStatus, Release, SidecarStatus, TlsSource, TlsStatus,
+    Upgrade, UpgradePhase, Versions,
 };
 pub use transports::{Quic, Tcp, Tor, TorTimeouts, Transports};
+pub use trust::{KeyStatus, RotationPhase, TrustStatus};
 
 /// The API group.
 pub const GROUP: &str = "overlay.rustyonions.io";

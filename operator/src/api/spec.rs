@@ -11,6 +11,7 @@ use super::clients::Sidecar;
 use super::gossip::Gossip;
 use super::limits::Limits;
 use super::logging::Logging;
+use super::network_policy::NetworkPolicy;
 use super::peers::Peers;
 use super::pod::{self, Image, PodMetadata, PodOverrides, Resources, SecretName};
 use super::readiness::{Drain, Readiness};
@@ -141,6 +142,11 @@ pub struct OverlayNodeSpec {
     /// status.sidecar counts these pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sidecar: Option<Sidecar>,
+    /// If set, even to {}, a NetworkPolicy lets only these connect to the daemons: each other, the operator, Prometheus,
+    /// pods with the sidecar, and clients in pods that have the label overlay.rustyonions.io/client with the
+    /// OverlayNode's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_policy: Option<NetworkPolicy>,
     /// How the daemons connect to each other, and to daemons outside this OverlayNode.
     #[serde(default)]
     pub peers: Peers,
@@ -247,6 +253,7 @@ impl Default for OverlayNodeSpec {
             tls: Tls::default(),
             auth: Auth::default(),
             sidecar: None,
+            network_policy: None,
             peers: Peers::default(),
             limits: Limits::default(),
             gossip: Gossip::default(),

@@ -6,6 +6,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use super::security::KeyExchange;
+use super::trust::TrustStatus;
 
 /// The observed state of an OverlayNode.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -53,6 +54,12 @@ pub struct OverlayNodeStatus {
     /// Where the daemons' certificates come from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
+    /// The keys of the installation that the mesh's credentials were last written for, and how far their rotation is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trust: Option<TrustStatus>,
+    /// The Secrets of applications in other namespaces, as NAMESPACE/NAME.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub exported_secrets: Vec<String>,
     /// The sidecar of applications, with spec.sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sidecar: Option<SidecarStatus>,
@@ -215,7 +222,7 @@ pub struct SidecarStatus {
     /// The sidecar, which becomes the first of the pod's init containers.
     #[schemars(schema_with = "kubernetes_object")]
     pub container: Container,
-    /// Added to the pod's volumes.
+    /// Added to the volumes of a pod that belongs to none of the applications. If empty, it gets no sidecar.
     #[schemars(schema_with = "kubernetes_objects")]
     pub volumes: Vec<Volume>,
     /// Added to the pod's imagePullSecrets.
@@ -228,6 +235,24 @@ pub struct SidecarStatus {
     /// Added to the volumeMounts of every other container.
     #[schemars(schema_with = "kubernetes_objects")]
     pub volume_mounts: Vec<VolumeMount>,
+    /// The entries of spec.sidecar.applications.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub applications: Vec<ApplicationStatus>,
+}
+
+/// An application, and how its sidecar differs from that of others.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ApplicationStatus {
+    /// Its name in messages and metrics.
+    pub name: String,
+    /// Running pods with the latest version of its sidecar.
+    pub pods: i32,
+    /// Identifies that version.
+    pub hash: String,
+    /// Added to the volumes of its pods.
+    #[schemars(schema_with = "kubernetes_objects")]
+    pub volumes: Vec<Volume>,
 }
 
 /// An object of Kubernetes that the operator writes, so that its schema need not be repeated.

@@ -1,12 +1,13 @@
 //! The clients of a mesh in other pods, and the Secrets with their credentials.
 
 use k8s_openapi::api::core::v1::Secret;
+use overlay_core::config;
 use overlay_core::identity::{NameError, SpiffeId};
 
 use super::inputs::Credentials;
 use super::objects::secret;
 use super::{layout, names};
-use crate::api::OverlayNode;
+use crate::api::{Application, OverlayNode, Permissions};
 use crate::trust::Client;
 
 /// A client, and the name of its Secret.
@@ -31,44 +32,143 @@ pub struct ClientCredentials {
     pub token: Vec<u8>,
 }
 
-/// The clients that the spec describes. `identity` is the OverlayNode's.
+/// Pods whose sidecars have the same credentials.
+#[derive(Clone, Copy, Debug)]
+pub struct SidecarUser<'a> {
+    /// Their mesh.
+    pub node: &'a OverlayNode,
+    /// Their entry. None for the pods that have none.
+    pub application: Option<&'a Application>,
+    permissions: &'a Permissions,
+}
+
+impl<'a> SidecarUser<'a> {
+    /// The namespace of the pods, and of their Secret.
+    #[must_use]
+    pub fn namespace(self) -> &'a str {
+        self.application.and_then(|entry| entry.namespace.as_deref()).unwrap_or(names::namespace(self.node))
+    }
+
+    /// The name of the application.
+    #[must_use]
+    pub fn name(self) -> Option<String> {
+        Some(names::application(names::namespace(self.node), self.namespace(), &self.application?.service_account))
+    }
+
+    /// The name of the Secret. Its dot keeps it apart from those of every other mesh.
+    #[must_use]
+    pub fn secret(self) -> String {
+        match self.application {
+            Some(entry) => {
+                format!("{}-sidecar.{}", names::reference(self.node, self.namespace()), entry.service_account)
+            }
+            None => names::sidecar_secret(self.node),
+        }
+    }
+
+    /// The sidecars as a client of the mesh with the identity `mesh`.
+    ///
+    /// # Errors
+    /// As [`names::client_identity`].
+    pub fn client(self, mesh: &SpiffeId) -> Result<MeshClient<'a>, NameError> {
+        // Names of clients and namespaces have no dots, so this is unambiguous.
+        let suffix = self.application.map(|entry| format!(".{}.{}", self.namespace(), entry.service_account));
+        let id = names::client_identity(mesh, &format!("{}{}", names::SIDECAR_CLIENT, suffix.unwrap_or_default()))?;
+        Ok(MeshClient { secret: self.secret(), client: Client { id, permissions: self.permissions } })
+    }
+}
+
+/// Everybody who gets a sidecar: the pods without an entry if they may do anything, then the applications.
+pub fn sidecar_users(node: &OverlayNode) -> impl Iterator<Item = SidecarUser<'_>> {
+    let mut users = Vec::new();
+    if let Some(sidecar) = &node.spec.sidecar {
+        let others = SidecarUser { node, application: None, permissions: &sidecar.permissions };
+        users.extend((!sidecar.permissions.is_empty()).then_some(others));
+        for entry in &sidecar.applications {
+            users.push(SidecarUser { node, application: Some(entry), permissions: &entry.permissions });
+        }
+    }
+    users.into_iter()
+}
+
+/// What is wrong with `spec.sidecar.applications`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("spec.sidecar.applications: {0}")]
+pub struct InvalidApplications(String);
+
+/// The applications, for the daemons' configuration. `identity` is the OverlayNode's.
+///
+/// # Errors
+/// One is listed twice, or they reserve more than a daemon has.
+pub fn applications(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<config::Application>, InvalidApplications> {
+    let mut list: Vec<config::Application> = Vec::new();
+    for (user, name) in sidecar_users(node).filter_map(|user| Some((user, user.name()?))) {
+        let invalid = |problem: &dyn std::fmt::Display| InvalidApplications(format!("{name} {problem}"));
+        if list.iter().any(|other| other.name.as_str() == name) {
+            return Err(invalid(&"is listed twice: join its entries"));
+        }
+        list.push(config::Application {
+            name: name.parse().map_err(|error| invalid(&error))?,
+            identity: user.client(identity).map_err(|error| invalid(&error))?.client.id,
+            rps: user.application.and_then(|entry| entry.requests_per_second),
+        });
+    }
+    let reserved = list.iter().filter_map(|application| application.rps).fold(0, u32::saturating_add);
+    let total = node.spec.limits.requests_per_second;
+    if reserved >= total {
+        return Err(InvalidApplications(format!(
+            "their requestsPerSecond add up to {reserved}, must be less than spec.limits.requestsPerSecond ({total})"
+        )));
+    }
+    Ok(list)
+}
+
+/// The clients whose Secrets are in the namespace of the OverlayNode. `identity` is the OverlayNode's.
 ///
 /// # Errors
 /// As [`names::client_identity`].
 pub fn clients<'a>(node: &'a OverlayNode, identity: &SpiffeId) -> Result<Vec<MeshClient<'a>>, NameError> {
-    let sidecar = node.spec.sidecar.iter().map(|sidecar| {
-        let id = names::client_identity(identity, names::SIDECAR_CLIENT)?;
-        let client = Client { id, publish: &sidecar.publish, subscribe: &sidecar.subscribe };
-        Ok(MeshClient { secret: names::sidecar_secret(node), client })
-    });
+    let sidecars = sidecar_users(node).filter(|user| user.namespace() == names::namespace(node));
     let clients = node.spec.auth.clients.iter().map(|client| {
         let id = names::client_identity(identity, &client.name)?;
         let secret = names::client_secret(node, &client.name);
-        Ok(MeshClient { secret, client: Client { id, publish: &client.publish, subscribe: &client.subscribe } })
+        Ok(MeshClient { secret, client: Client { id, permissions: &client.permissions } })
     });
-    sidecar.chain(clients).collect()
+    sidecars.map(|user| user.client(identity)).chain(clients).collect()
 }
 
-/// The identities that the daemons let in: those of [`clients`], and `…/client/NAME` for each entry of `auth.clients`.
-/// Certificates that people sign themselves have that one.
+/// The names of the Secrets of [`clients`].
+#[must_use]
+pub fn client_secret_names(node: &OverlayNode) -> Vec<String> {
+    let sidecars = sidecar_users(node).filter(|user| user.namespace() == names::namespace(node));
+    let clients = node.spec.auth.clients.iter().map(|client| names::client_secret(node, &client.name));
+    sidecars.map(SidecarUser::secret).chain(clients).collect()
+}
+
+/// The identities that the daemons let in: those of sidecars and clients, and `…/client/NAME` for each entry of
+/// `auth.clients`. Certificates that people sign themselves have that one.
 ///
 /// # Errors
 /// As [`names::client_identity`].
 pub fn accepted_clients(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<SpiffeId>, NameError> {
-    let issued = clients(node, identity)?.into_iter().map(|client| Ok(client.client.id));
+    let sidecars = sidecar_users(node).map(|user| Ok(user.client(identity)?.client.id));
+    let issued = node.spec.auth.clients.iter().map(|client| names::client_identity(identity, &client.name));
     let own = node.spec.auth.clients.iter().map(|client| names::namespace_client_identity(identity, &client.name));
-    issued.chain(own).collect()
+    sidecars.chain(issued).chain(own).collect()
+}
+
+/// The Secret of a client that trusts the certificates in `ca`.
+#[must_use]
+pub fn client_secret(node: &OverlayNode, client: &ClientCredentials, ca: &[u8]) -> Secret {
+    let data = [
+        (layout::TLS_CERTIFICATE, &client.certificate),
+        (layout::TLS_KEY, &client.key),
+        (layout::TLS_CA, &ca.to_vec()),
+        (layout::SOCKET_TOKEN, &client.token),
+    ];
+    secret(node, client.secret.clone(), "kubernetes.io/tls", data)
 }
 
 pub(super) fn client_secrets(node: &OverlayNode, credentials: &Credentials) -> Vec<Secret> {
-    let build = |client: &ClientCredentials| {
-        let data = [
-            (layout::TLS_CERTIFICATE, &client.certificate),
-            (layout::TLS_KEY, &client.key),
-            (layout::TLS_CA, &credentials.ca),
-            (layout::SOCKET_TOKEN, &client.token),
-        ];
-        secret(node, client.secret.clone(), "kubernetes.io/tls", data)
-    };
-    credentials.clients.iter().map(build).collect()
+    credentials.clients.iter().map(|client| client_secret(node, client, &credentials.ca)).collect()
 }

@@ -23,6 +23,8 @@ pub struct Inputs<'a> {
     pub source: TlsSource,
     /// Whether the cluster assigns the pods' user and groups, as OpenShift does. It rejects other ones.
     pub cluster_assigns_user: bool,
+    /// The namespace of the operator's pods.
+    pub operator_namespace: &'a str,
     /// Certificates, keys and tokens.
     pub credentials: &'a Credentials,
 }
@@ -32,7 +34,7 @@ pub struct Inputs<'a> {
 pub struct Credentials {
     /// What to do with the Secret NAME-tls.
     pub tls_secret: TlsSecret,
-    /// The installation's CA certificate, PEM.
+    /// The certificates of the trusted CAs, PEM.
     pub ca: Vec<u8>,
     /// The JSON Web Key Set that verifies tokens.
     pub token_keys: Vec<u8>,

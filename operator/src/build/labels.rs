@@ -12,6 +12,8 @@ use crate::api::OverlayNode;
 pub const NAME: &str = "overlay.rustyonions.io/name";
 /// Label of an application's pod: the OverlayNode whose sidecar it gets.
 pub const SIDECAR: &str = "overlay.rustyonions.io/sidecar";
+/// Label of a client's pod: the OverlayNode whose NetworkPolicy admits it.
+pub const CLIENT: &str = "overlay.rustyonions.io/client";
 /// Annotation of an application's pod: the `hash` in `status.sidecar` when it got its sidecar, or why it got none.
 pub const SIDECAR_STATUS: &str = "overlay.rustyonions.io/sidecar-status";
 /// The value of [`SIDECAR_STATUS`] for pods that share the network of their node: everything there could use the
@@ -20,6 +22,8 @@ pub const NO_SIDECAR_ON_HOST_NETWORK: &str = "none, because the pod uses hostNet
 /// Annotation of the ConfigMap: the names of the Secrets that the OverlayNode's clients have. It tells which ones to
 /// delete, since the operator may not list Secrets.
 pub const CLIENT_SECRETS: &str = "overlay.rustyonions.io/client-secrets";
+/// Annotation of the ConfigMap: the name of the OverlayNode's NetworkPolicy, for the same purpose.
+pub const NETWORK_POLICY: &str = "overlay.rustyonions.io/network-policy";
 /// Kubernetes' standard label for the program that manages an object.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The value of [`MANAGED_BY`], and the field manager for server-side apply.

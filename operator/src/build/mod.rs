@@ -15,9 +15,13 @@ mod image;
 mod overrides;
 mod stateful_set;
 mod sidecar;
+mod network_policy;
 mod objects;
 
-pub use clients::{ClientCredentials, MeshClient, accepted_clients, clients};
+pub use clients::{
+    ClientCredentials, InvalidApplications, MeshClient, SidecarUser, accepted_clients, applications, client_secret,
+    client_secret_names, clients, sidecar_users,
+};
 pub use config::{daemon_config, effective, min_peers, peers_config};
 pub use image::{image, pull_policy};
 pub use inputs::{Credentials, Inputs, TlsSecret};

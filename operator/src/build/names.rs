@@ -13,6 +13,8 @@ pub const DEFAULT_TRUST_DOMAIN: &str = "overlay.local";
 pub const CA_SECRET: &str = "overlay-ca";
 /// The Secret with the key that signs tokens, in the operator's namespace.
 pub const TOKEN_ROOT_SECRET: &str = "overlay-token-root";
+/// The Secret with the keys that sign now and the state of their rotation, in the operator's namespace.
+pub const TRUST_SECRET: &str = "overlay-trust";
 /// The signer name in PodCertificateRequests. The operator is this signer.
 pub const SIGNER: &str = "overlay.rustyonions.io/mesh";
 /// The name of the daemon's container.
@@ -133,11 +135,22 @@ pub fn client_secret(node: &OverlayNode, client: &str) -> String {
     format!("{}-client-{client}", name(node))
 }
 
-/// The Secrets of the sidecars and of all clients.
+/// What labels in the namespace `from` call the OverlayNode: NAME, or NAME.NAMESPACE as in DNS.
 #[must_use]
-pub fn client_secrets(node: &OverlayNode) -> Vec<String> {
-    let clients = node.spec.auth.clients.iter().map(|client| client_secret(node, &client.name));
-    node.spec.sidecar.iter().map(|_| sidecar_secret(node)).chain(clients).collect()
+pub fn reference(node: &OverlayNode, from: &str) -> String {
+    if from == namespace(node) { name(node).to_owned() } else { format!("{}.{}", name(node), namespace(node)) }
+}
+
+/// Name and namespace of the OverlayNode that a [`reference()`] in the namespace `from` stands for.
+#[must_use]
+pub fn resolve<'a>(reference: &'a str, from: &'a str) -> (&'a str, &'a str) {
+    reference.split_once('.').unwrap_or((reference, from))
+}
+
+/// The name of the application whose pods run in `namespace` as `account`, for a mesh in `mesh_namespace`.
+#[must_use]
+pub fn application(mesh_namespace: &str, namespace: &str, account: &str) -> String {
+    if namespace == mesh_namespace { account.to_owned() } else { format!("{namespace}/{account}") }
 }
 
 /// The address of the ready daemons, for clients.

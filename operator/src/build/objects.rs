@@ -8,6 +8,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     ConfigMap, PodTemplateSpec, Secret, Service, ServiceAccount, ServicePort, ServiceSpec,
 };
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -16,6 +17,7 @@ use overlay_core::config::{DaemonConfig, NEWER_FILE_SUFFIX};
 use super::clients::client_secrets;
 use super::inputs::{Credentials, Inputs, TlsSecret};
 use super::labels::{self, metadata};
+use super::network_policy::network_policy;
 use super::overrides::OverrideError;
 use super::{layout, names, stateful_set};
 use crate::api::{OverlayNode, PullPolicy, TlsSource};
@@ -41,6 +43,8 @@ pub struct Objects {
     pub client: Service,
     /// NAME: lets a node drain evict one pod at a time.
     pub disruption_budget: PodDisruptionBudget,
+    /// NAME: who may connect to the pods, if the spec asks for it.
+    pub network_policy: Option<NetworkPolicy>,
     /// NAME: the pods.
     pub stateful_set: StatefulSet,
 }
@@ -87,6 +91,7 @@ pub fn objects(inputs: &Inputs<'_>) -> Result<Objects, BuildError> {
         peers: service(inputs, names::peers_service(node), true),
         client: client_service(inputs),
         disruption_budget: disruption_budget(node),
+        network_policy: network_policy(inputs),
         stateful_set: stateful_set::stateful_set(inputs, &restart_hash)?,
     })
 }
@@ -117,6 +122,7 @@ pub fn pod_template(
         config,
         earlier_config: config,
         peers: &[],
+        operator_namespace: "",
         image,
         pull_policy,
         source,
@@ -193,6 +199,10 @@ fn config_map(inputs: &Inputs<'_>) -> Result<ConfigMap, BuildError> {
     let clients: Vec<&str> = inputs.credentials.clients.iter().map(|client| client.secret.as_str()).collect();
     if !clients.is_empty() {
         metadata.annotations = Some([(labels::CLIENT_SECRETS.to_owned(), clients.join(","))].into());
+    }
+    if inputs.node.spec.network_policy.is_some() {
+        let annotations = metadata.annotations.get_or_insert_default();
+        annotations.insert(labels::NETWORK_POLICY.to_owned(), names::name(inputs.node).to_owned());
     }
     Ok(ConfigMap { metadata, data: Some(data), ..Default::default() })
 }

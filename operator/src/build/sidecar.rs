@@ -11,9 +11,10 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use overlay_core::identity::SpiffeId;
 
+use super::clients::{SidecarUser, sidecar_users};
 use super::stateful_set::{UID, mount, security_context};
 use super::{layout, names};
-use crate::api::{KeyExchange, OverlayNode, PullPolicy, Resources, Sidecar, SidecarStatus};
+use crate::api::{ApplicationStatus, KeyExchange, OverlayNode, PullPolicy, Resources, Sidecar, SidecarStatus};
 
 /// The name by which the chart's PodMonitor finds the port.
 const METRICS_PORT: &str = "overlay-metrics";
@@ -46,7 +47,8 @@ pub fn sidecar(
     let variable = |name: &str, value: String| EnvVar { name: name.to_owned(), value: Some(value), value_from: None };
     let pull_secrets = node.spec.image_pull_secrets.iter().map(|s| LocalObjectReference { name: s.name.clone() });
     let tls = [layout::TLS_CERTIFICATE, layout::TLS_KEY, layout::TLS_CA];
-    let mut status = SidecarStatus {
+    let volumes = |user| vec![volume(user, TLS_VOLUME, &tls), volume(user, TOKEN_VOLUME, &[layout::SOCKET_TOKEN])];
+    let status = SidecarStatus {
         pods: 0,
         outdated_pods: 0,
         missing_pods: 0,
@@ -63,7 +65,8 @@ pub fn sidecar(
             }),
             ..container(node, sidecar, identity, listen)
         },
-        volumes: vec![volume(node, TLS_VOLUME, &tls), volume(node, TOKEN_VOLUME, &[layout::SOCKET_TOKEN])],
+        volumes: sidecar_users(node).find(|user| user.application.is_none()).map(volumes).unwrap_or_default(),
+        applications: Vec::new(),
         image_pull_secrets: pull_secrets.collect(),
         env: vec![
             variable("OVERLAY_URL", format!("http://{listen}")),
@@ -71,10 +74,16 @@ pub fn sidecar(
         ],
         volume_mounts: vec![mount(TOKEN_VOLUME, TOKEN_PATH, true)],
     };
-    let mut hash = blake3::hash(&serde_json::to_vec(&status)?).to_hex().to_string();
-    hash.truncate(16);
-    status.hash = hash;
-    Ok(status)
+    let mut applications = Vec::new();
+    for (user, name) in sidecar_users(node).filter_map(|user| Some((user, user.name()?))) {
+        let own = SidecarStatus { volumes: volumes(user), ..status.clone() };
+        applications.push(ApplicationStatus { hash: hash(&(&name, &own))?, name, pods: 0, volumes: own.volumes });
+    }
+    Ok(SidecarStatus { hash: hash(&status)?, applications, ..status })
+}
+
+fn hash(value: &impl serde::Serialize) -> Result<String, serde_json::Error> {
+    Ok(blake3::hash(&serde_json::to_vec(value)?).to_hex()[..16].to_owned())
 }
 
 /// The arguments of `overlay-daemon` for a sidecar whose certificate and key are in `directory`.
@@ -154,16 +163,17 @@ fn resources(sidecar: &Sidecar) -> Resources {
     resources
 }
 
-/// A volume with some files of the Secret NAME-sidecar. The pod starts without them too: the sidecar waits.
-fn volume(node: &OverlayNode, name: &str, files: &[&str]) -> Volume {
+/// A volume with some files of a Secret. The pod starts without them too, and the sidecar waits. Only in another
+/// namespace does the pod wait: there the Secret is written for the first one.
+fn volume(user: SidecarUser<'_>, name: &str, files: &[&str]) -> Volume {
     let item = |file: &&str| KeyToPath { key: (*file).to_owned(), path: (*file).to_owned(), mode: None };
     Volume {
         name: name.to_owned(),
         secret: Some(SecretVolumeSource {
-            secret_name: Some(names::sidecar_secret(node)),
+            secret_name: Some(user.secret()),
             default_mode: Some(FILE_MODE),
             items: Some(files.iter().map(item).collect()),
-            optional: Some(true),
+            optional: Some(user.namespace() == names::namespace(user.node)),
         }),
         ..Default::default()
     }
@@ -222,6 +232,7 @@ mod tests {
         let hash = |spec| build(spec).hash;
         let first = hash(json!({ "publish": ["a"] }));
         assert_eq!(first, hash(json!({ "publish": ["b"], "subscribe": ["c"] })), "tokens are renewed in running pods");
+        assert_eq!(first, hash(json!({ "publish": ["a"], "applications": [{ "serviceAccount": "b" }] })));
         assert_ne!(first, hash(json!({ "publish": ["a"], "port": 9581 })));
     }
 }

@@ -1,7 +1,7 @@
 //! Settings that are probably mistakes. They are no errors, because released versions accept them.
 
 use super::config::effective;
-use crate::api::{OverlayNode, equal_quantities, quantity_units};
+use crate::api::{OverlayNode, ServiceType, equal_quantities, quantity_units};
 
 const MIB: u64 = 1 << 20;
 /// Memory that a daemon needs beside its budget: for its program, its stacks and its allocator.
@@ -12,7 +12,16 @@ const OVERHEAD_BYTES: u64 = 32 * MIB;
 pub fn warnings(node: &OverlayNode) -> Vec<String> {
     let max_hops =
         node.spec.gossip.max_hops.map(|_| "spec.gossip.maxHops has no effect any more: remove it".to_owned());
-    max_hops.into_iter().chain(memory(node)).collect()
+    max_hops.into_iter().chain(memory(node)).chain(shut_out(node)).collect()
+}
+
+/// The spec opens a way into the mesh that its NetworkPolicy closes.
+fn shut_out(OverlayNode { spec, .. }: &OverlayNode) -> Option<String> {
+    spec.network_policy.as_ref().filter(|policy| policy.clients.is_empty())?;
+    let is_exposed = spec.service.as_ref().is_some_and(|service| service.type_ != ServiceType::ClusterIP);
+    let ways = [(is_exposed, "spec.service.type"), (spec.transports.tor.port.is_some(), "spec.transports.tor.port")];
+    let (_, field) = ways.into_iter().find(|(is_open, _)| *is_open)?;
+    Some(format!("the NetworkPolicy admits nobody who comes through {field}: list them in spec.networkPolicy.clients"))
 }
 
 fn memory(node: &OverlayNode) -> Option<String> {

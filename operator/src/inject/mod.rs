@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use self::pod::Outcome;
 use crate::api::{OverlayNode, SidecarStatus};
-use crate::build::labels;
+use crate::build::{labels, names};
 use crate::{cluster, manifest};
 
 /// How often a mesh that starts is asked for its sidecar, once a second.
@@ -60,6 +60,8 @@ enum InjectError {
         "OverlayNode {mesh} in namespace {namespace} has no status.sidecar: set spec.sidecar, and look at `kubectl get overlaynode` for why no daemon is ready"
     )]
     NoSidecar { namespace: String, mesh: String },
+    #[error("OverlayNode {mesh} does not list ServiceAccount {application}: add it to spec.sidecar.applications")]
+    NotListed { mesh: String, application: String },
     #[error("cannot write a manifest: {0}")]
     Json(#[from] serde_json::Error),
     #[error("cannot write a manifest: {0}")]
@@ -103,12 +105,17 @@ async fn inject_all(
     let mut sidecars: BTreeMap<(String, String), SidecarStatus> = BTreeMap::new();
     for (namespace, pod) in pods {
         let namespace = namespace.unwrap_or_else(|| default_namespace.to_owned());
-        let key = (namespace, pod::mesh(pod).unwrap_or_default().to_owned());
+        let (mesh, mesh_namespace) = names::resolve(pod::mesh(pod).unwrap_or_default(), &namespace);
+        let application = names::application(mesh_namespace, &namespace, pod::service_account(pod));
+        let key = (mesh_namespace.to_owned(), mesh.to_owned());
         if !sidecars.contains_key(&key) {
             sidecars.insert(key.clone(), sidecar(client, &key.0, &key.1).await?);
         }
         let Some(sidecar) = sidecars.get(&key) else { continue };
-        if pod::inject(pod, sidecar)? == Outcome::HostNetwork {
+        let Some(sidecar) = pod::sidecar_of(sidecar, &application, key.0 == namespace) else {
+            return Err(InjectError::NotListed { mesh: key.1, application });
+        };
+        if pod::inject(pod, &sidecar)? == Outcome::HostNetwork {
             print_line(format_args!(
                 "note: a pod for OverlayNode {} gets no sidecar, because it uses hostNetwork",
                 key.1

@@ -40,6 +40,20 @@ pub(super) fn mesh(pod: &Value) -> Option<&str> {
     pod["metadata"]["labels"][labels::SIDECAR].as_str()
 }
 
+/// The ServiceAccount that the pod runs as.
+pub(super) fn service_account(pod: &Value) -> &str {
+    let named = |field| pod["spec"][field].as_str().filter(|name| !name.is_empty());
+    named("serviceAccountName").or_else(|| named("serviceAccount")).unwrap_or("default")
+}
+
+/// The sidecar of the application `name`, or else the one that the mesh's own namespace shares, if any.
+pub(super) fn sidecar_of(sidecar: &SidecarStatus, name: &str, is_beside_mesh: bool) -> Option<SidecarStatus> {
+    match sidecar.applications.iter().find(|application| application.name == name) {
+        Some(own) => Some(SidecarStatus { hash: own.hash.clone(), volumes: own.volumes.clone(), ..sidecar.clone() }),
+        None => (is_beside_mesh && !sidecar.volumes.is_empty()).then(|| sidecar.clone()),
+    }
+}
+
 /// Adds the sidecar to `pod`, or replaces an older one.
 ///
 /// # Errors

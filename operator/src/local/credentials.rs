@@ -76,7 +76,7 @@ impl Tokens {
 }
 
 fn sidecar_token(root: &TokenRoot, sidecar: &Sidecar, now: SystemTime) -> Result<Zeroizing<String>, TrustError> {
-    let client = Client { id: sidecar.identity.clone(), publish: &sidecar.publish, subscribe: &sidecar.subscribe };
+    let client = Client { id: sidecar.identity.clone(), permissions: &sidecar.permissions };
     ClientToken::mint(root, &sidecar.mesh, &sidecar.tenants, &client, now).map(|token| token.token)
 }
 

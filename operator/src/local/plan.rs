@@ -5,11 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
+use overlay_core::identity::{SpiffeId, TenantId};
 
 use super::runtime_dir::daemon_dir;
-use crate::api::OverlayNode;
-use crate::build::{self, Layout, SOCKET_TOKEN, names};
+use crate::api::{OverlayNode, Permissions};
+use crate::build::{self, InvalidApplications, Layout, SOCKET_TOKEN, SidecarUser, names};
+use crate::trust::Client;
 
 /// The longest path of a Unix socket in bytes. See unix(7).
 const MAX_SOCKET_PATH: usize = 107;
@@ -28,6 +29,8 @@ pub(super) enum PlanError {
     SocketPath { node: String, path: String },
     #[error("--trust-domain {trust_domain}: must be lowercase letters, digits, '-', '_' and '.'")]
     TrustDomain { trust_domain: String },
+    #[error("OverlayNode {node}: {error}")]
+    Applications { node: String, error: InvalidApplications },
     #[error("nothing to run: spec.replicas is 0 in every OverlayNode")]
     Nothing,
     #[error("{needed} ports are needed, but only {given} are free")]
@@ -46,8 +49,7 @@ pub(super) struct Sidecar {
     /// The identity of the daemons, which accept its token.
     pub(super) mesh: SpiffeId,
     pub(super) tenants: Vec<TenantId>,
-    pub(super) publish: Vec<TopicFilter>,
-    pub(super) subscribe: Vec<TopicFilter>,
+    pub(super) permissions: Permissions,
     pub(super) directory: PathBuf,
     /// The token for applications.
     pub(super) token: PathBuf,
@@ -83,12 +85,12 @@ pub(super) struct Daemon {
 
 /// The ports that the daemons and sidecars of all `nodes` need.
 pub(super) fn port_count(nodes: &[OverlayNode]) -> usize {
-    count(nodes) * PORTS_PER_DAEMON + nodes.iter().filter(|node| has_sidecar(node)).count()
+    count(nodes) * PORTS_PER_DAEMON + nodes.iter().flat_map(sidecar_users).count()
 }
 
 /// A sidecar needs a daemon.
-fn has_sidecar(node: &OverlayNode) -> bool {
-    node.spec.sidecar.is_some() && names::replicas(node) > 0
+fn sidecar_users(node: &OverlayNode) -> impl Iterator<Item = SidecarUser<'_>> {
+    build::sidecar_users(node).filter(|user| names::replicas(user.node) > 0)
 }
 
 /// The number of daemons of all `nodes`.
@@ -124,7 +126,7 @@ pub(super) fn plan(
     Ok(daemons)
 }
 
-/// Plans a sidecar for each OverlayNode with `spec.sidecar`. They get the last of `ports`.
+/// Plans a sidecar for each application, and one for all others. They get the last of `ports`.
 pub(super) fn sidecars(
     nodes: &[OverlayNode],
     daemons: &[Daemon],
@@ -133,15 +135,16 @@ pub(super) fn sidecars(
 ) -> Result<Vec<Sidecar>, PlanError> {
     let mut ports = ports.iter().rev();
     let mut sidecars = Vec::new();
-    for (index, node) in nodes.iter().enumerate().filter(|(_, node)| has_sidecar(node)) {
+    let users = nodes.iter().enumerate().flat_map(|(index, node)| sidecar_users(node).map(move |user| (index, user)));
+    for (index, user @ SidecarUser { node, .. }) in users {
         let mut replicas = daemons.iter().filter(|daemon| daemon.node == index).peekable();
-        let (Some(spec), Some(first), Some(port)) = (&node.spec.sidecar, replicas.peek(), ports.next()) else {
+        let (Some(first), Some(port)) = (replicas.peek(), ports.next()) else {
             continue;
         };
-        let (namespace, mesh) = (names::namespace(node), first.identity.clone());
-        let name = names::sidecar_secret(node);
+        let (namespace, mesh) = (user.namespace(), first.identity.clone());
+        let name = user.secret();
         let directory = daemon_dir(root, namespace, &name);
-        let identity = sidecar_identity(&mesh)?;
+        let Client { id: identity, permissions } = sidecar_client(user, &mesh)?;
         let addresses: Vec<String> = replicas.map(|daemon| daemon.address.to_string()).collect();
         let listen = loopback(*port);
         sidecars.push(Sidecar {
@@ -151,8 +154,7 @@ pub(super) fn sidecars(
             identity,
             mesh,
             tenants: node.spec.auth.tenants.clone(),
-            publish: spec.publish.clone(),
-            subscribe: spec.subscribe.clone(),
+            permissions: permissions.clone(),
             token: directory.join(SOCKET_TOKEN),
             directory,
             listen,
@@ -161,10 +163,8 @@ pub(super) fn sidecars(
     Ok(sidecars)
 }
 
-/// The identity of a mesh's sidecar.
-fn sidecar_identity(mesh: &SpiffeId) -> Result<SpiffeId, PlanError> {
-    names::client_identity(mesh, names::SIDECAR_CLIENT)
-        .map_err(|_| PlanError::TrustDomain { trust_domain: mesh.to_string() })
+fn sidecar_client<'a>(user: SidecarUser<'a>, mesh: &SpiffeId) -> Result<Client<'a>, PlanError> {
+    user.client(mesh).map(|client| client.client).map_err(|_| PlanError::TrustDomain { trust_domain: mesh.to_string() })
 }
 
 fn loopback(port: u16) -> SocketAddr {
@@ -190,8 +190,10 @@ fn plan_daemon(
         return Err(PlanError::SocketPath { node: node_name(), path: layout.socket.display().to_string() });
     }
     let mut config = build::daemon_config(node, &layout);
-    let sidecar = node.spec.sidecar.as_ref().map(|_| sidecar_identity(identity)).transpose()?;
-    config.overlay.clients = Some(sidecar.into_iter().collect());
+    let sidecars = sidecar_users(node).map(|user| sidecar_client(user, identity).map(|client| client.id));
+    config.overlay.clients = Some(sidecars.collect::<Result<_, _>>()?);
+    config.applications =
+        build::applications(node, identity).map_err(|error| PlanError::Applications { node: node_name(), error })?;
     // It gives load balancers time to notice, and there are none.
     config.drain.delay_ms = 0;
     let peers = build::peers_config(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
 use kube::runtime::events::EventType;
@@ -14,9 +15,7 @@ use serde_json::{Value, json};
 
 use super::certificate_request::PodCertificateRequest;
 use super::dereference::{ExistingSecrets, PodCounts, Reader, is_controlled_by};
-use super::diff::{
-    Change, DIGEST, DesiredObject, Owner, changed_in_spec, conflict_problem, diff, is_subset, removed_secrets,
-};
+use super::diff::{Change, DIGEST, DesiredObject, Owner, changed_in_spec, conflict_problem, diff, is_subset, removed};
 use super::events::{Events, Notice};
 use super::foreign_fields;
 use super::kind::ObjectKind;
@@ -25,8 +24,8 @@ use super::server::metrics::{Metrics, WriteKind};
 use crate::api::{API_VERSION, KIND, OverlayNode, OverlayNodeStatus};
 use crate::build::{labels, names};
 
-/// Applies the objects that differ from the existing ones, and deletes the Secrets of removed clients. Updates `pods` if it reads a newer
-/// StatefulSet than the cached one.
+/// Applies the objects that differ from the existing ones, and deletes those that the spec no longer has.
+/// Updates `pods` if it reads a newer StatefulSet than the cached one.
 ///
 /// The caches decide whether there may be anything to do. They lag behind the operator's own
 /// writes, so what is written is decided by live objects.
@@ -43,23 +42,25 @@ pub(super) async fn apply_changes(
 ) -> Result<(), Problem> {
     let (namespace, uid) = (names::namespace(node), node.uid().unwrap_or_default());
     let owner = Owner { name: names::name(node), uid: &uid };
-    let cached: Vec<Option<Value>> = desired
-        .iter()
-        .map(|object| match object.kind {
-            ObjectKind::Secret => secrets.get(&object.name).and_then(|secret| serde_json::to_value(secret).ok()),
-            kind => reader.caches.object(kind, namespace, &object.name),
-        })
-        .collect();
+    let failed = |object: &DesiredObject, error| Problem::request_failed(object.kind.as_str(), &object.name, &error);
+    let read = |from_cache: bool| {
+        futures::future::try_join_all(desired.iter().map(move |object| async move {
+            match object.kind {
+                ObjectKind::Secret => Ok(secrets.get(&object.name).map(|secret| json!(secret))),
+                kind if from_cache && kind != ObjectKind::NetworkPolicy => {
+                    Ok(reader.caches.object(kind, namespace, &object.name))
+                }
+                kind => reader.object(kind, namespace, &object.name).await.map_err(|error| failed(object, error)),
+            }
+        }))
+    };
+    let cached = read(true).await?;
     // The counts must be those of the StatefulSet that is compared.
     desired.iter().zip(&cached).for_each(|(object, cached)| count_pods(node, object.kind, cached.as_ref(), pods));
     if diff(desired, &cached, owner).is_ok_and(|changed| changed.is_empty()) {
         return Ok(());
     }
-    let failed = |object: &DesiredObject, error| Problem::request_failed(object.kind.as_str(), &object.name, &error);
-    let live = futures::future::try_join_all(desired.iter().map(|object| async move {
-        reader.object(object.kind, namespace, &object.name).await.map_err(|error| failed(object, error))
-    }))
-    .await?;
+    let live = read(false).await?;
     for (object, live) in desired.iter().zip(&live) {
         count_pods(node, object.kind, live.as_ref(), pods);
     }
@@ -68,9 +69,12 @@ pub(super) async fn apply_changes(
         reader.confirm_spec(node).await?;
     }
     // First, because the names are forgotten with the old ConfigMap.
-    for name in removed_secrets(desired, &live) {
-        let deleted = delete_secret(reader, writer, node, &name).await;
-        deleted.map_err(|error| Problem::request_failed("Secret", &name, &error))?;
+    for name in removed(labels::CLIENT_SECRETS, desired, &live) {
+        delete_owned(writer, node, ObjectKind::Secret, &name, reader.secret(namespace, &name).await).await?;
+    }
+    for name in removed(labels::NETWORK_POLICY, desired, &live) {
+        let policy = reader.get::<NetworkPolicy>(namespace, &name).await;
+        delete_owned(writer, node, ObjectKind::NetworkPolicy, &name, policy).await?;
     }
     for Change { object, reverted_field, edited } in changes {
         if let Some(edited) = edited {
@@ -90,11 +94,20 @@ pub(super) async fn apply_changes(
     Ok(())
 }
 
-/// Deletes the Secret `name` if `node` controls it.
-async fn delete_secret(reader: &Reader, writer: &Writer, node: &OverlayNode, name: &str) -> Result<(), kube::Error> {
-    let secret = reader.get::<Secret>(names::namespace(node), name).await?;
-    match secret.filter(|secret| is_controlled_by(secret, node)) {
-        Some(secret) => writer.delete(&secret, WriteKind::Object(ObjectKind::Secret), "its client was removed").await,
+/// Deletes the object that was `read`, if `node` controls it.
+async fn delete_owned<K>(
+    writer: &Writer,
+    node: &OverlayNode,
+    kind: ObjectKind,
+    name: &str,
+    read: Result<Option<K>, kube::Error>,
+) -> Result<(), Problem>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
+{
+    let failed = |error| Problem::request_failed(kind.as_str(), name, &error);
+    match read.map_err(failed)?.filter(|object| is_controlled_by(object, node)) {
+        Some(object) => writer.delete_unused(kind, &object).await.map_err(failed),
         None => Ok(()),
     }
 }
@@ -127,7 +140,7 @@ impl Writer {
     ///
     /// # Errors
     /// The request fails.
-    async fn apply(&self, namespace: &str, object: &DesiredObject) -> Result<Value, kube::Error> {
+    pub(super) async fn apply(&self, namespace: &str, object: &DesiredObject) -> Result<Value, kube::Error> {
         let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &object.kind.resource());
         self.metrics.count_write(WriteKind::Object(object.kind));
         let stored = api.patch(&object.name, &apply_params(), &Patch::Apply(&object.manifest)).await?;
@@ -236,6 +249,17 @@ impl Writer {
         unless_outdated(self.delete(pod, WriteKind::PodDeletion, "it is outdated").await)
     }
 
+    /// Deletes an object that the spec no longer asks for.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub(super) async fn delete_unused<K>(&self, kind: ObjectKind, object: &K) -> Result<(), kube::Error>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
+    {
+        self.delete(object, WriteKind::Object(kind), "it was removed from the spec").await
+    }
+
     /// Deletes an object. Does nothing if it no longer exists, and fails if another one has its name.
     async fn delete<K>(&self, object: &K, kind: WriteKind, reason: &str) -> Result<(), kube::Error>
     where
@@ -250,6 +274,19 @@ impl Writer {
             Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
             other => other.map(drop),
         }
+    }
+
+    /// Gives `old` the data of `new`. Returns false if it has changed since it was read.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub(super) async fn update_secret(&self, old: &Secret, new: &Secret) -> Result<bool, kube::Error> {
+        let api: Api<Secret> = Api::namespaced(self.client.clone(), &old.namespace().unwrap_or_default());
+        let patch = json!({ "metadata": { "resourceVersion": old.resource_version() }, "data": new.data });
+        self.metrics.count_write(WriteKind::Object(ObjectKind::Secret));
+        let result = api.patch(&old.name_any(), &merge_params(), &Patch::Merge(&patch)).await;
+        let is_written = result.is_ok();
+        unless_outdated(result).map(|()| is_written)
     }
 
     /// Creates a Secret. Returns false if it exists already.

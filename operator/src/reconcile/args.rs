@@ -6,7 +6,7 @@ use std::num::NonZeroUsize;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 
-use crate::api::PullPolicy;
+use crate::api::{Duration, PullPolicy};
 use crate::build::{labels, names};
 
 /// `overlay-operator run`.
@@ -15,6 +15,12 @@ pub struct Args {
     /// The operator's own namespace, which contains the installation's CA and token root
     #[arg(long, env = "POD_NAMESPACE", default_value = "overlay-system")]
     pub namespace: String,
+    /// Manage only these namespaces, separated by commas [default: all]
+    #[arg(long, env = "OVERLAY_WATCH_NAMESPACES", value_delimiter = ',', value_name = "NAMESPACES")]
+    pub watch_namespaces: Vec<String>,
+    /// Time in which a changed Secret reaches every pod. A new CA or token root is trusted for so long before it signs
+    #[arg(long, env = "OVERLAY_TRUST_PROPAGATION", default_value = "5m", value_name = "DURATION")]
+    pub trust_propagation: Duration,
     /// Elect a leader among several operators by a Lease; false if only one runs
     #[arg(
         long, env = "OVERLAY_LEADER_ELECT", default_value_t = true, value_name = "BOOL", num_args = 0..=1,

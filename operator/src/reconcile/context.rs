@@ -13,6 +13,8 @@ use crate::api::PullPolicy;
 
 /// The installation's settings, its clients and its caches.
 pub(super) struct Context {
+    /// The operator's namespace.
+    pub namespace: String,
     /// The installation's trust domain.
     pub trust_domain: String,
     /// The daemon's image, for OverlayNodes without `spec.image`.

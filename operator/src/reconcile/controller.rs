@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::channel::mpsc;
 use futures::{FutureExt, StreamExt};
 use kube::runtime::controller::{self, Action, Controller};
 use kube::runtime::reflector::{ObjectRef, Store};
@@ -22,6 +23,7 @@ use super::events::Events;
 use super::installation::Installation;
 use super::problem::describe;
 use super::rollout::RolloutChecks;
+use super::scope::Scope;
 use super::server::health::Health;
 use super::server::metrics::{Metrics, ReconcileResult};
 use super::signer::Signer;
@@ -52,12 +54,14 @@ pub(super) async fn run(
     health: Arc<Health>,
     stop: CancellationToken,
 ) {
-    let (watches, caches) = watch::start(&client, &health, &metrics);
+    let scope = Scope::new(&args.watch_namespaces);
+    let (watches, caches) = watch::start(&client, &scope, &health, &metrics);
     metrics.observe(caches.nodes.clone());
-    let reader = Reader { client: client.clone(), caches };
+    let reader = Reader { client: client.clone(), scope, caches };
     let events = Arc::new(Events::new(client.clone(), args.pod_name, metrics.clone()));
     let writer = Writer::new(client.clone(), metrics.clone(), events);
-    let installation = Arc::new(Installation::new(reader.clone(), writer.clone(), args.namespace));
+    let (namespace, propagation) = (args.namespace, args.trust_propagation.get());
+    let installation = Arc::new(Installation::new(reader.clone(), writer.clone(), namespace.clone(), propagation));
     let signer = Signer {
         reader: reader.clone(),
         writer: writer.clone(),
@@ -66,6 +70,7 @@ pub(super) async fn run(
         metrics: metrics.clone(),
     };
     let context = Context {
+        namespace,
         trust_domain: args.trust_domain,
         daemon_image: args.daemon_image,
         daemon_pull_policy: args.daemon_image_pull_policy,
@@ -84,6 +89,7 @@ pub(super) async fn run(
 async fn reconcile_all(watches: Watches, context: Context, stop: CancellationToken) {
     let nodes = context.reader.caches.nodes.clone();
     let stopped_early = stopped_before_sync(nodes.clone(), stop.clone());
+    let (installation, (keys_changed, key_changes)) = (context.installation.clone(), mpsc::channel(0));
     let reconciler = Arc::new(Reconciler { context, retries: Backoff::new(LONGEST_RETRY) });
     let controller = Controller::for_stream(watches.nodes, nodes)
         .with_config(controller::Config::default().concurrency(CONCURRENCY).debounce(DEBOUNCE))
@@ -97,6 +103,7 @@ async fn reconcile_all(watches: Watches, context: Context, stop: CancellationTok
             listed.notified().await;
             Some(((), listed))
         }))
+        .reconcile_all_on(key_changes)
         .graceful_shutdown_on(stop.cancelled_owned())
         .run(reconcile, handle_error, reconciler)
         .for_each(|result| async move {
@@ -111,6 +118,7 @@ async fn reconcile_all(watches: Watches, context: Context, stop: CancellationTok
     tokio::select! {
         () = controller => {}
         () = stopped_early => {}
+        never = installation.follow(keys_changed) => match never {},
     }
 }
 
@@ -131,7 +139,8 @@ fn overlay_nodes_of<K: Resource>(object: K) -> Vec<ObjectRef<OverlayNode>> {
     let mut names: Vec<&String> = owners.chain(labels).collect();
     names.dedup();
     let namespace = object.namespace().unwrap_or_default();
-    names.into_iter().map(|name| ObjectRef::new(name).within(&namespace)).collect()
+    let nodes = names.into_iter().map(|reference| names::resolve(reference, &namespace));
+    nodes.map(|(name, namespace)| ObjectRef::new(name).within(namespace)).collect()
 }
 
 /// Reconciles OverlayNodes and schedules retries.

@@ -5,7 +5,7 @@
 //! the tenants change. Everything else is reused byte for byte, so that unchanged Secrets cause no
 //! writes.
 
-mod clients;
+pub(super) mod clients;
 
 use std::time::SystemTime;
 
@@ -16,10 +16,10 @@ use serde_json::Value;
 
 use self::clients::ValidClient;
 use super::dereference::ExistingSecrets;
-use super::installation::InstallationKeys;
 use super::tls_source::CertificateMode;
 use crate::build::{self, Credentials, MeshClient, TlsSecret};
-use crate::trust::{Ca, LEAF_LIFETIME, LeafInfo, TokenPair, TokenRoot, TrustError, Zeroizing, renew_at, token_version};
+use crate::key_secrets::InstallationKeys;
+use crate::trust::{Ca, LEAF_LIFETIME, LeafInfo, TokenPair, TrustError, Zeroizing, renew_at, token_version};
 
 /// Whose credentials they are.
 #[derive(Clone, Copy)]
@@ -62,16 +62,16 @@ pub(super) fn reuse_or_issue(
     subject: Subject<'_>,
     now: SystemTime,
 ) -> Result<ValidCredentials, TrustError> {
-    let reusable = existing.token.as_ref().and_then(|secret| reusable_tokens(secret, &keys.tokens, subject, now));
+    let reusable = existing.token.as_ref().and_then(|secret| reusable_tokens(secret, keys, subject, now));
     // Pods that run may read no other version.
     let version = subject.token_version.or(stored_token_version(existing)).unwrap_or(TOKEN_VERSION);
     let reusable = reusable.filter(|tokens| tokens.pair.version == version);
     let issued_tokens = reusable.is_none();
-    let tokens = reusable.map_or_else(|| Tokens::issue(&keys.tokens, subject, version, now), Ok)?;
+    let tokens = reusable.map_or_else(|| Tokens::issue(keys, subject, version, now), Ok)?;
 
     let (mut certificate, mut issued_certificate) = (None, false);
     if subject.mode == CertificateMode::Shared {
-        let reusable = existing.tls.as_ref().and_then(|secret| reusable_certificate(secret, &keys.ca, subject.id, now));
+        let reusable = existing.tls.as_ref().and_then(|secret| reusable_certificate(secret, keys, subject.id, now));
         issued_certificate = reusable.is_none();
         certificate = Some(reusable.map_or_else(|| Certificate::issue(&keys.ca, subject.id, now), Ok)?);
     }
@@ -100,7 +100,7 @@ pub(super) fn reuse_or_issue(
                 None if has_unused_key => TlsSecret::Cleared,
                 None => TlsSecret::Absent,
             },
-            ca: keys.ca.cert_pem().into(),
+            ca: keys.ca_bundle.clone().into(),
             token_keys: tokens.verification_keys.into(),
             peer_token: tokens.pair.peer().as_bytes().to_vec(),
             peer_token_versions: tokens.pair.peer_versions.each_ref().map(|token| token.as_bytes().to_vec()),
@@ -145,16 +145,21 @@ impl Certificate {
     }
 }
 
-fn reusable_certificate(secret: &Secret, ca: &Ca, id: &SpiffeId, now: SystemTime) -> Option<Certificate> {
+fn reusable_certificate(
+    secret: &Secret,
+    keys: &InstallationKeys,
+    id: &SpiffeId,
+    now: SystemTime,
+) -> Option<Certificate> {
     let certificate = text(secret, build::TLS_CERTIFICATE)?;
     let key = text(secret, build::TLS_KEY)?;
     let info = LeafInfo::parse(certificate).ok()?;
     let renew_at = renew_at(info.not_before, info.not_after);
-    let is_valid = text(secret, build::TLS_CA)? == ca.cert_pem()
+    let is_valid = text(secret, build::TLS_CA)? == keys.ca_bundle
         && info.identity.as_ref() == Some(id)
         && now < renew_at
         && is_key_of(key, certificate)
-        && ca.has_issued(certificate);
+        && keys.ca.has_issued(certificate);
     is_valid.then(|| Certificate {
         certificate: certificate.to_owned(),
         key: key.to_owned().into(),
@@ -177,21 +182,21 @@ struct Tokens {
 }
 
 impl Tokens {
-    fn issue(root: &TokenRoot, subject: Subject<'_>, version: u16, now: SystemTime) -> Result<Self, TrustError> {
-        let pair = TokenPair::mint(root, subject.id, subject.tenants, version, now)?;
-        Ok(Self { pair, verification_keys: root.jwks() })
+    fn issue(keys: &InstallationKeys, subject: Subject<'_>, version: u16, now: SystemTime) -> Result<Self, TrustError> {
+        let pair = TokenPair::mint(&keys.tokens, subject.id, subject.tenants, version, now)?;
+        Ok(Self { pair, verification_keys: keys.token_keys.clone() })
     }
 }
 
-fn reusable_tokens(secret: &Secret, root: &TokenRoot, subject: Subject<'_>, now: SystemTime) -> Option<Tokens> {
+fn reusable_tokens(secret: &Secret, keys: &InstallationKeys, subject: Subject<'_>, now: SystemTime) -> Option<Tokens> {
     let json = |text: &str| serde_json::from_str::<Value>(text).ok();
     let verification_keys = text(secret, build::TOKEN_KEYS)?;
-    if json(verification_keys)? != json(&root.jwks())? {
+    if json(verification_keys)? != json(&keys.token_keys)? {
         return None;
     }
     let (peer, local) = (text(secret, build::PEER_TOKEN)?, text(secret, build::LOCAL_TOKEN)?);
     let [version1, current] = build::PEER_TOKEN_VERSIONS.map(|key| text(secret, key));
-    let pair = TokenPair::parse(root, [version1?, current?], local, subject.id, subject.tenants)?;
+    let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, subject.id, subject.tenants)?;
     (now < pair.renew_at && pair.peer() == peer)
         .then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })
 }

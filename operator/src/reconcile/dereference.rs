@@ -7,7 +7,7 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod, Secret};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::api::{Api, DynamicObject, ListParams};
+use kube::api::{Api, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams};
 use kube::core::{NamespaceResourceScope, Selector, SelectorExt};
 use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
@@ -15,9 +15,10 @@ use serde_json::Value;
 
 use super::kind::ObjectKind;
 use super::problem::{Problem, Reason, truncate};
+use super::scope::Scope;
 use super::watch::Caches;
 use crate::api::{KIND, OverlayNode};
-use crate::build::{labels, names};
+use crate::build::{self, labels, names};
 
 /// Pods per page: a pod may be as large as a megabyte.
 const PODS_PER_PAGE: u32 = 20;
@@ -35,11 +36,16 @@ const MAX_EVENT_PAGES: usize = 10;
 /// Bytes of an event's message that are kept: the API server does not limit them.
 const MAX_EVENT_MESSAGE: usize = 2_048;
 
+/// A part of the message with which the chart's admission policy refuses the objects of others.
+const NOT_OWNED: &str = "belongs to no OverlayNode";
+
 /// Reads from caches and API server.
 #[derive(Clone)]
 pub(super) struct Reader {
     /// The API server.
     pub client: Client,
+    /// The namespaces that may be read.
+    pub scope: Scope,
     /// The watched objects.
     pub caches: Caches,
 }
@@ -92,11 +98,11 @@ impl Reader {
     pub(super) async fn existing(&self, node: &OverlayNode) -> Result<Existing, Problem> {
         let (namespace, name) = (names::namespace(node), names::name(node));
         let secret = |name: String| async move {
-            let secret = self.get::<Secret>(namespace, &name).await;
+            let secret = self.secret(namespace, &name).await;
             secret.map_err(|error| Problem::request_failed("Secret", &name, &error))
         };
         let config_map = names::config_map(node);
-        let clients = names::client_secrets(node)
+        let clients = build::client_secret_names(node)
             .into_iter()
             .map(|name| async move { secret(name.clone()).await.map(|found| found.map(|found| (name, found))) });
         let (tls, token, clients, stateful_set, config_map) = futures::try_join!(
@@ -182,6 +188,25 @@ impl Reader {
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
     {
         Api::<K>::namespaced(self.client.clone(), namespace).get_opt(name).await
+    }
+
+    /// Reads a Secret of a mesh. None if it does not exist, and only its name if it is somebody else's.
+    ///
+    /// The operator has no `get` on Secrets, which nothing could restrict to its own. This is the dry run of an empty
+    /// patch, which admission policies do see.
+    ///
+    /// # Errors
+    /// The request fails.
+    pub(super) async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, kube::Error> {
+        let api = Api::<Secret>::namespaced(self.client.clone(), namespace);
+        match api.patch(name, &PatchParams::default().dry_run(), &Patch::Merge(serde_json::json!({}))).await {
+            Err(kube::Error::Api(status)) if status.is_not_found() => Ok(None),
+            Err(kube::Error::Api(status)) if status.message.contains(NOT_OWNED) => {
+                let metadata = ObjectMeta { name: Some(name.to_owned()), ..Default::default() };
+                Ok(Some(Secret { metadata, ..Default::default() }))
+            }
+            other => other.map(Some),
+        }
     }
 
     /// Reads an owned object as JSON. None if it does not exist.

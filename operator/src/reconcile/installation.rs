@@ -1,94 +1,101 @@
-//! The keys of the installation: its CA and its token root, in two Secrets of the operator's
+//! Reads, creates and rotates the keys of the installation: its CA and its token root, in Secrets of the operator's
 //! namespace.
 //!
 //! The operator creates missing keys only while no OverlayNode has a certificate. Later a new CA
 //! would split every mesh: daemons with certificates of the old CA and of the new one reject each
 //! other.
 
-use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use k8s_openapi::ByteString;
+use futures::channel::mpsc;
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::ObjectMeta;
-use tokio::time::Instant;
+use k8s_openapi::jiff::Timestamp;
+use tokio::time::{Instant, sleep};
 
 use super::apply::Writer;
 use super::dereference::Reader;
 use super::problem::{Problem, Reason, describe};
-use crate::build::{TLS_CERTIFICATE, TLS_KEY, TOKEN_KEYS, TOKEN_ROOT_KEY, labels, names};
-use crate::trust::{Ca, TokenRoot, TrustError, Zeroizing, try_ca};
+use super::status::whole_seconds;
+use crate::api::OverlayNode;
+use crate::build::names::TRUST_SECRET;
+use crate::key_secrets::{DesiredKey, InstallationKeys, KeyKind, TrustState};
+use crate::trust::{RotationInput, TrustError};
 
-/// How long the keys are cached. A restored or replaced Secret is used after this time.
+/// How long the keys are cached.
 const MAX_AGE: Duration = Duration::from_secs(2);
-/// Attempts to read or create the keys. Concurrent reconciliations may create them at the same
+/// How often the Secrets are read without a reconciliation. The operator may not watch them.
+const INTERVAL: Duration = Duration::from_secs(3);
+/// Attempts to read or write the keys. Concurrent reconciliations may write them at the same
 /// time; all but the first then read them again.
-const ATTEMPTS: usize = 3;
+const ATTEMPTS: usize = 4;
 
-/// The keys that sign certificates and tokens.
-pub(super) struct InstallationKeys {
-    /// Signs certificates.
-    pub ca: Ca,
-    /// Signs tokens.
-    pub tokens: TokenRoot,
-}
-
-/// Reads, caches and creates the installation's keys.
+/// Reads, caches, creates and rotates the installation's keys.
 pub(super) struct Installation {
     reader: Reader,
     writer: Writer,
     namespace: String,
+    /// See [`RotationInput::propagation`].
+    propagation: Duration,
     latest: Mutex<Option<(Instant, Arc<InstallationKeys>)>>,
 }
 
 impl Installation {
     /// The installation whose operator runs in `namespace`.
     #[must_use]
-    pub(super) fn new(reader: Reader, writer: Writer, namespace: String) -> Self {
-        Self { reader, writer, namespace, latest: Mutex::new(None) }
+    pub(super) fn new(reader: Reader, writer: Writer, namespace: String, propagation: Duration) -> Self {
+        Self { reader, writer, namespace, propagation, latest: Mutex::new(None) }
     }
 
-    /// The keys. Creates them if they are missing and no OverlayNode has a certificate yet.
+    /// The keys, after the steps of a rotation that are due. Creates them if they are missing and no OverlayNode has a
+    /// certificate yet. The cache of OverlayNodes must be filled.
     ///
     /// # Errors
     /// They are missing but in use, they are invalid, or a request fails.
     pub(super) async fn keys(&self) -> Result<Arc<InstallationKeys>, Problem> {
-        if let Some(keys) = self.cached() {
-            return Ok(keys);
-        }
         for _ in 0..ATTEMPTS {
-            // Check before reading: another reconciliation may create the keys and issue the
-            // first certificate in between.
-            let in_use = self.reader.caches.any_has_certificate();
-            let ca = self.read(names::CA_SECRET).await?;
-            let root = self.read(names::TOKEN_ROOT_SECRET).await?;
-            match (ca, root) {
-                (Some(ca), Some(root)) => return self.parse(&ca, &root),
-                (None, _) if in_use => return Err(self.missing(names::CA_SECRET)),
-                (_, None) if in_use => return Err(self.missing(names::TOKEN_ROOT_SECRET)),
-                (ca, root) => self.create(ca.is_none(), root.is_none()).await?,
+            if let Some(keys) = self.cached() {
+                return Ok(keys);
             }
+            let started = Instant::now();
+            let Some(state) = self.advance().await? else { continue };
+            let keys = Arc::new(state.keys().map_err(|error| self.invalid(TRUST_SECRET, &error))?);
+            let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+            // A slow reader must not bring back keys that a later one has replaced.
+            latest.take_if(|(at, _)| *at <= started);
+            return Ok(latest.get_or_insert((started, keys)).1.clone());
         }
-        let (ca, root) = (names::CA_SECRET, names::TOKEN_ROOT_SECRET);
-        let message = format!(
-            "something deletes the Secrets {ca} and {root} in namespace {} right after they are created",
-            self.namespace
-        );
+        let message = format!("something else keeps changing the operator's Secrets in namespace {}", self.namespace);
         Err(Problem { reason: Reason::ApplyFailed, message })
     }
 
-    /// The keys; never creates them.
+    /// As [`Self::keys`], for callers that may run before the cache of OverlayNodes is filled.
     ///
     /// # Errors
     /// They are missing or invalid, or a request fails.
-    pub(super) async fn existing_keys(&self) -> Result<Arc<InstallationKeys>, Problem> {
-        if let Some(keys) = self.cached() {
-            return Ok(keys);
+    pub(super) async fn keys_if_needed(&self) -> Result<Arc<InstallationKeys>, Problem> {
+        if self.reader.caches.nodes.is_empty() {
+            return Err(Problem { reason: Reason::Progressing, message: "no OverlayNode is known yet".to_owned() });
         }
-        let ca = self.read(names::CA_SECRET).await?.ok_or_else(|| self.missing(names::CA_SECRET))?;
-        let root = self.read(names::TOKEN_ROOT_SECRET).await?.ok_or_else(|| self.missing(names::TOKEN_ROOT_SECRET))?;
-        self.parse(&ca, &root)
+        self.keys().await
+    }
+
+    /// Keeps rotations going, and tells `changed` whenever the meshes need other credentials.
+    pub(super) async fn follow(&self, mut changed: mpsc::Sender<()>) -> Infallible {
+        let mut announced = None;
+        loop {
+            sleep(INTERVAL).await;
+            // Reconciliations report the problems.
+            let Ok(keys) = self.keys_if_needed().await else { continue };
+            let is_behind = |node: &OverlayNode| {
+                node.status.as_ref().and_then(|status| status.trust.as_ref()).is_some_and(|trust| *trust != keys.status)
+            };
+            if announced.as_ref() != Some(&keys.status) && self.reader.caches.nodes.find(is_behind).is_some() {
+                announced = Some(keys.status.clone());
+                let _is_pending_already = changed.try_send(());
+            }
+        }
     }
 
     fn cached(&self) -> Option<Arc<InstallationKeys>> {
@@ -96,51 +103,69 @@ impl Installation {
         latest.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE).map(|(_, keys)| keys.clone())
     }
 
-    async fn read(&self, name: &str) -> Result<Option<Secret>, Problem> {
-        self.reader.get(&self.namespace, name).await.map_err(|error| self.request_failed("read", name, &error))
-    }
-
-    /// Parses the Secrets and caches the keys.
-    fn parse(&self, ca: &Secret, root: &Secret) -> Result<Arc<InstallationKeys>, Problem> {
-        let text = |secret: &Secret, key: &str| {
-            let bytes = secret.data.as_ref().and_then(|data| data.get(key));
-            Zeroizing::new(bytes.and_then(|b| String::from_utf8(b.0.clone()).ok()).unwrap_or_default())
+    /// Brings the stored state up to date. None if a Secret has changed meanwhile.
+    async fn advance(&self) -> Result<Option<TrustState>, Problem> {
+        // Check before reading: another reconciliation may create the keys and issue the
+        // first certificate in between.
+        let in_use = self.reader.caches.any_has_certificate();
+        // First, so that the desired keys are never older than those that the state was written for.
+        let secret = self.read(TRUST_SECRET).await?;
+        let desired = (self.desired(KeyKind::Ca, in_use).await?, self.desired(KeyKind::TokenRoot, in_use).await?);
+        let (Some(ca), Some(root)) = desired else { return Ok(None) };
+        let stored = secret.as_ref().map(TrustState::parse).transpose().map_err(|e| self.invalid(TRUST_SECRET, &e))?;
+        let mut state = stored.clone().filter(|_| in_use).unwrap_or_else(|| TrustState::new(&ca, &root));
+        for key in [&ca, &root] {
+            state.advance(key, self.rotation_input(key));
+        }
+        let written = match &secret {
+            _ if stored.as_ref() == Some(&state) => return Ok(stored),
+            Some(old) => self.writer.update_secret(old, &state.to_secret()).await,
+            None => self.writer.create_secret(&self.namespace, &state.to_secret()).await,
         };
-        let ca = Ca::from_pem(&text(ca, TLS_CERTIFICATE), &text(ca, TLS_KEY));
-        let ca = ca.and_then(|ca| try_ca(&ca, SystemTime::now()).map(|()| ca));
-        let ca = ca.map_err(|e| self.invalid(names::CA_SECRET, &e))?;
-        let tokens = TokenRoot::from_pem(&text(root, TOKEN_ROOT_KEY));
-        let tokens = tokens.map_err(|e| self.invalid(names::TOKEN_ROOT_SECRET, &e))?;
-        let keys = Arc::new(InstallationKeys { ca, tokens });
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), keys.clone()));
-        Ok(keys)
+        let is_written = written.map_err(|error| self.request_failed("write", TRUST_SECRET, &error))?;
+        Ok(is_written.then_some(state).inspect(|state| {
+            tracing::info!(trust = %serde_json::json!(state.status()), "the keys of the installation have changed");
+        }))
     }
 
-    async fn create(&self, ca: bool, root: bool) -> Result<(), Problem> {
-        let mut secrets = Vec::new();
-        if ca {
-            let pem = Ca::generate(SystemTime::now()).map_err(|e| self.invalid(names::CA_SECRET, &e))?.to_pem();
-            let data = [(TLS_CERTIFICATE, pem.cert.as_bytes()), (TLS_KEY, pem.key.as_bytes())];
-            secrets.push(secret(names::CA_SECRET, "kubernetes.io/tls", data));
+    fn rotation_input<'a>(&self, key: &'a DesiredKey) -> RotationInput<'a> {
+        let lacks_key = |node: &OverlayNode| {
+            let status = node.status.as_ref().filter(|s| s.tls.is_some() && node.metadata.deletion_timestamp.is_none());
+            status
+                .is_some_and(|s| s.trust.as_ref().is_none_or(|t| !key.kind.status(t).trusted.contains(&key.public.id)))
+        };
+        RotationInput {
+            desired: &key.public,
+            is_urgent: key.is_urgent,
+            is_distributed: self.reader.caches.nodes.find(lacks_key).is_none(),
+            propagation: Duration::from_secs(self.propagation.as_secs()),
+            now: whole_seconds(Timestamp::now()).0,
         }
-        if root {
-            let root = TokenRoot::generate().map_err(|e| self.invalid(names::TOKEN_ROOT_SECRET, &e))?;
-            let (key, public) = (root.to_pem(), root.jwks());
-            let data = [(TOKEN_ROOT_KEY, key.as_bytes()), (TOKEN_KEYS, public.as_bytes())];
-            secrets.push(secret(names::TOKEN_ROOT_SECRET, "Opaque", data));
-        }
-        for secret in secrets {
-            let name = secret.metadata.name.as_deref().unwrap_or_default();
-            let created = self.writer.create_secret(&self.namespace, &secret).await;
-            if created.map_err(|error| self.request_failed("create", name, &error))? {
-                tracing::info!(
-                    namespace = self.namespace,
-                    secret = name,
-                    "created a key of the installation: back it up"
-                );
+    }
+
+    /// Reads a desired key. None if it had to be created.
+    async fn desired(&self, kind: KeyKind, in_use: bool) -> Result<Option<DesiredKey>, Problem> {
+        let (name, now) = (kind.secret(), SystemTime::now());
+        match self.read(name).await? {
+            Some(secret) => kind.parse(&secret, now).map(Some).map_err(|error| self.invalid(name, &error)),
+            None if in_use => Err(self.missing(name)),
+            None => {
+                let secret = kind.generate(now).map_err(|error| self.invalid(name, &error))?;
+                let created = self.writer.create_secret(&self.namespace, &secret).await;
+                if created.map_err(|error| self.request_failed("create", name, &error))? {
+                    tracing::info!(
+                        namespace = self.namespace,
+                        secret = name,
+                        "created a key of the installation: back it up"
+                    );
+                }
+                Ok(None)
             }
         }
-        Ok(())
+    }
+
+    async fn read(&self, name: &str) -> Result<Option<Secret>, Problem> {
+        self.reader.get(&self.namespace, name).await.map_err(|error| self.request_failed("read", name, &error))
     }
 
     fn missing(&self, name: &str) -> Problem {
@@ -159,18 +184,5 @@ impl Installation {
     fn request_failed(&self, verb: &str, name: &str, error: &kube::Error) -> Problem {
         let message = format!("cannot {verb} Secret {name} in namespace {}: {}", self.namespace, describe(error));
         Problem { reason: Reason::ApplyFailed, message }
-    }
-}
-
-fn secret<'a>(name: &str, kind: &str, data: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Secret {
-    let labels = BTreeMap::from([
-        (labels::MANAGED_BY.to_owned(), labels::OPERATOR.to_owned()),
-        ("app.kubernetes.io/part-of".to_owned(), "overlay".to_owned()),
-    ]);
-    Secret {
-        metadata: ObjectMeta { name: Some(name.to_owned()), labels: Some(labels), ..Default::default() },
-        type_: Some(kind.to_owned()),
-        data: Some(data.into_iter().map(|(key, bytes)| (key.to_owned(), ByteString(bytes.to_vec()))).collect()),
-        ..Default::default()
     }
 }

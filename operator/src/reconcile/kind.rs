@@ -4,6 +4,7 @@ use std::fmt;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::ApiResource;
 
@@ -16,17 +17,19 @@ pub(super) enum ObjectKind {
     ConfigMap,
     Service,
     PodDisruptionBudget,
+    NetworkPolicy,
     StatefulSet,
 }
 
 impl ObjectKind {
     /// Every kind.
-    pub(super) const ALL: [Self; 6] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::ServiceAccount,
         Self::Secret,
         Self::ConfigMap,
         Self::Service,
         Self::PodDisruptionBudget,
+        Self::NetworkPolicy,
         Self::StatefulSet,
     ];
 
@@ -39,6 +42,7 @@ impl ObjectKind {
             Self::ConfigMap => "ConfigMap",
             Self::Service => "Service",
             Self::PodDisruptionBudget => "PodDisruptionBudget",
+            Self::NetworkPolicy => "NetworkPolicy",
             Self::StatefulSet => "StatefulSet",
         }
     }
@@ -52,6 +56,7 @@ impl ObjectKind {
             Self::ConfigMap => ApiResource::erase::<ConfigMap>(&()),
             Self::Service => ApiResource::erase::<Service>(&()),
             Self::PodDisruptionBudget => ApiResource::erase::<PodDisruptionBudget>(&()),
+            Self::NetworkPolicy => ApiResource::erase::<NetworkPolicy>(&()),
             Self::StatefulSet => ApiResource::erase::<StatefulSet>(&()),
         }
     }

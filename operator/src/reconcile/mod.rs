@@ -7,6 +7,7 @@
 
 mod args;
 mod controller;
+mod scope;
 mod watch;
 mod steps;
 mod context;
@@ -19,6 +20,9 @@ mod validate;
 mod earlier_daemons;
 mod credentials;
 mod renewal;
+mod distribution;
+mod exported_secrets;
+mod distributed;
 mod restart;
 mod diff;
 mod foreign_fields;
@@ -115,6 +119,7 @@ pub async fn run(args: Args) -> Result<(), RunError> {
         client: lease_client.clone(),
         namespace: args.namespace.clone(),
         lease: args.lease_name.clone(),
+        is_cluster_wide: args.watch_namespaces.is_empty(),
     };
     if let Some(namespace) = installations.older().await {
         return Err(RunError::SecondInstallation(namespace));

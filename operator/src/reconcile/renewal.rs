@@ -11,12 +11,14 @@ use super::context::Context;
 use super::credentials::{Subject, ValidCredentials, reuse_or_issue};
 use super::dereference::{ExistingSecrets, PodCounts, is_controlled_by};
 use super::diff::DesiredObject;
-use super::installation::InstallationKeys;
+use super::distributed::Distributed;
+use super::distribution::distribute;
 use super::kind::ObjectKind;
 use super::problem::{Problem, Reason};
 use super::tls_source::{CertificateMode, source_of_set};
 use crate::api::OverlayNode;
 use crate::build::{self, Layout, names};
+use crate::key_secrets::InstallationKeys;
 use crate::trust::{ClientToken, TrustError};
 
 /// Reuses or issues credentials, and counts the new ones.
@@ -38,12 +40,20 @@ pub(super) fn credentials_for(
     Ok(credentials)
 }
 
+/// The result of [`renew`].
+#[derive(Clone, Debug)]
+pub(super) struct Renewed {
+    /// When the certificate expires that the pods share, if they do.
+    pub not_after: Option<SystemTime>,
+    /// For which keys.
+    pub distributed: Distributed,
+}
+
 /// Renews what is due in the Secrets of a mesh that was applied before, and the CA in its ConfigMap. Writes nothing else.
-/// Returns when the certificate expires that the pods share, if they do.
 ///
 /// # Errors
 /// The first Secret that cannot be renewed. All others were.
-pub(super) async fn renew(context: &Context, node: &OverlayNode) -> Result<Option<SystemTime>, Problem> {
+pub(super) async fn renew(context: &Context, node: &OverlayNode) -> Result<Option<Renewed>, Problem> {
     let existing = context.reader.existing(node).await?;
     let (set, secrets) = (existing.stateful_set.as_deref(), &existing.secrets);
     // Pods may outlive their StatefulSet.
@@ -73,5 +83,6 @@ pub(super) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
         let replaced = context.writer.replace_file(config, build::TLS_CA, &valid.credentials.ca).await;
         problems.extend(replaced.err().map(|error| Problem::request_failed("ConfigMap", &config.name_any(), &error)));
     }
-    problems.into_iter().next().map_or(Ok(valid.not_after), Err)
+    let distributed = distribute(context, node, &keys, daemons, false).await?;
+    problems.into_iter().next().map_or(Ok(Some(Renewed { not_after: valid.not_after, distributed })), Err)
 }

@@ -37,12 +37,16 @@ pub(super) fn handed_out(node: &OverlayNode, latest: SidecarStatus, is_proven: b
 
 /// Fills in the counts and the message of `status` from the running pods that have the label.
 pub(super) fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Item = &'a PartialObjectMeta<Pod>>) {
+    let whole = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let running = pods.filter(|pod| pod.meta().deletion_timestamp.is_none());
-    let states: Vec<State> = running.map(|pod| state(pod, &status.hash)).collect();
+    let versions: Vec<Option<&String>> = running.map(|pod| pod.annotations().get(labels::SIDECAR_STATUS)).collect();
+    for application in &mut status.applications {
+        application.pods = whole(versions.iter().filter(|version| **version == Some(&application.hash)).count());
+    }
+    let states: Vec<State> = versions.into_iter().map(|version| state(version, status)).collect();
     let count = |wanted: State| states.iter().filter(|state| **state == wanted).count();
     let [current, outdated, missing, host_network] =
         [State::Current, State::Outdated, State::Missing, State::HostNetwork].map(count);
-    let whole = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     status.pods = whole(current + outdated);
     status.outdated_pods = whole(outdated);
     status.missing_pods = whole(missing + host_network);
@@ -64,10 +68,10 @@ pub(super) fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Ite
     status.message = (!message.is_empty()).then_some(message);
 }
 
-fn state(pod: &PartialObjectMeta<Pod>, hash: &str) -> State {
-    match pod.annotations().get(labels::SIDECAR_STATUS) {
+fn state(annotation: Option<&String>, status: &SidecarStatus) -> State {
+    match annotation {
         None => State::Missing,
-        Some(text) if text == hash => State::Current,
+        Some(text) if *text == status.hash || status.applications.iter().any(|own| own.hash == *text) => State::Current,
         Some(text) if text == labels::NO_SIDECAR_ON_HOST_NETWORK => State::HostNetwork,
         Some(_) => State::Outdated,
     }

@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
 use super::dereference::PodCounts;
+use super::distributed::Distributed;
 use super::problem::{Problem, Reason, truncate};
 use super::rollout::Rollout;
 use crate::api::{Effective, OverlayNodeStatus, SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase, Versions};
@@ -67,6 +68,8 @@ pub(super) struct Facts<'a> {
     pub problem: Option<Problem>,
     /// What prevents certificates or tokens from being renewed.
     pub renewal_problem: Option<Problem>,
+    /// None if the credentials could not be written.
+    pub distributed: Option<Distributed>,
     /// Settings that are probably mistakes.
     pub warnings: Vec<String>,
     /// Why daemons are not ready, if known.
@@ -92,6 +95,11 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     status.observed_generation = facts.generation;
     status.oldest_daemon = facts.rollout.as_ref().and_then(|rollout| rollout.oldest).or(status.oldest_daemon);
     status.warnings.clone_from(&facts.warnings);
+    if let Some(Distributed { trust, exported }) = facts.distributed.clone() {
+        status.trust = Some(trust);
+        status.exported_secrets = exported.secrets.into_iter().collect();
+        status.warnings.extend(exported.warnings);
+    }
     status.replicas = facts.pods.existing;
     status.ready_replicas = facts.pods.ready;
     status.updated_replicas = facts.pods.updated;

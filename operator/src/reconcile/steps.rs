@@ -16,6 +16,8 @@ use super::context::Context;
 use super::credentials::{Subject, ValidCredentials};
 use super::dereference::{Existing, PodCounts};
 use super::diff::{DesiredObject, is_subset};
+use super::distributed::Distributed;
+use super::distribution::distribute;
 use super::events::Notice;
 use super::kind::ObjectKind;
 use super::problem::{Problem, Reason, describe};
@@ -42,6 +44,7 @@ pub(super) struct Outcome {
 struct Progress {
     pods: PodCounts,
     built: Option<Built>,
+    distributed: Option<Distributed>,
     held: Option<Held>,
     upgrade: Option<Upgrade>,
     next_upgrade_step: Option<Duration>,
@@ -80,7 +83,10 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
     if let Err(problem) = &renewal {
         tracing::warn!(namespace, name, "cannot renew certificate and tokens: {}", problem.message);
     }
+    let (renewed_until, renewed) = renewal.clone().ok().flatten().map(|r| (r.not_after, r.distributed)).unzip();
+    let distributed = renewed.or(progress.distributed);
     let requeue_after = [
+        distributed.as_ref().and_then(Distributed::retry_after),
         progress.renew_after,
         progress.next_restart_step,
         progress.next_upgrade_step,
@@ -99,7 +105,8 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         problem: problem.clone(),
         held: progress.held,
         upgrade: progress.upgrade,
-        renewed_until: renewal.clone().ok().flatten().and_then(time),
+        renewed_until: renewed_until.flatten().and_then(time),
+        distributed,
         renewal_problem: renewal.clone().err(),
         warnings: progress.warnings,
         cause: diagnosis.cause,
@@ -154,6 +161,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
         pull_policy: build::pull_policy(node, context.daemon_pull_policy),
         source,
         cluster_assigns_user,
+        operator_namespace: &context.namespace,
         credentials: &credentials.credentials,
     };
     let target = TargetConfig::new(&inputs, oldest).map_err(|e| Problem::invalid_spec(&e))?;
@@ -164,6 +172,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
 
     // Diff and apply.
     apply_objects(context, node, &existing, objects, progress).await?;
+    progress.distributed = Some(distribute(context, node, &keys, subject, true).await?);
     progress.built = Some(Built { sidecar: sidecar(context, &inputs, &valid.identity, progress.pods)?, ..built });
     Ok(())
 }
@@ -313,7 +322,7 @@ fn sidecar(
 }
 
 fn with_counts(context: &Context, node: &OverlayNode, mut status: SidecarStatus) -> SidecarStatus {
-    let pods = context.reader.caches.applications(names::namespace(node), names::name(node));
+    let pods = context.reader.caches.applications(node);
     count_pods(&mut status, pods.iter().map(Arc::as_ref));
     status
 }

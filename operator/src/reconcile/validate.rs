@@ -34,6 +34,7 @@ pub(super) fn validate(
     let identity = names::identity(node, trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
     let mut config = build::daemon_config(node, &Layout::pod(node, tls_source));
     config.overlay.clients = Some(build::accepted_clients(node, &identity).map_err(|e| Problem::invalid_spec(&e))?);
+    config.applications = build::applications(node, &identity).map_err(|e| Problem::invalid_spec(&e))?;
     let ordinals = 0..names::replicas(node);
     let identities = ordinals.clone().map(|ordinal| match pod_identities {
         true => identity.pod(&names::daemon(node, ordinal)),

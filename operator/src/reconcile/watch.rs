@@ -11,7 +11,7 @@ use futures::{Stream, StreamExt};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service, ServiceAccount};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::core::{DeserializeGuard, PartialObjectMeta};
+use kube::core::{DeserializeGuard, NamespaceResourceScope, PartialObjectMeta};
 use kube::runtime::reflector::{self, ObjectRef, Store};
 use kube::runtime::utils::{self, PredicateConfig, ResetTimerBackoff};
 use kube::runtime::watcher::{self, Event, watcher};
@@ -26,10 +26,11 @@ use tokio::time::Instant;
 use super::backoff::doubled;
 use super::foreign_fields;
 use super::kind::ObjectKind;
+use super::scope::Scope;
 use super::server::health::{Health, Watch};
 use super::server::metrics::Metrics;
 use crate::api::{OverlayNode, OverlayNodeSpec};
-use crate::build::labels;
+use crate::build::{SidecarUser, labels, names, sidecar_users};
 
 /// Delay before the first retry of a failed watch.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
@@ -81,12 +82,12 @@ pub(super) struct Caches {
 }
 
 impl Caches {
-    /// An owned object; always None for Secrets.
+    /// An owned object; always None for Secrets and NetworkPolicies.
     #[must_use]
     pub(super) fn object(&self, kind: ObjectKind, namespace: &str, name: &str) -> Option<Value> {
         match kind {
             ObjectKind::ServiceAccount => to_json(&self.service_accounts, namespace, name),
-            ObjectKind::Secret => None,
+            ObjectKind::Secret | ObjectKind::NetworkPolicy => None,
             ObjectKind::ConfigMap => to_json(&self.config_maps, namespace, name),
             ObjectKind::Service => to_json(&self.services, namespace, name),
             ObjectKind::PodDisruptionBudget => to_json(&self.disruption_budgets, namespace, name),
@@ -106,12 +107,16 @@ impl Caches {
         self.config_maps.get(&ObjectRef::new(name).within(namespace))
     }
 
-    /// The running pods with a label that asks for the sidecar of the OverlayNode `name`.
+    /// The running pods with a label that asks for the sidecar of `node`, in the namespaces that it serves.
     #[must_use]
-    pub(super) fn applications(&self, namespace: &str, name: &str) -> Vec<Arc<PartialObjectMeta<Pod>>> {
+    pub(super) fn applications(&self, node: &OverlayNode) -> Vec<Arc<PartialObjectMeta<Pod>>> {
+        let (mesh, served) =
+            ((names::name(node), names::namespace(node)), sidecar_users(node).map(SidecarUser::namespace));
+        let served: Vec<&str> = served.chain([mesh.1]).collect();
         let asks = |pod: &PartialObjectMeta<Pod>| {
-            pod.metadata.namespace.as_deref() == Some(namespace)
-                && pod.labels().get(labels::SIDECAR).is_some_and(|label| label == name)
+            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+            pod.labels().get(labels::SIDECAR).is_some_and(|label| names::resolve(label, namespace) == mesh)
+                && served.contains(&namespace)
         };
         self.applications.state().into_iter().filter(|pod| asks(pod)).collect()
     }
@@ -134,22 +139,25 @@ where
 
 /// Prepares all watches and their caches. Nothing is requested before the watches are polled.
 #[must_use]
-pub(super) fn start(client: &Client, health: &Arc<Health>, metrics: &Arc<Metrics>) -> (Watches, Caches) {
+pub(super) fn start(client: &Client, scope: &Scope, health: &Arc<Health>, metrics: &Arc<Metrics>) -> (Watches, Caches) {
     let listed = Arc::new(Notify::new());
     let reporter = |watch| Reporter { watch, listed: listed.clone(), health: health.clone(), metrics: metrics.clone() };
-    let nodes = watch::<DeserializeGuard<OverlayNode>>(client, watcher::Config::default());
-    let nodes = nodes.filter_map(|event| std::future::ready(event.map(valid_node).transpose()));
-    let (nodes, cached_nodes) = reflect(nodes, reporter(Watch::OverlayNode), |node: &mut OverlayNode| {
-        // They are the user's, up to 256 KiB, and the operator does not read them.
-        (node.metadata.annotations, node.metadata.managed_fields) = (None, None);
-    });
+    let nodes = |api| {
+        let nodes = watch::<DeserializeGuard<OverlayNode>>(api, watcher::Config::default());
+        nodes.filter_map(|event| std::future::ready(event.map(valid_node).transpose()))
+    };
+    let (nodes, cached_nodes) =
+        reflect(client, scope, nodes, reporter(Watch::OverlayNode), |node: &mut OverlayNode| {
+            // They are the user's, up to 256 KiB, and the operator does not read them.
+            (node.metadata.annotations, node.metadata.managed_fields) = (None, None);
+        });
     let nodes = nodes.applied_objects().predicate_filter(predicates::generation, PredicateConfig::default()).boxed();
-    let (stateful_sets, cached_stateful_sets) = managed(client, reporter(Watch::StatefulSet));
-    let (config_maps, cached_config_maps) = managed(client, reporter(Watch::ConfigMap));
-    let (services, cached_services) = managed(client, reporter(Watch::Service));
-    let (service_accounts, cached_service_accounts) = managed(client, reporter(Watch::ServiceAccount));
-    let (disruption_budgets, cached_disruption_budgets) = managed(client, reporter(Watch::PodDisruptionBudget));
-    let (applications, cached_applications) = applications(client, reporter(Watch::Pod));
+    let (stateful_sets, cached_stateful_sets) = managed(client, scope, reporter(Watch::StatefulSet));
+    let (config_maps, cached_config_maps) = managed(client, scope, reporter(Watch::ConfigMap));
+    let (services, cached_services) = managed(client, scope, reporter(Watch::Service));
+    let (service_accounts, cached_service_accounts) = managed(client, scope, reporter(Watch::ServiceAccount));
+    let (disruption_budgets, cached_disruption_budgets) = managed(client, scope, reporter(Watch::PodDisruptionBudget));
+    let (applications, cached_applications) = applications(client, scope, reporter(Watch::Pod));
     let caches = Caches {
         nodes: cached_nodes,
         stateful_sets: cached_stateful_sets,
@@ -176,11 +184,13 @@ pub(super) fn start(client: &Client, health: &Arc<Health>, metrics: &Arc<Metrics
 /// `sidecars` counts is kept, and only changes of it are reported.
 fn applications(
     client: &Client,
+    scope: &Scope,
     reporter: Reporter,
 ) -> (Changes<PartialObjectMeta<Pod>>, Store<PartialObjectMeta<Pod>>) {
     let config = watcher::Config::default().labels(labels::SIDECAR);
     let config = config.fields("status.phase!=Succeeded,status.phase!=Failed");
-    let (events, store) = reflect(watch(client, config), reporter, |pod: &mut PartialObjectMeta<Pod>| {
+    let objects = |api| watch(api, config.clone());
+    let (events, store) = reflect(client, scope, objects, reporter, |pod: &mut PartialObjectMeta<Pod>| {
         pod.labels_mut().retain(|key, _| key == labels::SIDECAR);
         pod.annotations_mut().retain(|key, _| key == labels::SIDECAR_STATUS);
         pod.finalizers_mut().clear();
@@ -196,20 +206,27 @@ fn applications(
 
 /// Watches the objects with the operator's label. The stream also contains objects that were
 /// deleted or lost the label.
-fn managed<K>(client: &Client, reporter: Reporter) -> (Changes<K>, Store<K>)
+fn managed<K>(client: &Client, scope: &Scope, reporter: Reporter) -> (Changes<K>, Store<K>)
 where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + DeserializeOwned
+        + Debug
+        + Send
+        + Sync
+        + 'static,
 {
     let config = watcher::Config::default().labels(&format!("{}={}", labels::MANAGED_BY, labels::OPERATOR));
-    let (events, store) = reflect(watch(client, config), reporter, |_| ());
+    let objects = |api| watch(api, config.clone());
+    let (events, store) = reflect(client, scope, objects, reporter, |_| ());
     (events.touched_objects().boxed(), store)
 }
 
-fn watch<K>(client: &Client, config: watcher::Config) -> impl Stream<Item = watcher::Result<Event<K>>> + Send + use<K>
+fn watch<K>(api: Api<K>, config: watcher::Config) -> impl Stream<Item = watcher::Result<Event<K>>> + Send + use<K>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    watcher(Api::<K>::all(client.clone()), config).backoff(ResetTimerBackoff::new(Backoff::default(), RESET_AFTER))
+    watcher(api, config).backoff(ResetTimerBackoff::new(Backoff::default(), RESET_AFTER))
 }
 
 /// Leaves out OverlayNodes that the operator can't read. One of them must not stop the watch of all others, and its
@@ -243,16 +260,21 @@ fn valid_node(event: Event<DeserializeGuard<OverlayNode>>) -> Option<Event<Overl
 }
 
 /// Keeps the watched objects in a cache.
-fn reflect<K>(
-    stream: impl Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
+fn reflect<A, K, S>(
+    client: &Client,
+    scope: &Scope,
+    watch: impl Fn(Api<A>) -> S,
     reporter: Reporter,
     trim: fn(&mut K),
 ) -> (BoxStream<'static, watcher::Result<Event<K>>>, Store<K>)
 where
+    A: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
     K: Resource<DynamicType = ()> + Clone + Send + Sync + 'static,
+    S: Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
 {
     let (store, writer) = reflector::store();
-    let stream = stream
+    let stream = scope
+        .watch(client, store.clone(), watch)
         // Managed fields are half of an object's size, and the operator reads few of them.
         .modify(move |object| {
             object.managed_fields_mut().retain(foreign_fields::may_have_some);

@@ -202,6 +202,10 @@ fn check(args: &CreateArgs, node: &OverlayNode) -> Result<(), TokenError> {
     if args.sidecar && node.spec.sidecar.is_none() {
         return Err(option("--sidecar", format!("OverlayNode {} has no sidecars: add spec.sidecar", id())));
     }
+    if args.sidecar && node.spec.sidecar.as_ref().is_some_and(|sidecar| sidecar.permissions.is_empty()) {
+        let advice = "pass --principal with the identity that `overlay-daemon status` shows for its sessions";
+        return Err(option("--sidecar", format!("each sidecar of OverlayNode {} is an application's: {advice}", id())));
+    }
     let allowed = &node.spec.auth.tenants;
     if let Some(tenant) = args.tenant.iter().find(|tenant| !allowed.contains(tenant)) {
         let allowed: Vec<String> = allowed.iter().map(ToString::to_string).collect();

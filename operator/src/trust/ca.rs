@@ -93,6 +93,12 @@ impl Ca {
         Ok(Self { cert_pem: cert.pem(), key })
     }
 
+    /// Whether a CA's certificate comes from [`Self::generate`].
+    #[must_use]
+    pub fn is_generated(cert: &str) -> bool {
+        pem(cert).is_ok_and(|block| x509(&block).is_ok_and(|cert| cert.issuer().to_string() == format!("CN={CA_NAME}")))
+    }
+
     /// Parses a stored CA. The certificates that follow the first one are ignored: they belong to the issuers
     /// of an intermediate CA, whose other certificates no daemon may accept.
     ///

@@ -4,21 +4,20 @@ use std::time::SystemTime;
 
 use overlay_core::frame::MAX_TOKEN_BYTES;
 use overlay_core::grant::Claims;
-use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
+use overlay_core::identity::{SpiffeId, TenantId};
 use zeroize::Zeroizing;
 
 use super::token_pair::{from_seconds, peer_claims, renewal};
 use super::{TokenRoot, TrustError};
+use crate::api::Permissions;
 
 /// Who a client is, and what it may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Client<'a> {
     /// The identity in its certificate. Only the client can use the token.
     pub id: SpiffeId,
-    /// Topics on which it may publish.
-    pub publish: &'a [TopicFilter],
-    /// Topics to which it may subscribe.
-    pub subscribe: &'a [TopicFilter],
+    /// What it may do.
+    pub permissions: &'a Permissions,
 }
 
 /// The token of a client. No `Debug`: whoever has it and the client's key can use it.
@@ -68,8 +67,8 @@ impl ClientToken {
 fn claims(mesh: &SpiffeId, tenants: &[TenantId], client: &Client<'_>, now: SystemTime) -> Claims {
     Claims {
         sub: client.id.to_string(),
-        publish: client.publish.to_vec(),
-        subscribe: client.subscribe.to_vec(),
+        publish: client.permissions.publish.clone(),
+        subscribe: client.permissions.subscribe.clone(),
         ..peer_claims(mesh, tenants, now)
     }
 }

@@ -9,6 +9,7 @@ mod request;
 mod token;
 mod token_pair;
 mod client_token;
+mod rotation;
 
 use std::time::{Duration, SystemTime};
 
@@ -17,7 +18,8 @@ use overlay_core::frame::MAX_TOKEN_BYTES;
 pub use ca::{Ca, CaPem, Leaf, LeafCertificate, LeafInfo};
 pub use client_token::{Client, ClientToken};
 pub use request::{RequestError, RequestedKey};
-pub use token::TokenRoot;
+pub use rotation::{PublicKey, Rotation, RotationInput};
+pub use token::{TokenRoot, key_set};
 pub use token_pair::{TokenPair, token_version};
 pub use trial::try_ca;
 pub use zeroize::Zeroizing;

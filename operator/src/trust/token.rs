@@ -104,6 +104,16 @@ impl TokenRoot {
     }
 }
 
+/// Joins JSON Web Key Sets.
+///
+/// # Errors
+/// One of them is not valid.
+pub fn key_set<'a>(sets: impl Iterator<Item = &'a str>) -> Result<String, TrustError> {
+    let sets = sets.map(serde_json::from_str).collect::<Result<Vec<JwkSet>, _>>();
+    let joined = sets.map(|sets| JwkSet { keys: sets.into_iter().flat_map(|set| set.keys).collect() });
+    Ok(joined.and_then(|set| serde_json::to_string(&set)).map_err(jsonwebtoken::errors::Error::from)?)
+}
+
 fn decoding_key(key: &KeyPair) -> DecodingKey {
     DecodingKey::from_ed_der(key.public_key_raw())
 }

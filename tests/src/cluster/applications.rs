@@ -62,7 +62,7 @@ pub fn stop_all(world: &World) -> Result<()> {
 }
 
 /// Compiles an example application, without libraries.
-fn build(world: &World, program: &str) -> Result<PathBuf> {
+pub fn build(world: &World, program: &str) -> Result<PathBuf> {
     let output = world.cluster.folder().join(program);
     let source = World::file(&format!("deploy/examples/apps/go/{program}.go"));
     let mut go = Command::new("go");

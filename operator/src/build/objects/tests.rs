@@ -45,6 +45,7 @@ fn build_with(node: &OverlayNode, leaf: TlsSecret) -> Result<Objects, BuildError
     };
     let image = image(node, "registry.example/overlay-daemon:1.0");
     objects(&Inputs {
+        operator_namespace: "overlay-system",
         node,
         config: &config,
         earlier_config: &config,
@@ -348,6 +349,7 @@ fn configuration_too_large_for_a_config_map_is_an_error() {
     let config = daemon_config(&big, &Layout::pod(&big, source));
     let credentials = Credentials::default();
     let inputs = Inputs {
+        operator_namespace: "overlay-system",
         node: &big,
         config: &config,
         earlier_config: &config,

@@ -6,11 +6,11 @@ use k8s_openapi::api::core::v1::Secret;
 
 use super::{Certificate, Subject, reusable_certificate, text};
 use crate::build::{ClientCredentials, MeshClient, SOCKET_TOKEN};
-use crate::reconcile::installation::InstallationKeys;
+use crate::key_secrets::InstallationKeys;
 use crate::trust::{ClientToken, TrustError};
 
 /// Valid credentials of one client. No `Debug`: they contain a private key.
-pub(super) struct ValidClient {
+pub(in crate::reconcile) struct ValidClient {
     /// The content of its Secret.
     pub credentials: ClientCredentials,
     /// When certificate or token is due for renewal.
@@ -22,14 +22,14 @@ pub(super) struct ValidClient {
 }
 
 /// Returns valid credentials for `client`: from `existing` where possible, else new ones.
-pub(super) fn reuse_or_issue(
+pub(in crate::reconcile) fn reuse_or_issue(
     existing: Option<&Secret>,
     keys: &InstallationKeys,
     subject: Subject<'_>,
     MeshClient { secret, client }: &MeshClient<'_>,
     now: SystemTime,
 ) -> Result<ValidClient, TrustError> {
-    let certificate = existing.and_then(|secret| reusable_certificate(secret, &keys.ca, &client.id, now));
+    let certificate = existing.and_then(|secret| reusable_certificate(secret, keys, &client.id, now));
     let token = existing.and_then(|secret| {
         let token = ClientToken::parse(&keys.tokens, subject.id, subject.tenants, client, text(secret, SOCKET_TOKEN)?);
         token.filter(|token| now < token.renew_at)

@@ -6,6 +6,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use overlay_core::identity::TopicFilter;
 
 use super::*;
+use crate::api::Permissions;
+use crate::key_secrets::{KeyKind, TrustState};
 use crate::trust::{Client, LEAF_LIFETIME, TOKEN_LIFETIME};
 
 const TENANTS: &[TenantId] = &[TenantId(0), TenantId(7)];
@@ -19,8 +21,9 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let now = UNIX_EPOCH + Duration::from_secs(1_800_000_000);
+        let [ca, root] = KeyKind::ALL.map(|kind| kind.parse(&kind.generate(now).unwrap(), now).unwrap());
         Self {
-            keys: InstallationKeys { ca: Ca::generate(now).unwrap(), tokens: TokenRoot::generate().unwrap() },
+            keys: TrustState::new(&ca, &root).keys().unwrap(),
             id: "spiffe://example.org/ns/a/overlaynode/mesh".parse().unwrap(),
             now,
         }
@@ -206,7 +209,8 @@ fn credentials_of_clients_are_renewed_in_time() {
     let (news, log) = (topics("news"), topics("log.*"));
     let issue = |existing: &ExistingSecrets, publish: &[TopicFilter], now: SystemTime| {
         let id = "spiffe://example.org/ns/a/client/mesh.sidecar".parse().unwrap();
-        let clients = [MeshClient { secret: "mesh-sidecar".into(), client: Client { id, publish, subscribe: &[] } }];
+        let permissions = &Permissions { publish: publish.to_vec(), ..Permissions::default() };
+        let clients = [MeshClient { secret: "mesh-sidecar".into(), client: Client { id, permissions } }];
         let subject = Subject { clients: &clients, ..fixture.subject() };
         let valid = reuse_or_issue(existing, &fixture.keys, subject, now).unwrap();
         let client = valid.credentials.clients[0].clone();
@@ -237,7 +241,7 @@ fn a_client_with_too_many_topics_is_named() {
     let fixture = Fixture::new();
     let topics: Vec<TopicFilter> = (0..60).map(|n| format!("{n:0>60}").parse().unwrap()).collect();
     let id = "spiffe://example.org/ns/a/client/mesh.sidecar".parse().unwrap();
-    let client = Client { id, publish: &topics, subscribe: &[] };
+    let client = Client { id, permissions: &Permissions { publish: topics, ..Permissions::default() } };
     let clients = [MeshClient { secret: "mesh-sidecar".into(), client }];
     let subject = Subject { clients: &clients, ..fixture.subject() };
     let error = reuse_or_issue(&ExistingSecrets::default(), &fixture.keys, subject, fixture.now).err().unwrap();

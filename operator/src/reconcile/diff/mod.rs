@@ -53,13 +53,14 @@ impl DesiredObject {
             Self::new(ObjectKind::ConfigMap, &objects.config),
         ];
         let clients = objects.clients.iter().map(|secret| Self::new(ObjectKind::Secret, secret));
+        let policy = objects.network_policy.as_ref().map(|policy| Self::new(ObjectKind::NetworkPolicy, policy));
         let after = [
             Self::new(ObjectKind::Service, &objects.peers),
             Self::new(ObjectKind::Service, &objects.client),
             Self::new(ObjectKind::PodDisruptionBudget, &objects.disruption_budget),
             Self::new(ObjectKind::StatefulSet, &objects.stateful_set),
         ];
-        tls.into_iter().chain(before).chain(clients).chain(after).collect()
+        tls.into_iter().chain(before).chain(clients).chain(policy).chain(after).collect()
     }
 
     /// Adds the digest to `manifest`.
@@ -162,11 +163,11 @@ fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'
     })
 }
 
-/// The Secrets of clients that the existing ConfigMap names, and the desired one does not.
+/// The objects that the existing ConfigMap names in `annotation`, and the desired one does not.
 #[must_use]
-pub(super) fn removed_secrets(desired: &[DesiredObject], existing: &[Option<Value>]) -> Vec<String> {
+pub(super) fn removed(annotation: &str, desired: &[DesiredObject], existing: &[Option<Value>]) -> Vec<String> {
     let names = |object: &Value| -> Vec<String> {
-        let names = object["metadata"]["annotations"][labels::CLIENT_SECRETS].as_str().unwrap_or_default();
+        let names = object["metadata"]["annotations"][annotation].as_str().unwrap_or_default();
         names.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect()
     };
     let pairs = desired.iter().zip(existing).filter(|(desired, _)| desired.kind == ObjectKind::ConfigMap);

@@ -241,6 +241,6 @@ fn secrets_that_the_config_map_no_longer_names_are_removed() {
         (Some(unnamed), config_map("a"), vec![]),
         (None, config_map("a"), vec![]),
     ] {
-        assert_eq!(removed_secrets(&[desired(&now)], &[existing]), removed);
+        assert_eq!(super::removed(labels::CLIENT_SECRETS, &[desired(&now)], &[existing]), removed);
     }
 }

@@ -22,12 +22,17 @@ pub(in crate::reconcile) struct Installations {
     pub namespace: String,
     /// The name of its Lease.
     pub lease: String,
+    /// Whether this one manages all namespaces. Otherwise it may not look at others.
+    pub is_cluster_wide: bool,
 }
 
 impl Installations {
     /// The namespace of an older installation that runs. None also if that cannot be found out: roles that were
     /// written by hand may not allow it.
     pub(in crate::reconcile) async fn older(&self) -> Option<String> {
+        if !self.is_cluster_wide {
+            return None;
+        }
         let params = ListParams::default().fields(&format!("metadata.name={}", self.lease)).match_any();
         let leases = timeout(INTERVAL, Api::<Lease>::all(self.client.clone()).list(&params)).await.ok()?;
         let leases = leases.inspect_err(|error| tracing::debug!(%error, "cannot look for other installations")).ok()?;

@@ -81,8 +81,11 @@ impl Signer {
         tracing::info!(signer = SIGNER, "signing pod certificates");
         let config = watcher::Config::default().fields(&format!("spec.signerName={SIGNER}"));
         let (store, writer) = reflector::store();
-        let requests = watcher(Api::<PodCertificateRequest>::all(self.reader.client.clone()), config)
-            .default_backoff()
+        let watch = |api: Api<PodCertificateRequest>| watcher(api, config.clone()).default_backoff();
+        let requests = self
+            .reader
+            .scope
+            .watch(&self.reader.client, store.clone(), watch)
             // Anyone may add large annotations, and the signer does not read them.
             .modify(|request| (request.metadata.managed_fields, request.metadata.annotations) = (None, None))
             .reflect(writer)
@@ -142,7 +145,7 @@ impl Signer {
     }
 
     async fn issue(&self, request: &PodCertificateRequest, approved: &Approved) -> Result<(), String> {
-        let keys = self.installation.existing_keys().await.map_err(|problem| problem.message)?;
+        let keys = self.installation.keys_if_needed().await.map_err(|problem| problem.message)?;
         let Approved { key, id, lifetime } = approved;
         let leaf = keys.ca.issue_for_key(key, id, SystemTime::now(), *lifetime).map_err(|error| error.to_string())?;
         let status = issued_status(request, id, &leaf).map_err(|error| error.to_string())?;

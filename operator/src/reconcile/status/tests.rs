@@ -33,6 +33,7 @@ fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) ->
         warnings: Vec::new(),
         renewal_problem: None,
         held: None,
+        distributed: None,
         upgrade: None,
         renewed_until: None,
         previous,

@@ -1,0 +1,195 @@
+//! The three Secrets with the keys of an installation. Performs no I/O.
+//!
+//! `overlay-ca` and `overlay-token-root` hold the desired keys, and belong to whoever administers the installation, or
+//! to cert-manager. `overlay-trust` belongs to the operator. It holds the keys that sign now, which are the old ones at
+//! the start of a rotation, and how far that rotation is.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use kube::api::ObjectMeta;
+use serde::{Deserialize, Serialize};
+
+use crate::api::{KeyStatus, TrustStatus};
+use crate::build::{TLS_CERTIFICATE, TLS_KEY, TOKEN_KEYS, TOKEN_ROOT_KEY, labels, names};
+use crate::trust::{Ca, PublicKey, Rotation, RotationInput, TokenRoot, TrustError, Zeroizing, key_set, try_ca};
+
+/// Annotation of a desired key's Secret. While it has the id of that key, no other one is trusted.
+pub(crate) const TRUST_ONLY: &str = "overlay.rustyonions.io/trust-only";
+/// The entry of `overlay-trust` with the [`Rotations`].
+const ROTATIONS: &str = "rotation.json";
+const FORMAT: u32 = 1;
+
+/// One of the two keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum KeyKind {
+    /// The CA, which issues certificates
+    Ca,
+    /// The token root, which signs tokens
+    TokenRoot,
+}
+
+impl KeyKind {
+    pub(crate) const ALL: [Self; 2] = [Self::Ca, Self::TokenRoot];
+
+    /// The name of the Secret with the desired key.
+    pub(crate) fn secret(self) -> &'static str {
+        match self {
+            Self::Ca => names::CA_SECRET,
+            Self::TokenRoot => names::TOKEN_ROOT_SECRET,
+        }
+    }
+
+    /// Its part of a status.
+    pub(crate) fn status(self, trust: &TrustStatus) -> &KeyStatus {
+        match self {
+            Self::Ca => &trust.ca,
+            Self::TokenRoot => &trust.token_root,
+        }
+    }
+
+    /// Generates a key, in its Secret.
+    pub(crate) fn generate(self, now: SystemTime) -> Result<Secret, TrustError> {
+        Ok(match self {
+            Self::Ca => {
+                let pem = Ca::generate(now)?.to_pem();
+                secret(self.secret(), "kubernetes.io/tls", [(TLS_CERTIFICATE, &pem.cert), (TLS_KEY, &pem.key)])
+            }
+            Self::TokenRoot => {
+                let root = TokenRoot::generate()?;
+                secret(self.secret(), "Opaque", [(TOKEN_ROOT_KEY, &root.to_pem()), (TOKEN_KEYS, &root.jwks())])
+            }
+        })
+    }
+
+    /// Reads the key in its Secret, and checks that daemons would accept it.
+    pub(crate) fn parse(self, secret: &Secret, now: SystemTime) -> Result<DesiredKey, TrustError> {
+        let (public, private) = match self {
+            Self::Ca => {
+                let ca = Ca::from_pem(text(secret, TLS_CERTIFICATE), text(secret, TLS_KEY))?;
+                try_ca(&ca, now)?;
+                let id = blake3::hash(ca.cert_pem().as_bytes()).to_hex()[..16].to_owned();
+                (PublicKey { id, text: ca.cert_pem().to_owned() }, text(secret, TLS_KEY))
+            }
+            Self::TokenRoot => {
+                let root = TokenRoot::from_pem(text(secret, TOKEN_ROOT_KEY))?;
+                (PublicKey { id: root.kid().to_owned(), text: root.jwks() }, text(secret, TOKEN_ROOT_KEY))
+            }
+        };
+        let is_urgent = secret.annotations().get(TRUST_ONLY) == Some(&public.id);
+        Ok(DesiredKey { kind: self, public, private: private.to_owned().into(), is_urgent })
+    }
+}
+
+/// A key that should sign in the end. No `Debug`: it is private.
+pub(crate) struct DesiredKey {
+    pub(crate) kind: KeyKind,
+    pub(crate) public: PublicKey,
+    private: Zeroizing<String>,
+    /// See [`TRUST_ONLY`].
+    pub(crate) is_urgent: bool,
+}
+
+/// The content of `overlay-trust`. No `Debug`: it contains private keys.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct TrustState {
+    rotations: Rotations,
+    ca_key: Zeroizing<String>,
+    token_root_key: Zeroizing<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Rotations {
+    format: u32,
+    ca: Rotation,
+    token_root: Rotation,
+}
+
+/// The keys that sign certificates and tokens, and those that are trusted.
+pub(crate) struct InstallationKeys {
+    /// Signs certificates.
+    pub(crate) ca: Ca,
+    /// Signs tokens.
+    pub(crate) tokens: TokenRoot,
+    /// The certificates of all trusted CAs, PEM.
+    pub(crate) ca_bundle: String,
+    /// The JSON Web Key Set of all trusted token roots.
+    pub(crate) token_keys: String,
+    pub(crate) status: TrustStatus,
+    /// See [`Rotation::revoked_before`].
+    pub(crate) revoked_before: Option<k8s_openapi::jiff::Timestamp>,
+}
+
+impl TrustState {
+    /// Trusts only these keys.
+    pub(crate) fn new(ca: &DesiredKey, root: &DesiredKey) -> Self {
+        let only = |key: &DesiredKey| Rotation::new(key.public.clone());
+        let rotations = Rotations { format: FORMAT, ca: only(ca), token_root: only(root) };
+        Self { rotations, ca_key: ca.private.clone(), token_root_key: root.private.clone() }
+    }
+
+    pub(crate) fn parse(secret: &Secret) -> Result<Self, TrustError> {
+        let rotations = serde_json::from_str::<Rotations>(text(secret, ROTATIONS)).ok();
+        let rotations = rotations.filter(|rotations| rotations.format == FORMAT).ok_or(TrustError::Parse(
+            "rotation.json is damaged, or not of format 1: restore the Secret, or delete it if no rotation is under way",
+        ))?;
+        let key = |name| text(secret, name).to_owned().into();
+        Ok(Self { rotations, ca_key: key(TLS_KEY), token_root_key: key(TOKEN_ROOT_KEY) })
+    }
+
+    pub(crate) fn to_secret(&self) -> Secret {
+        let rotations = serde_json::json!(self.rotations).to_string();
+        let data = [(ROTATIONS, rotations.as_str()), (TLS_KEY, &self.ca_key), (TOKEN_ROOT_KEY, &self.token_root_key)];
+        secret(names::TRUST_SECRET, "Opaque", data)
+    }
+
+    /// Takes the steps towards `desired` that are due. An old private key is forgotten as soon as the new one signs.
+    pub(crate) fn advance(&mut self, desired: &DesiredKey, input: RotationInput<'_>) {
+        let (rotation, private) = match desired.kind {
+            KeyKind::Ca => (&mut self.rotations.ca, &mut self.ca_key),
+            KeyKind::TokenRoot => (&mut self.rotations.token_root, &mut self.token_root_key),
+        };
+        rotation.advance(input);
+        if *rotation.signing() == desired.public {
+            *private = desired.private.clone();
+        }
+    }
+
+    pub(crate) fn status(&self) -> TrustStatus {
+        TrustStatus { ca: self.rotations.ca.status(), token_root: self.rotations.token_root.status() }
+    }
+
+    pub(crate) fn keys(&self) -> Result<InstallationKeys, TrustError> {
+        let Rotations { ca, token_root, .. } = &self.rotations;
+        Ok(InstallationKeys {
+            ca: Ca::from_pem(&ca.signing().text, &self.ca_key)?,
+            tokens: TokenRoot::from_pem(&self.token_root_key)?,
+            ca_bundle: ca.trusted().map(|key| key.text.as_str()).collect(),
+            token_keys: key_set(token_root.trusted().map(|key| key.text.as_str()))?,
+            status: self.status(),
+            revoked_before: ca.revoked_before(),
+        })
+    }
+}
+
+/// An entry of a Secret. Empty if it is missing, or no text.
+pub(crate) fn text<'a>(secret: &'a Secret, key: &str) -> &'a str {
+    secret.data.as_ref().and_then(|data| std::str::from_utf8(&data.get(key)?.0).ok()).unwrap_or_default()
+}
+
+fn secret<const N: usize>(name: &str, kind: &str, data: [(&str, &str); N]) -> Secret {
+    let labels = BTreeMap::from([
+        (labels::MANAGED_BY.to_owned(), labels::OPERATOR.to_owned()),
+        ("app.kubernetes.io/part-of".to_owned(), "overlay".to_owned()),
+    ]);
+    Secret {
+        metadata: ObjectMeta { name: Some(name.to_owned()), labels: Some(labels), ..Default::default() },
+        type_: Some(kind.to_owned()),
+        data: Some(data.into_iter().map(|(key, text)| (key.to_owned(), ByteString(text.into()))).collect()),
+        ..Default::default()
+    }
+}

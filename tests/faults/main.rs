@@ -1,0 +1,168 @@
+//! The operator behind a proxy that injects faults, with a real API server. Whatever fails, a mesh reaches the same
+//! state, and the operator then writes only Leases and Events. With `OVERLAY_SOAK=1`, every fault strikes at every point.
+
+mod api;
+mod proxy;
+mod snapshot;
+mod world;
+mod scenario;
+mod extremes;
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, ensure};
+use overlay_tests::cases::{self, Case};
+use serde_json::json;
+
+use proxy::{Fault, Point, State};
+use scenario::{Retry, Scenario};
+use world::{NAMESPACE, is_soak, object};
+
+/// The faults of calls that take no time.
+const ERRORS: [Fault; 9] = [
+    Fault::Refuse(403),
+    Fault::Refuse(409),
+    Fault::Refuse(410),
+    Fault::Refuse(429),
+    Fault::Refuse(500),
+    Fault::Refuse(504),
+    Fault::TimeoutAfterCommit,
+    Fault::Reset,
+    Fault::BadJson,
+];
+const STALLS: [Fault; 2] = [Fault::Stall, Fault::StallInBody];
+const DROPS: [Fault; 2] = [Fault::DropAndClose, Fault::DropAndExpire];
+
+const CASES: &[Case<Scenario>] = &[
+    ("every_call_fails_once", every_call_fails_once),
+    ("the_operator_ends_after_every_write", the_operator_ends_after_every_write),
+    ("events_are_missed", events_are_missed),
+    ("single_faults_are_retried_unaided", single_faults_are_retried_unaided),
+    ("a_start_on_an_older_view_undoes_nothing", a_start_on_an_older_view_undoes_nothing),
+    ("foreign_objects_are_not_adopted", foreign_objects_are_not_adopted),
+    ("extreme_values_are_refused_or_reported", |scenario| extremes::are_refused_or_reported(&scenario.world)),
+];
+
+fn main() -> ExitCode {
+    cases::run(Scenario::record, CASES)
+}
+
+fn fits(fault: Fault, point: &Point) -> bool {
+    match fault {
+        Fault::Crash => point.is_write(),
+        Fault::DropAndClose | Fault::DropAndExpire => point.is_event(),
+        // That is a watch without events.
+        Fault::StallInBody if point.verb == "WATCH" => false,
+        _ => !point.is_event(),
+    }
+}
+
+/// One run in which `faults` take turns at all `points` that they fit.
+fn strike<'a>(
+    scenario: &Scenario,
+    points: impl IntoIterator<Item = &'a Point>,
+    faults: &[Fault],
+    retry: Retry,
+) -> Result<()> {
+    let points = points.into_iter().filter(|point| faults.iter().all(|fault| fits(*fault, point)));
+    let plan: BTreeMap<_, _> = points.cloned().zip(faults.iter().copied().cycle()).collect();
+    let planned = plan.len();
+    let struck = scenario.run(plan, retry).with_context(|| format!("{faults:?}"))?;
+    println!("       {struck} of {planned} struck: {faults:?}");
+    ensure!(struck > planned / 4, "too few faults struck");
+    Ok(())
+}
+
+fn every_call_fails_once(scenario: &Scenario) -> Result<()> {
+    let mut runs = ERRORS.chunks(if is_soak() { 1 } else { ERRORS.len() });
+    runs.try_for_each(|faults| strike(scenario, &scenario.points, faults, Retry::Nudged))
+}
+
+fn the_operator_ends_after_every_write(scenario: &Scenario) -> Result<()> {
+    strike(scenario, &scenario.points, &[Fault::Crash], Retry::Unaided)
+}
+
+fn events_are_missed(scenario: &Scenario) -> Result<()> {
+    let first = || scenario.points.iter().filter(|point| point.repetition == 0);
+    DROPS.into_iter().try_for_each(|fault| strike(scenario, first(), &[fault], Retry::Unaided))
+}
+
+fn single_faults_are_retried_unaided(scenario: &Scenario) -> Result<()> {
+    if !is_soak() {
+        // Both at the start, so that their time limits pass together.
+        let lists =
+            scenario.points.iter().filter(|point| point.verb == "GET" && point.path.starts_with("/api/v1/service"));
+        let deletion =
+            scenario.points.iter().filter(|point| point.verb == "DELETE" && point.path.contains("/secrets/"));
+        return strike(scenario, lists.chain(deletion), &[STALLS[0], STALLS[1], Fault::Refuse(409)], Retry::Unaided);
+    }
+    for fault in [&ERRORS[..], &DROPS, &[Fault::Crash], &STALLS].concat() {
+        // A real conflict comes with a change, and so with an event.
+        let retry = if fault == Fault::Refuse(409) { Retry::Nudged } else { Retry::Unaided };
+        for point in scenario.points.iter().filter(|point| fits(fault, point)) {
+            let name = format!("{fault:?} at {point:?}");
+            let struck = scenario.run([(point.clone(), fault)].into(), retry).context(name.clone())?;
+            println!("       {struck} struck: {name}");
+        }
+    }
+    Ok(())
+}
+
+/// Only the status may follow the old view for a moment.
+fn a_start_on_an_older_view_undoes_nothing(scenario: &Scenario) -> Result<()> {
+    let world = &scenario.world;
+    // The API server forgets old versions after minutes, so each pass has a history of its own.
+    const PASSES: usize = 12;
+    for pass in 0..if is_soak() { PASSES } else { 1 } {
+        let first = world.version()?;
+        scenario.run(BTreeMap::new(), Retry::Unaided)?;
+        for view in (first..=world.version()?).skip(pass).step_by(PASSES) {
+            world.restart(|state| *state = State { view: Some(view), ..State::default() })?;
+            world.until("the old view to be reconciled", || {
+                let operator = world.operator.borrow();
+                let is_done = operator.is("leader")
+                    && world.reconciliations() >= operator.metric("overlay_operator_overlaynodes")?;
+                Ok((!is_done).then(|| format!("version {view}")))
+            })?;
+            world.proxy.state.send_modify(|state| state.view = None);
+            scenario.ends_at_rest()?;
+            let writes = world.writes();
+            ensure!(writes.iter().all(|write| write.path.ends_with("/status")), "at version {view}: {writes:?}");
+        }
+    }
+    Ok(())
+}
+
+/// Not even if the reads fail that would show them.
+fn foreign_objects_are_not_adopted(scenario: &Scenario) -> Result<()> {
+    let world = &scenario.world;
+    let (labels, containers) = (json!({ "a": "b" }), json!([{ "name": "a", "image": "a" }]));
+    let template = json!({ "metadata": { "labels": labels }, "spec": { "containers": containers } });
+    for (resource, name, spec) in [
+        ("serviceaccounts", "mesh", json!(null)),
+        ("secrets", "mesh-token", json!(null)),
+        ("configmaps", "mesh-config", json!(null)),
+        ("services", "mesh", json!({ "ports": [{ "port": 80 }] })),
+        ("statefulsets", "mesh", json!({ "replicas": 0, "selector": { "matchLabels": labels }, "template": template })),
+    ] {
+        let path = object(resource, name);
+        let read = |repetition| Point { step: 0, verb: "GET".to_owned(), path: path.clone(), repetition };
+        let plan = (0..).map(read).zip([Fault::Refuse(403), Fault::Refuse(410), Fault::BadJson]).collect();
+        world.reset(State { plan, ..State::default() })?;
+        world.api.send(
+            "POST",
+            &api::path(NAMESPACE, resource),
+            &json!({ "metadata": { "name": name }, "spec": spec }),
+        )?;
+        let before = world.snapshot()?.remove(&format!("{resource}/{name}"));
+        world.create_node("mesh", &json!({ "replicas": 1 }))?;
+        world.until("the conflict to be reported", || {
+            world.nudge()?;
+            let conditions = world.api.get(&object("overlaynodes", "mesh"))?["status"]["conditions"].to_string();
+            Ok((!conditions.contains("NameConflict")).then_some(conditions))
+        })?;
+        assert_eq!(world.snapshot()?.remove(&format!("{resource}/{name}")), before);
+    }
+    Ok(())
+}

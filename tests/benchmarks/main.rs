@@ -12,6 +12,7 @@ mod idle;
 mod latency;
 mod link;
 mod machine;
+mod operator;
 mod servers;
 mod sessions;
 
@@ -37,7 +38,7 @@ struct Arguments {
     /// A quarter of the time and of the sessions, for a quick look
     #[arg(long, global = true)]
     short: bool,
-    /// Without a benchmark, all but `gossip` and `sessions` run
+    /// Without a benchmark, all but `gossip`, `sessions` and `operator` run
     #[command(subcommand)]
     row: Option<Row>,
     /// `cargo bench` adds this option
@@ -69,6 +70,15 @@ enum Row {
     },
     /// 10,000 sessions that come and go for ten minutes: memory, rejections, readiness, latency
     Sessions,
+    /// Many OverlayNodes at once, in one round: time beside `kubectl create`, CPU, memory, writes while idle
+    Operator {
+        /// Number of OverlayNodes
+        #[arg(long, default_value_t = 1_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=5_000))]
+        nodes: u32,
+        /// How long the idle operator is watched. It looks at every mesh once in 300 seconds
+        #[arg(long, default_value_t = 300, value_name = "SECONDS")]
+        idle: u64,
+    },
 }
 
 /// Duration and number of rounds.
@@ -109,13 +119,14 @@ fn bench(arguments: &Arguments) -> Result<()> {
     let scale = Scale { repeat: arguments.repeat, short: arguments.short };
     raise_open_files_limit()?;
     println!("{}", machine::describe());
-    if !matches!(arguments.row, Some(Row::Sessions | Row::Codec | Row::Gossip { .. })) {
+    if !matches!(arguments.row, Some(Row::Sessions | Row::Codec | Row::Gossip { .. } | Row::Operator { .. })) {
         println!("limits of overlay-daemon: {}", servers::RAISED);
     }
     match arguments.row {
         Some(Row::Fanout { bytes: Some(bytes) }) => fanout::rows(&cores, scale, &[bytes as usize]),
         Some(Row::Fanout { bytes: None }) => fanout::rows(&cores, scale, &fanout::SIZES),
         Some(Row::Sessions) => sessions::rows(&cores, scale),
+        Some(Row::Operator { nodes, idle }) => operator::rows(nodes, scale.time(Duration::from_secs(idle))),
         Some(Row::Latency) => latency::rows(&cores, scale),
         Some(Row::Idle) => idle::rows(&cores, scale),
         Some(Row::Accept) => accept::rows(&cores, scale),

@@ -1,0 +1,98 @@
+//! Many OverlayNodes at once, with a real API server and controller manager. They have no replicas, because there is no
+//! kubelet: the operator creates the same objects for them, and they become ready.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use overlay_tests::control_plane::ControlPlane;
+use overlay_tests::kubectl::Kubectl;
+use overlay_tests::operator::Operator;
+use overlay_tests::wait;
+use serde_json::{Value, json};
+
+const KINDS: &str = "serviceaccounts,secrets,configmaps,services,poddisruptionbudgets,statefulsets";
+const WRITES: &str = "overlay_operator_writes_total";
+const RECONCILIATIONS: &str = "overlay_operator_reconciles_total";
+
+pub(crate) fn rows(count: u32, idle: Duration) -> Result<()> {
+    let node = |index| {
+        json!({
+            "apiVersion": "overlay.rustyonions.io/v1alpha1", "kind": "OverlayNode",
+            "metadata": { "name": format!("mesh{index}") }, "spec": { "replicas": 0 },
+        })
+    };
+    let nodes: Vec<Value> = (0..count).map(node).collect();
+    println!("\n| {count} OverlayNodes | s | operator: CPU s | MiB | reconciliations | writes |");
+    println!("| --- | --- | --- | --- | --- | --- |");
+    let (with_operator, objects) = with_operator(&nodes, idle)?;
+
+    let plane = ControlPlane::start()?;
+    Operator::install(&plane)?.stop()?;
+    let only_nodes = create(plane.admin(), &nodes)?;
+    let everything = only_nodes + create(plane.admin(), &objects)?;
+    println!("\n| `kubectl create` without an operator | s | the operator takes |\n| --- | --- | --- |");
+    for (what, seconds) in
+        [("the OverlayNodes", only_nodes), (&format!("these and their {} objects", objects.len()), everything)]
+    {
+        println!("| {what} | {seconds:.1} | {:.2} times that |", with_operator / seconds);
+    }
+    Ok(())
+}
+
+/// Returns the seconds until every OverlayNode has its objects and a status, and these objects.
+fn with_operator(nodes: &[Value], idle: Duration) -> Result<(f64, Vec<Value>)> {
+    let plane = ControlPlane::start()?;
+    let (operator, admin) = (Operator::install(&plane)?, plane.admin());
+    let (process, began) = (operator.process()?, wait::now());
+    let totals = || {
+        let (seconds, cpu) = (began.elapsed().as_secs_f64(), process.cpu_time()?.as_secs_f64());
+        anyhow::Ok([seconds, cpu, operator.metric(RECONCILIATIONS)?, operator.metric(WRITES)?])
+    };
+    let mut before = totals()?;
+    let mut row = |phase: &str| {
+        let now = totals()?;
+        let [seconds, cpu, reconciliations, writes] = std::array::from_fn(|index| now[index] - before[index]);
+        let memory = process.resident_kib()? / 1_024;
+        println!("| {phase} | {seconds:.1} | {cpu:.1} | {memory} | {reconciliations} | {writes} |");
+        before = now;
+        anyhow::Ok(seconds)
+    };
+    // In parts, because each wait has a deadline.
+    let all_have = |metric: &str| {
+        (1..=4).try_for_each(|quarters| {
+            wait::until_true(metric, || {
+                Ok(operator.metric(metric).unwrap_or(0.0) >= (nodes.len() * quarters / 4) as f64)
+            })
+        })
+    };
+    create(admin, nodes)?;
+    all_have("overlay_operator_overlaynode_trust_ready")?;
+    let seconds = row("from `kubectl create` until all have their objects and a status")?;
+    all_have("overlay_operator_overlaynode_ready")?;
+    let list = admin.run(&["get", KINDS, "-l", "overlay.rustyonions.io/name", "-o", "json"])?;
+    row("then until Kubernetes has seen every StatefulSet, and all are ready")?;
+    std::thread::sleep(idle);
+    row("idle")?;
+    println!("\nThe operator's memory was at most {} MiB.", process.peak_kib()? / 1_024);
+    let list: Value = list.parse()?;
+    Ok((seconds, list["items"].as_array().context("no list")?.iter().map(manifest).collect()))
+}
+
+/// An object without its owner, and without what its cluster has assigned.
+fn manifest(object: &Value) -> Value {
+    let mut object = object.clone();
+    object["metadata"] =
+        ["name", "labels", "annotations"].into_iter().map(|key| (key, object["metadata"][key].clone())).collect();
+    if object["kind"] == "Service" && object["spec"]["clusterIP"] != "None" {
+        (object["spec"]["clusterIP"], object["spec"]["clusterIPs"]) = (Value::Null, Value::Null);
+    }
+    object
+}
+
+/// The seconds that `kubectl create` takes.
+fn create(kubectl: &Kubectl, objects: &[Value]) -> Result<f64> {
+    let text: String = objects.iter().map(|object| format!("{object}\n")).collect();
+    let began = wait::now();
+    kubectl.run_with(&["create", "--validate=false", "-f", "-"], Some(&text))?;
+    Ok(began.elapsed().as_secs_f64())
+}

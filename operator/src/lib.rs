@@ -12,6 +12,7 @@
 //! | [`token`] | `overlay-operator token create` |
 //! | [`rotate`] | `overlay-operator trust`: replaces the CA and the token root |
 //! | [`inject`] | `overlay-operator inject`: adds sidecars to manifests |
+//! | [`check`] | `overlay-operator check`: finds problems of an installation |
 
 pub mod api;
 pub mod manifest;
@@ -25,3 +26,4 @@ pub mod local;
 pub mod token;
 pub mod rotate;
 pub mod inject;
+pub mod check;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use overlay_operator::{api, inject, local, reconcile, rotate, token};
+use overlay_operator::{api, check, inject, local, reconcile, rotate, token};
 use overlay_service::completion;
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
@@ -20,6 +20,7 @@ struct Cli {
 enum Command {
     /// Run the operator of a cluster
     Run(reconcile::Args),
+    Check(check::Args),
     Local(local::Args),
     Token(token::Args),
     Trust(rotate::Args),
@@ -36,6 +37,7 @@ async fn main() -> ExitCode {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => fail(&error),
         },
+        Command::Check(args) => check::run(args).await,
         Command::Local(args) => local::run(args).await,
         Command::Token(args) => token::run(args).await,
         Command::Trust(args) => rotate::run(args).await,

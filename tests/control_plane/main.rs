@@ -3,6 +3,7 @@
 
 mod applications;
 mod chart;
+mod check;
 mod faults;
 mod installation;
 mod leader;
@@ -100,6 +101,8 @@ const CASES: &[Case<World>] = &[
         faults::renewal_needs_no_configuration_and_says_when_it_stops,
     ),
     ("restarts_unready_daemons_are_replaced_one_at_a_time", restarts::unready_daemons_are_replaced_one_at_a_time),
+    ("check_needs_only_the_role_view", check::needs_only_the_role_view),
+    ("check_finds_a_stopped_operator_and_missing_permissions", check::finds_a_stopped_operator_and_missing_permissions),
     ("operations_every_alert_has_a_runbook_and_a_test", operations::every_alert_has_a_runbook_and_a_test),
     ("operations_a_paused_mesh_only_gets_credentials", operations::a_paused_mesh_only_gets_credentials),
     ("operations_the_client_service_can_be_exposed", operations::the_client_service_can_be_exposed),

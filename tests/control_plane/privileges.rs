@@ -6,6 +6,7 @@ use overlay_tests::operator::{NAMESPACE, helm_template};
 use overlay_tests::wait;
 use serde_json::json;
 
+use crate::check::finds;
 use crate::mesh::causes_no_writes;
 use crate::sidecars::pod;
 use crate::world::{World, find_condition};
@@ -110,6 +111,9 @@ pub(crate) fn chosen_namespaces_need_only_roles(_: &World) -> Result<()> {
     ensure!(world.children("other", "mesh")?.is_empty());
 
     let operator = world.operator.borrow();
+    finds(world.admin().kubeconfig(), &[], "ok the operator has the permissions")?;
+    finds(world.admin().kubeconfig(), &[], "error other/mesh is in a namespace that the operator does not manage")?;
+    ensure!(finds(operator.identity().kubeconfig(), &["--as-operator=a,b"], "ok the operator has the permissions")?);
     let allowed = |namespace| -> Result<Vec<String>> {
         let text = operator.identity().run(&["auth", "can-i", "--list", "--no-headers", "-n", namespace])?;
         let resources = text.lines().filter_map(|line| line.split([' ', '.']).next());

@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 use crate::world::{APPS, SYSTEM, World};
 
 const IMAGE: &str = "localhost/application:1";
-const CURL: &str =
+pub(crate) const CURL: &str =
     r#"curl --silent --show-error --fail-with-body -H "Authorization: Bearer $(cat $OVERLAY_TOKEN_FILE)""#;
 
 /// A pod template with the label, which meets the restricted Pod Security Standard and runs a script.
-fn template(script: &str) -> Value {
+pub(crate) fn template(script: &str) -> Value {
     json!({
         "metadata": { "labels": { "overlay.rustyonions.io/sidecar": "mesh" } },
         "spec": {

@@ -2,6 +2,7 @@
 //! cluster and run in this order, from `helm install` to `helm uninstall`.
 
 mod path;
+mod check;
 mod applications;
 mod certificates;
 mod rejected_pods;
@@ -22,6 +23,7 @@ const CASES: &[Case<World>] = &[
     ("helm_installs_the_operator", path::helm_installs_the_operator),
     ("the_example_becomes_ready", path::the_example_becomes_ready),
     ("kubectl_get_shows_the_columns", path::kubectl_get_shows_the_columns),
+    ("helm_test_and_check_pass", check::helm_test_and_check_pass),
     ("messages_reach_every_pod", path::messages_reach_every_pod),
     ("a_mebibyte_arrives_complete", path::a_mebibyte_arrives_complete),
     ("a_job_publishes_and_completes", applications::a_job_publishes_and_completes),
@@ -38,6 +40,7 @@ const CASES: &[Case<World>] = &[
     ("the_mesh_scales_to_five", path::the_mesh_scales_to_five),
     ("a_rolling_restart_loses_and_repeats_nothing", restarts::a_rolling_restart_loses_and_repeats_nothing),
     ("prometheus_scrapes_daemons_and_operators", prometheus::scrapes_daemons_and_operators),
+    ("prometheus_answers_dashboard_and_alerts", prometheus::answers_dashboard_and_alerts),
     ("deletion_removes_every_object", path::deletion_removes_every_object),
     ("helm_uninstall_keeps_crd_meshes_and_keys", path::helm_uninstall_keeps_crd_meshes_and_keys),
 ];

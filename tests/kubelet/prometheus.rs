@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use overlay_tests::wait::Poll;
 use serde_json::Value;
 
+use crate::applications::{CURL, template};
 use crate::world::{APPS, SYSTEM, World};
 
 /// Metrics that every daemon must have, and their labels.
@@ -64,6 +65,50 @@ pub(crate) fn scrapes_daemons_and_operators(world: &World) -> Result<()> {
     Ok(())
 }
 
+/// Every query of the dashboard has a result, and every metric of an alert exists.
+pub(crate) fn answers_dashboard_and_alerts(world: &World) -> Result<()> {
+    let patch = r#"{"spec":{"sidecar":{"metricsPort":9581}}}"#;
+    world.kubectl(&format!("patch overlaynode mesh -n {APPS} --type=merge -p {patch}"))?;
+    let mut pod = template(&format!("{CURL} --rate 1/s -d hello \"$OVERLAY_URL/topics/news[1-9999]\""));
+    (pod["apiVersion"], pod["kind"], pod["metadata"]["name"]) = ("v1".into(), "Pod".into(), "monitored".into());
+    world.until("new sidecars to have the port", || {
+        let create = ["create", "-n", APPS, "--dry-run=server", "-o", "json", "-f", "-"];
+        let admitted = world.admin().run_with(&create, Some(&pod.to_string()))?;
+        Ok(if admitted.contains("overlay-metrics") { Poll::Ready(()) } else { Poll::Pending(admitted) })
+    })?;
+    world.admin().apply(APPS, &pod.to_string())?;
+
+    let dashboard = world.admin().must_get(SYSTEM, "configmap", "overlay-operator-dashboard")?;
+    let dashboard: Value = dashboard["data"]["overlay.json"].as_str().context("no dashboard")?.parse()?;
+    let targets = items(&dashboard["panels"]).flat_map(|panel| items(&panel["targets"]));
+    let mut queries: Vec<&str> = targets.filter_map(|target| target["expr"].as_str()).collect();
+    let variables = items(&dashboard["templating"]["list"]).filter_map(|variable| variable["query"].as_str());
+    queries.extend(variables.filter_map(|query| Some(query.strip_prefix("label_values(")?.rsplit_once(',')?.0)));
+    let rule = world.admin().must_get(SYSTEM, "prometheusrule", "overlay-operator")?;
+    let alerts: Vec<&str> =
+        items(&rule["spec"]["groups"][0]["rules"]).filter_map(|rule| rule["expr"].as_str()).collect();
+    ensure!(queries.len() > 20 && alerts.len() > 10);
+    let words = alerts.iter().flat_map(|alert| alert.split(['(', ')', '[', ' ']));
+    queries.extend(words.filter(|word| word.starts_with("overlay_") && *word != "overlay_rustyonions_io_name"));
+    for text in queries {
+        let text = text.replace("$namespace", APPS).replace("$mesh", "mesh").replace("$__rate_interval", "1m");
+        world.until(&text, || {
+            let has_number = query(world, &text)?.iter().any(|series| series["value"][1] != "NaN");
+            Ok(if has_number { Poll::Ready(()) } else { Poll::Pending("no result".to_owned()) })
+        })?;
+    }
+    world.until("every alert to be evaluated", || {
+        let answer = get(world, "rules")?;
+        let healthy = items(&answer["groups"][0]["rules"]).filter(|rule| rule["health"] == "ok").count();
+        Ok(if healthy == alerts.len() { Poll::Ready(()) } else { Poll::Pending(answer.to_string()) })
+    })?;
+    world.kubectl(&format!("delete pod monitored -n {APPS}")).map(drop)
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
 fn install(world: &World) -> Result<()> {
     let ours = |name: &str| world.cluster.programs().program(name);
     for (image, program) in [
@@ -96,8 +141,11 @@ fn query(world: &World, expression: &str) -> Result<Vec<Value>> {
         .bytes()
         .map(|byte| if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") })
         .collect();
-    let path =
-        format!("/api/v1/namespaces/monitoring/services/prometheus-operated:web/proxy/api/v1/query?query={escaped}");
-    let answer: Value = serde_json::from_str(&world.admin().run(&["get", "--raw", &path])?)?;
-    Ok(answer["data"]["result"].as_array().context("no result")?.clone())
+    Ok(get(world, &format!("query?query={escaped}"))?["result"].as_array().context("no result")?.clone())
+}
+
+/// The data of an answer of Prometheus' API.
+fn get(world: &World, route: &str) -> Result<Value> {
+    let path = format!("/api/v1/namespaces/monitoring/services/prometheus-operated:web/proxy/api/v1/{route}");
+    Ok(world.admin().run(&["get", "--raw", &path])?.parse::<Value>()?["data"].take())
 }

@@ -1,4 +1,4 @@
-# The Prometheus operator and one Prometheus that takes every monitor of every namespace.
+# The Prometheus operator and one Prometheus that takes every monitor and rule of every namespace.
 apiVersion: v1
 kind: Namespace
 metadata: { name: monitoring }
@@ -58,6 +58,9 @@ spec:
   replicas: 1
   serviceAccountName: prometheus
   securityContext: { runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532 }
+  evaluationInterval: 2s
+  ruleSelector: {}
+  ruleNamespaceSelector: {}
   podMonitorSelector: {}
   podMonitorNamespaceSelector: {}
   serviceMonitorSelector: {}

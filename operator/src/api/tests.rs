@@ -11,7 +11,7 @@ const KUBERNETES: [&str; 4] = ["affinity", "podOverrides", "tolerations", "topol
 #[test]
 fn the_committed_definition_is_the_generated_one() {
     let now = crd_yaml().unwrap();
-    assert!(now == COMMITTED, "run: overlay-operator crd > crds/overlaynodes.overlay.rustyonions.io.yaml\n{now}");
+    assert!(now == COMMITTED, "run deploy/generate\n{now}");
     let json = crd_json().unwrap().to_string();
     assert!(json.len() < MAX_BYTES, "{} bytes", json.len());
 }

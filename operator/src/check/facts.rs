@@ -1,0 +1,150 @@
+//! What a check knows about a cluster. It holds no private keys.
+
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::coordination::v1::LeaseSpec;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+use serde_json::Value;
+
+use super::request::Known;
+use crate::api::OverlayNode;
+use crate::build::labels;
+
+pub(super) struct Facts {
+    pub now: Timestamp,
+    /// The version of the API server.
+    pub kubernetes: String,
+    /// The schema of OverlayNode that it serves.
+    pub schema: Known<Value>,
+    /// The operator's namespace.
+    pub namespace: String,
+    pub operators: Known<Vec<Operator>>,
+    pub lease: Known<LeaseSpec>,
+    /// None if the operator's service account is not known.
+    pub missing_permissions: Option<Known<Vec<String>>>,
+    /// Whether the policy that adds sidecars exists, and has a binding.
+    pub injects: Known<bool>,
+    /// When the CA expires, or why it cannot be used.
+    pub ca: Known<Result<Timestamp, String>>,
+    pub token_root: Known<Result<(), String>>,
+    /// None if only the installation is checked.
+    pub workloads: Option<Workloads>,
+}
+
+impl Facts {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &OverlayNode> {
+        self.workloads.iter().flat_map(Workloads::nodes)
+    }
+}
+
+/// The Deployment of an operator.
+#[derive(Default)]
+pub(super) struct Operator {
+    pub namespace: String,
+    pub name: String,
+    pub account: String,
+    pub replicas: i32,
+    pub ready: i32,
+    /// Empty for all namespaces.
+    pub managed: Vec<String>,
+    /// None without leader election.
+    pub lease: Option<String>,
+}
+
+impl Operator {
+    pub(super) fn new(deployment: Deployment) -> Option<Self> {
+        let spec = deployment.spec?;
+        let pod = spec.template.spec?;
+        let container = pod.containers.iter().find(|container| container.name == labels::OPERATOR)?;
+        let managed = option(container, "watch-namespaces").unwrap_or_default();
+        let lease = option(container, "lease-name").unwrap_or(labels::OPERATOR);
+        Some(Self {
+            namespace: deployment.metadata.namespace?,
+            name: deployment.metadata.name?,
+            account: pod.service_account_name.unwrap_or_else(|| "default".to_owned()),
+            replicas: spec.replicas.unwrap_or(1),
+            ready: deployment.status.and_then(|status| status.ready_replicas).unwrap_or(0),
+            managed: managed.split_terminator(',').map(str::to_owned).collect(),
+            lease: (option(container, "leader-elect") != Some("false")).then(|| lease.to_owned()),
+        })
+    }
+}
+
+/// An option of `overlay-operator run`, from the arguments or the environment.
+fn option<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
+    let (flag, variable) = (format!("--{name}"), format!("OVERLAY_{}", name.to_uppercase().replace('-', "_")));
+    let words = container.args.iter().flatten().flat_map(|argument| argument.splitn(2, '='));
+    let of_environment = || container.env.iter().flatten().find(|entry| entry.name == variable)?.value.as_deref();
+    words.skip_while(|word| *word != flag).nth(1).or_else(of_environment)
+}
+
+/// The meshes and their applications.
+pub(super) struct Workloads {
+    /// The only namespace that was looked at.
+    pub namespace: Option<String>,
+    /// An OverlayNode that cannot be read is its name and the reason.
+    pub meshes: Known<Vec<Result<OverlayNode, String>>>,
+    pub daemons: Known<Vec<Member>>,
+    pub applications: Known<Vec<Member>>,
+}
+
+impl Workloads {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &OverlayNode> {
+        self.meshes.iter().flatten().flatten()
+    }
+}
+
+/// A pod of a daemon or of an application.
+#[derive(Default)]
+pub(super) struct Member {
+    pub namespace: String,
+    pub name: String,
+    /// The OverlayNode in its label.
+    pub mesh: String,
+    pub is_running: bool,
+    pub is_ready: bool,
+    /// Its annotation [`labels::SIDECAR_STATUS`].
+    pub sidecar: Option<String>,
+    /// What a daemon serves at `/metrics`, if it was asked and has answered.
+    pub metrics: Option<String>,
+}
+
+impl Member {
+    /// None for a pod that has ended or is ending.
+    pub(super) fn new(pod: &Pod, label: &str) -> Option<Self> {
+        let status = pod.status.as_ref().filter(|_| pod.metadata.deletion_timestamp.is_none())?;
+        let phase = status.phase.as_deref().filter(|phase| !["Succeeded", "Failed"].contains(phase))?;
+        Some(Self {
+            namespace: pod.namespace()?,
+            name: pod.name_any(),
+            mesh: pod.labels().get(label)?.clone(),
+            is_running: phase == "Running",
+            is_ready: status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True"),
+            sidecar: pod.annotations().get(labels::SIDECAR_STATUS).cloned(),
+            metrics: None,
+        })
+    }
+
+    pub(super) fn id(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    pub(super) fn gauge(&self, name: &str) -> Option<i64> {
+        self.series(name)?.rsplit(' ').next()?.parse::<f64>().ok().map(|value| value as i64)
+    }
+
+    pub(super) fn version(&self) -> Option<&str> {
+        self.series("overlay_build_info")?.split_once("version=\"")?.1.split('"').next()
+    }
+
+    fn series(&self, name: &str) -> Option<&str> {
+        self.metrics.as_ref()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(['{', ' ']))
+    }
+}
+
+/// Major and minor number of a version such as `v1.37.2-eks`.
+pub(super) fn minor_version(text: &str) -> Option<(u32, u32)> {
+    let mut numbers = text.trim_start_matches('v').split('.').map(|number| number.parse().ok());
+    numbers.next()?.zip(numbers.next()?)
+}

@@ -1,0 +1,144 @@
+//! Reads the facts from a cluster.
+
+use std::time::{Duration, SystemTime};
+
+use futures::{AsyncReadExt, StreamExt, stream};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind};
+use kube::core::{DeserializeGuard, NamespaceResourceScope};
+use kube::{Client, Resource};
+use serde_json::Value;
+use tokio::time::timeout;
+
+use super::facts::{Facts, Member, Operator, Workloads};
+use super::permissions::{self, Subject};
+use super::request::{Known, Unknown, get, list, send};
+use crate::api::{API_VERSION, KIND, OverlayNode, TlsSource};
+use crate::build::{ADMIN_PORT, TLS_CERTIFICATE, TLS_KEY, TOKEN_ROOT_KEY, labels, names};
+use crate::key_secrets::text;
+use crate::trust::{Ca, LeafInfo, TokenRoot, TrustError, try_ca};
+
+const DEFAULT_NAMESPACE: &str = "overlay-system";
+/// Labels of the chart's objects, whatever their names.
+const OF_CHART: &str = "app.kubernetes.io/part-of=overlay,app.kubernetes.io/component=operator";
+/// Daemons whose metrics are read, unready ones first. The report says how many were not.
+const MAX_DAEMONS: usize = 256;
+const CONCURRENCY: usize = 32;
+/// Time for all of them: a network policy may drop the API server's requests.
+const DAEMONS_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_METRICS_BYTES: u64 = 256 * 1_024;
+
+/// What to look at. The fields are the options of the command.
+pub(super) struct Target {
+    pub namespace: Option<String>,
+    pub operator_namespace: Option<String>,
+    pub as_operator: Option<Vec<String>>,
+}
+
+/// Fails only if the API server doesn't even tell its version.
+pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
+    let kubernetes = send(client.apiserver_version()).await?.git_version;
+    let given = target.operator_namespace.as_deref();
+    let mut operators = list(api(client, given), OF_CHART, Operator::new).await;
+    if matches!((&operators, given), (Err(Unknown::Forbidden), None)) {
+        let guessed = list(api(client, Some(DEFAULT_NAMESPACE)), OF_CHART, Operator::new).await;
+        operators = guessed.ok().filter(|found| !found.is_empty()).ok_or(Unknown::Forbidden);
+    }
+    let operator = operators.iter().flatten().max_by_key(|operator| operator.ready);
+    let namespace = operator.map(|operator| operator.namespace.as_str()).or(given).unwrap_or(DEFAULT_NAMESPACE);
+    let lease = operator.and_then(|operator| operator.lease.as_deref()).unwrap_or(labels::OPERATOR);
+    let (leases, secrets) = (api::<Lease>(client, Some(namespace)), api::<Secret>(client, Some(namespace)));
+    let (now, lease) = (Timestamp::now(), send(leases.get(lease)).await);
+
+    let workloads = if target.as_operator.is_none() { Some(workloads(client, target.namespace).await) } else { None };
+    let sources = workloads.iter().flat_map(Workloads::nodes).filter_map(|node| node.status.as_ref()?.tls.as_ref());
+    let signs = sources.map(|tls| tls.source).any(|source| source == TlsSource::PodCertificate);
+    let of_deployment = operator.map(|operator| (Some(operator.account.as_str()), &operator.managed));
+    let missing_permissions = match target.as_operator.as_ref().map(|managed| (None, managed)).or(of_deployment) {
+        Some((account, managed)) => {
+            Some(permissions::missing(client, &Subject { namespace, account, managed, signs }).await)
+        }
+        None => None,
+    };
+    let token_root = |secret| TokenRoot::from_pem(text(&secret, TOKEN_ROOT_KEY)).map(drop).map_err(|e| e.to_string());
+    Ok(Facts {
+        now,
+        kubernetes,
+        schema: schema(client).await,
+        namespace: namespace.to_owned(),
+        operators,
+        lease: lease.map(|lease| lease.spec.unwrap_or_default()),
+        missing_permissions,
+        injects: injects(client).await,
+        ca: send(secrets.get(names::CA_SECRET)).await.map(|secret| ca_expiry(&secret).map_err(|e| e.to_string())),
+        token_root: send(secrets.get(names::TOKEN_ROOT_SECRET)).await.map(token_root),
+        workloads,
+    })
+}
+
+fn api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(
+    client: &Client,
+    namespace: Option<&str>,
+) -> Api<K> {
+    namespace.map_or_else(|| Api::all(client.clone()), |namespace| Api::namespaced(client.clone(), namespace))
+}
+
+/// From the OpenAPI document, which every user may read, unlike the CRD.
+async fn schema(client: &Client) -> Known<Value> {
+    send(client.list_api_group_resources(API_VERSION)).await?;
+    let document: Value = send(client.request(get(&format!("/openapi/v3/apis/{API_VERSION}"))?)).await?;
+    let mut schemas = document["components"]["schemas"].as_object().into_iter().flatten();
+    schemas.find(|(name, _)| name.ends_with(KIND)).map(|(_, schema)| schema.clone()).ok_or(Unknown::NotFound)
+}
+
+async fn injects(client: &Client) -> Known<bool> {
+    let api = |kind| {
+        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("admissionregistration.k8s.io", "v1", kind));
+        Api::<DynamicObject>::all_with(client.clone(), &resource)
+    };
+    let policies = list(api("MutatingAdmissionPolicy"), OF_CHART, |policy| policy.metadata.name).await?;
+    let bindings = list(api("MutatingAdmissionPolicyBinding"), OF_CHART, Some).await?;
+    let is_bound = |policy: &String| bindings.iter().any(|binding| binding.data["spec"]["policyName"] == **policy);
+    Ok(!policies.is_empty() && policies.iter().all(is_bound))
+}
+
+fn ca_expiry(secret: &Secret) -> Result<Timestamp, TrustError> {
+    let ca = Ca::from_pem(text(secret, TLS_CERTIFICATE), text(secret, TLS_KEY))?;
+    let (expiry, now) = (LeafInfo::parse(ca.cert_pem())?.not_after, SystemTime::now());
+    if now < expiry {
+        try_ca(&ca, now)?;
+    }
+    Ok(Timestamp::try_from(expiry).unwrap_or(Timestamp::MAX))
+}
+
+async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads {
+    let read = |DeserializeGuard(node): DeserializeGuard<OverlayNode>| {
+        Some(node.map_err(|invalid| {
+            let [namespace, name] = [invalid.metadata.namespace, invalid.metadata.name].map(Option::unwrap_or_default);
+            format!("{namespace}/{name} cannot be read: {}", invalid.error)
+        }))
+    };
+    let mut meshes = list(api(client, namespace.as_deref()), "", read).await;
+    if matches!((&meshes, &namespace), (Err(Unknown::Forbidden), None)) {
+        namespace = Some(client.default_namespace().to_owned());
+        meshes = list(api(client, namespace.as_deref()), "", read).await;
+    }
+    let pods = |label| list(api(client, namespace.as_deref()), label, move |pod| Member::new(&pod, label));
+    let (mut daemons, applications) = (pods(labels::NAME).await, pods(labels::SIDECAR).await);
+    let mut running: Vec<&mut Member> = daemons.iter_mut().flatten().filter(|pod| pod.is_running).collect();
+    running.sort_by_key(|pod| pod.is_ready);
+    let queries = stream::iter(running).take(MAX_DAEMONS);
+    let queries = queries.for_each_concurrent(CONCURRENCY, async |pod| pod.metrics = metrics(client, pod).await);
+    timeout(DAEMONS_TIMEOUT, queries).await.ok();
+    Workloads { namespace, meshes, daemons, applications }
+}
+
+/// Through the API server, because a laptop reaches no pods.
+async fn metrics(client: &Client, Member { namespace, name, .. }: &Member) -> Option<String> {
+    let request = get(&format!("/api/v1/namespaces/{namespace}/pods/{name}:{ADMIN_PORT}/proxy/metrics")).ok()?;
+    let (body, mut text) = (client.request_stream(request).await.ok()?, String::new());
+    Box::pin(body).take(MAX_METRICS_BYTES).read_to_string(&mut text).await.ok()?;
+    Some(text)
+}

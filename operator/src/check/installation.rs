@@ -1,0 +1,166 @@
+//! Judges the cluster and the installation of the operator.
+
+use k8s_openapi::jiff::SignedDuration;
+use serde_json::Value;
+
+use super::facts::{Facts, Operator, minor_version};
+use super::report::{Report, some_of};
+use super::request::{Known, Unknown};
+use crate::api::crd_json;
+use crate::build::names;
+
+const OLDEST_KUBERNETES: (u32, u32) = (1, 29);
+const FIRST_WITH_INJECTION: (u32, u32) = (1, 36);
+/// A Lease that wasn't renewed for so long has no holder. This allows for clocks that differ.
+const MAX_LEASE_AGE: SignedDuration = SignedDuration::from_secs(60);
+/// How long before its end a CA should be replaced. cert-manager does so 30 days before, by default.
+const CA_NOTICE: SignedDuration = SignedDuration::from_hours(21 * 24);
+const REINSTALL: &str = "run `helm upgrade --install` with your values, or apply install.yaml";
+
+pub(super) fn cluster(facts: &Facts, report: &mut Report) {
+    let (version, (major, minor)) = (&facts.kubernetes, OLDEST_KUBERNETES);
+    if minor_version(version) >= Some(OLDEST_KUBERNETES) {
+        report.ok(format!("Kubernetes {version}"));
+    } else {
+        report.error(format!("Kubernetes {version} is too old"), format!("upgrade it to {major}.{minor} or newer"));
+    }
+}
+
+pub(super) fn crd(facts: &Facts, report: &mut Report) {
+    const APPLY: &str = "with crd.install=false, run `overlay-operator crd | kubectl apply -f -`";
+    if let Err(Unknown::NotFound) = facts.schema {
+        return report.error("the cluster does not know OverlayNodes", format!("{REINSTALL}; {APPLY}"));
+    }
+    let Some(served) = report.known("read the schema of OverlayNode", &facts.schema) else { return };
+    let (own, version) = (crd_json().unwrap_or_default(), env!("CARGO_PKG_VERSION"));
+    let missing = missing_fields(&own["spec"]["versions"][0]["schema"]["openAPIV3Schema"], served);
+    if missing.is_empty() {
+        report.ok(format!("the CRD has every field of version {version}"));
+    } else {
+        let message =
+            format!("the CRD is too old for an operator of version {version}: it lacks {}", some_of(&missing));
+        report.error(message, format!("{REINSTALL}; {APPLY}"));
+    }
+}
+
+fn missing_fields(own: &Value, served: &Value) -> Vec<String> {
+    if let Some(items) = own.get("items") {
+        return missing_fields(items, &served["items"]);
+    }
+    let missing = |(name, own): (&String, &Value)| match served["properties"].get(name) {
+        None => vec![name.clone()],
+        Some(served) => missing_fields(own, served).iter().map(|field| format!("{name}.{field}")).collect(),
+    };
+    own["properties"].as_object().into_iter().flatten().flat_map(missing).collect()
+}
+
+pub(super) fn operator(facts: &Facts, report: &mut Report) {
+    let namespace = &facts.namespace;
+    let pods = format!("-n {namespace} -l app.kubernetes.io/component=operator");
+    let look = format!("`kubectl describe pods {pods}` and `kubectl logs {pods}` show why");
+    match report.known("list the operator's Deployment", &facts.operators).map(Vec::as_slice) {
+        None => {}
+        Some([]) => {
+            report.error("no operator is installed", format!("{REINSTALL}; use the namespace that has its keys"))
+        }
+        Some([Operator { name, replicas, ready, .. }]) => {
+            let message = format!("{ready} of {replicas} pods of Deployment {namespace}/{name} are ready");
+            match (replicas, ready) {
+                (0, _) => {
+                    report.error(message, format!("run `kubectl scale -n {namespace} deployment/{name} --replicas=2`"))
+                }
+                (_, 0) => report.error(message, &look),
+                _ if ready < replicas => report.warning(message, &look),
+                _ => report.ok(message),
+            }
+        }
+        Some(all) => {
+            let names: Vec<_> =
+                all.iter().map(|operator| format!("{}/{}", operator.namespace, operator.name)).collect();
+            report.warning(
+                format!("there are several installations: {}", some_of(&names)),
+                "no two may manage the same namespace: remove one, or check each with --operator-namespace",
+            );
+        }
+    }
+    if facts.operators.iter().flatten().all(|operator| operator.lease.is_some()) {
+        leader(facts, report, &look);
+    }
+}
+
+fn leader(facts: &Facts, report: &mut Report, look: &str) {
+    if !matches!(facts.lease, Err(Unknown::NotFound)) && report.known("read the Lease", &facts.lease).is_none() {
+        return;
+    }
+    let holder = facts.lease.as_ref().ok().and_then(|lease| {
+        let is_fresh = facts.now.duration_since(lease.renew_time.as_ref()?.0) < MAX_LEASE_AGE;
+        lease.holder_identity.as_ref()?.split('_').next().filter(|pod| is_fresh && !pod.is_empty())
+    });
+    match holder {
+        Some(pod) => report.ok(format!("{pod} is the leader")),
+        None => report.error(
+            "no operator is the leader: nothing is renewed, and the status of meshes is out of date",
+            format!("start one; if it has pods, {look}"),
+        ),
+    }
+}
+
+pub(super) fn permissions(facts: &Facts, report: &mut Report) {
+    let Some(missing) = &facts.missing_permissions else {
+        return report.skipped("the operator's service account is not known");
+    };
+    match report.known("create SubjectAccessReviews", missing) {
+        None => {}
+        Some(missing) if missing.is_empty() => report.ok("the operator has the permissions that it needs"),
+        Some(missing) => report.error(
+            format!("the operator may not {}", some_of(missing)),
+            format!("{REINSTALL}; with rbac.create=false, add them to your roles"),
+        ),
+    }
+}
+
+pub(super) fn injection(facts: &Facts, report: &mut Report) {
+    if minor_version(&facts.kubernetes) < Some(FIRST_WITH_INJECTION) {
+        return report.ok("this version of Kubernetes adds no sidecars: `overlay-operator inject` does");
+    }
+    match report.known("list MutatingAdmissionPolicies", &facts.injects) {
+        None => {}
+        Some(true) => report.ok("the cluster adds sidecars to pods"),
+        Some(false) if facts.nodes().all(|node| node.spec.sidecar.is_none()) => {
+            report.ok("off, and no mesh has a sidecar")
+        }
+        Some(false) => report.warning(
+            "the cluster adds no sidecars: the MutatingAdmissionPolicy or its binding is missing",
+            "run `helm upgrade` with injection.enabled=true, or use `overlay-operator inject`",
+        ),
+    }
+}
+
+pub(super) fn keys(facts: &Facts, report: &mut Report) {
+    const REPLACE: &str = "replace it: see \"Certificates and keys\" in the chart's README";
+    match key(facts, report, names::CA_SECRET, &facts.ca) {
+        None => {}
+        Some(end) if *end <= facts.now => report.error(format!("the CA expired at {end}"), REPLACE),
+        Some(end) if end.duration_since(facts.now) < CA_NOTICE => {
+            report.warning(format!("the CA expires at {end}"), REPLACE)
+        }
+        Some(end) => report.ok(format!("the CA is valid until {end}")),
+    }
+    if key(facts, report, names::TOKEN_ROOT_SECRET, &facts.token_root).is_some() {
+        report.ok("the token root is valid");
+    }
+}
+
+/// Returns what is known of a usable key, and reports any other.
+fn key<'a, T>(facts: &Facts, report: &mut Report, name: &str, key: &'a Known<Result<T, String>>) -> Option<&'a T> {
+    const RESTORE: &str = "restore it: see \"Back up and restore\" in the chart's README";
+    let secret = format!("Secret {}/{name}", facts.namespace);
+    let is_used = facts.nodes().any(|node| node.status.as_ref().is_some_and(|status| status.tls.is_some()));
+    match key {
+        Err(Unknown::NotFound) if is_used => report.error(format!("{secret} is missing"), RESTORE),
+        Err(Unknown::NotFound) => report.skipped(format!("{secret} does not exist: it comes with the first mesh")),
+        Ok(Err(why)) => report.error(format!("{secret} cannot be used: {why}"), RESTORE),
+        _ => return report.known(&format!("read {secret}"), key)?.as_ref().ok(),
+    }
+    None
+}

@@ -1,0 +1,248 @@
+//! Judges meshes and sidecars. It looks at their pods too, because a status stays as it is while no operator runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::facts::{Facts, Member, Workloads, minor_version};
+use super::report::{Report, some_of};
+use crate::api::{OverlayNode, OverlayNodeStatus, UpgradePhase, Versions};
+use crate::build::{labels, names};
+use crate::trust::LEAF_LIFETIME;
+
+/// Credentials are renewed after a third of their lifetime. In the last third, that is overdue.
+const OVERDUE_SECONDS: i64 = LEAF_LIFETIME.as_secs() as i64 / 3;
+
+fn id(node: &OverlayNode) -> String {
+    format!("{}/{}", names::namespace(node), names::name(node))
+}
+
+fn belongs_to(pod: &Member, node: &OverlayNode) -> bool {
+    names::resolve(&pod.mesh, &pod.namespace) == (names::name(node), names::namespace(node))
+}
+
+pub(super) fn expiry(facts: &Facts, workloads: &Workloads, report: &mut Report) {
+    let running: Vec<&Member> = workloads.daemons.iter().flatten().filter(|pod| pod.is_running).collect();
+    let shared =
+        |node: &OverlayNode| Some((id(node), node.status.as_ref()?.tls.as_ref()?.not_after.as_ref()?.0.as_second()));
+    for (kind, mut ends) in [("certificate", workloads.nodes().filter_map(shared).collect()), ("token", Vec::new())] {
+        let metric = format!("overlay_{kind}_expiry_timestamp_seconds");
+        ends.extend(running.iter().filter_map(|pod| Some((pod.id(), pod.gauge(&metric)?))));
+        let left = |end: i64| end.saturating_sub(facts.now.as_second());
+        let Some(least) = ends.iter().map(|(_, end)| left(*end)).min() else { continue };
+        let overdue: Vec<_> =
+            ends.into_iter().filter(|(_, end)| left(*end) < OVERDUE_SECONDS).map(|(id, _)| id).collect();
+        if overdue.is_empty() {
+            report.ok(format!("the daemons' {kind}s are valid for {} more hours", least / 3_600));
+        } else {
+            let when = if least > 0 { format!("expires in {} minutes", least / 60) } else { "has expired".to_owned() };
+            report.error(
+                format!("the {kind}s of {} were not renewed, and the first {when}", some_of(&overdue)),
+                "mend the operator or its keys, which renews them; if both are well, read the pods' logs and delete them",
+            );
+        }
+    }
+    let unknown = running.iter().filter(|pod| pod.metrics.is_none()).count();
+    if unknown > 0 {
+        report.skipped(format!(
+            "expiry, version and peers of {unknown} daemons: that needs `get pods/proxy`, an API server that reaches them, and --namespace if they are hundreds"
+        ));
+    }
+}
+
+pub(super) fn versions(workloads: &Workloads, report: &mut Report) {
+    let own = Versions::current().operator;
+    let reported = workloads.nodes().find_map(|node| node.status.as_ref()?.versions.as_ref());
+    let Some(Versions { operator, compatible }) = reported else {
+        return report.skipped("no mesh has status.versions, which operators write from version 0.2 on");
+    };
+    if minor_version(operator) == minor_version(&own) {
+        report.ok(format!("operator {operator}, which works with daemons and sidecars {compatible}"));
+    } else {
+        report
+            .warning(format!("the operator has version {operator}, this program {own}"), "check with the same version");
+    }
+    let daemons = || workloads.daemons.iter().flatten();
+    for version in daemons().filter_map(Member::version).collect::<BTreeSet<_>>() {
+        let pods: Vec<_> = daemons().filter(|pod| pod.version() == Some(version)).map(Member::id).collect();
+        if minor_version(version) > minor_version(operator) {
+            let message = format!("{} run version {version}, which is newer than the operator", some_of(&pods));
+            report.warning(message, "upgrade the operator, or change spec.image");
+        } else {
+            report.ok(format!("daemons of version {version}: {}", pods.len()));
+        }
+    }
+    let in_phase = |phase| {
+        let is_in =
+            |node: &&OverlayNode| node.status.iter().flat_map(|s| &s.upgrade).any(|upgrade| upgrade.phase == phase);
+        workloads.nodes().filter(is_in).map(id).collect::<Vec<_>>()
+    };
+    for (meshes, state, remedy) in [
+        (
+            in_phase(UpgradePhase::Rolling),
+            "changing to",
+            "wait; if that doesn't end, correct daemonImage, mend the mesh, or set its spec.paused",
+        ),
+        (
+            in_phase(UpgradePhase::Waiting),
+            "waiting for",
+            "wait for the meshes before them, or raise upgrades.maxConcurrent",
+        ),
+    ] {
+        if !meshes.is_empty() {
+            report.warning(format!("{state} a new default image: {}", some_of(&meshes)), remedy);
+        }
+    }
+}
+
+pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) {
+    let place = workloads.namespace.as_ref().map_or("all namespaces".to_owned(), |name| format!("namespace {name}"));
+    let Some(all) = report.known(&format!("list OverlayNodes in {place}"), &workloads.meshes) else { return };
+    let daemons = report.known("list the pods of daemons", &workloads.daemons);
+    let mut healthy = 0;
+    for node in all {
+        let before = report.findings().len();
+        match node {
+            Ok(node) => mesh(facts, node, daemons, report),
+            Err(why) => report.error(why, "correct that field; until then, the operator ignores the spec"),
+        }
+        healthy += usize::from(report.findings().len() == before);
+    }
+    let orphans = daemons.into_iter().flatten().filter(|pod| !workloads.nodes().any(|node| belongs_to(pod, node)));
+    let orphans: Vec<_> = orphans.map(Member::id).collect();
+    if !orphans.is_empty() {
+        let remedy = "apply or restore their OverlayNode, or delete their StatefulSet";
+        report.warning(format!("daemons without an OverlayNode get no certificates: {}", some_of(&orphans)), remedy);
+    }
+    if healthy > 0 || all.is_empty() {
+        report.ok(format!("{healthy} of {} meshes in {place} are healthy", all.len()));
+    }
+}
+
+fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<Member>>, report: &mut Report) {
+    let (id, namespace) = (id(node), names::namespace(node));
+    let manages = |managed: &[String]| managed.is_empty() || managed.iter().any(|name| name == namespace);
+    if facts.operators.as_ref().is_ok_and(|all| !all.is_empty() && !all.iter().any(|one| manages(&one.managed))) {
+        let remedy = format!("add {namespace} to the chart's value namespaces");
+        return report.error(format!("{id} is in a namespace that the operator does not manage"), remedy);
+    }
+    let Some(status) = node.status.as_ref().filter(|s| s.observed_generation == node.metadata.generation) else {
+        let remedy = "if that lasts, the operator is down, lacks permissions, or does not manage this namespace";
+        return report.error(format!("no operator has seen the latest spec of {id}"), remedy);
+    };
+    conditions(node, status, report);
+    let Some(daemons) = daemons.filter(|_| status.is("Ready")) else { return };
+    let ready: Vec<_> = daemons.iter().filter(|pod| pod.is_ready && belongs_to(pod, node)).collect();
+    let cut_off = ready.iter().find(|pod| pod.gauge("overlay_peers_connected") < pod.gauge("overlay_peers_configured"));
+    if ready.len() < usize::try_from(status.ready_replicas).unwrap_or(0) {
+        let message =
+            format!("{id} has {} ready daemons, although its status says {}", ready.len(), status.ready_replicas);
+        report.error(message, "start the operator, which then reports why");
+    } else if let Some(Member { name, .. }) = cut_off {
+        report.warning(
+            format!("{id} may be in parts: {name} has no session with some of its peers"),
+            format!("`kubectl exec -n {namespace} {name} -- overlay-daemon status` names them; check DNS and network policies"),
+        );
+    }
+}
+
+fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, report: &mut Report) {
+    let conditions = ["Ready", "TrustReady"].into_iter().filter_map(|kind| status.condition(kind));
+    let mut notable: Vec<_> = conditions.filter(|c| c.status != "True" || c.reason == "Paused").collect();
+    notable.dedup_by_key(|condition| condition.reason.clone());
+    for condition in notable {
+        let reason = condition.reason.as_str();
+        let message = format!("{}: {reason}: {}", id(node), condition.message);
+        match reason {
+            "Paused" => report.warning(message, "remove spec.paused when the repair is done"),
+            "Progressing" | "ConfigPending" | "AwaitingCollection" => report.warning(message, "wait, and check again"),
+            _ => report.error(message, remedy(node, reason)),
+        }
+    }
+    for warning in &status.warnings {
+        let (what, remedy) = warning.rsplit_once(": ").unwrap_or((warning, "change the spec"));
+        report.warning(format!("{}: {what}", id(node)), remedy);
+    }
+}
+
+fn remedy(node: &OverlayNode, reason: &str) -> String {
+    let namespace = names::namespace(node);
+    let pods = format!("-n {namespace} -l {}={}", labels::NAME, names::name(node));
+    match reason {
+        "ImagePullFailed" => "correct spec.image, the chart's daemonImage or spec.imagePullSecrets".to_owned(),
+        "QuotaExceeded" => {
+            format!("raise what `kubectl describe quota -n {namespace}` shows, or change spec.resources")
+        }
+        "Unschedulable" => {
+            "uncordon or add nodes, or ask for less in spec.resources, nodeSelector and affinity".to_owned()
+        }
+        "CrashLooping" => format!("`kubectl logs {pods} --previous` shows the error"),
+        "NotReady" => format!("`kubectl logs {pods}` names the failed condition"),
+        "DaemonsNotReady" | "VolumeNotMounted" | "ContainerNotCreated" => {
+            format!("`kubectl describe pods {pods}` shows why")
+        }
+        _ => format!("mend what the message names: see {reason} under \"Troubleshooting\" in the chart's README"),
+    }
+}
+
+pub(super) fn sidecars(workloads: &Workloads, report: &mut Report) {
+    let Some(pods) = report.known("list the pods of applications", &workloads.applications) else { return };
+    if workloads.meshes.is_err() {
+        return report.skipped("their meshes are not known");
+    }
+    let mut by_state: BTreeMap<SidecarState, Vec<String>> = BTreeMap::new();
+    for pod in pods {
+        by_state.entry(SidecarState::of(pod, workloads)).or_default().push(pod.id());
+    }
+    if pods.is_empty() {
+        report.ok("no pod asks for a sidecar");
+    }
+    for (state, pods) in by_state {
+        let named = |what| format!("pods {what}: {}", some_of(&pods));
+        match state {
+            SidecarState::Current => report.ok(format!("pods with the current sidecar: {}", pods.len())),
+            SidecarState::Outdated => report.warning(
+                named("with an older sidecar"),
+                "restart them; if it is in their manifest, run `overlay-operator inject` on that again",
+            ),
+            SidecarState::Missing => report.error(
+                named("without the sidecar that they ask for"),
+                "create them again; if injection is off in the cluster or their namespace, use `overlay-operator inject`",
+            ),
+            SidecarState::Elsewhere => report.skipped(named("whose mesh is in another namespace")),
+            SidecarState::HostNetwork => report.error(named("that get no sidecar"), "remove hostNetwork, or the label"),
+            SidecarState::NoMesh => report.error(
+                named("whose mesh is missing or has no sidecar for them"),
+                format!("apply the OverlayNode with spec.sidecar, or correct the label {}", labels::SIDECAR),
+            ),
+        }
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum SidecarState {
+    NoMesh,
+    Missing,
+    HostNetwork,
+    Outdated,
+    Elsewhere,
+    Current,
+}
+
+impl SidecarState {
+    fn of(pod: &Member, workloads: &Workloads) -> Self {
+        let node = workloads.nodes().find(|node| belongs_to(pod, node));
+        let is_in_view =
+            workloads.namespace.as_ref().is_none_or(|only| only == names::resolve(&pod.mesh, &pod.namespace).1);
+        match (node.and_then(|node| node.status.as_ref()?.sidecar.as_ref()), pod.sidecar.as_deref()) {
+            (None, _) if is_in_view => Self::NoMesh,
+            (_, None) => Self::Missing,
+            (_, Some(labels::NO_SIDECAR_ON_HOST_NETWORK)) => Self::HostNetwork,
+            (None, _) => Self::Elsewhere,
+            (Some(sidecar), Some(hash))
+                if hash == sidecar.hash || sidecar.applications.iter().any(|own| own.hash == hash) =>
+            {
+                Self::Current
+            }
+            _ => Self::Outdated,
+        }
+    }
+}

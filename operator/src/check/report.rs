@@ -1,0 +1,109 @@
+//! The findings of a check, and how they are printed.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use super::request::{Known, Unknown};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Level {
+    Ok,
+    Skipped,
+    Warning,
+    Error,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Finding {
+    pub check: &'static str,
+    pub level: Level,
+    pub message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
+}
+
+/// Findings in sections. Every warning and error has a remedy.
+#[derive(Default)]
+pub(super) struct Report {
+    section: &'static str,
+    findings: Vec<Finding>,
+}
+
+impl Report {
+    /// Begins the section to which the next findings belong.
+    pub(super) fn section(&mut self, name: &'static str) -> &mut Self {
+        self.section = name;
+        self
+    }
+
+    pub(super) fn ok(&mut self, message: impl AsRef<str>) {
+        self.add(Level::Ok, message.as_ref(), None);
+    }
+
+    pub(super) fn skipped(&mut self, message: impl AsRef<str>) {
+        self.add(Level::Skipped, message.as_ref(), None);
+    }
+
+    pub(super) fn warning(&mut self, message: impl AsRef<str>, remedy: impl AsRef<str>) {
+        self.add(Level::Warning, message.as_ref(), Some(remedy.as_ref()));
+    }
+
+    pub(super) fn error(&mut self, message: impl AsRef<str>, remedy: impl AsRef<str>) {
+        self.add(Level::Error, message.as_ref(), Some(remedy.as_ref()));
+    }
+
+    /// Returns a fact, or reports why the `action` that would have found it did not.
+    pub(super) fn known<'a, T>(&mut self, action: &str, fact: &'a Known<T>) -> Option<&'a T> {
+        match fact {
+            Ok(_) => {}
+            Err(Unknown::Forbidden) => self.skipped(format!("you may not {action}")),
+            Err(error) => self.error(format!("cannot {action}: {error}"), "see whether kubectl can, and try again"),
+        }
+        fact.as_ref().ok()
+    }
+
+    pub(super) fn findings(&self) -> &[Finding] {
+        &self.findings
+    }
+
+    pub(super) fn is_ok(&self) -> bool {
+        self.count(Level::Error) == 0
+    }
+
+    fn count(&self, level: Level) -> usize {
+        self.findings.iter().filter(|finding| finding.level == level).count()
+    }
+
+    fn add(&mut self, level: Level, message: &str, remedy: Option<&str>) {
+        // Parts come from objects of others, and go to a terminal.
+        let plain = |text: &str| text.replace(char::is_control, " ");
+        self.findings.push(Finding { check: self.section, level, message: plain(message), remedy: remedy.map(plain) });
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for Finding { check, level, message, remedy } in &self.findings {
+            let level = match level {
+                Level::Ok => "ok",
+                Level::Skipped => "skipped",
+                Level::Warning => "WARNING",
+                Level::Error => "ERROR",
+            };
+            writeln!(f, "{level:8} {check:13} {message}")?;
+            remedy.iter().try_for_each(|remedy| writeln!(f, "{:22} -> {remedy}", ""))?;
+        }
+        let [errors, warnings, skipped] = [Level::Error, Level::Warning, Level::Skipped].map(|level| self.count(level));
+        writeln!(f, "\nerrors: {errors}, warnings: {warnings}, skipped: {skipped}")
+    }
+}
+
+/// The first names, and how many more there are.
+pub(super) fn some_of(names: &[String]) -> String {
+    match names.split_at_checked(5) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}

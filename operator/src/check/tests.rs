@@ -1,0 +1,109 @@
+use k8s_openapi::jiff::Timestamp;
+use serde_json::from_value;
+
+use super::facts::{Member, Operator, Workloads};
+use super::report::Level::{self, Error, Skipped, Warning};
+use super::request::Unknown;
+use super::*;
+use crate::api::{OverlayNode, Versions, crd_json};
+
+fn day(day: i64) -> Timestamp {
+    Timestamp::from_second(day * 86_400).unwrap()
+}
+
+fn healthy() -> Facts {
+    let node = json!({
+        "metadata": { "namespace": "shop", "name": "mesh" }, "spec": { "sidecar": { "publish": ["*"] } },
+        "status": {
+            "readyReplicas": 1, "tls": { "source": "PodCertificate" }, "versions": Versions::current(),
+            "conditions": [{ "type": "Ready", "status": "True", "lastTransitionTime": day(1).to_string() }],
+            "sidecar": {
+                "pods": 1, "outdatedPods": 0, "missingPods": 0, "hash": "new", "container": {}, "volumes": [], "env": [],
+                "volumeMounts": [],
+            },
+        },
+    });
+    let pod =
+        |name: &str| Member { namespace: "shop".into(), name: name.into(), mesh: "mesh".into(), ..Member::default() };
+    Facts {
+        now: day(1),
+        kubernetes: "v1.37.2-eks".into(),
+        schema: Ok(crd_json().unwrap()["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take()),
+        namespace: "system".into(),
+        operators: Ok(vec![Operator { replicas: 2, ready: 2, lease: Some("lease".into()), ..Operator::default() }]),
+        lease: Ok(from_value(json!({ "holderIdentity": "one_1", "renewTime": day(1).to_string() })).unwrap()),
+        missing_permissions: Some(Ok(Vec::new())),
+        injects: Ok(true),
+        ca: Ok(Ok(day(1_000))),
+        token_root: Ok(Ok(())),
+        workloads: Some(Workloads {
+            namespace: None,
+            meshes: Ok(vec![Ok(from_value(node).unwrap())]),
+            daemons: Ok(vec![Member {
+                is_running: true,
+                is_ready: true,
+                metrics: Some(String::new()),
+                ..pod("mesh-0")
+            }]),
+            applications: Ok(vec![Member { sidecar: Some("new".into()), ..pod("app") }]),
+        }),
+    }
+}
+
+fn node(facts: &mut Facts) -> &mut OverlayNode {
+    facts.workloads.as_mut().unwrap().meshes.as_mut().unwrap()[0].as_mut().unwrap()
+}
+
+fn daemon(facts: &mut Facts) -> &mut Member {
+    &mut facts.workloads.as_mut().unwrap().daemons.as_mut().unwrap()[0]
+}
+
+fn application(facts: &mut Facts) -> &mut Member {
+    &mut facts.workloads.as_mut().unwrap().applications.as_mut().unwrap()[0]
+}
+
+fn serve(facts: &mut Facts, metrics: &str) {
+    daemon(facts).metrics = Some(metrics.to_owned());
+}
+
+#[test]
+fn each_fault_is_one_finding() {
+    type Case = (fn(&mut Facts), Level, &'static str);
+    let cases: &[Case] = &[
+        (|f| f.kubernetes = "v1.9.0".into(), Error, "too old"),
+        (|f| f.schema = Err(Unknown::NotFound), Error, "does not know OverlayNodes"),
+        (
+            |f| f.schema.as_mut().unwrap()["properties"]["spec"]["properties"]["service"] = json!({}),
+            Error,
+            "spec.service.type",
+        ),
+        (|f| f.operators = Ok(Vec::new()), Error, "no operator is installed"),
+        (|f| f.operators.as_mut().unwrap()[0].ready = 1, Warning, "1 of 2 pods"),
+        (|f| f.operators.as_mut().unwrap()[0].managed = vec!["other".into()], Error, "does not manage"),
+        (|f| f.now = day(2), Error, "no operator is the leader"),
+        (|f| f.lease = Err(Unknown::Forbidden), Skipped, "you may not"),
+        (|f| f.lease = Err(Unknown::Failed("a\x1bb".into())), Error, "a b"),
+        (|f| f.injects = Ok(false), Warning, "adds no sidecars"),
+        (|f| f.ca = Ok(Ok(day(0))), Error, "the CA expired"),
+        (|f| f.ca = Ok(Ok(day(9))), Warning, "the CA expires"),
+        (|f| f.token_root = Err(Unknown::NotFound), Error, "system/overlay-token-root is missing"),
+        (|f| serve(f, "overlay_certificate_expiry_timestamp_seconds{a=\"b\"} 5"), Error, "has expired"),
+        (|f| serve(f, "overlay_token_expiry_timestamp_seconds 90000"), Error, "expires in 60 minutes"),
+        (|f| serve(f, "overlay_build_info{version=\"99.0.0\"} 1"), Warning, "newer than the operator"),
+        (|f| serve(f, "overlay_peers_configured 2\noverlay_peers_connected 1"), Warning, "in parts"),
+        (|f| daemon(f).metrics = None, Skipped, "pods/proxy"),
+        (|f| daemon(f).is_ready = false, Error, "although its status says 1"),
+        (|f| node(f).metadata.generation = Some(2), Error, "latest spec of shop/mesh"),
+        (|f| application(f).sidecar = None, Error, "that they ask for: shop/app"),
+        (|f| application(f).sidecar = Some("old".into()), Warning, "older sidecar: shop/app"),
+        (|f| application(f).mesh = "typo".into(), Error, "mesh is missing"),
+    ];
+    for (fault, level, text) in cases {
+        let (mut facts, mut report) = (healthy(), Report::default());
+        fault(&mut facts);
+        judge(&facts, &mut report);
+        let found: Vec<_> = report.findings().iter().filter(|finding| finding.level != Level::Ok).collect();
+        assert!(matches!(found[..], [one] if one.level == *level && one.message.contains(text)), "{text}:\n{report}");
+        assert_eq!(report.is_ok(), *level != Error);
+    }
+}

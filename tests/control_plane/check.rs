@@ -1,0 +1,55 @@
+//! `overlay-operator check`, as an administrator, as a developer and as the operator.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use overlay_tests::operator::NAMESPACE;
+use overlay_tests::programs;
+use overlay_tests::wait::{self, Poll};
+use serde_json::{Value, json};
+
+use crate::world::World;
+
+/// Waits until a check has a finding that begins with `expected`, and returns whether it passes.
+pub(crate) fn finds(kubeconfig: &Path, arguments: &[&str], expected: &str) -> Result<bool> {
+    wait::until(expected, || {
+        let mut command = Command::new(programs::built("overlay-operator")?);
+        let output = command.args(["check", "-o", "json"]).args(arguments).env("KUBECONFIG", kubeconfig).output()?;
+        let report: Value = serde_json::from_slice(&output.stdout)?;
+        ensure!(report["ok"] == output.status.success(), "{}: {report}", output.status);
+        let line =
+            |finding: &Value| ["level", "message"].map(|key| finding[key].as_str().unwrap_or_default()).join(" ");
+        let is_found = report["findings"].as_array().into_iter().flatten().any(|one| line(one).starts_with(expected));
+        Ok(if is_found { Poll::Ready(output.status.success()) } else { Poll::Pending(report.to_string()) })
+    })
+}
+
+pub(crate) fn needs_only_the_role_view(world: &World) -> Result<()> {
+    world.apply_node("checked", "mesh", "{replicas: 0}")?;
+    world.admin().run(&["create", "rolebinding", "view", "-n", "checked", "--clusterrole=view", "--user=developer"])?;
+    let developer = world.plane.identity().client("developer", "developers")?;
+    let finds = |expected| finds(&developer, &["-n", "checked"], expected);
+    ensure!(finds("ok 1 of 1 meshes in namespace checked")? && finds("ok the CRD has every field")?);
+    ensure!(finds("skipped you may not read Secret")?);
+    world.apply_node("checked", "mesh", "{peers: {static: [{name: far, address: '[::1::2]:1'}]}}")?;
+    ensure!(!finds("error checked/mesh: InvalidSpec")?);
+    world.admin().run(&["delete", "-n", "checked", "overlaynode", "mesh"]).map(drop)
+}
+
+pub(crate) fn finds_a_stopped_operator_and_missing_permissions(world: &World) -> Result<()> {
+    let mut operator = world.operator.borrow_mut();
+    let own = operator.identity().kubeconfig().to_owned();
+    let both_find = |expected| {
+        finds(world.admin().kubeconfig(), &["-n", "default"], expected)?;
+        finds(&own, &["--as-operator"], expected)
+    };
+    ensure!(both_find("ok the operator has the permissions")?);
+    operator.stop()?;
+    ensure!(!both_find("error no operator is the leader")?);
+    let binding = world.admin().must_get(NAMESPACE, "rolebinding", "overlay-operator")?;
+    world.patch(NAMESPACE, "rolebinding/overlay-operator", &json!({ "subjects": [] }))?;
+    let found = both_find("error the operator may not get ");
+    world.patch(NAMESPACE, "rolebinding/overlay-operator", &json!({ "subjects": binding["subjects"] }))?;
+    operator.start().and(found.map(drop))
+}

@@ -119,7 +119,11 @@ pub(crate) fn changed_objects_are_restored(world: &World) -> Result<()> {
     assert_eq!(set["metadata"]["annotations"]["example.com/note"], "kept");
     let message = world.admin().event(namespace, "OverlayNode", name, "ChangeReverted")?;
     ensure!(message.starts_with("Service drift-peers: restored spec.publishNotReadyAddresses, "), "{message}");
-    Ok(())
+    world.admin().run(&["set", "image", "-n", namespace, "statefulset/drift", "overlay-daemon=other"])?;
+    wait::until_true("an event about the image", || {
+        let messages = world.admin().event(namespace, "OverlayNode", name, "ChangeReverted")?;
+        Ok(messages.contains("StatefulSet drift: restored spec.template.spec.containers[0].image"))
+    })
 }
 
 /// Also fields that the operator doesn't set. The annotation of `kubectl rollout restart` stays.

@@ -65,7 +65,10 @@ impl DesiredObject {
 
     /// Adds the digest to `manifest`.
     fn from_manifest(kind: ObjectKind, name: String, mut manifest: Value) -> Self {
-        let digest = digest(&manifest);
+        // Without the partition: reverting an edit moves it, and must still count as applying the same manifest.
+        let mut lasting = manifest.clone();
+        lasting.pointer_mut("/spec/updateStrategy/rollingUpdate/partition").map(Value::take);
+        let digest = digest(&lasting);
         let metadata = object_entry(&mut manifest, "metadata");
         if let Value::Object(annotations) = object_entry(metadata, "annotations") {
             annotations.insert(DIGEST.to_owned(), Value::String(digest));
@@ -158,7 +161,7 @@ fn change<'a>(object: &'a DesiredObject, existing: &'a Value) -> Option<Change<'
     // Not together with other changes: what differs afterwards is then what somebody had set.
     let edited = (path.is_none() && foreign_fields::taken_over(object.kind, existing).is_some()).then_some(existing);
     (path.is_some() || edited.is_some()).then(|| {
-        let reverted = path.filter(|_| was_applied(object, existing));
+        let reverted = path.filter(|path| !path.ends_with(".partition") && was_applied(object, existing));
         Change { object, reverted_field: reverted.map(|path| path.trim_start_matches('.').to_owned()), edited }
     })
 }

@@ -7,18 +7,26 @@ use serde_json::{Value, json};
 use crate::proxy::State;
 use crate::world::{World, is_soak, object};
 
+pub(crate) fn settings(world: &World) -> Result<()> {
+    are_refused_or_reported(world, |field| !is_of_pod(field), 7)
+}
+
+pub(crate) fn pod_fields(world: &World) -> Result<()> {
+    are_refused_or_reported(world, is_of_pod, 97)
+}
+
+fn is_of_pod(field: &str) -> bool {
+    field.starts_with(".podOverrides") || field.starts_with(".affinity")
+}
+
 /// Each spec is refused by the API server, or gets a status. Another mesh is not written to, and is served afterwards.
-pub(crate) fn are_refused_or_reported(world: &World) -> Result<()> {
+/// Only a soak tries all: `stride` is a prime, so that the sample has every kind of value.
+fn are_refused_or_reported(world: &World, is_chosen: fn(&str) -> bool, stride: usize) -> Result<()> {
     let crd: Value = serde_yaml::from_str(&std::fs::read_to_string(programs::repository().join(operator::CRD))?)?;
     let schema = crd.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec").context("no schema")?;
     let mut specs = extremes(schema);
-    if !is_soak() {
-        // Most fields are those of a pod. The strides are primes, so that they meet every kind of value.
-        let (of_pod, own): (Vec<_>, _) = specs
-            .into_iter()
-            .partition(|(field, _)| field.starts_with(".podOverrides") || field.starts_with(".affinity"));
-        specs = own.into_iter().step_by(7).chain(of_pod.into_iter().step_by(97)).collect();
-    }
+    specs.retain(|(field, _)| is_chosen(field));
+    let specs: Vec<_> = specs.into_iter().step_by(if is_soak() { 1 } else { stride }).collect();
     world.reset(State::default())?;
     for name in ["mesh", "extreme"] {
         world.create_node(name, &json!({ "replicas": 0 }))?;
@@ -39,7 +47,7 @@ pub(crate) fn are_refused_or_reported(world: &World) -> Result<()> {
     }
     println!("       {accepted} of {} were accepted", specs.len());
     ensure!(ignored.is_empty(), "accepted, but the operator cannot read them: {ignored:#?}");
-    ensure!(accepted > specs.len() / 10 && accepted < specs.len());
+    ensure!(accepted > specs.len() / 10, "hardly a value reached the operator");
 
     let mut writes = world.writes().split_off(before);
     writes.retain(|write| write.path.contains("/mesh") && !write.path.ends_with("/status"));

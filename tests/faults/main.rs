@@ -32,7 +32,7 @@ const ERRORS: [Fault; 9] = [
     Fault::BadJson,
 ];
 const STALLS: [Fault; 2] = [Fault::Stall, Fault::StallInBody];
-const DROPS: [Fault; 2] = [Fault::DropAndClose, Fault::DropAndExpire];
+const DROPS: [Fault; 3] = [Fault::DropAndClose, Fault::DropAndExpire, Fault::Garble];
 
 const CASES: &[Case<Scenario>] = &[
     ("every_call_fails_once", every_call_fails_once),
@@ -41,7 +41,8 @@ const CASES: &[Case<Scenario>] = &[
     ("single_faults_are_retried_unaided", single_faults_are_retried_unaided),
     ("a_start_on_an_older_view_undoes_nothing", a_start_on_an_older_view_undoes_nothing),
     ("foreign_objects_are_not_adopted", foreign_objects_are_not_adopted),
-    ("extreme_values_are_refused_or_reported", |scenario| extremes::are_refused_or_reported(&scenario.world)),
+    ("extreme_settings_are_refused_or_reported", |scenario| extremes::settings(&scenario.world)),
+    ("extreme_pod_fields_are_refused_or_reported", |scenario| extremes::pod_fields(&scenario.world)),
 ];
 
 fn main() -> ExitCode {
@@ -51,7 +52,7 @@ fn main() -> ExitCode {
 fn fits(fault: Fault, point: &Point) -> bool {
     match fault {
         Fault::Crash => point.is_write(),
-        Fault::DropAndClose | Fault::DropAndExpire => point.is_event(),
+        _ if DROPS.contains(&fault) => point.is_event(),
         // That is a watch without events.
         Fault::StallInBody if point.verb == "WATCH" => false,
         _ => !point.is_event(),

@@ -32,6 +32,8 @@ pub(crate) enum Fault {
     DropAndClose,
     /// The event is dropped for good: its watch has expired, and the operator has to list again.
     DropAndExpire,
+    /// The event is no JSON, and its watch goes on.
+    Garble,
 }
 
 /// A call or a watch event, named so that another run has it too.
@@ -173,6 +175,7 @@ impl Call {
                     let expired = json!({ "type": "ERROR", "object": failure(410) });
                     return Ok(self.client.write_all(format!("{expired}\n").as_bytes()).await?);
                 }
+                Some(Fault::Garble) => self.client.write_all(b"{]\n").await?,
                 Some(_) => return Ok(()),
             }
         }

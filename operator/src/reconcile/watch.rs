@@ -226,7 +226,14 @@ fn watch<K>(api: Api<K>, config: watcher::Config) -> impl Stream<Item = watcher:
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    watcher(api, config).backoff(ResetTimerBackoff::new(Backoff::default(), RESET_AFTER))
+    // A watcher skips an event that it cannot parse, and the cache would lack it for good. A new one lists again.
+    let events = futures::stream::unfold((None, api, config), |(current, api, config)| async move {
+        let mut events: BoxStream<'static, _> = current.unwrap_or_else(|| watcher(api.clone(), config.clone()).boxed());
+        let event = events.next().await?;
+        let is_intact = !matches!(event, Err(watcher::Error::WatchFailed(kube::Error::SerdeError(_))));
+        Some((event, (is_intact.then_some(events), api, config)))
+    });
+    events.backoff(ResetTimerBackoff::new(Backoff::default(), RESET_AFTER))
 }
 
 /// Leaves out OverlayNodes that the operator can't read. One of them must not stop the watch of all others, and its

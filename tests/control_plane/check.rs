@@ -38,6 +38,7 @@ pub(crate) fn needs_only_the_role_view(world: &World) -> Result<()> {
 }
 
 pub(crate) fn finds_a_stopped_operator_and_missing_permissions(world: &World) -> Result<()> {
+    world.apply_node("checked", "unattended", "{replicas: 0}")?;
     let mut operator = world.operator.borrow_mut();
     let own = operator.identity().kubeconfig().to_owned();
     let both_find = |expected| {
@@ -47,6 +48,9 @@ pub(crate) fn finds_a_stopped_operator_and_missing_permissions(world: &World) ->
     ensure!(both_find("ok the operator has the permissions")?);
     operator.stop()?;
     ensure!(!both_find("error no operator is the leader")?);
+    world.admin().run(&["delete", "-n", "checked", "secret", "unattended-token"])?;
+    let expected = "warning Secrets that new pods of checked/unattended need are missing: unattended-token";
+    finds(world.admin().kubeconfig(), &["-n", "checked"], expected)?;
     let binding = world.admin().must_get(NAMESPACE, "rolebinding", "overlay-operator")?;
     world.patch(NAMESPACE, "rolebinding/overlay-operator", &json!({ "subjects": [] }))?;
     let found = both_find("error the operator may not get ");

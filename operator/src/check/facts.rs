@@ -87,6 +87,8 @@ pub(super) struct Workloads {
     pub meshes: Known<Vec<Result<OverlayNode, String>>>,
     pub daemons: Known<Vec<Member>>,
     pub applications: Known<Vec<Member>>,
+    /// Namespace and name of the Secrets of meshes.
+    pub secrets: Known<Vec<(String, String)>>,
 }
 
 impl Workloads {

@@ -7,7 +7,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind};
-use kube::core::{DeserializeGuard, NamespaceResourceScope};
+use kube::core::{DeserializeGuard, NamespaceResourceScope, PartialObjectMeta};
 use kube::{Client, Resource};
 use serde_json::Value;
 use tokio::time::timeout;
@@ -132,7 +132,9 @@ async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads 
     let queries = stream::iter(running).take(MAX_DAEMONS);
     let queries = queries.for_each_concurrent(CONCURRENCY, async |pod| pod.metrics = metrics(client, pod).await);
     timeout(DAEMONS_TIMEOUT, queries).await.ok();
-    Workloads { namespace, meshes, daemons, applications }
+    let name = |secret: PartialObjectMeta<Secret>| secret.metadata.namespace.zip(secret.metadata.name);
+    let secrets = list(api(client, namespace.as_deref()), labels::NAME, name).await;
+    Workloads { namespace, meshes, daemons, applications, secrets }
 }
 
 /// Through the API server, because a laptop reaches no pods.

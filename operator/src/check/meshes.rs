@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::facts::{Facts, Member, Workloads, minor_version};
 use super::report::{Report, some_of};
 use crate::api::{OverlayNode, OverlayNodeStatus, UpgradePhase, Versions};
-use crate::build::{labels, names};
+use crate::build::{client_secret_names, labels, names};
 use crate::trust::LEAF_LIFETIME;
 
 /// Credentials are renewed after a third of their lifetime. In the last third, that is overdue.
@@ -17,6 +17,22 @@ fn id(node: &OverlayNode) -> String {
 
 fn belongs_to(pod: &Member, node: &OverlayNode) -> bool {
     names::resolve(&pod.mesh, &pod.namespace) == (names::name(node), names::namespace(node))
+}
+
+/// The operator doesn't watch Secrets, so no status reports a deleted one.
+pub(super) fn secrets(workloads: &Workloads, report: &mut Report) {
+    let Some(existing) = report.known("list the Secrets of meshes", &workloads.secrets) else { return };
+    for node in workloads.nodes() {
+        let Some(tls) = node.status.as_ref().and_then(|status| status.tls.as_ref()) else { continue };
+        let is_applied = !node.spec.paused && node.status.as_ref().is_some_and(|status| status.is("Ready"));
+        let mut missing = if is_applied { client_secret_names(node) } else { Vec::new() };
+        missing.extend(tls.secret_name.iter().cloned().chain([names::token_secret(node)]));
+        missing.retain(|name| !existing.iter().any(|found| found.0 == names::namespace(node) && found.1 == *name));
+        if !missing.is_empty() {
+            let message = format!("Secrets that new pods of {} need are missing: {}", id(node), some_of(&missing));
+            report.warning(message, "wait: a running operator issues them again within five minutes");
+        }
+    }
 }
 
 pub(super) fn expiry(facts: &Facts, workloads: &Workloads, report: &mut Report) {

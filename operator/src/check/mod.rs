@@ -86,6 +86,7 @@ fn judge(facts: &Facts, report: &mut Report) {
     installation::injection(facts, report.section("injection"));
     installation::keys(facts, report.section("certificates"));
     if let Some(workloads) = &facts.workloads {
+        meshes::secrets(workloads, report);
         meshes::expiry(facts, workloads, report);
         meshes::versions(workloads, report.section("versions"));
         meshes::meshes(facts, workloads, report.section("meshes"));

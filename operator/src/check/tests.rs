@@ -38,6 +38,7 @@ fn healthy() -> Facts {
         token_root: Ok(Ok(())),
         workloads: Some(Workloads {
             namespace: None,
+            secrets: Ok(["mesh-token", "mesh-sidecar"].map(|name| ("shop".into(), name.into())).into()),
             meshes: Ok(vec![Ok(from_value(node).unwrap())]),
             daemons: Ok(vec![Member {
                 is_running: true,
@@ -91,6 +92,7 @@ fn each_fault_is_one_finding() {
         (|f| serve(f, "overlay_token_expiry_timestamp_seconds 90000"), Error, "expires in 60 minutes"),
         (|f| serve(f, "overlay_build_info{version=\"99.0.0\"} 1"), Warning, "newer than the operator"),
         (|f| serve(f, "overlay_peers_configured 2\noverlay_peers_connected 1"), Warning, "in parts"),
+        (|f| f.workloads.as_mut().unwrap().secrets = Ok(Vec::new()), Warning, "mesh-sidecar, mesh-token"),
         (|f| daemon(f).metrics = None, Skipped, "pods/proxy"),
         (|f| daemon(f).is_ready = false, Error, "although its status says 1"),
         (|f| node(f).metadata.generation = Some(2), Error, "latest spec of shop/mesh"),

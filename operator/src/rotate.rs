@@ -115,7 +115,9 @@ async fn read(api: &Api<Secret>, name: &'static str) -> Result<Secret, RotateErr
 fn describe(desired: &DesiredKey, KeyStatus { phase, signing, trusted, until }: &KeyStatus) -> String {
     let id = &desired.public.id;
     if !trusted.contains(id) || desired.is_urgent && trusted.len() > 1 {
-        return format!("Pending: the operator has not seen the change to {id} yet. It needs an OverlayNode for that");
+        return format!(
+            "Pending: the operator sees the change to {id} within seconds, if it runs and has an OverlayNode"
+        );
     }
     match (phase, until) {
         (RotationPhase::Distributing, None) => {

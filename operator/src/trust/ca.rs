@@ -22,7 +22,7 @@ use super::{CA_LIFETIME, RequestedKey, TrustError};
 
 /// Certificates are valid from this long before they are issued, for machines whose clock is behind.
 const BACKDATE: Duration = Duration::from_secs(60);
-/// The subject of the CA's certificate.
+/// How the subject of a generated CA begins.
 const CA_NAME: &str = "overlay mesh CA";
 /// The last line of a certificate, PEM.
 const END_CERTIFICATE: &str = "-----END CERTIFICATE-----";
@@ -86,7 +86,9 @@ impl Ca {
         params.not_before = (now - BACKDATE).into();
         params.not_after = (now + CA_LIFETIME).into();
         params.distinguished_name = DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, CA_NAME);
+        // With the name of its predecessor, that one's certificates would be reported as forged, not as unknown.
+        let suffix = blake3::hash(key.public_key_raw()).to_hex();
+        params.distinguished_name.push(DnType::CommonName, format!("{CA_NAME} {}", &suffix[..8]));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let cert = params.self_signed(&*key).map_err(failed("signing the CA's certificate"))?;
@@ -96,7 +98,9 @@ impl Ca {
     /// Whether a CA's certificate comes from [`Self::generate`].
     #[must_use]
     pub fn is_generated(cert: &str) -> bool {
-        pem(cert).is_ok_and(|block| x509(&block).is_ok_and(|cert| cert.issuer().to_string() == format!("CN={CA_NAME}")))
+        pem(cert).is_ok_and(|block| {
+            x509(&block).is_ok_and(|cert| cert.issuer().to_string().starts_with(&format!("CN={CA_NAME}")))
+        })
     }
 
     /// Parses a stored CA. The certificates that follow the first one are ignored: they belong to the issuers

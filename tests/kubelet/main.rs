@@ -8,6 +8,9 @@ mod certificates;
 mod rejected_pods;
 mod restarts;
 mod prometheus;
+mod named_applications;
+mod network_policy;
+mod rotation;
 
 use std::process::ExitCode;
 
@@ -42,6 +45,20 @@ const CASES: &[Case<World>] = &[
     ("prometheus_scrapes_daemons_and_operators", prometheus::scrapes_daemons_and_operators),
     ("prometheus_answers_dashboard_and_alerts", prometheus::answers_dashboard_and_alerts),
     ("deletion_removes_every_object", path::deletion_removes_every_object),
+    (
+        "named_applications_each_may_do_only_what_its_entry_says",
+        named_applications::each_may_do_only_what_its_entry_says,
+    ),
+    (
+        "named_applications_a_flood_is_named_and_costs_others_nothing",
+        named_applications::a_flood_is_named_and_costs_others_nothing,
+    ),
+    (
+        "network_policy_it_admits_every_connection_and_nothing_else",
+        network_policy::it_admits_every_connection_and_nothing_else,
+    ),
+    ("rotation_no_message_is_lost", rotation::no_message_is_lost),
+    ("rotation_leaked_keys_are_useless_at_once", rotation::leaked_keys_are_useless_at_once),
     ("helm_uninstall_keeps_crd_meshes_and_keys", path::helm_uninstall_keeps_crd_meshes_and_keys),
 ];
 

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use overlay_tests::cases::{self, Case};
 use overlay_tests::cluster::applications;
 use overlay_tests::cluster::world::{APPS, SYSTEM, World};
-use overlay_tests::wait::Poll;
+use overlay_tests::wait::{self, Poll};
 
 const RELEASE: &str = "overlay-operator";
 const TODAY: &str = env!("CARGO_PKG_VERSION");
@@ -70,12 +70,40 @@ fn wait_for_version(world: &World, tag: &str) -> Result<()> {
     world.wait_ready(APPS, "mesh")
 }
 
+/// Starts a client of `auth.clients`, which subscribes to the first publisher of the applications.
+fn start_client(world: &World, release: &Release) -> Result<()> {
+    let entry = r#"{"spec":{"auth":{"clients":[{"name":"collector","subscribe":["*"]}]}}}"#;
+    world.kubectl(&format!("patch overlaynode mesh -n {APPS} --type=merge -p {entry}"))?;
+    world.wait_ready(APPS, "mesh")?;
+    let pod = applications::client_pod("mesh", "collector", applications::PUBLISHERS[0], release.tag);
+    world.admin().apply(APPS, &pod.to_string())?;
+    client_log_with(world, "subscribed").map(drop)
+}
+
+/// Checks that the client goes on, and has every message once and in order.
+fn check_client(world: &World) -> Result<()> {
+    let next = applications::published(world, applications::PUBLISHERS[0])? + 1;
+    let log = client_log_with(world, &format!("message {next} "))?;
+    let mut messages = log.lines().filter(|line| line.ends_with("from Go")).zip(1..);
+    let wrong = messages.find(|(line, number)| *line != format!("message {number} from Go"));
+    ensure!(wrong.is_none(), "the client: {wrong:?}");
+    Ok(())
+}
+
+fn client_log_with(world: &World, part: &str) -> Result<String> {
+    wait::until(part, || {
+        let log = world.kubectl(&format!("logs -n {APPS} collector")).unwrap_or_else(|error| error.to_string());
+        Ok(if log.contains(part) { Poll::Ready(log) } else { Poll::Pending(log.lines().rev().take(1).collect()) })
+    })
+}
+
 fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
     let (world, source) = &start(release)?;
     helm(world, &["install", RELEASE, &format!("{source}/charts/overlay-operator")])?;
     world.admin().run(&["apply", "-n", APPS, "-f", &format!("{source}/deploy/examples/mesh.yaml")])?;
     wait_for_version(world, release.tag)?;
     if release.has_sidecars {
+        start_client(world, release)?;
         applications::start_all(world)?;
         // Its daemons evict after two minutes.
         world.until("the logs to be full", || {
@@ -92,6 +120,7 @@ fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
         // Not after the rollback: a daemon of d5d25a3 that has just started reports gaps that aren't there.
         if release.has_sidecars {
             applications::check_gaps(world)?;
+            check_client(world)?;
         }
         helm(world, &["rollback", RELEASE])?;
         wait_for_version(world, release.tag)

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::world::{APPS, World};
 use crate::wait::Poll;
@@ -72,22 +72,44 @@ pub fn build(world: &World, program: &str) -> Result<PathBuf> {
 }
 
 fn start(world: &World, program: &str, name: &str, topic: &str) -> Result<()> {
-    let pod = json!({
+    let pod = pod(program, name, topic, "0.005").to_string();
+    // For some time after an installation, the injection policy doesn't know the CRD.
+    world.until("the pod to be admitted", || {
+        Ok(world.admin().apply(APPS, &pod).map_or_else(|error| Poll::Pending(error.to_string()), |_| Poll::Ready(())))
+    })
+}
+
+/// A pod with the sidecar of the example mesh, whose publisher waits `interval` seconds after each message.
+pub fn pod(program: &str, name: &str, topic: &str, interval: &str) -> Value {
+    json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": { "name": name, "labels": { "overlay.rustyonions.io/sidecar": "mesh" } },
         "spec": {
             "terminationGracePeriodSeconds": 1,
             "containers": [{
                 "name": "app", "image": IMAGE, "command": [format!("/usr/bin/{program}")],
-                "env": [{ "name": "TOPIC", "value": topic }, { "name": "INTERVAL", "value": "0.005" }],
+                "env": [{ "name": "TOPIC", "value": topic }, { "name": "INTERVAL", "value": interval }],
                 "securityContext": {
                     "runAsNonRoot": true, "runAsUser": 1_000, "allowPrivilegeEscalation": false,
                     "capabilities": { "drop": ["ALL"] }, "seccompProfile": { "type": "RuntimeDefault" },
                 },
             }],
         },
-    });
-    world.admin().apply(APPS, &pod.to_string()).map(drop)
+    })
+}
+
+/// A pod in which `overlay-daemon sub` of the version `tag` subscribes as the client `name` of `mesh`.
+pub fn client_pod(mesh: &str, name: &str, topic: &str, tag: &str) -> Value {
+    let mut pod = pod("overlay-daemon", name, "", "");
+    pod["metadata"]["labels"] = json!({ "overlay.rustyonions.io/client": mesh });
+    pod["spec"]["volumes"] = json!([{ "name": "c", "secret": { "secretName": format!("{mesh}-client-{name}") } }]);
+    let files = "--certificate /c/tls.crt --key /c/tls.key --ca /c/ca.crt --token-file /c/token";
+    let container = &mut pod["spec"]["containers"][0];
+    container["image"] = format!("ghcr.io/rustyonions/overlay-daemon:{tag}").into();
+    container["command"] =
+        format!("overlay-daemon sub {topic} --connect {mesh}.{APPS}.svc:9500 {files}").split(' ').collect();
+    container["volumeMounts"] = json!([{ "name": "c", "mountPath": "/c" }]);
+    pod
 }
 
 fn log(world: &World, pod: &str) -> Result<String> {

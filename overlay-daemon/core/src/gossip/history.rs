@@ -27,6 +27,9 @@ const MAX_WAIT_MS: u64 = 30_000;
 /// How long a daemon that has just started isn't ready for lack of a neighbour. Not for ever: somebody may start the
 /// neighbour only once this one is ready.
 const MAX_ALONE_MS: u64 = 5_000;
+/// An announcement that waits on its way makes its messages seem newer, up to so much. To ask for those that are evicted
+/// by now would make every neighbour seem to have stopped answering.
+const EDGE_MS: u64 = 5_000;
 
 /// What part of the log a daemon that was cut off may miss before it begins anew.
 const MAX_MISSED_SHARE: u64 = 4;
@@ -145,9 +148,10 @@ impl History {
         self.stage != Stage::Done && !self.is_comparing()
     }
 
-    /// Whether a message was published before everything that the log got from neighbours.
+    /// Whether a message was published before everything that the log got from neighbours, or seems only a little newer.
     pub(super) fn is_too_old(&self, published_at: Millis) -> bool {
-        self.complete.is_some_and(|(since, _)| published_at < since)
+        let edge = |since: Millis| since.after(EDGE_MS).min(self.started_at.before(EDGE_MS)).max(since);
+        self.complete.is_some_and(|(since, _)| published_at < edge(since))
     }
 
     /// A link is closed, and its index will name another.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::HISTORY_MS;
 use crate::identity::Incarnation;
 use crate::time::Millis;
 
@@ -110,6 +111,8 @@ struct Link {
     has_log_pages: bool,
     /// Logged messages before this position were pushed or announced to it, or came from it.
     cursor: u64,
+    /// The same for new messages, which are announced ahead while `cursor` is behind.
+    news_cursor: u64,
     /// It was told that it knows of every message here.
     told_all: bool,
     /// It said that this daemon knows of every message there.
@@ -140,6 +143,7 @@ impl Links {
             daemon,
             has_log_pages,
             cursor,
+            news_cursor: cursor,
             told_all: false,
             heard_all: false,
             history_since: None,
@@ -198,6 +202,13 @@ impl Links {
         }
     }
 
+    /// A link hears of the new messages before `end`. Returns from where. None for an earlier version, which would
+    /// conclude that it has heard of all older ones, and for a link that is only slow.
+    pub(super) fn advance_news(&mut self, link: LinkId, end: u64) -> Option<u64> {
+        let link = self.0.get_mut(&link).filter(|link| link.has_log_pages && !link.told_all)?;
+        Some(std::mem::replace(&mut link.news_cursor, end))
+    }
+
     /// Notes that a link is told that it knows of everything here. Whether it was not told before.
     pub(super) fn tell_all(&mut self, link: LinkId) -> bool {
         self.0.get_mut(&link).is_some_and(|link| !std::mem::replace(&mut link.told_all, true))
@@ -222,9 +233,10 @@ impl Links {
         self.0.values().map(|link| link.history_since).collect::<Option<Vec<_>>>()?.into_iter().max()
     }
 
-    /// A link announced a message that was published then. Links announce old messages before new ones.
+    /// A link announced a message that was published then. Links announce the oldest first, but for new ones.
     pub(super) fn hear(&mut self, link: LinkId, published_at: Millis, now: Millis) {
-        if let Some(link) = self.0.get_mut(&link) {
+        let is_ahead = |link: &Link| link.has_log_pages && now.since(published_at) < HISTORY_MS;
+        if let Some(link) = self.0.get_mut(&link).filter(|link| !is_ahead(link)) {
             link.heard_at = now;
             link.heard_until = link.heard_until.max(published_at);
         }

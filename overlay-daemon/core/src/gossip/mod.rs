@@ -24,6 +24,7 @@ mod cut_off;
 mod readers;
 mod push;
 mod publish;
+mod announce;
 mod repair;
 mod bridge;
 

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::announce::MAX_AHEAD;
 use super::links::{LinkId, LinkSet};
 use super::log::Entry;
-use super::{CONTROL, Engine, LinkOutboxes};
+use super::{Engine, LinkOutboxes};
 use crate::identity::TenantId;
 use crate::outbox::{Source, TrafficClass};
-use crate::record::{LogFrame, LogPage, MAX_IHAVE_IDS, Next, Record};
+use crate::record::{LogFrame, LogPage, Next, Record};
 use crate::time::Millis;
 
 /// Pages of one answer, at most, unless one message alone needs more.
@@ -19,10 +20,8 @@ const MAX_PAGES: usize = 16;
 const MAX_LOOKUPS: u64 = 65_536;
 /// What looking up one message costs a link, in bytes of the log.
 const LOOKUP_BYTES: u64 = 64;
-/// The newest messages are those of so many milliseconds, and so many at most: they fit beside the old ones that a
-/// reader notes as missing.
+/// The newest messages are those of so many milliseconds.
 const NEWEST_MS: u64 = 15_000;
-const MAX_NEWEST: u64 = 3 * MAX_IHAVE_IDS as u64;
 /// How long to wait while a link has no room for an answer.
 const BUSY_MS: u64 = 20;
 /// How long a new link may take to carry all tenants.
@@ -93,7 +92,7 @@ impl Engine {
     /// A link reads a log, and wants to know what that lacks if its daemon lags.
     pub(super) fn handle_announce_newest(&mut self, link: LinkId, now: Millis, out: &mut impl LinkOutboxes) {
         if self.readers.admit(link, self.config.store_bytes, now) {
-            self.readers.count(link, LOOKUP_BYTES * MAX_NEWEST);
+            self.readers.count(link, LOOKUP_BYTES * MAX_AHEAD);
             self.readers.want_newest.insert(link);
             self.readers.check_at = Some(now);
             self.serve_readers(now, out);
@@ -108,7 +107,7 @@ impl Engine {
         for link in self.readers.want_newest.iter() {
             for tenant in self.carried_tenants(link, now, out) {
                 self.readers.want_newest.remove(link);
-                self.announce_newest(link, tenant, now, out);
+                self.announce_ahead((link, tenant), 0, NEWEST_MS, now, out);
             }
         }
         for (link, before) in std::mem::take(&mut self.readers.waiting) {
@@ -125,24 +124,6 @@ impl Engine {
         let carried: Vec<_> = self.tenants.iter().copied().filter(|tenant| out.has_stream(link, *tenant)).collect();
         let is_new = carried.len() < self.tenants.len() && self.links.age_ms(link, now) < TENANTS_MS;
         if is_new { Vec::new() } else { carried }
-    }
-
-    fn announce_newest(&mut self, link: LinkId, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) {
-        let start = self.log.position_at(now.before(NEWEST_MS)).max(self.log.end() - MAX_NEWEST);
-        let newest: Vec<_> = (start.max(self.links.cursor(link))..self.log.end())
-            .filter_map(|position| self.log.at(position))
-            .filter(|entry| entry.message.tenant == tenant && !entry.known.contains(link))
-            .map(|entry| (entry.message.id, millis(now.since(entry.message.published_at))))
-            .collect();
-        for messages in newest.chunks(MAX_IHAVE_IDS) {
-            self.send(
-                link,
-                tenant,
-                CONTROL,
-                Record::IHave { complete: false, messages: messages.to_vec() }.encode(),
-                out,
-            );
-        }
     }
 
     /// False if a link can't be answered yet.

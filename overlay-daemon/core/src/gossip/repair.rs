@@ -1,4 +1,4 @@
-//! Everything that is not pushed: announcements, questions, answers, and what times out.
+//! Everything that is not pushed: questions, answers, and what times out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use bytes::Bytes;
 
 use super::assembly::{Assembly, Begun, Key as AssemblyKey};
 use super::links::{LinkId, LinkSet};
-use super::missing::{Action, Key, MAX_ASKED_PER_LINK};
-use super::{ANNOUNCE_MS, CONFIRM_MS, CONTROL, Engine, HISTORY_MS, LinkOutboxes, PURGE_MS, STALL_MS, WHOLE};
+use super::missing::{Action, Key};
+use super::{CONFIRM_MS, CONTROL, Engine, HISTORY_MS, LinkOutboxes, PURGE_MS, STALL_MS, WHOLE};
 use crate::identity::TenantId;
 use crate::message::{Envelope, MessageId, Origin};
-use crate::record::{Chunk, MAX_IHAVE_IDS, Record};
+use crate::record::{Chunk, Record};
 use crate::status::Reason;
 use crate::time::Millis;
 
@@ -69,69 +69,6 @@ impl Engine {
                 self.confirmations.push_back((id, false));
             }
         }
-    }
-
-    fn announce(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
-        // No faster than a link could carry what is then asked for.
-        let pace_ms = MAX_IHAVE_IDS as u64 * 1_000 / u64::from(self.config.burst_frames.max(1));
-        let rounds = (MAX_IHAVE_IDS / MAX_ASKED_PER_LINK) as u64;
-        for link in self.links.all().iter() {
-            if self.links.is_paused(link, (pace_ms, rounds), now) {
-                self.announce_at.get_or_insert(now.after(ANNOUNCE_MS));
-                continue;
-            }
-            let start = self.links.cursor(link).max(self.log.start());
-            let reached = match self.bridge.has_link(link) {
-                true => self.push_logged(link, start, self.backlog.tells_since(link), out),
-                false => self.announce_to(link, start, now, out),
-            };
-            self.links.set_cursor(link, reached);
-            if reached < self.log.end() {
-                if start < reached {
-                    self.links.pause(link, now);
-                }
-                self.announce_at.get_or_insert(now.after(ANNOUNCE_MS));
-            }
-        }
-    }
-
-    /// Tells one link of the logged messages from `start` on that it may lack. Returns the position
-    /// that it has heard of everything before.
-    fn announce_to(&mut self, link: LinkId, start: u64, now: Millis, out: &mut impl LinkOutboxes) -> u64 {
-        let carried = self.tenants.iter().copied().filter(|tenant| out.has_stream(link, *tenant));
-        let mut batches: BTreeMap<TenantId, Vec<(MessageId, u32)>> =
-            carried.map(|tenant| (tenant, Vec::new())).collect();
-        if batches.is_empty() {
-            return start; // it will hear of them when it carries a tenant
-        }
-        let (mut position, since) = (start, self.backlog.tells_since(link));
-        while let Some(entry) = self.log.at(position) {
-            let message = &entry.message;
-            if !entry.known.contains(link)
-                && message.published_at >= since
-                && let Some(batch) = batches.get_mut(&message.tenant)
-            {
-                if batch.len() == MAX_IHAVE_IDS {
-                    break;
-                }
-                let age_ms = u32::try_from(now.since(message.published_at)).unwrap_or(u32::MAX);
-                batch.push((message.id, age_ms));
-            }
-            position += 1;
-        }
-        let complete = position == self.log.end() && self.links.tell_all(link);
-        let history =
-            Record::History(u32::try_from(self.history_ms(now).min(now.since(since))).unwrap_or(u32::MAX)).encode();
-        let mut sent = true;
-        for (tenant, messages) in batches {
-            if complete {
-                self.send(link, tenant, CONTROL, history.clone(), out);
-            }
-            if complete || !messages.is_empty() {
-                sent &= self.send(link, tenant, CONTROL, Record::IHave { complete, messages }.encode(), out);
-            }
-        }
-        if sent { position } else { start }
     }
 
     /// A link has a message.

@@ -111,6 +111,60 @@ fn a_daemon_asks_for_no_history_between_two_reads() {
     });
 }
 
+/// Messages that came with the first page are duplicates on every link, so a daemon may prune them all.
+#[test]
+fn new_messages_are_announced_ahead_of_a_long_log() {
+    let mut mesh = Mesh::new(3, 1);
+    mesh.run(100);
+    let mut publishers = publishers(6, 2);
+    mesh.publish_steadily(&mut publishers, 25_000);
+    mesh.restart(&[2], &mut publishers);
+    mesh.publish_steadily(&mut publishers, 60);
+    for (neighbour, origin) in [(0, 1), (0, 2), (1, 1), (1, 2)] {
+        let prune = Record::Prune(Incarnation(origin)).encode();
+        mesh.wires.get_mut(&(2, neighbour)).unwrap().push(TrafficClass::Control, prune, mesh.now);
+    }
+    mesh.publish_steadily(&mut publishers, 5_000);
+    mesh.run(2_000);
+    mesh.check(1);
+    assert!(mesh.longest_silence_ms < 1_000, "{}", mesh.longest_silence_ms);
+}
+
+/// A machine without spare processor time: everybody stalls at random, and the sessions of a daemon that starts come up
+/// one by one, and are replaced when both sides have dialed.
+#[test]
+fn restarts_on_a_starved_machine_lose_nothing() {
+    for_each_seed("restarts_on_a_starved_machine", 3..5, |seed| {
+        let mut mesh =
+            Mesh::with_config(5, seed, Gossip { dedupe_window_ms: 40_000, store_bytes: 6 << 20, ..small_log() });
+        mesh.run(100);
+        let mut publishers = publishers(3, 2);
+        mesh.publish_steadily(&mut publishers, 35_000);
+        (mesh.speed, mesh.bandwidth) = (2, 1_000 + mesh.random.below(4_000));
+        for member in [2, 3, 4, 2, 3, 4] {
+            mesh.restart(&[member], &mut publishers);
+            let others: Vec<usize> = (0..5).filter(|other| *other != member).collect();
+            others.iter().for_each(|other| mesh.disconnect(member, *other));
+            let first = mesh.random.below(4) as usize;
+            for step in 0..30 {
+                if step < 6 {
+                    mesh.disconnect(member, others[(first + step) % 4]);
+                    mesh.connect(member, others[(first + step) % 4]);
+                }
+                mesh.paused = (2..5).filter(|_| mesh.random.below(3) == 0).collect();
+                let ms = mesh.random.below(500);
+                mesh.publish_steadily(&mut publishers, ms);
+            }
+            mesh.paused.clear();
+            mesh.publish_steadily(&mut publishers, 3_000);
+            let missed: Vec<u64> = mesh.members.iter().flatten().map(|member| member.missed).collect();
+            assert_eq!(missed, [0; 5], "after the restart of {member} at {:?}", mesh.now);
+        }
+        mesh.run(5_000);
+        mesh.check(seed);
+    });
+}
+
 /// The first step of an upgrade from version 2 of the records, with a long log that is full.
 #[test]
 fn a_daemon_among_busy_neighbours_of_version_2_takes_only_recent_history() {

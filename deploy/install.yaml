@@ -521,6 +521,16 @@ spec:
                             rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
                           - message: "must not be sidecar, which is the name of the sidecars: see spec.sidecar"
                             rule: self != 'sidecar'
+                        objects:
+                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change reaches running pods with their next token, without a restart."
+                          items:
+                            description: Something to do with objects.
+                            enum:
+                            - get
+                            - put
+                            type: string
+                          maxItems: 2
+                          type: array
                         publish:
                           description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running pods with their next token, without a restart."
                           items:
@@ -559,10 +569,10 @@ spec:
                       - name
                       type: object
                       x-kubernetes-validations:
-                      - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"]"
+                      - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects"
                         rule: >-
                           (has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) &&
-                          size(self.subscribe) > 0)
+                          size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0)
                     maxItems: 64
                     type: array
                     x-kubernetes-list-map-keys:
@@ -583,6 +593,48 @@ spec:
                     minItems: 1
                     type: array
                     x-kubernetes-list-type: set
+                type: object
+              cache:
+                description: >-
+                  Limits for objects, which are put and read by name. Changes apply without a
+                  restart.
+                properties:
+                  maxObjectSize:
+                    description: "The size of the largest object. Without it, whatever fits; never more than 256Gi. Range: 1Mi to 999Gi. A change applies without a restart."
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a size from 1Mi to 999Gi, such as 128Mi, 500M or 2Gi
+                      rule: >-
+                        isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
+                        quantity(self).compareTo(quantity('999Gi')) <= 0
+                  memory:
+                    description: "The part of limits.memory that objects may take, at most three quarters. Above half, fewer messages are kept. Without it, a quarter, or an eighth if limits.memory is lowered so far that messages need the rest. Range: 1Mi to 999Gi. A change applies without a restart."
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a size from 1Mi to 999Gi, such as 128Mi, 500M or 2Gi
+                      rule: >-
+                        isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
+                        quantity(self).compareTo(quantity('999Gi')) <= 0
+                  rate:
+                    description: "Bytes of objects that a daemon sends to all its peers together in a second, such as 20M. Without it, there is no limit. Range: 1Mi to 999Gi. A change applies without a restart."
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a size from 1Mi to 999Gi, such as 128Mi, 500M or 2Gi
+                      rule: >-
+                        isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
+                        quantity(self).compareTo(quantity('999Gi')) <= 0
+                  ttl:
+                    description: "How long after its last use a copy stays at daemons other than its two keepers. The lifetime of an object is set when it is put. Default: 10m. Range: 1s to 720h. A change applies without a restart."
+                    maxLength: 24
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration from 1s to 720h, such as 500ms, 10s or 1m30s
+                      rule: >-
+                        self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
+                        duration('1s') && duration(self) <= duration('720h')
                 type: object
               drain:
                 default:
@@ -4235,6 +4287,16 @@ spec:
                           x-kubernetes-validations:
                           - message: "must be the name of a namespace: lowercase letters, digits and '-'"
                             rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+                        objects:
+                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change reaches running pods with their next token, without a restart."
+                          items:
+                            description: Something to do with objects.
+                            enum:
+                            - get
+                            - put
+                            type: string
+                          maxItems: 2
+                          type: array
                         publish:
                           description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running pods with their next token, without a restart."
                           items:
@@ -4288,10 +4350,10 @@ spec:
                       - serviceAccount
                       type: object
                       x-kubernetes-validations:
-                      - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"]"
+                      - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects"
                         rule: >-
                           (has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) &&
-                          size(self.subscribe) > 0)
+                          size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0)
                     maxItems: 100
                     type: array
                   metricsPort:
@@ -4300,6 +4362,16 @@ spec:
                     maximum: 65535
                     minimum: 1024
                     type: integer
+                  objects:
+                    description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change reaches running pods with their next token, without a restart."
+                    items:
+                      description: Something to do with objects.
+                      enum:
+                      - get
+                      - put
+                      type: string
+                    maxItems: 2
+                    type: array
                   port:
                     default: 9580
                     description: "The port on 127.0.0.1 at which the applications reach their sidecar. Default: 9580. Range: 1024 to 65535. `overlay-operator local` ignores it and picks a free port. A change applies to new pods, and does not restart others."
@@ -4383,10 +4455,33 @@ spec:
                     x-kubernetes-list-type: set
                 type: object
                 x-kubernetes-validations:
-                - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"]"
+                - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects"
                   rule: >-
                     (has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) &&
-                    size(self.subscribe) > 0) || (has(self.applications) && size(self.applications) > 0)
+                    size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0) ||
+                    (has(self.applications) && size(self.applications) > 0)
+              storage:
+                description: "Room for objects on a disk. Needs profile Macronode and amnesia: false. A change restarts the pods."
+                properties:
+                  size:
+                    description: "What objects may take on the volume of each daemon. Each Gi in use also takes 2.5Mi of cache.memory. Range: 8Mi to 999Gi. A change restarts the pods."
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a size from 8Mi to 999Gi, such as 128Mi, 500M or 2Gi
+                      rule: >-
+                        isQuantity(self) && quantity(self).compareTo(quantity('8Mi')) >= 0 &&
+                        quantity(self).compareTo(quantity('999Gi')) <= 0
+                  storageClassName:
+                    description: >-
+                      The StorageClass of an ephemeral volume. Without it, the volume is an emptyDir
+                      on the node's disk. At most 253 characters. A change restarts the pods.
+                    maxLength: 253
+                    pattern: ^[a-z0-9]+((-+|[.])[a-z0-9]+)*$
+                    type: string
+                required:
+                - size
+                type: object
               tls:
                 default:
                   keyExchange: RequireHybrid
@@ -4632,6 +4727,14 @@ spec:
                 to Macronode to turn it off
               reason: FieldValueInvalid
               rule: self.profile != 'Micronode' || self.amnesia
+            - fieldPath: .storage
+              message: "needs profile Macronode and amnesia: false, since amnesia never writes to a disk; cache.memory adds room in memory"
+              reason: FieldValueInvalid
+              rule: "!has(self.storage) || !self.amnesia"
+            - fieldPath: .cache.memory
+              message: "must be at most three quarters of limits.memory (default 128Mi with profile Micronode, 1Gi with Macronode): raise that too"
+              reason: FieldValueInvalid
+              rule: "!has(self.cache) || !has(self.cache.memory) || !isQuantity(self.cache.memory) || has(self.limits.memory) && !isQuantity(self.limits.memory) || quantity(self.cache.memory).asApproximateFloat() <= 0.75 * quantity(has(self.limits.memory) ? self.limits.memory : (self.profile == 'Micronode' ? '128Mi' : '1Gi')).asApproximateFloat()"
             - fieldPath: .transports.quic.enabled
               message: "must be false unless tls.keyExchange is RequireHybrid: QUIC does not report which key exchange a session used"
               reason: FieldValueInvalid

@@ -18,8 +18,9 @@ spec:
   tls:
     keyExchange: RequireHybrid
 
-  # Applications in pods with the label overlay.rustyonions.io/sidecar: mesh may publish and subscribe to all topics.
-  sidecar: {publish: ["*"], subscribe: ["*"]}
+  # Applications in pods with the label overlay.rustyonions.io/sidecar: mesh may publish and subscribe to all topics,
+  # and get and put objects.
+  sidecar: {publish: ["*"], subscribe: ["*"], objects: [get, put]}
 
   # Limits of each daemon. Requests over a limit are rejected with 429 and a time to retry.
   limits:

@@ -17,6 +17,7 @@
 //!
 //! | Module | Task |
 //! | --- | --- |
+//! | [`objects`] | verifies, stores and serves objects, on a thread of its own |
 //! | [`readiness`] | decides five times a second whether the daemon is ready, and whether it sheds writes |
 //! | [`reload`] | applies changed configuration, peers and keys |
 //! | [`admin`] | serves metrics and readiness over HTTP |
@@ -31,10 +32,12 @@ pub mod logging;
 mod time_format;
 mod json_line;
 mod content_type;
+mod object_json;
 pub mod runtime;
 
 pub mod metrics;
 pub mod hub;
+pub mod objects;
 pub mod session;
 pub mod accept;
 pub mod dial;

@@ -9,6 +9,7 @@
 //! | --- | --- |
 //! | `POST /topics/TOPIC` | `publish` |
 //! | `GET /messages?topic=TOPIC`, `POST /messages` | `subscribe` |
+//! | `PUT /objects`; `GET`, `HEAD` and `DELETE /objects/NAME` | `objects` |
 //! | `GET /healthz`, `GET /openapi.json` | here |
 //! | `GET /metrics`, on another port | `metrics` |
 
@@ -38,6 +39,7 @@ mod feed;
 mod parameters;
 mod framing;
 mod subscribe;
+mod objects;
 mod metrics;
 
 use bodies::Bodies;
@@ -71,6 +73,7 @@ struct Sidecar {
     idempotency: Idempotency,
     feeds: Arc<Feeds>,
     subscriptions: Subscriptions,
+    object_requests: objects::ObjectRequests,
     metrics: Arc<Metrics>,
 }
 
@@ -97,6 +100,7 @@ pub async fn run(listen: SocketAddr, metrics_listen: Option<SocketAddr>, endpoin
         idempotency: Idempotency::default(),
         feeds: Arc::new(Feeds::new(client.clone())),
         subscriptions: Subscriptions::default(),
+        object_requests: objects::ObjectRequests::default(),
         metrics: Arc::new(Metrics::new()?),
     });
     let cancel = CancellationToken::new();
@@ -121,6 +125,8 @@ fn router(sidecar: Arc<Sidecar>) -> Router {
     Router::new()
         .route("/topics/{*topic}", post(publish::publish))
         .route("/messages", get(subscribe::subscribe).post(subscribe::subscribe))
+        .route("/objects", post(objects::put).put(objects::put))
+        .route("/objects/{name}", get(objects::get).delete(objects::remove))
         .route("/healthz", get(async || "ok\n"))
         .route("/openapi.json", get(async || ([(CONTENT_TYPE, "application/json")], OPENAPI)))
         .fallback(problem::not_found)

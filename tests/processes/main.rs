@@ -14,6 +14,7 @@ mod metrics;
 mod shutdown;
 mod amnesia;
 mod sidecar;
+mod objects;
 mod completion;
 mod examples;
 mod by_hand;

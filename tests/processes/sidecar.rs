@@ -17,6 +17,7 @@ use ureq::{Agent, Body};
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 
 mod metrics;
+mod objects;
 mod requests;
 mod subscriptions;
 
@@ -100,7 +101,11 @@ impl Sidecar {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        Ok(if method == "GET" { self.agent.run(request.body(())?)? } else { self.agent.run(request.body(body)?)? })
+        Ok(if matches!(method, "GET" | "HEAD" | "DELETE") {
+            self.agent.run(request.body(())?)?
+        } else {
+            self.agent.run(request.body(body)?)?
+        })
     }
 }
 

@@ -10,6 +10,8 @@ pub mod http;
 pub mod profile;
 pub mod trust;
 pub mod oap;
+pub mod objects;
+pub mod probe;
 pub mod quic;
 pub mod tls_options;
 pub mod quic_attacker;

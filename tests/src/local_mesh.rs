@@ -66,6 +66,8 @@ pub struct Mesh {
     /// The operator.
     pub operator: Process,
     folder: TempDir,
+    /// For `spec.storage`.
+    disk: TempDir,
     runs: usize,
 }
 
@@ -112,8 +114,9 @@ impl Mesh {
     }
 
     fn start_in(folder: TempDir, file: &Path) -> Result<Self> {
-        let operator = start_operator(folder.path(), 0, file)?;
-        Ok(Self { operator, folder, runs: 1 })
+        let disk = tempfile::tempdir()?;
+        let operator = start_operator(folder.path(), disk.path(), 0, file)?;
+        Ok(Self { operator, folder, disk, runs: 1 })
     }
 
     /// Runs a manifest in the same folder, after the operator has ended.
@@ -122,7 +125,7 @@ impl Mesh {
     /// As [`Self::start`].
     pub fn restart(&mut self, manifest: &str) -> Result<()> {
         let file = write_manifest(self.folder.path(), manifest)?;
-        self.operator = start_operator(self.folder.path(), self.runs, &file)?;
+        self.operator = start_operator(self.folder.path(), self.disk.path(), self.runs, &file)?;
         self.runs += 1;
         Ok(())
     }
@@ -273,12 +276,12 @@ fn write_manifest(folder: &Path, manifest: &str) -> Result<PathBuf> {
     Ok(file)
 }
 
-fn start_operator(folder: &Path, run: usize, file: &Path) -> Result<Process> {
+fn start_operator(folder: &Path, disk: &Path, run: usize, file: &Path) -> Result<Process> {
     let events = File::create(folder.join(format!("events-{run}")))?;
     let program = programs::built("overlay-operator")?;
     Process::start("overlay-operator local", &program, &folder.join(format!("log-{run}")), |command| {
         command.arg("local").arg(file).args(["--output", "json"]);
-        command.env("XDG_RUNTIME_DIR", folder).env_remove("OVERLAY_DAEMON").stdout(events);
+        command.env("XDG_RUNTIME_DIR", folder).env("TMPDIR", disk).env_remove("OVERLAY_DAEMON").stdout(events);
     })
 }
 

@@ -147,6 +147,7 @@ impl Authority {
             tenants: vec![TenantId(0)],
             publish: vec![TopicFilter::all()],
             subscribe: vec![TopicFilter::all()],
+            objects: overlay_core::grant::ObjectRights::ALL,
             admin: true,
             nbf: now,
             exp: now + LIFETIME.as_secs(),

@@ -1,6 +1,7 @@
 //! `spec.sidecar` and `spec.auth.clients`: who uses the mesh from other pods, and on which topics.
 
 use overlay_core::config::{MAX_APPLICATIONS, bounds};
+use overlay_core::grant::ObjectRights;
 use overlay_core::identity::TopicFilter;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
@@ -90,12 +91,33 @@ pub struct Permissions {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "topics")]
     pub subscribe: Vec<TopicFilter>,
+    /// What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2.
+    /// A change reaches running pods with their next token, without a restart.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 2))]
+    pub objects: Vec<ObjectAction>,
+}
+
+/// Something to do with objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+#[allow(missing_docs)] // they would become alternatives in the schema
+pub enum ObjectAction {
+    Get,
+    Put,
+}
+
+impl ObjectAction {
+    /// The claims of a token that allows these.
+    #[must_use]
+    pub fn rights(actions: &[Self]) -> ObjectRights {
+        ObjectRights { get: actions.contains(&Self::Get), put: actions.contains(&Self::Put) }
+    }
 }
 
 impl Permissions {
     /// The opposite of [`Self::is_empty`], in CEL.
-    const ANY: &str =
-        "(has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) && size(self.subscribe) > 0)";
+    const ANY: &str = "(has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) && size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0)";
 
     /// Whether nothing is allowed.
     #[must_use]
@@ -198,7 +220,7 @@ fn require_topics_or_applications(schema: &mut Schema) {
 fn require(schema: &mut Schema, rule: &str) {
     let rule = json!([{
         "rule": rule,
-        "message": "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"]",
+        "message": "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects",
     }]);
     schema.insert("x-kubernetes-validations".to_owned(), rule);
 }

@@ -10,7 +10,6 @@ use super::quantity;
 const MIN: &str = "8Mi";
 const MAX: &str = "999Gi";
 const MAX_BYTES: u64 = 999 << 30;
-const MESSAGE: &str = "must be a size from 8Mi to 999Gi, such as 128Mi, 500M or 2Gi";
 
 /// A size from `8Mi` to `999Gi`, such as `128Mi`, `500M` or `2Gi`.
 ///
@@ -35,16 +34,25 @@ impl JsonSchema for Size {
         "Size".into()
     }
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({
-            "type": "string", "maxLength": 32,
-            "x-kubernetes-validations": [{
-                "rule": format!(
-                    "isQuantity(self) && quantity(self).compareTo(quantity('{MIN}')) >= 0 && quantity(self).compareTo(quantity('{MAX}')) <= 0"
-                ),
-                "message": MESSAGE,
-            }],
-        })
+        schema(MIN)
     }
+}
+
+/// The schema of a [`Size`] that may be smaller.
+pub(super) fn from_one_mebibyte(_: &mut SchemaGenerator) -> Schema {
+    schema("1Mi")
+}
+
+fn schema(min: &str) -> Schema {
+    json_schema!({
+        "type": "string", "maxLength": 32,
+        "x-kubernetes-validations": [{
+            "rule": format!(
+                "isQuantity(self) && quantity(self).compareTo(quantity('{min}')) >= 0 && quantity(self).compareTo(quantity('{MAX}')) <= 0"
+            ),
+            "message": format!("must be a size from {min} to {MAX}, such as 128Mi, 500M or 2Gi"),
+        }],
+    })
 }
 
 #[cfg(test)]

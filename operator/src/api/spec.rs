@@ -12,6 +12,7 @@ use super::gossip::Gossip;
 use super::limits::Limits;
 use super::logging::Logging;
 use super::network_policy::NetworkPolicy;
+use super::objects::{Cache, Storage};
 use super::peers::Peers;
 use super::pod::{self, Image, PodMetadata, PodOverrides, Resources, SecretName};
 use super::readiness::{Drain, Readiness};
@@ -63,6 +64,14 @@ use super::transports::Transports;
     validation = Rule::new("self.profile != 'Micronode' || self.amnesia")
         .message("must be true with profile Micronode, which never writes to a disk; set profile to Macronode to turn it off")
         .field_path(".amnesia")
+        .reason(Reason::FieldValueInvalid),
+    validation = Rule::new("!has(self.storage) || !self.amnesia")
+        .message("needs profile Macronode and amnesia: false, since amnesia never writes to a disk; cache.memory adds room in memory")
+        .field_path(".storage")
+        .reason(Reason::FieldValueInvalid),
+    validation = Rule::new("!has(self.cache) || !has(self.cache.memory) || !isQuantity(self.cache.memory) || has(self.limits.memory) && !isQuantity(self.limits.memory) || quantity(self.cache.memory).asApproximateFloat() <= 0.75 * quantity(has(self.limits.memory) ? self.limits.memory : (self.profile == 'Micronode' ? '128Mi' : '1Gi')).asApproximateFloat()")
+        .message("must be at most three quarters of limits.memory (default 128Mi with profile Micronode, 1Gi with Macronode): raise that too")
+        .field_path(".cache.memory")
         .reason(Reason::FieldValueInvalid),
     validation = Rule::new("!self.transports.quic.enabled || self.tls.keyExchange == 'RequireHybrid'")
         .message("must be false unless tls.keyExchange is RequireHybrid: QUIC does not report which key exchange a session used")
@@ -165,6 +174,12 @@ pub struct OverlayNodeSpec {
     /// How messages spread between daemons. Changes apply without a restart.
     #[serde(default)]
     pub gossip: Gossip,
+    /// Limits for objects, which are put and read by name. Changes apply without a restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache: Option<Cache>,
+    /// Room for objects on a disk. Needs profile Macronode and amnesia: false. A change restarts the pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<Storage>,
     /// When a daemon is ready, and when it rejects publishing. Percentages are utilization: how full the
     /// fullest of requests in flight, memory, file descriptors and queues to peers is. Changes apply
     /// without a restart.
@@ -257,6 +272,8 @@ impl Default for OverlayNodeSpec {
             peers: Peers::default(),
             limits: Limits::default(),
             gossip: Gossip::default(),
+            cache: None,
+            storage: None,
             readiness: Readiness::default(),
             drain: Drain::default(),
             logging: Logging::default(),

@@ -44,7 +44,13 @@ pub fn daemon_config(node: &OverlayNode, layout: &Layout) -> DaemonConfig {
     out.tor = tor(&spec.transports.tor, layout);
     limits(node, &mut out.overlay);
     gossip(node, &mut out.gossip);
-    out.gossip.store_bytes = out.gossip.store_bytes.min(out.overlay.memory_bytes / 2);
+    out.cache = spec.cache.as_ref().map(cache).unwrap_or_default();
+    out.storage = spec
+        .storage
+        .as_ref()
+        .map(|storage| config::Storage { path: layout.storage.clone(), size_bytes: storage.size.bytes() });
+    let beside_objects = out.overlay.memory_bytes.saturating_sub(out.cache.memory_bytes.unwrap_or(0));
+    out.gossip.store_bytes = out.gossip.store_bytes.min(beside_objects / 2);
     out.observability.log_level = match spec.logging.level {
         LogLevel::Error => config::LogLevel::Error,
         LogLevel::Warn => config::LogLevel::Warn,
@@ -91,6 +97,15 @@ fn limits(node: &OverlayNode, out: &mut config::Overlay) {
     out.read_timeout_ms = limits.timeouts.read.as_millis();
     out.write_timeout_ms = limits.timeouts.write.as_millis();
     out.idle_timeout_ms = limits.timeouts.idle.as_millis();
+}
+
+fn cache(cache: &api::Cache) -> config::Cache {
+    config::Cache {
+        memory_bytes: cache.memory.as_ref().map(Size::bytes),
+        ttl_ms: cache.ttl.map(api::Duration::as_millis),
+        max_object_bytes: cache.max_object_size.as_ref().map(|size| size.bytes().min(config::bounds::OBJECT_BYTES.max)),
+        bytes_per_second: cache.rate.as_ref().map(Size::bytes),
+    }
 }
 
 /// Tor settings. Defaults if Tor is disabled, because the daemon does not use them then.

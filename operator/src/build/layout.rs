@@ -39,6 +39,10 @@ pub const POD_TLS: &str = "/etc/overlay/tls";
 pub const POD_TOKEN: &str = "/etc/overlay/token";
 /// Where a pod mounts the memory-backed directory for its socket.
 pub const POD_RUN: &str = "/run/overlay";
+/// Where a pod mounts the volume of `spec.storage`.
+pub(super) const POD_STORAGE: &str = "/var/lib/overlay";
+/// The same on this machine, in the directory of a daemon.
+pub const LOCAL_STORAGE: &str = "objects";
 
 /// File paths and listen addresses of one daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +65,8 @@ pub struct Layout {
     pub token: PathBuf,
     /// Unix socket for local clients.
     pub socket: PathBuf,
+    /// Directory for objects, if the spec has `storage`.
+    pub storage: PathBuf,
 }
 
 impl Layout {
@@ -83,6 +89,7 @@ impl Layout {
             ca: tls.join(TLS_CA),
             token: POD_TOKEN.into(),
             socket: Path::new(POD_RUN).join(SOCKET),
+            storage: POD_STORAGE.into(),
         }
     }
 
@@ -100,6 +107,7 @@ impl Layout {
             ca: trust.join(TLS_CA),
             token: trust.to_owned(),
             socket: directory.join(SOCKET),
+            storage: directory.join(LOCAL_STORAGE),
         }
     }
 }

@@ -13,6 +13,7 @@ mod inputs;
 mod clients;
 mod image;
 mod overrides;
+mod storage;
 mod stateful_set;
 mod sidecar;
 mod network_policy;

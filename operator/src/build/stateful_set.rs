@@ -16,7 +16,7 @@ use overlay_core::config::DaemonConfig;
 use super::inputs::Inputs;
 use super::labels::{self, metadata, selector};
 use super::overrides::{self, OverrideError};
-use super::{layout, names};
+use super::{layout, names, storage};
 use crate::api::{OverlayNode, PodMetadata, Resources, TlsSource};
 use crate::trust::LEAF_LIFETIME;
 
@@ -42,6 +42,10 @@ pub(super) fn stateful_set(inputs: &Inputs<'_>, restart_hash: &str) -> Result<St
     let node = inputs.node;
     let name = names::name(node);
     let mut pod = pod(inputs);
+    if let (Some(storage), Some(daemon)) = (&node.spec.storage, pod.containers.first_mut()) {
+        pod.volumes.get_or_insert_default().push(storage::volume(storage));
+        daemon.volume_mounts.get_or_insert_default().push(mount(storage::VOLUME, layout::POD_STORAGE, false));
+    }
     if let Some(overrides) = &node.spec.pod_overrides {
         pod = overrides::merge(pod, &overrides.spec)?;
     }

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use overlay_core::grant::TOKEN_VERSION;
+use overlay_core::grant::{ObjectRights, TOKEN_VERSION};
 use overlay_core::identity::{SpiffeId, TenantId};
 
 use super::plan::{Daemon, Sidecar};
@@ -61,7 +61,7 @@ impl Tokens {
     pub(super) fn renew(&mut self, now: SystemTime) -> Result<(), CredentialsError> {
         self.renew_at = now + RETRY_DELAY;
         for TokenFiles { identity, tenants, trust, local } in &self.files {
-            let tokens = TokenPair::mint(&self.root, identity, tenants, TOKEN_VERSION, now)?;
+            let tokens = TokenPair::mint(&self.root, identity, tenants, (TOKEN_VERSION, ObjectRights::ALL), now)?;
             for (name, token) in peer_files(&tokens) {
                 replace_private(&trust.join(name), token)?;
             }
@@ -98,9 +98,12 @@ pub(super) fn write(
         let identity = &replicas[0].identity;
         let tenants = &nodes[replicas[0].node].spec.auth.tenants;
         let leaf = ca.issue_leaf(identity, now, LEAF_LIFETIME)?;
-        let tokens = TokenPair::mint(&root, identity, tenants, TOKEN_VERSION, now)?;
+        let tokens = TokenPair::mint(&root, identity, tenants, (TOKEN_VERSION, ObjectRights::ALL), now)?;
         for daemon in replicas {
             write_daemon(dir, daemon, ca.cert_pem(), &leaf, &root.jwks(), &tokens)?;
+            if nodes[daemon.node].spec.storage.is_some() {
+                super::runtime_dir::create_storage(&daemon.directory)?;
+            }
             token_files.push(TokenFiles {
                 identity: identity.clone(),
                 tenants: tenants.clone(),

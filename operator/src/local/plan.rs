@@ -143,7 +143,9 @@ pub(super) fn sidecars(
         };
         let (namespace, mesh) = (user.namespace(), first.identity.clone());
         let name = user.secret();
-        let directory = daemon_dir(root, namespace, &name);
+        // Named after the mesh, so that the next run finds it if this one is killed.
+        let application = user.name().map(|name| format!(".{}", name.replace('/', "_"))).unwrap_or_default();
+        let directory = daemon_dir(root, names::namespace(node), &(names::sidecar_secret(node) + &application));
         let Client { id: identity, permissions } = sidecar_client(user, &mesh)?;
         let addresses: Vec<String> = replicas.map(|daemon| daemon.address.to_string()).collect();
         let listen = loopback(*port);

@@ -23,7 +23,7 @@ use rustix::io::Errno;
 
 use super::process_record::ProcessRecord;
 use crate::api::OverlayNode;
-use crate::build::names;
+use crate::build::{LOCAL_STORAGE, names};
 
 /// `f_type` of tmpfs and ramfs. See statfs(2).
 const MEMORY_BACKED: [u64; 2] = [0x0102_1994, 0x8584_58f6];
@@ -163,7 +163,7 @@ impl RuntimeDir {
         let _root_lock = lock_existing(&self.root)?;
         // In reverse order, because a directory can contain a later one.
         while let Some(directory) = self.directories.pop() {
-            fs::remove_dir_all(&directory).map_err(io_error(&directory, "cannot be removed"))?;
+            remove_with_storage(&directory)?;
         }
         while let Some(file) = self.files.pop() {
             fs::remove_file(&file).map_err(io_error(&file, "cannot be removed"))?;
@@ -191,6 +191,22 @@ impl Drop for RuntimeDir {
             print_line(format_args!("error: cannot remove the runtime directory: {error}"));
         }
     }
+}
+
+/// Gives a daemon a directory for objects on a disk, in `TMPDIR` or `/var/tmp`, and a link to it in its own.
+pub(super) fn create_storage(directory: &Path) -> Result<(), RuntimeDirError> {
+    let parent = PathBuf::from(std::env::var_os("TMPDIR").filter(|path| !path.is_empty()).unwrap_or("/var/tmp".into()));
+    let create = || {
+        let storage = tempfile::TempDir::with_prefix_in("overlay-objects-", &parent)?;
+        std::os::unix::fs::symlink(storage.path(), directory.join(LOCAL_STORAGE)).map(|()| drop(storage.keep()))
+    };
+    create().map_err(io_error(&parent, "cannot hold spec.storage, so set TMPDIR to another directory"))
+}
+
+fn remove_with_storage(directory: &Path) -> Result<(), RuntimeDirError> {
+    let storage = fs::read_link(directory.join(LOCAL_STORAGE)).ok().filter(|storage| storage.exists());
+    let remove = |path: &Path| fs::remove_dir_all(path).map_err(io_error(path, "cannot be removed"));
+    storage.as_deref().into_iter().chain([directory]).try_for_each(remove)
 }
 
 /// Records a daemon's process in its directory, for [`RuntimeDir::acquire`] of a later run.
@@ -267,7 +283,7 @@ fn remove_abandoned(root: &Path) -> Result<Vec<PathBuf>, RuntimeDirError> {
         for directory in names.iter().filter(|name| is_daemon_of(name, node)) {
             let directory = root.join(directory);
             let killed = ProcessRecord::load(&directory.join(PROCESS_FILE)).and_then(|process| process.kill());
-            fs::remove_dir_all(&directory).map_err(io_error(&directory, "cannot be removed"))?;
+            remove_with_storage(&directory)?;
             if matches!(killed, Ok(true)) {
                 orphans.push(directory);
             }
@@ -281,10 +297,11 @@ fn remove_abandoned(root: &Path) -> Result<Vec<PathBuf>, RuntimeDirError> {
     Ok(orphans)
 }
 
-/// Whether a directory's name is `NODE-ORDINAL` or `NODE-sidecar`.
+/// Whether a directory's name is `NODE-ORDINAL`, `NODE-sidecar` or `NODE-sidecar.APPLICATION`.
 fn is_daemon_of(directory: &str, node: &str) -> bool {
     let suffix = directory.strip_prefix(node).and_then(|rest| rest.strip_prefix('-')).unwrap_or_default();
-    suffix == names::SIDECAR_CLIENT || (!suffix.is_empty() && suffix.bytes().all(|b| b.is_ascii_digit()))
+    suffix.split('.').next() == Some(names::SIDECAR_CLIENT)
+        || (!suffix.is_empty() && suffix.bytes().all(|b| b.is_ascii_digit()))
 }
 
 /// Writes a new file that only this user can read.

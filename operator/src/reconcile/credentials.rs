@@ -10,7 +10,7 @@ pub(super) mod clients;
 use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
-use overlay_core::grant::TOKEN_VERSION;
+use overlay_core::grant::{ObjectRights, TOKEN_VERSION};
 use overlay_core::identity::{SpiffeId, TenantId};
 use serde_json::Value;
 
@@ -36,6 +36,17 @@ pub(super) struct Subject<'a> {
     pub clients: &'a [MeshClient<'a>],
     /// The version of the tokens for daemons that read only one. None keeps the one that they have.
     pub token_version: Option<u16>,
+}
+
+impl Subject<'_> {
+    /// Whether tokens may allow objects. Daemons of version 0.1 reject a token that does.
+    fn has_objects(self) -> bool {
+        self.token_version.is_none()
+    }
+
+    fn local_rights(self) -> ObjectRights {
+        if self.has_objects() { ObjectRights::ALL } else { ObjectRights::default() }
+    }
 }
 
 /// Valid credentials. No `Debug`: they contain private keys.
@@ -183,7 +194,7 @@ struct Tokens {
 
 impl Tokens {
     fn issue(keys: &InstallationKeys, subject: Subject<'_>, version: u16, now: SystemTime) -> Result<Self, TrustError> {
-        let pair = TokenPair::mint(&keys.tokens, subject.id, subject.tenants, version, now)?;
+        let pair = TokenPair::mint(&keys.tokens, subject.id, subject.tenants, (version, subject.local_rights()), now)?;
         Ok(Self { pair, verification_keys: keys.token_keys.clone() })
     }
 }
@@ -197,7 +208,7 @@ fn reusable_tokens(secret: &Secret, keys: &InstallationKeys, subject: Subject<'_
     let (peer, local) = (text(secret, build::PEER_TOKEN)?, text(secret, build::LOCAL_TOKEN)?);
     let [version1, current] = build::PEER_TOKEN_VERSIONS.map(|key| text(secret, key));
     let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, subject.id, subject.tenants)?;
-    (now < pair.renew_at && pair.peer() == peer)
+    (now < pair.renew_at && pair.peer() == peer && pair.objects == subject.local_rights())
         .then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })
 }
 

@@ -37,7 +37,8 @@ pub(super) fn token_version(release: Release) -> Option<u16> {
 /// Their `overlay.toml`. While none of them runs, an empty list of clients is left out, so that either can start.
 #[must_use]
 pub(super) fn config(oldest: Release, config: &DaemonConfig) -> DaemonConfig {
-    let mut config = DaemonConfig { applications: Vec::new(), ..config.clone() };
+    let mut config =
+        DaemonConfig { applications: Vec::new(), cache: Default::default(), storage: None, ..config.clone() };
     config
         .overlay
         .clients

@@ -13,6 +13,7 @@ use super::dereference::{ExistingSecrets, PodCounts, is_controlled_by};
 use super::diff::DesiredObject;
 use super::distributed::Distributed;
 use super::distribution::distribute;
+use super::earlier_daemons;
 use super::kind::ObjectKind;
 use super::problem::{Problem, Reason};
 use super::tls_source::{CertificateMode, source_of_set};
@@ -65,7 +66,8 @@ pub(super) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
     let keys = context.installation.keys().await?;
     let id = names::identity(node, &context.trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
     let (uid, mode) = (node.uid().unwrap_or_default(), CertificateMode::new(source, set));
-    let daemons = Subject { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version: None };
+    let token_version = earlier_daemons::token_version(earlier_daemons::oldest(node, &existing));
+    let daemons = Subject { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
 
     let mut problems = Vec::new();
     let mut clients = build::clients(node, &id).map_err(|e| Problem::invalid_spec(&e))?;

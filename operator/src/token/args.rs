@@ -81,7 +81,7 @@ Exit codes: 0 success, 1 error, 2 wrong arguments.";
 /// Arguments of `overlay-operator token create`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("source").required(true).args(["file", "key"])))]
-#[command(group(clap::ArgGroup::new("allowed").required(true).multiple(true).args(["publish", "subscribe", "admin", "topics"])))]
+#[command(group(clap::ArgGroup::new("allowed").required(true).multiple(true).args(["publish", "subscribe", "objects", "admin", "topics"])))]
 pub struct CreateArgs {
     /// Manifest of the OverlayNode: a file, a directory, or - for standard input
     #[arg(long, short = 'f', value_name = "FILE")]
@@ -101,12 +101,15 @@ pub struct CreateArgs {
     /// Topics to which it allows to subscribe, in the same form
     #[arg(long, value_delimiter = ',', value_name = "TOPIC,…", value_parser = TopicFilter::from_input)]
     pub subscribe: Vec<TopicFilter>,
+    /// What it allows with objects; put also allows to remove them. Daemons of version 0.1 reject such a token
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "ACTION,…")]
+    pub objects: Vec<api::ObjectAction>,
     /// Allow to read the daemon's state, for 'overlay-daemon status'. Only on its Unix socket
     #[arg(long, conflicts_with_all = ["client", "principal"])]
     pub admin: bool,
     /// For clients that know only version 1 of the protocol: topics for --actions, in the same form
     #[arg(long, value_delimiter = ',', value_name = "TOPIC,…", requires = "actions",
-          conflicts_with_all = ["publish", "subscribe", "admin"])]
+          conflicts_with_all = ["publish", "subscribe", "objects", "admin"])]
     pub topics: Vec<TopicFilter>,
     /// What the token allows on --topics
     #[arg(long, value_enum, value_delimiter = ',', value_name = "ACTION,…", requires = "topics")]

@@ -228,6 +228,7 @@ fn sign(
         tenants: args.tenant.clone(),
         publish: args.publish.clone(),
         subscribe: args.subscribe.clone(),
+        objects: crate::api::ObjectAction::rights(&args.objects),
         admin: args.admin,
         nbf: seconds(now),
         exp: seconds(now + args.ttl),

@@ -13,9 +13,9 @@ pub enum ActionName {
     Publish,
     /// Subscribe to the topics
     Subscribe,
-    /// Nothing yet
+    /// Read objects
     Get,
-    /// Nothing yet
+    /// Store and remove objects
     Put,
     /// Read the daemon's state. Only on its Unix socket
     Admin,

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::token_pair::{from_seconds, peer_claims, renewal};
 use super::{TokenRoot, TrustError};
-use crate::api::Permissions;
+use crate::api::{ObjectAction, Permissions};
 
 /// Who a client is, and what it may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +69,7 @@ fn claims(mesh: &SpiffeId, tenants: &[TenantId], client: &Client<'_>, now: Syste
         sub: client.id.to_string(),
         publish: client.permissions.publish.clone(),
         subscribe: client.permissions.subscribe.clone(),
+        objects: ObjectAction::rights(&client.permissions.objects),
         ..peer_claims(mesh, tenants, now)
     }
 }

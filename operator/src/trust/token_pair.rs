@@ -6,7 +6,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use overlay_core::grant::{Claims, LOCAL_SUBJECT, TOKEN_VERSION, Version1Action, Version1Claims, VersionedClaims};
+use overlay_core::grant::{
+    Claims, LOCAL_SUBJECT, ObjectRights, TOKEN_VERSION, Version1Action, Version1Claims, VersionedClaims,
+};
 use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
 use zeroize::Zeroizing;
 
@@ -21,6 +23,8 @@ pub struct TokenPair {
     pub local: Zeroizing<String>,
     /// The version of `local` and of [`Self::peer`].
     pub version: u16,
+    /// What `local` allows with objects.
+    pub objects: ObjectRights,
     /// When new tokens are due.
     pub renew_at: SystemTime,
 }
@@ -34,13 +38,13 @@ impl TokenPair {
         root: &TokenRoot,
         id: &SpiffeId,
         tenants: &[TenantId],
-        version: u16,
+        (version, objects): (u16, ObjectRights),
         now: SystemTime,
     ) -> Result<Self, TrustError> {
-        let (peer, local) = (peer_claims(id, tenants, now), local_claims(id, tenants, now));
+        let (peer, local) = (peer_claims(id, tenants, now), Claims { objects, ..local_claims(id, tenants, now) });
         let renew_at = renewal(&peer);
         let local = if version == 1 { root.mint(&version1(&local))? } else { root.mint(&local)? };
-        Ok(Self { peer_versions: [root.mint(&version1(&peer))?, root.mint(&peer)?], local, version, renew_at })
+        Ok(Self { peer_versions: [root.mint(&version1(&peer))?, root.mint(&peer)?], local, version, objects, renew_at })
     }
 
     /// Reads tokens that were minted earlier. None if another root signed one of them, or if [`Self::mint`] would by
@@ -55,7 +59,7 @@ impl TokenPair {
     ) -> Option<Self> {
         let local_read = root.verify_version(local).ok()?;
         let is_unchanged = |read: &Claims, claims: fn(&SpiffeId, &[TenantId], SystemTime) -> Claims| {
-            *read == claims(id, tenants, from_seconds(read.nbf))
+            *read == Claims { objects: read.objects, ..claims(id, tenants, from_seconds(read.nbf)) }
         };
         let mut renew_at = renewal(&local_read.claims);
         for (token, version) in peer_versions.into_iter().zip(1..) {
@@ -69,6 +73,7 @@ impl TokenPair {
             peer_versions: peer_versions.map(|token| token.to_owned().into()),
             local: local.to_owned().into(),
             version: local_read.version,
+            objects: local_read.claims.objects,
             renew_at,
         })
     }
@@ -90,10 +95,12 @@ pub fn token_version(token: &str) -> u16 {
 
 /// The claims of a daemon's token in version 1. All topics that it lists are for all its actions.
 fn version1(claims: &Claims) -> Version1Claims {
-    let Claims { aud, sub, tenants, publish, subscribe, admin, nbf, exp } = claims.clone();
+    let Claims { aud, sub, tenants, publish, subscribe, objects, admin, nbf, exp } = claims.clone();
     let actions = [
         (!publish.is_empty(), Version1Action::Publish),
         (!subscribe.is_empty(), Version1Action::Subscribe),
+        (objects.get, Version1Action::Get),
+        (objects.put, Version1Action::Put),
         (admin, Version1Action::Admin),
     ];
     let actions = actions.into_iter().filter_map(|(allowed, action)| allowed.then_some(action)).collect();
@@ -118,6 +125,7 @@ pub(super) fn peer_claims(id: &SpiffeId, tenants: &[TenantId], now: SystemTime) 
         tenants: tenants.to_vec(),
         publish: vec![TopicFilter::all()],
         subscribe: Vec::new(),
+        objects: ObjectRights::default(),
         admin: false,
         nbf: seconds(now),
         exp: seconds(now + TOKEN_LIFETIME),

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::endpoint::{AnySession, ConnectError, Connector, Endpoint, MeshEndpoint};
 use super::error::PublishError;
 use super::message::OutgoingMessage;
+use super::objects::Objects;
 use super::publisher::{Command, Publisher};
 use super::subscription::{SubscribeError, SubscribeOptions, Subscription};
 use super::timeouts;
@@ -181,6 +182,12 @@ impl Client {
     /// There is no connection now, or the daemon rejects the subscription.
     pub async fn subscribe(&self, options: impl Into<SubscribeOptions>) -> Result<Subscription, SubscribeError> {
         Subscription::open(Arc::clone(&self.shared.connector), self.tenant, self.token.clone(), options.into()).await
+    }
+
+    /// Puts, gets and removes objects, with this client's token and tenant.
+    #[must_use]
+    pub fn objects(&self) -> Objects {
+        Objects::new(Arc::clone(&self.shared.connector), self.token.clone(), self.tenant)
     }
 
     /// Closes the session for publishing. Messages without an answer are given up: await their receipts first.

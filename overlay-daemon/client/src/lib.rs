@@ -28,6 +28,8 @@
 //! A client reconnects by itself, also to another daemon of the mesh. It repeats messages until the mesh has accepted
 //! them, and subscribers get each once and in order. Subscriptions go on where they were interrupted.
 //!
+//! What is larger than a message is put and read by name: see [`Objects`].
+//!
 //! Underneath is a [`Session`], which speaks OAP/1 as `PROTOCOL.md` describes it.
 
 mod timeouts;
@@ -47,6 +49,8 @@ mod elapsed;
 mod position;
 mod subscription;
 
+mod objects;
+
 mod client;
 
 #[cfg(test)]
@@ -58,10 +62,12 @@ pub use client::{Client, Receipt};
 pub use endpoint::{AnySession, ByteStream, ConnectError, Endpoint, MeshEndpoint};
 pub use error::{PublishError, Rejection, SessionError, printable};
 pub use message::{Headers, OutgoingMessage};
+pub use objects::{ObjectError, ObjectInfo, ObjectReader, ObjectWriter, Objects, PutOptions};
 pub use overlay_core::application::ApplicationName;
 pub use overlay_core::config::{KeyExchange, Tls};
 pub use overlay_core::identity::{SpiffeId, TenantId, Topic, TopicFilter};
 pub use overlay_core::message::MessageId;
+pub use overlay_core::object::{InvalidObjectName, ObjectName};
 pub use overlay_transport::credentials::KmsError;
 pub use position::{InvalidPosition, Position, PositionError};
 pub use reassembly::ReceivedMessage;

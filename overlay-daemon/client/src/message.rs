@@ -73,7 +73,9 @@ impl OutgoingMessage {
     pub(super) fn content(&self) -> Result<Content, PublishError> {
         let headers = self.headers.encode();
         if self.payload.len() > MAX_MESSAGE_BYTES {
-            return Err(PublishError::TooLarge("a message has at most 1 MiB"));
+            return Err(PublishError::TooLarge(
+                "a message has at most 1 MiB: put what is larger as an object, and publish its name",
+            ));
         }
         if headers.len() > MAX_HEADERS_BYTES {
             return Err(PublishError::TooLarge("the headers of a message have at most 1,024 bytes"));

@@ -21,6 +21,8 @@ pub(crate) const SILENCE: Duration = Duration::from_secs(5);
 pub(crate) const PUBLISH: Duration = Duration::from_secs(10);
 /// Longest such time.
 pub(crate) const MAX_PUBLISH: Duration = Duration::from_secs(86_400);
+/// For how long a request for an object is repeated, unless the client is configured otherwise.
+pub(crate) const OBJECT: Duration = Duration::from_secs(30);
 /// Longest wait between two attempts to connect.
 pub(crate) const RECONNECT_MAX: Duration = Duration::from_secs(2);
 /// Without a message for this long, a publisher closes its session.

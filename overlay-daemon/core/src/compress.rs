@@ -71,6 +71,7 @@ fn max_payload(frame: &Frame) -> usize {
     match frame.app {
         _ if frame.flags.has(Flags::START) => MAX_CONTROL_BYTES,
         AppProto::PUBSUB => MAX_PUBLISH_BYTES,
+        AppProto::OBJECTS => crate::object::MAX_RECORD_BYTES,
         AppProto::GOSSIP => MAX_RECORD_BYTES,
         _ => MAX_CONTROL_BYTES,
     }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::frame::MAX_FRAME_BYTES;
 use crate::identity::{Incarnation, Topic, TopicFilter};
 use crate::message::{MessageId, PublisherNonce};
+use crate::object::ObjectName;
 use crate::transport::Transport;
 
 /// Bytes of a JSON payload, at most. Longer ones are rejected without parsing.
@@ -129,6 +130,28 @@ pub enum Operation {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         after: Option<MessageId>,
     },
+    /// Protocol 2: store an object.
+    Put(Put),
+    /// Protocol 2: read an object.
+    Get {
+        /// Which.
+        name: ObjectName,
+    },
+    /// Protocol 2: ask whether any daemon has all of an object.
+    Has {
+        /// Which.
+        name: ObjectName,
+    },
+    /// Protocol 2: remove an object from all daemons.
+    Remove {
+        /// Which.
+        name: ObjectName,
+    },
+    /// Protocol 2: exchange objects with a peer.
+    Transfer {
+        /// The sender's process, which has another session for gossip.
+        incarnation: Incarnation,
+    },
     /// Protocol 3: send gossip.
     Gossip {},
     /// Any protocol: continue an open stream as this one, with the token of this START.
@@ -152,6 +175,21 @@ impl Operation {
     pub const fn subscribe(topics: Vec<TopicFilter>) -> Self {
         Self::Subscribe { topics, since_ms: None, after: None }
     }
+}
+
+/// What a client says of an object before its bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Put {
+    /// Its bytes, if they are known: an object without room is then refused before it is sent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
+    /// Its lifetime.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
+    /// Its media type.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub content_type: String,
 }
 
 /// The message that a publisher's next one follows.

@@ -90,6 +90,8 @@ impl AppProto {
     pub const CONTROL: Self = Self(0);
     /// Publish and subscribe, for clients.
     pub const PUBSUB: Self = Self(1);
+    /// Objects, for clients and between daemons.
+    pub const OBJECTS: Self = Self(2);
     /// Gossip between daemons.
     pub const GOSSIP: Self = Self(3);
     /// The state of the daemon, for clients on the Unix socket.

@@ -27,6 +27,10 @@ pub enum Action<'a> {
     Publish(&'a TopicFilter),
     /// Subscribe to these topics.
     Subscribe(&'a TopicFilter),
+    /// Read objects, and ask whether they exist.
+    Get,
+    /// Store and remove objects.
+    Put,
     /// Read the state of the daemon.
     Admin,
     /// Send gossip. Needs leave to publish on every topic. In version 1 of the tokens, on any.
@@ -50,6 +54,9 @@ pub struct Claims {
     /// Topics to which it allows to subscribe.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub subscribe: Vec<TopicFilter>,
+    /// What it allows to do with objects.
+    #[serde(flatten)]
+    pub objects: ObjectRights,
     /// Whether it allows to read the state of the daemon.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub admin: bool,
@@ -57,6 +64,22 @@ pub struct Claims {
     pub nbf: u64,
     /// The end of its validity, in seconds since 1970.
     pub exp: u64,
+}
+
+/// The claims about objects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct ObjectRights {
+    /// Whether it allows to read any object whose name is known.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub get: bool,
+    /// Whether it allows to store objects, and to remove any.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub put: bool,
+}
+
+impl ObjectRights {
+    /// Both.
+    pub const ALL: Self = Self { get: true, put: true };
 }
 
 /// The Ed25519 public key that verifies a token. Not its `kid`, which is a name that another key may get.
@@ -204,6 +227,10 @@ impl Grant {
             Action::Gossip => (&self.claims.publish, &every_topic),
             Action::Publish(topics) => (&self.claims.publish, topics),
             Action::Subscribe(topics) => (&self.claims.subscribe, topics),
+            Action::Get if self.claims.objects.get => return Ok(()),
+            Action::Put if self.claims.objects.put => return Ok(()),
+            Action::Get => return no("the token does not allow to get objects"),
+            Action::Put => return no("the token does not allow to put and remove objects"),
             Action::Admin if self.claims.admin => return Ok(()),
             Action::Admin => return no("the token does not allow this action"),
         };

@@ -9,12 +9,13 @@
 //! | modules | what they have |
 //! | --- | --- |
 //! | [`time`], [`identity`], [`transport`], [`status`] | values that all others use |
-//! | [`frame`], [`codec`], [`message`], [`control`], [`record`], [`compress`] | OAP/1: frames, and what is in their payloads |
+//! | [`frame`], [`codec`], [`message`], [`object`], [`control`], [`record`], [`compress`] | OAP/1: frames, and what is in their payloads |
 //! | [`grant`], [`application`] | what a capability token allows; the names of applications |
 //! | [`config`] | configuration files |
 //! | [`admission`], [`backoff`], [`flood`], [`memory`] | limits |
 //! | [`session`], [`outbox`] | one session: its streams, and what it still has to send |
 //! | [`topology`], [`gossip`] | which daemons are peers; messages between them |
+//! | [`transfer`] | objects between them |
 //! | [`readiness`] | whether the daemon is ready, and whether it sheds writes |
 //! | [`node`] | a whole daemon |
 
@@ -26,6 +27,7 @@ pub mod status;
 pub mod frame;
 pub mod codec;
 pub mod message;
+pub mod object;
 pub mod control;
 pub mod record;
 pub mod compress;
@@ -43,5 +45,6 @@ pub mod session;
 pub mod outbox;
 pub mod topology;
 pub mod gossip;
+pub mod transfer;
 pub mod readiness;
 pub mod node;

@@ -13,6 +13,9 @@
 //! | message ids kept to detect duplicates | their names and table entries | the gossip engine |
 //! | messages evicted from the log but still queued | their bytes | the gossip engine |
 //! | readers' buffers | their capacity | one frame for each reader |
+//! | records of objects that wait, in either direction | their bytes | windows, and a limit for each session |
+//!
+//! Objects have a limit of their own, and what they take is subtracted from the budget: a full cache is no pressure.
 //!
 //! All queues share a message's payload, so the gossip engine counts it once for as long as any
 //! queue holds it. Counting it for each queue would shed writes for a 64 KiB message to a

@@ -28,7 +28,7 @@
 use std::collections::VecDeque;
 
 use crate::admission::{TokenBucket, utilization};
-use crate::frame::{CHUNK_BYTES, Flags, Frame, HEADER_LEN, MAX_MESSAGE_BYTES};
+use crate::frame::{AppProto, CHUNK_BYTES, Flags, Frame, HEADER_LEN, MAX_MESSAGE_BYTES};
 use crate::memory::FRAME_BYTES;
 use crate::time::Millis;
 
@@ -433,7 +433,11 @@ fn three_quarters(total: usize) -> usize {
 /// Bytes that a queued frame takes of the memory budget. All queues share a message's payload, so that is
 /// counted in the log.
 fn cost(class: TrafficClass, frame: &Frame) -> u64 {
-    let own = if class == TrafficClass::Control { frame.payload.len() + frame.cap.len() } else { 0 };
+    let own = if class == TrafficClass::Control || frame.app == AppProto::OBJECTS {
+        frame.payload.len() + frame.cap.len()
+    } else {
+        0
+    };
     FRAME_BYTES + own as u64
 }
 

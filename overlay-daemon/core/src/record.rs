@@ -24,6 +24,8 @@ pub const VERSION: u16 = 3;
 pub const ENVELOPES_SINCE: u16 = 2;
 /// The first version whose daemons let others read their log.
 pub const LOG_PAGES_SINCE: u16 = 3;
+/// The first version whose daemons have objects.
+pub const OBJECTS_SINCE: u16 = 3;
 /// Messages that one IHAVE lists, at most.
 pub const MAX_IHAVE_IDS: usize = 1_024;
 /// Messages that one ACK lists, at most.
@@ -50,6 +52,7 @@ const HISTORY: u8 = 9;
 const READ_LOG: u8 = 10;
 const LOG_PAGE: u8 = 11;
 const ANNOUNCE_NEWEST: u8 = 12;
+const DIAL_TRANSFERS: u8 = 13;
 
 /// One record of an EVENT or gossip frame. IHAVE, GRAFT and PRUNE are Plumtree's (Leitão, Pereira
 /// and Rodrigues, SRDS 2007).
@@ -111,6 +114,8 @@ pub enum Record {
     LogPage(LogPage),
     /// Announce your newest messages now, ahead of the older ones.
     AnnounceNewest,
+    /// Dial a session for objects.
+    DialTransfers,
 }
 
 /// One chunk of a payload over 64 KiB: 65,536 bytes, the last one fewer.
@@ -175,6 +180,7 @@ impl Record {
             }
             HISTORY => Self::History(from.try_get_u32().ok()?),
             ANNOUNCE_NEWEST => Self::AnnounceNewest,
+            DIAL_TRANSFERS => Self::DialTransfers,
             READ_LOG => Self::ReadLog { before: from.try_get_u64().ok()? },
             LOG_PAGE => return LogPage::decode(from).map(Self::LogPage),
             _ => return None,
@@ -225,6 +231,7 @@ impl Record {
                 out.put_u32(*ms);
             }
             Self::AnnounceNewest => out.put_u8(ANNOUNCE_NEWEST),
+            Self::DialTransfers => out.put_u8(DIAL_TRANSFERS),
             Self::ReadLog { before } => {
                 out.put_u8(READ_LOG);
                 out.put_u64(*before);

@@ -167,10 +167,16 @@ impl Rejection {
     /// The payload that explains the rejection, for stream `corr_id`.
     #[must_use]
     pub fn body(&self, corr_id: u64) -> Bytes {
+        self.body_with(corr_id, "")
+    }
+
+    /// The same with a text after the message.
+    #[must_use]
+    pub fn body_with(&self, corr_id: u64, detail: &str) -> Bytes {
         let retryable = self.status.retryable();
         let body = ErrorBody {
             code: self.status.name().to_owned(),
-            message: self.message.to_owned(),
+            message: [self.message, detail].concat(),
             retryable,
             corr_id: corr_id.to_string(),
             retry_after_ms: retryable.then_some(self.retry_after_ms),

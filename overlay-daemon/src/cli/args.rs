@@ -280,7 +280,7 @@ impl From<KeyExchangePolicy> for KeyExchange {
     }
 }
 
-fn content_type(text: &str) -> Result<String, &'static str> {
+pub(super) fn content_type(text: &str) -> Result<String, &'static str> {
     Form::of(text).map(|_| text.to_owned()).ok_or("must be a media type, such as application/json")
 }
 

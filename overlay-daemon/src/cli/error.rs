@@ -5,7 +5,7 @@ use std::io;
 use rustls::AlertDescription;
 
 use super::locate::LocateError;
-use overlay_client::{ConnectError, PublishError, SessionError, SubscribeError, TokenFile};
+use overlay_client::{ConnectError, ObjectError, PublishError, Rejection, SessionError, SubscribeError, TokenFile};
 use overlay_transport::credentials::{KmsError, read_problem};
 use overlay_transport::{DialError, HandshakeError};
 
@@ -45,6 +45,9 @@ pub(super) enum CliError {
         /// Says what was accepted before, if anything.
         accepted: String,
     },
+    /// A request for an object failed.
+    #[error("{}{}", .0, retry_hint(.0))]
+    Object(#[from] ObjectError),
     /// Any other failure.
     #[error("{0}")]
     Failed(String),
@@ -64,6 +67,7 @@ impl CliError {
         let rejection = match &self {
             Self::Session(SessionError::Rejected(rejection)) => rejection,
             Self::Publish { error: PublishError::Rejected(rejection), .. } => rejection,
+            Self::Object(ObjectError::Rejected(rejection)) => rejection,
             _ => return self,
         };
         if !matches!(rejection.code, 401 | 403) {
@@ -81,6 +85,15 @@ impl From<SubscribeError> for CliError {
             SubscribeError::Session(error) => Self::Session(error),
             SubscribeError::Token(error) => Self::Locate(LocateError::Token(error)),
         }
+    }
+}
+
+fn retry_hint(error: &ObjectError) -> String {
+    match error {
+        ObjectError::Rejected(Rejection { retry_after: Some(wait), .. }) => {
+            format!(" (retry in {} s)", wait.as_millis().div_ceil(1_000))
+        }
+        _ => String::new(),
     }
 }
 

@@ -173,6 +173,16 @@ fn report(header: &Header, claims: &Claims, signature: Option<&Result<(), &'stat
         ("tenants", list(claims.tenants.iter().map(ToString::to_string).collect())),
         ("publish", topics(&claims.publish)),
         ("subscribe", topics(&claims.subscribe)),
+        (
+            "objects",
+            list(
+                [(claims.objects.get, "get"), (claims.objects.put, "put")]
+                    .iter()
+                    .filter(|(may, _)| *may)
+                    .map(|(_, action)| action.to_string())
+                    .collect(),
+            ),
+        ),
         ("admin", if claims.admin { "yes" } else { "no" }.to_owned()),
         ("valid from", valid_from),
         ("expires", expires),

@@ -1,6 +1,6 @@
 //! The commands of `overlay-daemon`, except `run`.
 //!
-//! `pub`, `sub` and `status` connect to a daemon through [`overlay_client`]. `token inspect` and
+//! Most connect to a daemon through [`overlay_client`]. `token inspect` and
 //! `check` only read files.
 
 use std::io;
@@ -22,6 +22,8 @@ mod publish;
 mod output;
 mod subscribe;
 
+mod objects;
+
 mod status;
 mod sidecar;
 
@@ -36,6 +38,7 @@ pub use args::{
 };
 pub use check::CheckArgs;
 pub use inspect::InspectArgs;
+pub use objects::{GetArgs, HasArgs, ObjectArgs, PutArgs, RemoveArgs};
 
 /// Exit code if the command failed.
 const FAILED: u8 = 1;
@@ -49,6 +52,15 @@ pub enum Command {
     Pub(Box<PublishArgs>),
     /// Receive the messages of one or more topics
     Sub(Box<SubscribeArgs>),
+    /// Store files in the mesh as objects, and print their names
+    Put(Box<PutArgs>),
+    /// Fetch objects by name
+    Get(Box<GetArgs>),
+    /// Check whether the mesh has objects
+    Has(Box<HasArgs>),
+    /// Remove objects from all daemons
+    #[command(aliases = ["rm", "delete"])]
+    Remove(Box<RemoveArgs>),
     /// Show a daemon's readiness conditions and sessions
     Status(Box<StatusArgs>),
     /// Serve applications on this machine over HTTP
@@ -73,6 +85,10 @@ pub fn execute(command: Command) -> ExitCode {
     match command {
         Command::Pub(args) => run_async(publish::run(*args)),
         Command::Sub(args) => run_async(subscribe::run(*args)),
+        Command::Put(args) => run_async(objects::put(*args)),
+        Command::Get(args) => run_async(objects::get(*args)),
+        Command::Has(args) => run_async(objects::has(*args)),
+        Command::Remove(args) => run_async(objects::remove(*args)),
         Command::Status(args) => run_async(status::run(*args)),
         Command::Sidecar(args) => run_async(sidecar::run(*args)),
         Command::Token(TokenCommand::Inspect(args)) => {

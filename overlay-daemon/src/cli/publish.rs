@@ -65,7 +65,7 @@ async fn publish(
                 Some(message) => {
                     let sent = match message.payload {
                         Some(payload) => client.send(OutgoingMessage { payload, ..template.clone() }).await,
-                        None => Err(PublishError::TooLarge("a message has at most 1 MiB")),
+                        None => Err(PublishError::TooLarge("a message has at most 1 MiB: put what is larger as an object, and publish its name")),
                     };
                     let answer = async { match sent { Ok(receipt) => receipt.await, Err(error) => Err(error) } };
                     receipts.push_back(answer.map(|result| (message.label, result)));

@@ -38,6 +38,8 @@ struct Report {
     #[serde(default)]
     sessions: Vec<SessionReport>,
     messages: MessagesReport,
+    #[serde(default)]
+    objects: overlay_core::transfer::ObjectStats,
 }
 
 #[derive(Debug, Deserialize)]
@@ -162,7 +164,7 @@ fn append(json: &mut BytesMut, frame: &Frame) -> Result<(), SessionError> {
 /// Formats a report at `unix_ms`, in milliseconds since 1970.
 fn table(report: &Report, unix_ms: u64) -> String {
     let mut out = String::new();
-    let Report { daemon, messages, .. } = report;
+    let Report { daemon, messages, objects, .. } = report;
     let ready = if report.ready { "ready" } else { "not ready" };
     // Writing to a String cannot fail.
     let _ = writeln!(out, "{}: {ready}", printable(&daemon.name));
@@ -176,6 +178,12 @@ fn table(report: &Report, unix_ms: u64) -> String {
     }
     let _ = writeln!(out, "  messages     {} kept, {}", messages.held, bytes(messages.bytes));
     let _ = writeln!(out, "  history      {}, for subscribers that begin earlier or resume", age(messages.history_ms));
+    if objects.memory_bytes > 0 {
+        let (kept, unpaired, cached) = (objects.kept, objects.unpaired, objects.cached);
+        let room = format!("{} in memory, {} on disk", bytes(objects.memory_bytes), bytes(objects.disk_bytes));
+        let _ =
+            writeln!(out, "  objects      {kept} kept ({unpaired} without a second keeper), {cached} cached; {room}");
+    }
 
     let conditions = report.conditions.iter().map(|condition| {
         let ok = if condition.ok { "yes" } else { "no" };

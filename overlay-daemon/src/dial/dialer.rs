@@ -1,22 +1,26 @@
 //! The task that keeps a session with one peer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use overlay_core::config::{Peer, PeerIndex};
 use overlay_core::identity::SpiffeId;
 use overlay_core::status::Reason;
 use overlay_core::transport::Transport;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::schedule::DialSchedule;
 use crate::hub::Input;
-use crate::session::{self, SessionContext};
+use crate::session::{self, Opened, SessionContext};
 use overlay_transport::credentials::{KeySet, Keys, QuicKeys};
 use overlay_transport::{
     CircuitIsolation, Connection, DialError, ProxyHealth, QuicEndpoints, TorRoute, dial, dial_quic, dial_tor,
 };
+
+/// The least time between two dials for objects.
+const TRANSFER_DIAL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What all dialers share.
 #[derive(Clone)]
@@ -43,6 +47,7 @@ enum PeerError {
 }
 
 /// Dials one peer.
+#[derive(Clone)]
 pub(super) struct Dialer {
     /// The peer's index in the table of peers.
     pub(super) index: PeerIndex,
@@ -91,6 +96,23 @@ impl Dialer {
         while sessions.join_next().await.is_some() {}
     }
 
+    /// Dials a session for objects whenever the hub wants one, until it is retired.
+    pub(super) async fn run_transfers(self, wanted: Arc<Notify>) {
+        while self.retired.run_until_cancelled(wanted.notified()).await.is_some() {
+            let pause = tokio::time::sleep(TRANSFER_DIAL_INTERVAL);
+            match self.connect().await {
+                Ok((connection, keys)) => {
+                    let trust_digest = keys.trust_digest();
+                    drop(keys); // a session must not keep replaced keys in memory
+                    session::run(&self.context.sessions, connection, Opened::ForTransfers(self.index), trust_digest)
+                        .await;
+                }
+                Err(error) => tracing::debug!(peer = %self.peer.name, %error, "dialing for objects failed"),
+            }
+            pause.await;
+        }
+    }
+
     fn start_session(
         &self,
         connection: Connection,
@@ -103,7 +125,7 @@ impl Dialer {
         // Only the digest is passed on: a session must not keep replaced keys in memory.
         let (context, index, trust_digest) = (self.context.sessions.clone(), self.index, keys.trust_digest());
         sessions.spawn(async move {
-            session::run(&context, connection, Some(index), trust_digest).await;
+            session::run(&context, connection, Opened::ForGossip(index), trust_digest).await;
             number
         });
     }
@@ -168,8 +190,6 @@ async fn next_step(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use overlay_transport::clock::Clock;
 

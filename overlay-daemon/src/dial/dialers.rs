@@ -1,9 +1,10 @@
 //! The dialers of all configured peers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use overlay_core::config::{Peer, PeerIndex, PeerTable};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +22,7 @@ pub struct Dialers {
 struct DialerHandle {
     retired: CancellationToken,
     connected: watch::Sender<bool>,
+    wants_transfers: Arc<Notify>,
 }
 
 impl Dialers {
@@ -43,10 +45,12 @@ impl Dialers {
         let gauge = |index| metrics.inflight(self.table.get(index).map(|peer| peer.name.as_str()));
         let connected =
             |index| self.handles.get(&index).map_or_else(|| watch::channel(false).0, |handle| handle.connected.clone());
+        let wants_transfers = |index| self.handles.get(&index).map(|handle| Arc::clone(&handle.wants_transfers));
         Peers {
             table: self.table.clone(),
             inflight: indices().map(gauge).chain([metrics.inflight(None)]).collect(),
             connected: indices().map(connected).collect(),
+            wants_transfers: indices().map(wants_transfers).map(Option::unwrap_or_default).collect(),
         }
     }
 
@@ -85,7 +89,9 @@ impl Dialers {
             retired: retired.clone(),
             context: self.context.clone(),
         };
+        let wants_transfers = Arc::default();
+        self.tasks.spawn(dialer.clone().run_transfers(Arc::clone(&wants_transfers)));
         self.tasks.spawn(dialer.run());
-        self.handles.insert(index, DialerHandle { retired, connected });
+        self.handles.insert(index, DialerHandle { retired, connected, wants_transfers });
     }
 }

@@ -11,9 +11,10 @@ use overlay_core::node::{CredentialExpiry, NewSession, SessionId};
 use overlay_core::readiness::ReadinessReport;
 use overlay_core::status::{Rejection, Status};
 use overlay_core::time::Millis;
+use overlay_core::transfer::{Command, ObjectStats};
 use overlay_sync::{CountedBytes, ReadGate};
 use prometheus::IntGauge;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::metrics::Route;
@@ -76,6 +77,8 @@ pub enum Input {
         /// The tokens for peers.
         peer_tokens: PeerTokens,
     },
+    /// The engine of objects has handled events, or a deadline.
+    Objects(Vec<Command>, ObjectStats),
     /// The configuration has changed.
     Config(Box<DaemonConfig>),
     /// The configured peers have changed.
@@ -95,6 +98,8 @@ pub struct Peers {
     pub inflight: Vec<IntGauge>,
     /// Whether each peer has a session.
     pub connected: Vec<watch::Sender<bool>>,
+    /// Asks the dialer of each peer for a session for objects.
+    pub wants_transfers: Vec<Arc<Notify>>,
 }
 
 /// The hub's state, published several times a second.

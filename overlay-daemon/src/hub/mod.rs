@@ -8,11 +8,14 @@
 //! | [`Hub::readiness`] | the readiness monitor | whether to shed writes |
 //! | [`BatchSender`] | the hub | the next [`Batch`] of one writer |
 //! | [`overlay_sync::ReadGate`] | the hub | whether and when one reader may read |
+//! | [`Hub::objects`] | the hub | what happens on the streams of objects |
 //! | [`Hub::heartbeat`] | the hub | its state, for readiness and the drain |
 
 use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, TrySendError};
 
 use overlay_core::node::{Node, SessionId};
+use overlay_core::transfer;
 use overlay_sync::ByteCounter;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep_until;
@@ -53,6 +56,8 @@ pub struct Hub {
     /// The daemon's readiness. A channel of its own, so that a client that fills [`Self::inputs`] cannot
     /// keep the hub from shedding writes.
     pub readiness: watch::Receiver<ReadinessState>,
+    /// The worker for objects. What it has no room for waits in the node.
+    pub objects: SyncSender<Vec<transfer::Event>>,
     /// The hub's state.
     pub heartbeat: watch::Sender<Heartbeat>,
 }
@@ -60,9 +65,20 @@ pub struct Hub {
 impl Hub {
     /// Runs until `stop` is triggered or all senders of inputs are gone.
     pub async fn run(self, stop: CancellationToken) {
-        let Self { node, clock, metrics, read_bytes, peers, mut inputs, mut idle_writers, mut readiness, heartbeat } =
-            self;
+        let Self {
+            node,
+            clock,
+            metrics,
+            read_bytes,
+            peers,
+            mut inputs,
+            mut idle_writers,
+            mut readiness,
+            objects,
+            heartbeat,
+        } = self;
         let mut state = HubState::new(node, clock, metrics, peers, heartbeat);
+        let mut object_events = Vec::new();
         loop {
             let next_heartbeat = clock.now().after(HEARTBEAT_MS);
             let wake = state.next_timeout().map_or(next_heartbeat, |at| at.min(next_heartbeat));
@@ -93,6 +109,14 @@ impl Hub {
                 state.handle_idle_writer(id, writer);
             }
             state.finish_turn();
+            if object_events.is_empty() {
+                object_events = state.poll_object_events();
+            }
+            if !object_events.is_empty()
+                && let Err(TrySendError::Full(events)) = objects.try_send(std::mem::take(&mut object_events))
+            {
+                object_events = events;
+            }
         }
     }
 }

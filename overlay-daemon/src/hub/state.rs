@@ -60,6 +60,10 @@ impl HubState {
         self.node.poll_timeout()
     }
 
+    pub(super) fn poll_object_events(&mut self) -> Vec<overlay_core::transfer::Event> {
+        self.node.poll_object_events()
+    }
+
     pub(super) fn handle_read_bytes(&mut self, bytes: u64) {
         self.node.handle_reader_memory(bytes);
     }
@@ -111,6 +115,7 @@ impl HubState {
                 self.node.handle_keys(generation, token_keys);
                 self.node.handle_token(peer_tokens);
             }
+            Input::Objects(commands, stats) => self.node.handle_object_commands(commands, stats),
             Input::Config(config) => self.node.handle_config(&config, self.clock.now()),
             Input::Peers(peers) => self.replace_peers(peers),
             Input::Drain => self.node.handle_drain(),
@@ -176,6 +181,11 @@ impl HubState {
             Output::PeerStatus { peer, connected } => {
                 if let Some(sender) = self.peers.connected.get(peer.0) {
                     sender.send_replace(connected);
+                }
+            }
+            Output::DialTransfers(peer) => {
+                if let Some(dialer) = self.peers.wants_transfers.get(peer.0) {
+                    dialer.notify_one();
                 }
             }
             Output::PeerReady(peer) => {

@@ -10,6 +10,7 @@ use crate::confine::{Confinement, Measure};
 
 mod applications;
 mod gossip;
+mod objects;
 mod registry;
 mod reloads;
 mod route;
@@ -19,6 +20,7 @@ mod tests;
 
 pub use applications::ApplicationMetrics;
 pub use gossip::GossipMetrics;
+pub use objects::ObjectMetrics;
 pub use reloads::ReloadMetrics;
 pub use route::Route;
 pub use sessions::{ActiveSession, SessionMetrics};
@@ -37,6 +39,8 @@ pub struct Metrics {
     pub applications: ApplicationMetrics,
     /// Gossip.
     pub gossip: GossipMetrics,
+    /// Objects.
+    pub objects: ObjectMetrics,
     /// Configuration and keys.
     pub reloads: ReloadMetrics,
     inflight: IntGaugeVec,
@@ -84,6 +88,7 @@ impl Metrics {
             sessions: SessionMetrics::new(&registry)?,
             applications: ApplicationMetrics::new(&registry)?,
             gossip: GossipMetrics::new(&registry)?,
+            objects: ObjectMetrics::new(&registry)?,
             reloads: ReloadMetrics::new(&registry, config_hash)?,
             inflight: registry.gauges(
                 "overlay_inflight",

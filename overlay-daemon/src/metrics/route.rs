@@ -59,7 +59,7 @@ impl Route {
                 Operation::Subscribe { .. } => Some(Self::Subscribe),
                 Operation::Publish { .. } => Some(Self::Publish),
                 Operation::Renew { .. } => Some(Self::Renew),
-                Operation::Gossip {} | Operation::Sessions {} => None,
+                _ => None,
             },
             AppProto::PUBSUB if !ends => Some(Self::Publish),
             AppProto::GOSSIP if starts => Some(Self::Gossip),

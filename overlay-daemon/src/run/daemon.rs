@@ -37,7 +37,7 @@ pub(super) struct Tasks {
     pub(super) accept_loops: JoinSet<()>,
     /// Dialers, reloads and the readiness monitor. They are dropped after the drain.
     pub(super) helpers: JoinSet<()>,
-    /// The hub and the admin server. They end last.
+    /// The hub, the worker for objects and the admin server. They end last.
     pub(super) servers: JoinSet<()>,
 }
 
@@ -76,7 +76,7 @@ impl Daemon {
         self.shutdown.accepting.cancel();
         let queues_empty = Self::request(&self.hub, Input::Drain, &mut self.heartbeat, |beat| beat.is_drained);
         if timeout(Duration::from_millis(self.drain.timeout_ms), queues_empty).await.is_err() {
-            tracing::warn!("the drain timeout has passed, queued messages are lost");
+            tracing::warn!("the drain timeout has passed, queued messages are lost and objects not handed over");
         }
         let sessions_closed = Self::request(&self.hub, Input::CloseSessions, &mut self.heartbeat, |beat| beat.is_empty);
         // After the timeout, the remaining sessions end with their accept loops.

@@ -7,6 +7,7 @@ use overlay_core::config::{DaemonConfig, PeersConfig};
 use overlay_core::identity::Incarnation;
 use overlay_core::node::{Node, SessionId};
 use overlay_core::readiness::ReadinessReport;
+use overlay_core::transfer::Engine;
 use overlay_service::signals::Signals;
 use tokio::runtime::Handle;
 use tokio::signal::unix::SignalKind;
@@ -22,6 +23,7 @@ use crate::dial::{DialContext, Dialers};
 use crate::hub::{BatchSender, Heartbeat, Hub, Input, Peers, QUEUE_CAPACITY, ReadinessState};
 use crate::logging;
 use crate::metrics::Metrics;
+use crate::objects::{self, Worker};
 use crate::readiness::ReadinessMonitor;
 use crate::reload::{ConfigReloader, ConfigSubscribers, KeyReloader, RunningConfig, forward_keys};
 use crate::runtime::AcceptRuntimes;
@@ -47,6 +49,7 @@ pub(super) async fn start(prepared: Prepared, runtimes: &AcceptRuntimes) -> anyh
     config_file::warnings(&files.config).into_iter().for_each(|warning| tracing::warn!("{warning}"));
     metrics.set_confinement(&confinement);
     let keys = Arc::new(load_keys(&config, clock)?);
+    let engine = objects::load(&config, !peers.peers.is_empty(), clock)?;
 
     let (hub, inputs) = mpsc::channel(QUEUE_CAPACITY);
     let (subscribers, live) = ConfigSubscribers::new(&config, running, hub.clone(), log_level);
@@ -60,7 +63,7 @@ pub(super) async fn start(prepared: Prepared, runtimes: &AcceptRuntimes) -> anyh
     let mut starter = Starter::new(sessions, Arc::clone(&keys));
     let dialers = starter.start_dialers(&peers);
     let node = new_node(&config, &peers, &keys, clock)?;
-    let (heartbeat, readiness) = starter.start_hub(node, dialers.peers(), inputs, waiting_writers);
+    let (heartbeat, readiness) = starter.start_hub((node, engine), dialers.peers(), inputs, waiting_writers);
     let (draining, is_draining) = watch::channel(false);
     let (report, current_report) = watch::channel(ReadinessReport::default());
     let monitor = ReadinessMonitor {
@@ -121,16 +124,19 @@ impl Starter {
         Dialers::start(&peers.peers, context)
     }
 
-    /// Starts the hub. Returns its heartbeat, and the channel that tells it the daemon's readiness.
+    /// Starts the hub, and the worker for objects. Returns the heartbeat, and the channel that tells it the daemon's readiness.
     fn start_hub(
         &mut self,
-        node: Node,
+        (node, engine): (Node, Engine),
         peers: Peers,
         inputs: mpsc::Receiver<Input>,
         idle_writers: mpsc::Receiver<(SessionId, BatchSender)>,
     ) -> (watch::Receiver<Heartbeat>, watch::Sender<ReadinessState>) {
         let (heartbeat, current_heartbeat) = watch::channel(Heartbeat::default());
         let (readiness, current_readiness) = watch::channel(ReadinessState::default());
+        let (objects, events) = std::sync::mpsc::sync_channel(1);
+        let SessionContext { hub, metrics, clock, .. } = self.sessions.clone();
+        self.tasks.servers.spawn_blocking(move || Worker { engine, events, hub, metrics, clock }.run());
         let hub = Hub {
             node,
             clock: self.sessions.clock,
@@ -140,6 +146,7 @@ impl Starter {
             inputs,
             idle_writers,
             readiness: current_readiness,
+            objects,
             heartbeat,
         };
         self.tasks.servers.spawn(hub.run(self.shutdown.all.clone()));

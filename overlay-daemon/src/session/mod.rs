@@ -42,21 +42,31 @@ use task_end::{CONNECTION_LOST, TaskEnd};
 /// How long the other side of a closed session may go on sending.
 const LINGER: Duration = Duration::from_secs(1);
 
+/// How a connection came about.
+#[derive(Clone, Copy, Debug)]
+pub enum Opened {
+    /// The other side dialed.
+    Accepted,
+    /// This daemon dialed a configured peer, for gossip.
+    ForGossip(PeerIndex),
+    /// The same for objects.
+    ForTransfers(PeerIndex),
+}
+
 /// Runs a session with a peer or client until one side closes it, the other side's certificate expires, or
 /// its CA is removed from the trust bundle.
 ///
-/// `dialed` is the index of the configured peer that was dialed, and `trust_digest` that of the trust
-/// bundle in the handshake.
-pub async fn run(
-    context: &SessionContext,
-    connection: Connection,
-    dialed: Option<PeerIndex>,
-    trust_digest: blake3::Hash,
-) {
+/// `trust_digest` is that of the trust bundle in the handshake.
+pub async fn run(context: &SessionContext, connection: Connection, opened: Opened, trust_digest: blake3::Hash) {
     let clock = context.clock;
+    let dialed = match opened {
+        Opened::Accepted => None,
+        Opened::ForGossip(peer) | Opened::ForTransfers(peer) => Some(peer),
+    };
     let session = NewSession {
         principal: Principal::Certificate(connection.peer),
         dialed_peer: dialed,
+        is_for_transfers: matches!(opened, Opened::ForTransfers(_)),
         transport: Some(connection.transport),
         key_exchange: connection.group.label(),
         handshake_deadline: clock.millis_at(connection.handshake_deadline),

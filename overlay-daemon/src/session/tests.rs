@@ -65,6 +65,7 @@ impl Daemon {
             inputs,
             idle_writers: waiting_writers,
             readiness: hub_readiness,
+            objects: std::sync::mpsc::sync_channel(1).0,
             heartbeat,
         };
         let mut tasks = JoinSet::new();

@@ -38,9 +38,10 @@ impl Bodies {
         let payload =
             payload.map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive within 30 s"))?;
         let payload = payload.map_err(|rejection| match rejection.status() {
-            status @ StatusCode::PAYLOAD_TOO_LARGE => {
-                Problem::new(status, "a message, like every body, has at most 1 MiB")
-            }
+            status @ StatusCode::PAYLOAD_TOO_LARGE => Problem::new(
+                status,
+                "a message has at most 1 MiB: PUT what is larger to /objects, and publish its name",
+            ),
             status => Problem::new(status, rejection.body_text()),
         })?;
         // Without a Content-Length, the size was unknown.

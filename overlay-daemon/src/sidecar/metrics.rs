@@ -17,7 +17,7 @@ use prometheus::{
 use super::feed::Item;
 
 /// The beginning of a path, and its label `route`. Other requests are not counted.
-const ROUTES: [(&str, &str); 2] = [("/topics/", "publish"), ("/messages", "subscribe")];
+const ROUTES: [(&str, &str); 3] = [("/topics/", "publish"), ("/messages", "subscribe"), ("/objects", "objects")];
 /// The values of the label `result`.
 const RESULTS: [&str; 5] = ["ok", "invalid", "denied", "throttled", "unavailable"];
 
@@ -86,7 +86,7 @@ pub(super) async fn observe(State(metrics): State<Arc<Metrics>>, request: Reques
     let response = next.run(request).await;
     let [ok, invalid, denied, throttled, unavailable] = RESULTS;
     let result = match response.status().as_u16() {
-        200..=299 => ok,
+        200..=399 => ok,
         401 | 403 => denied,
         429 => throttled,
         500.. => unavailable,

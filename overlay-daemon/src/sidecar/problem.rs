@@ -6,7 +6,7 @@ use axum::Json;
 use axum::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use overlay_client::{PublishError, Rejection, SessionError, SubscribeError};
+use overlay_client::{ObjectError, PublishError, Rejection, SessionError, SubscribeError};
 use serde::Serialize;
 
 const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
@@ -102,6 +102,17 @@ impl From<SubscribeError> for Problem {
     }
 }
 
+impl From<ObjectError> for Problem {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            ObjectError::Rejected(rejection) => rejection.into(),
+            ObjectError::NotFound => Self::new(StatusCode::NOT_FOUND, error.to_string()),
+            ObjectError::Source(error) => Self::bad_request(format!("the body is incomplete: {error}")),
+            error => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let retry_after = self.retry_after.map(|wait| wait.as_millis().div_ceil(1_000).max(1).to_string());
@@ -121,13 +132,17 @@ impl IntoResponse for Problem {
 
 pub(super) async fn not_found(uri: Uri) -> Problem {
     let detail = format!(
-        "there is no {}: publish with POST /topics/TOPIC, subscribe with GET /messages?topic=TOPIC",
+        "there is no {}: publish with POST /topics/TOPIC, subscribe with GET /messages?topic=TOPIC, store with PUT /objects",
         uri.path()
     );
     Problem::new(StatusCode::NOT_FOUND, detail)
 }
 
 pub(super) async fn method_not_allowed(uri: Uri) -> Problem {
+    if uri.path().starts_with("/objects") {
+        let detail = "use PUT /objects, without a name or '/' after it, and then GET, HEAD or DELETE for its Location";
+        return Problem::new(StatusCode::METHOD_NOT_ALLOWED, detail);
+    }
     let method = if uri.path().starts_with("/topics/") { "POST" } else { "GET" };
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("use {method} for {}", uri.path()))
 }

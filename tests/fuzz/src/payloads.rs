@@ -59,7 +59,7 @@ fn record(payload: &[u8]) {
         Record::IHave { messages, .. } => assert!(messages.len() <= MAX_IHAVE_IDS),
         Record::Ack(ids) => assert!((1..=MAX_ACK_IDS).contains(&ids.len())),
         Record::Gap { .. } | Record::Graft { .. } | Record::Prune(_) | Record::GraftAll | Record::History(_) => {}
-        Record::ReadLog { .. } | Record::AnnounceNewest => {}
+        Record::ReadLog { .. } | Record::AnnounceNewest | Record::DialTransfers => {}
         Record::LogPage(page) => assert!(page.frames.iter().all(|frame| !frame.record.is_empty())),
     }
 }

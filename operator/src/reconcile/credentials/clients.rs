@@ -29,6 +29,9 @@ pub(in crate::reconcile) fn reuse_or_issue(
     MeshClient { secret, client }: &MeshClient<'_>,
     now: SystemTime,
 ) -> Result<ValidClient, TrustError> {
+    let mut permissions = client.permissions.clone();
+    permissions.objects.retain(|_| subject.has_objects());
+    let client = &crate::trust::Client { id: client.id.clone(), permissions: &permissions };
     let certificate = existing.and_then(|secret| reusable_certificate(secret, keys, &client.id, now));
     let token = existing.and_then(|secret| {
         let token = ClientToken::parse(&keys.tokens, subject.id, subject.tenants, client, text(secret, SOCKET_TOKEN)?);

@@ -51,3 +51,13 @@ pub const PRESSURE: Bounds<u8> = Bounds { min: 1, max: 100 };
 pub const RECOVERY: Bounds<u8> = Bounds { min: 0, max: 99 };
 /// `readiness.peer_loss_grace_ms`, and both times of `[drain]`.
 pub const GRACE_MS: Bounds<u64> = Bounds { min: 0, max: 600_000 };
+/// `cache.memory_bytes`.
+pub const CACHE_BYTES: Bounds<u64> = Bounds { min: 1 << 20, max: 1 << 40 };
+/// `cache.ttl_ms`.
+pub const CACHE_TTL_MS: Bounds<u64> = Bounds { min: 1_000, max: *crate::object::TTL_MS.end() };
+/// `cache.max_object_bytes`.
+pub const OBJECT_BYTES: Bounds<u64> = Bounds { min: 1, max: crate::object::MAX_OBJECT_BYTES };
+/// `cache.bytes_per_second`. Below it, neighbours would take this daemon for stalled.
+pub const TRANSFER_RATE: Bounds<u64> = Bounds { min: 1_000_000, max: 1 << 40 };
+/// `storage.size_bytes`.
+pub const STORAGE_BYTES: Bounds<u64> = Bounds { min: 1 << 20, max: 1 << 44 };

@@ -5,7 +5,7 @@ use super::{DaemonConfig, KeyExchange, Observability, Overlay, Profile, Tls, Tor
 
 impl DaemonConfig {
     /// Returns this configuration with the settings of `new` that don't need a restart: limits, timeouts, the Tor
-    /// proxy, gossip, readiness, applications, key exchange and log level.
+    /// proxy, gossip, readiness, cache, applications, key exchange and log level.
     #[must_use]
     pub fn with_live_settings(&self, new: &Self) -> Self {
         let Self {
@@ -19,6 +19,8 @@ impl DaemonConfig {
             gossip,
             readiness,
             drain: _,
+            cache,
+            storage: _,
             applications,
         } = new;
         let Observability { metrics: _, log_level, log_format: _ } = observability;
@@ -30,6 +32,7 @@ impl DaemonConfig {
             tls: Tls { key_exchange: *key_exchange, ..self.tls.clone() },
             gossip: gossip.clone(),
             readiness: readiness.clone(),
+            cache: *cache,
             applications: applications.clone(),
             ..self.clone()
         }
@@ -40,9 +43,14 @@ impl DaemonConfig {
     pub fn differences(&self, other: &Self) -> Vec<String> {
         let applications = (self.applications != other.applications)
             .then(|| format!("application ({} entries)", other.applications.len()));
-        let (Ok(own), Ok(other)) = (toml::Table::try_from(self), toml::Table::try_from(other)) else {
+        let (Ok(mut own), Ok(mut other)) = (toml::Table::try_from(self), toml::Table::try_from(other)) else {
             return Vec::new();
         };
+        for table in [&mut own, &mut other] {
+            for optional in ["cache", "storage"] {
+                table.entry(optional).or_insert(toml::Table::new().into());
+            }
+        }
         let mut found = Vec::from_iter(applications);
         for (section, value) in &other {
             let sections = (value.as_table(), own.get(section).and_then(toml::Value::as_table));

@@ -16,10 +16,12 @@ use crate::transport::Transport;
 
 pub mod bounds;
 mod live;
+mod objects;
 mod peer_table;
 mod read;
 mod tor;
 
+pub use objects::{Cache, ObjectLimits, Storage};
 pub use peer_table::{PeerIndex, PeerTable};
 pub use read::{ConfigError, ignored_fields, parse_daemon, parse_peers, parse_peers_for};
 pub use tor::{Tor, is_onion};
@@ -99,6 +101,11 @@ pub struct DaemonConfig {
     pub readiness: Readiness,
     /// What happens after SIGTERM.
     pub drain: Drain,
+    /// Limits of objects.
+    #[serde(skip_serializing_if = "Cache::is_unset")]
+    pub cache: Cache,
+    /// Room for objects on a disk.
+    pub storage: Option<Storage>,
     /// Clients with a name and a quota of their own, at most [`MAX_APPLICATIONS`].
     #[serde(rename = "application", skip_serializing_if = "Vec::is_empty")]
     pub applications: Vec<Application>,
@@ -309,6 +316,8 @@ impl DaemonConfig {
             gossip: Gossip::defaults(profile),
             readiness: Readiness::default(),
             drain: Drain::default(),
+            cache: Cache::default(),
+            storage: None,
             applications: Vec::new(),
         }
     }

@@ -12,6 +12,7 @@ use super::{
 use crate::identity::{SpiffeId, TenantId};
 
 mod applications;
+mod objects;
 mod table;
 mod transports;
 
@@ -51,6 +52,8 @@ pub fn parse_daemon(text: &str) -> Result<DaemonConfig, Vec<ConfigError>> {
     let gossip = gossip(root.table("gossip", e), profile, memory, e);
     let readiness = readiness(root.table("readiness", e), e);
     let drain = drain(root.table("drain", e), e);
+    let cache = objects::cache(root.table("cache", e), overlay.as_ref().zip(gossip.as_ref()), e);
+    let storage = objects::storage(root.table("storage", e), overlay.as_ref(), e);
     let applications = applications::parse(&mut root, overlay.as_ref(), e);
     root.finish(e);
     let config = (|| {
@@ -65,6 +68,8 @@ pub fn parse_daemon(text: &str) -> Result<DaemonConfig, Vec<ConfigError>> {
             gossip: gossip?,
             readiness: readiness?,
             drain: drain?,
+            cache: cache?,
+            storage: storage?,
             applications,
         })
     })();

@@ -13,6 +13,7 @@ fn claims() -> Claims {
         tenants: vec![TenantId(0)],
         publish: ["news", "log.*"].map(|topics| topics.parse().unwrap()).to_vec(),
         subscribe: vec!["alarm".parse().unwrap()],
+        objects: crate::grant::ObjectRights::default(),
         admin: false,
         nbf: 100,
         exp: 200,

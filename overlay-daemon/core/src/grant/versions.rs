@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Claims;
+use super::{Claims, ObjectRights};
 use crate::identity::{SpiffeId, TenantId, TopicFilter};
 
 /// The version of tokens with [`Claims`].
@@ -37,9 +37,9 @@ pub enum Version1Action {
     Publish,
     /// Subscribe.
     Subscribe,
-    /// Nothing: reserved for objects.
+    /// Read objects.
     Get,
-    /// Nothing: reserved for objects.
+    /// Store and remove objects.
     Put,
     /// Read the state of the daemon.
     Admin,
@@ -66,6 +66,10 @@ pub(super) struct AnyClaims {
     #[serde(default)]
     subscribe: Vec<TopicFilter>,
     #[serde(default)]
+    get: bool,
+    #[serde(default)]
+    put: bool,
+    #[serde(default)]
     admin: bool,
     /// Any text: version 1 has no rules for patterns.
     topics: Option<Vec<String>>,
@@ -76,9 +80,10 @@ pub(super) struct AnyClaims {
 
 impl From<AnyClaims> for VersionedClaims {
     fn from(any: AnyClaims) -> Self {
-        let AnyClaims { aud, sub, tenants, publish, subscribe, admin, topics, actions, nbf, exp } = any;
+        let AnyClaims { aud, sub, tenants, publish, subscribe, get, put, admin, topics, actions, nbf, exp } = any;
         let (Some(topics), Some(actions)) = (topics, actions) else {
-            let claims = Claims { aud, sub, tenants, publish, subscribe, admin, nbf, exp };
+            let claims =
+                Claims { aud, sub, tenants, publish, subscribe, objects: ObjectRights { get, put }, admin, nbf, exp };
             return Self { claims, version: TOKEN_VERSION };
         };
         // What isn't a filter matches no topic.
@@ -86,7 +91,9 @@ impl From<AnyClaims> for VersionedClaims {
         let allowed = |action| if actions.contains(&action) { topics.clone() } else { Vec::new() };
         let (publish, subscribe) = (allowed(Version1Action::Publish), allowed(Version1Action::Subscribe));
         let admin = actions.contains(&Version1Action::Admin);
-        Self { claims: Claims { aud, sub, tenants, publish, subscribe, admin, nbf, exp }, version: 1 }
+        let objects =
+            ObjectRights { get: actions.contains(&Version1Action::Get), put: actions.contains(&Version1Action::Put) };
+        Self { claims: Claims { aud, sub, tenants, publish, subscribe, objects, admin, nbf, exp }, version: 1 }
     }
 }
 

@@ -32,7 +32,7 @@ impl Node {
         let buffered = match stream.filter(|stream| !stream.opened_here).map(|stream| &stream.kind) {
             Some(StreamKind::Publish { upload: Upload::Open { received, .. }, .. }) => *received,
             Some(StreamKind::Publish { .. } | StreamKind::GossipIn) => 0,
-            Some(StreamKind::Subscribe(_) | StreamKind::GossipOut { .. }) | None => return,
+            Some(StreamKind::Subscribe(_) | StreamKind::Objects | StreamKind::GossipOut { .. }) | None => return,
         };
         let window = u32::try_from(MAX_MESSAGE_BYTES.saturating_sub(buffered)).unwrap_or(u32::MAX);
         self.sessions.count_useless(id, 1);

@@ -55,6 +55,7 @@
 //! | `renewal`, `token_expiry` | how a stream goes on with a new token, or ends with the old one |
 //! | `publisher`, `publish` | when a message is complete and whose turn it is, and passes it to [`crate::gossip`] |
 //! | `topic_table`, `subscribe` | who gets a message, now or when there is room |
+//! | `object_streams`, `transfer_sessions` | what goes to [`crate::transfer`], and which sessions that needs |
 //! | `flow_control` | how fast a session may go |
 //! | `sessions` | what is sent next, and how much memory is left |
 
@@ -74,6 +75,8 @@ mod topic_table;
 mod gossip_output;
 mod answers;
 mod subscribe;
+mod object_streams;
+mod transfer_sessions;
 mod stream_end;
 mod flow_control;
 mod report;
@@ -85,7 +88,7 @@ use bytes::Bytes;
 use crate::backoff::Jitter;
 use crate::config::{DaemonConfig, PeerIndex, PeersConfig};
 use crate::control::{Hello, HelloReply, USER_AGENT};
-use crate::frame::{Flags, Frame};
+use crate::frame::{AppProto, Flags, Frame};
 use crate::gossip::{Engine, GossipStats};
 use crate::grant::{Grant, Principal};
 use crate::identity::{Incarnation, SpiffeId};
@@ -95,6 +98,7 @@ use crate::readiness::ReadinessReport;
 use crate::session::{Event, Role, Session, State, TimerAction, Timers};
 use crate::status::{Reason, Rejection, Status};
 use crate::time::{Millis, Time};
+use crate::transfer;
 use crate::transport::Transport;
 
 use admission::{MAX_REJECTED_SESSIONS, OUT_OF_MEMORY};
@@ -121,6 +125,8 @@ pub struct NewSession {
     pub principal: Principal,
     /// The configured peer that was dialed, if this daemon dialed.
     pub dialed_peer: Option<PeerIndex>,
+    /// Whether it was dialed for [`Output::DialTransfers`].
+    pub is_for_transfers: bool,
     /// None for the Unix socket.
     pub transport: Option<Transport>,
     /// The key exchange's name in reports: `hybrid`, `classical` or `none`.
@@ -137,6 +143,7 @@ impl NewSession {
         Self {
             principal: Principal::Local,
             dialed_peer: None,
+            is_for_transfers: false,
             transport: None,
             key_exchange: "none",
             handshake_deadline,
@@ -164,6 +171,8 @@ pub enum Output {
         /// Whether it has one.
         connected: bool,
     },
+    /// Dial a second session with a peer, for objects, unless that is being done.
+    DialTransfers(PeerIndex),
     /// Log that messages can be exchanged with a peer again, or for the first time.
     PeerReady(PeerIndex),
     /// Log a problem with a peer.
@@ -212,6 +221,8 @@ pub struct Node {
     engine: Engine,
     /// Messages that no peer has confirmed yet, and the sessions that wait for that.
     unconfirmed: BTreeSet<(MessageId, SessionId)>,
+    objects: object_streams::ObjectQueue,
+    transfers: transfer_sessions::TransferSessions,
     load: Load,
     /// Bytes of the shell's read buffers.
     reader_memory: u64,
@@ -238,6 +249,8 @@ impl Node {
             tokens: StreamTokens::default(),
             subscriptions: Subscriptions::default(),
             unconfirmed: BTreeSet::new(),
+            objects: Default::default(),
+            transfers: Default::default(),
             load: Load::default(),
             reader_memory: 0,
             jitter: Jitter::new(incarnation.0),
@@ -252,6 +265,8 @@ impl Node {
         self.config = self.config.with_live_settings(new);
         self.engine.handle_config(&self.config.gossip);
         self.sessions.handle_config(&self.config, now);
+        self.update_other_memory();
+        self.objects.push(transfer::Event::Limits(self.config.object_limits()));
         self.close_removed_clients();
     }
 
@@ -267,9 +282,13 @@ impl Node {
         self.update_other_memory();
     }
 
-    /// Tells the sessions what messages and read buffers leave of the memory budget.
+    /// Tells the sessions what objects, messages and read buffers leave of the memory budget.
     fn update_other_memory(&mut self) {
-        self.sessions.set_other_memory(self.engine.memory().saturating_add(self.reader_memory));
+        let budget = self.config.overlay.memory_bytes;
+        // Objects that are kept may exceed a budget that was lowered.
+        let limit = budget.saturating_sub(self.objects.stats.memory_bytes).max(budget / 8);
+        self.sessions
+            .set_memory(limit, (self.engine.memory() + self.objects.bytes()).saturating_add(self.reader_memory));
     }
 
     /// Adds a session. One that can't be admitted gets a rejection as the answer to its HELLO. If too
@@ -286,7 +305,8 @@ impl Node {
         let idle_timeout_ms = self.config.idle_timeout_ms(new.transport);
         let timers = Timers { handshake_deadline: new.handshake_deadline, idle_timeout_ms };
         let mut protocol = Session::new(role, timers, now);
-        let hello = Hello { ua: Some(USER_AGENT.into()), daemon: Some(self.peering.hello().clone()), records: None };
+        let daemon = (!new.is_for_transfers).then(|| self.peering.hello().clone());
+        let hello = Hello { ua: Some(USER_AGENT.into()), daemon, records: None };
         let hello = protocol.handle_connected(&hello, now);
         let transport_bytes = new.transport_bytes();
         let mut state = SessionState::new(protocol, new, &self.config, now);
@@ -304,7 +324,12 @@ impl Node {
             for (corr_id, stream) in state.protocol.streams() {
                 if let StreamKind::Subscribe(subscription) = &stream.kind {
                     self.subscriptions.topics.remove(stream.tenant, &subscription.topics, (id, corr_id));
+                } else if stream.app == AppProto::OBJECTS {
+                    self.objects.push(transfer::Event::Closed(object_streams::stream_id(id, corr_id)));
                 }
+            }
+            if !state.is_client() {
+                self.transfers.remove(id);
             }
         }
         self.subscriptions.remove_session(id);
@@ -359,6 +384,7 @@ impl Node {
                 self.sessions.count_useless(id, 1);
                 self.handle_end(id, &frame);
             }
+            Event::Response(frame) if frame.app == AppProto::OBJECTS => self.handle_link_response(id, frame),
             Event::Response(frame) => {
                 self.sessions.count_useless(id, 1);
                 self.handle_gossip_response(id, &frame, time);
@@ -378,6 +404,7 @@ impl Node {
                 self.reject_upload(id, header.corr_id);
                 match self.sessions.stream_kind_mut(id, header.corr_id) {
                     Some(StreamKind::Publish { .. }) => self.reject_message(id, header.corr_id, rejection.clone()),
+                    Some(StreamKind::Objects) => self.reset_stream(id, header.corr_id, rejection),
                     _ => self.sessions.reject(id, &header, rejection, false),
                 }
             }
@@ -456,7 +483,9 @@ impl Node {
             self.close_idle_under_pressure(now);
             self.close_removed_peers(now);
             self.retry_renewals(now);
+            self.transfers.check_soon();
         }
+        self.maintain_transfers();
         self.end_expired(time);
         self.engine.handle_timeout(now, &mut self.sessions);
         self.handle_gossip_output(now);
@@ -487,6 +516,7 @@ impl Node {
             self.tokens.poll_timeout(),
             self.engine.poll_timeout(),
             self.subscriptions.poll_timeout(),
+            self.transfers.is_due().then_some(Millis(0)),
             Some(self.housekeeping_at),
         ]
         .into_iter()
@@ -498,13 +528,14 @@ impl Node {
     /// queued for them.
     pub fn handle_drain(&mut self) {
         self.load.draining = true;
+        self.objects.push(transfer::Event::Drain);
         self.end_subscriptions();
     }
 
-    /// Whether the drain is complete: every frame was sent, and every message has its answer.
+    /// Whether the drain is complete: every frame was sent, every message has its answer, and objects are handed over.
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        self.engine.unconfirmed() == 0 && self.sessions.all_sent()
+        self.engine.unconfirmed() == 0 && self.sessions.all_sent() && !self.objects.stats.delays_drain
     }
 
     /// Whether the drain has started.
@@ -565,7 +596,7 @@ impl Node {
     /// Bytes of the memory budget that are used.
     #[must_use]
     pub fn memory_used(&self) -> u64 {
-        self.sessions.memory_used()
+        self.sessions.memory_used() + self.objects.stats.memory_bytes
     }
 }
 

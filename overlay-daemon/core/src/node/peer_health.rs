@@ -163,6 +163,7 @@ impl Node {
     /// A gossip stream was accepted, by this daemon or the peer. If there is one in each direction now, earlier problems
     /// are over.
     pub(super) fn handle_gossip_accepted(&mut self, id: SessionId) {
+        self.transfers.check_soon();
         let is_exchanging = self.sessions.get(id).is_some_and(|state| self.is_exchanging(id, state));
         let Some(peer) = self.peer_of(id).filter(|_| is_exchanging) else { return };
         let before = self.health.peers.insert(peer, PeerHealth { is_good: true, ..PeerHealth::default() });

@@ -121,6 +121,12 @@ impl Node {
     /// HELLO was exchanged: makes the session a peer's if the other end is a configured one.
     pub(super) fn handle_peer_hello(&mut self, id: SessionId, daemon: Option<DaemonHello>, time: Time) {
         let Some(state) = self.sessions.get(id) else { return };
+        if state.kind == SessionKind::Transfers {
+            if !daemon.is_some_and(|daemon| self.attach_transfers(id, daemon.incarnation)) {
+                self.sessions.close(id, None);
+            }
+            return;
+        }
         let dialed = state.dialed;
         let Principal::Certificate(identity) = state.principal.clone() else { return };
         let Some(daemon) = daemon else {
@@ -215,11 +221,18 @@ impl Node {
     }
 
     /// Whether a configured peer has this identity and may connect once more. Each may have two
-    /// sessions, since it dials again before the old one is closed.
+    /// sessions besides that for transfers, since it dials again before the old one is closed.
     pub(super) fn expects_peer(&self, identity: &SpiffeId) -> bool {
         let max = 2 * self.peering.table.iter().filter(|(_, peer)| peer.identity.covers(identity)).count();
         let is_theirs = |principal: &Principal| matches!(principal, Principal::Certificate(own) if own == identity);
-        max > 0 && self.sessions.iter().filter(|(_, state)| is_theirs(&state.principal)).take(max).count() < max
+        max > 0
+            && self
+                .sessions
+                .iter()
+                .filter(|(_, state)| is_theirs(&state.principal) && state.kind != SessionKind::Transfers)
+                .take(max)
+                .count()
+                < max
     }
 
     /// Replaces the list of peers. A session whose peer is now another daemon is closed. One whose peer
@@ -228,6 +241,7 @@ impl Node {
     /// configured here becomes a peer by the session that it has.
     pub fn handle_peers(&mut self, table: PeerTable, time: Time) {
         self.engine.handle_peers(table.indices().len() > 0);
+        self.objects.push(crate::transfer::Event::Peers(table.iter().next().is_some()));
         let old = std::mem::replace(&mut self.peering.table, table);
         let drain = &self.config.drain;
         let until = time.now.after(drain.delay_ms.saturating_add(drain.timeout_ms));

@@ -63,7 +63,7 @@ impl Node {
                 self.subscriptions.topics.add(tenant, topics, (id, start.corr_id));
             }
             StreamKind::GossipIn => grant.permit(Action::Gossip, tenant)?,
-            StreamKind::GossipOut { .. } => {
+            StreamKind::Objects | StreamKind::GossipOut { .. } => {
                 return Err(Rejection::new(Status::NotFound, "the stream to renew is not open"));
             }
         }

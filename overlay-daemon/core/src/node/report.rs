@@ -54,7 +54,8 @@ impl Node {
             "applications": self.application_reports(),
             "sessions": sessions,
             "messages": {"held": messages, "bytes": bytes, "history_ms": self.engine.history_ms(now)},
-            "memory": {"used": self.sessions.memory_used(), "limit": self.sessions.memory_limit()},
+            "objects": self.objects.stats,
+            "memory": {"used": self.memory_used(), "limit": self.config.overlay.memory_bytes},
         }))
     }
 
@@ -90,6 +91,7 @@ impl Node {
                 let configured = peer.index.and_then(|index| self.peering.table().get(index));
                 ("peer", Some(configured.map_or(peer.name.as_str(), |peer| peer.name.as_str())))
             }
+            (SessionKind::Transfers, _) => ("transfer", self.transfer_peer(id)),
             (SessionKind::Client, Principal::Local) => ("local", None),
             (SessionKind::Client, Principal::Certificate(_)) => ("client", None),
         };

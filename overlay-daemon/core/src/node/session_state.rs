@@ -72,6 +72,8 @@ pub(super) enum SessionKind {
     Client,
     /// A configured peer.
     Peer(PeerSession),
+    /// A second session with a configured peer, for objects.
+    Transfers,
 }
 
 /// A peer's side of a session.
@@ -102,6 +104,8 @@ pub(super) enum StreamKind {
         upload: Upload,
     },
     Subscribe(Subscription),
+    /// Anything that [`crate::transfer`] handles.
+    Objects,
     /// A peer's gossip.
     GossipIn,
     /// This daemon's gossip.
@@ -150,7 +154,7 @@ impl StreamKind {
                     subscription.topics.iter().map(|topics| topic_bytes(topics.as_str())).sum()
                 }
                 Self::Publish { topic, .. } => topic_bytes(topic.as_str()),
-                Self::GossipIn | Self::GossipOut { .. } => 0,
+                Self::Objects | Self::GossipIn | Self::GossipOut { .. } => 0,
             }
     }
 }
@@ -188,10 +192,10 @@ impl SessionState {
         Self {
             protocol,
             principal: new.principal,
-            dialed: new.dialed_peer,
+            dialed: new.dialed_peer.filter(|_| !new.is_for_transfers),
             transport: new.transport,
             key_exchange: new.key_exchange,
-            kind: SessionKind::Client,
+            kind: if new.is_for_transfers { SessionKind::Transfers } else { SessionKind::Client },
             unknown_daemon: None,
             records: None,
             quota: Quota::new(config.overlay.per_peer_rps, config.overlay.per_peer_inflight, now),
@@ -212,20 +216,20 @@ impl SessionState {
 
     /// Whether it is neither a peer's session nor may become one.
     pub(super) fn is_client(&self) -> bool {
-        self.dialed.is_none() && self.peer().is_none()
+        self.dialed.is_none() && self.kind == SessionKind::Client
     }
 
     pub(super) fn peer(&self) -> Option<&PeerSession> {
         match &self.kind {
             SessionKind::Peer(peer) => Some(peer),
-            SessionKind::Client => None,
+            SessionKind::Client | SessionKind::Transfers => None,
         }
     }
 
     pub(super) fn peer_mut(&mut self) -> Option<&mut PeerSession> {
         match &mut self.kind {
             SessionKind::Peer(peer) => Some(peer),
-            SessionKind::Client => None,
+            SessionKind::Client | SessionKind::Transfers => None,
         }
     }
 
@@ -233,7 +237,9 @@ impl SessionState {
     pub(super) fn upload_mut(&mut self, corr_id: u64) -> Option<&mut Upload> {
         match &mut self.protocol.stream_mut(corr_id)?.kind {
             StreamKind::Publish { upload, .. } => Some(upload),
-            StreamKind::Subscribe(_) | StreamKind::GossipIn | StreamKind::GossipOut { .. } => None,
+            StreamKind::Subscribe(_) | StreamKind::Objects | StreamKind::GossipIn | StreamKind::GossipOut { .. } => {
+                None
+            }
         }
     }
 }

@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 
+use super::object_streams::stream_id;
 use super::session_state::{Subscription, Upload};
 use super::{Node, SessionId, StreamKind};
 use crate::frame::Frame;
 use crate::session::Stream;
 use crate::status::Rejection;
+use crate::transfer::Event;
 
 impl Node {
     /// The other side closed a stream.
@@ -30,6 +32,7 @@ impl Node {
                 }
                 self.sessions.finish_requests(id, publisher.unconfirmed());
             }
+            StreamKind::Objects => drop(self.objects.push(Event::Closed(stream_id(id, corr_id)))),
             StreamKind::GossipIn | StreamKind::GossipOut { .. } => {}
         }
         Some(stream)
@@ -40,7 +43,7 @@ impl Node {
         let Some(Stream { app, tenant, kind, .. }) = self.close_stream(id, corr_id) else { return };
         self.note_rejected_gossip(id, app, rejection);
         let end = Frame::rejection(app, tenant, corr_id, rejection);
-        if matches!(kind, StreamKind::Subscribe(_)) {
+        if matches!(kind, StreamKind::Subscribe(_) | StreamKind::Objects) {
             self.sessions.push_last(id, end);
         } else {
             self.sessions.push(id, end);

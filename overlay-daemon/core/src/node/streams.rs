@@ -21,6 +21,9 @@ use crate::time::{Millis, Time};
 /// A START's capability token, as its session's reader verified it.
 pub(super) type VerifiedToken = Option<Result<Grant, Rejection>>;
 
+pub(super) const NO_SUCH_OPERATION: Rejection =
+    Rejection::new(Status::BadRequest, "this app_proto_id has no such operation");
+
 impl Node {
     pub(super) fn handle_start(&mut self, id: SessionId, start: &Frame, token: VerifiedToken, time: Time) {
         let expiry = token.as_ref().and_then(|token| token.as_ref().ok()).map(Grant::expiry);
@@ -85,12 +88,15 @@ impl Node {
                 let is_peer = self.sessions.get(id).is_some_and(|state| matches!(state.kind, SessionKind::Peer(_)));
                 if is_peer { Ok(Some(StreamKind::GossipIn)) } else { Err(NOT_A_PEER) }
             }
+            (AppProto::OBJECTS, operation) => {
+                self.open_object_stream(id, (start, operation), &grant, time).map(|()| None)
+            }
             (_, Operation::Renew { stream }) => self.renew_stream(id, start, stream, &grant, time).map(|()| None),
             (AppProto::ADMIN, Operation::Sessions {}) => {
                 grant.permit(Action::Admin, start.tenant)?;
                 self.send_report(id, start, time)
             }
-            (_, _) => Err(Rejection::new(Status::BadRequest, "this app_proto_id has no such operation")),
+            (_, _) => Err(NO_SUCH_OPERATION),
         }
     }
 
@@ -159,6 +165,7 @@ impl Node {
         let stream = self.sessions.get(id).and_then(|state| state.protocol.stream(frame.corr_id));
         match stream.map(|stream| &stream.kind) {
             Some(StreamKind::Publish { .. }) => self.handle_publish(id, frame, time),
+            Some(StreamKind::Objects) => self.handle_object_record(id, frame),
             Some(StreamKind::GossipIn) => self.handle_gossip(id, frame, time),
             Some(StreamKind::Subscribe(_) | StreamKind::GossipOut { .. }) => {
                 let rejection = Rejection::new(Status::BadRequest, "a subscription takes no requests");
@@ -191,6 +198,9 @@ impl Node {
             return self.sessions.count_rejection(Reason::Auth);
         }
         self.limit_gossip(id, &record, time.now);
+        if record == Record::DialTransfers {
+            return self.transfers.want();
+        }
         let result = self.engine.handle_record(link, frame.tenant, (record, payload), time.now, &mut self.sessions);
         self.finish_gossip(result, time.now);
     }
@@ -204,7 +214,7 @@ impl Node {
     }
 
     /// Whether a peer's token was accepted for this tenant.
-    fn accepts_gossip(&self, id: SessionId, tenant: TenantId) -> bool {
+    pub(super) fn accepts_gossip(&self, id: SessionId, tenant: TenantId) -> bool {
         let accepts =
             |stream: &Stream<StreamKind>| stream.tenant == tenant && matches!(stream.kind, StreamKind::GossipIn);
         self.sessions.get(id).is_some_and(|state| state.protocol.streams().any(|(_, stream)| accepts(stream)))

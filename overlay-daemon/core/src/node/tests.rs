@@ -467,6 +467,7 @@ fn one_peer_cannot_take_every_link() {
             NewSession {
                 principal,
                 dialed_peer: None,
+                is_for_transfers: false,
                 transport: Some(Transport::Tcp),
                 key_exchange: "hybrid",
                 handshake_deadline: START.after(3_000)

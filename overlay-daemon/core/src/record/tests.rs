@@ -41,6 +41,7 @@ fn all() -> Vec<Record> {
         Record::History(7),
         Record::ReadLog { before: u64::MAX },
         Record::AnnounceNewest,
+        Record::DialTransfers,
         Record::LogPage(LogPage {
             next: Next::Before(9),
             history_ms: 8,

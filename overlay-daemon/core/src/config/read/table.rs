@@ -186,6 +186,17 @@ impl<'a, 'i> Table<'a, 'i> {
         integer(value, &range).map_err(|message| errors.push(line, self.field(key), message)).ok()
     }
 
+    /// An integer in `range`, or `Some(None)` if it is missing.
+    pub(super) fn optional_integer(
+        &mut self,
+        key: &'static str,
+        range: RangeInclusive<u64>,
+        errors: &mut Errors<'_>,
+    ) -> Option<Option<u64>> {
+        let is_present = self.entries.is_some_and(|entries| entries.contains_key(key));
+        self.integer(key, range, 0, errors).map(|value| is_present.then_some(value))
+    }
+
     /// `true` or `false`.
     pub(super) fn boolean(&mut self, key: &'static str, default: bool, errors: &mut Errors<'_>) -> Option<bool> {
         match self.value(key, errors) {

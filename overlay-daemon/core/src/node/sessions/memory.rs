@@ -119,9 +119,10 @@ impl SessionTable {
         }
     }
 
-    /// Sets the bytes that messages and read buffers use.
-    pub(in crate::node) fn set_other_memory(&mut self, bytes: u64) {
-        self.other_memory = bytes;
+    /// Sets the budget, and the bytes of it that messages and read buffers use.
+    pub(in crate::node) fn set_memory(&mut self, limit: u64, others: u64) {
+        self.memory.resize(limit);
+        self.other_memory = others;
     }
 
     /// Whether `bytes` more stay within `percent` of the memory budget.

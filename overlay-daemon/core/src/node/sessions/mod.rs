@@ -112,7 +112,6 @@ impl SessionTable {
         let (overlay, gossip) = (&config.overlay, &config.gossip);
         self.quota.handle_config(config, now);
         self.max_sessions = overlay.max_sessions;
-        self.memory.resize(overlay.memory_bytes);
         for entry in self.entries.values_mut() {
             let state = &mut entry.state;
             state.share = self.quota.assign(&state.principal, state.quota.inflight());

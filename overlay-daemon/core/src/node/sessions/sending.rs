@@ -95,7 +95,7 @@ impl SessionTable {
     }
 
     /// Counts a rejection for a session's application too.
-    pub(super) fn count_rejection_of(&mut self, id: SessionId, reason: Reason) {
+    pub(in crate::node) fn count_rejection_of(&mut self, id: SessionId, reason: Reason) {
         self.quota.count_rejection(self.share(id), reason);
         self.count_rejection(reason);
     }
@@ -174,7 +174,8 @@ impl SessionTable {
         queued
     }
 
-    /// Queues the last frame of a subscription, behind its messages.
+    /// Queues a frame behind the messages, however many there are: the last one of a subscription, or one of objects,
+    /// whose caller bounds them.
     pub(in crate::node) fn push_last(&mut self, id: SessionId, end: Frame) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.closing) else { return };
         entry.outbox.push_last(EVENTS, end);
@@ -356,5 +357,8 @@ fn frames_of(delivery: &Delivery) -> usize {
 /// this frame. Rejections, ENDs and acknowledgements answer none.
 fn counts_as_in_flight(frame: &Frame) -> bool {
     let accepted = frame.code < Status::BadRequest.code() && frame.code != PARTIAL;
-    frame.flags.has(Flags::RESP) && !frame.flags.has(Flags::END) && frame.app != AppProto::CONTROL && accepted
+    frame.flags.has(Flags::RESP)
+        && !frame.flags.has(Flags::END)
+        && !matches!(frame.app, AppProto::CONTROL | AppProto::OBJECTS)
+        && accepted
 }

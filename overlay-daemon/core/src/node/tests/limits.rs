@@ -190,6 +190,7 @@ fn opening(of: &str, dialed: Option<PeerIndex>) -> NewSession {
     NewSession {
         principal,
         dialed_peer: dialed,
+        is_for_transfers: false,
         transport: Some(Transport::Tcp),
         key_exchange: "hybrid",
         handshake_deadline: Millis(u64::MAX),

@@ -157,6 +157,7 @@ impl Sim {
         let opening = |of, dialed| NewSession {
             principal: Principal::Certificate(identity(of)),
             dialed_peer: dialed,
+            is_for_transfers: false,
             transport: Some(Transport::Quic),
             key_exchange: "hybrid",
             handshake_deadline,
@@ -247,6 +248,7 @@ impl Sim {
             tenants: vec![TenantId(0)],
             publish: vec![TOPIC.parse().unwrap()],
             subscribe: vec![TOPIC.parse().unwrap()],
+            objects: crate::grant::ObjectRights::default(),
             admin: true,
             nbf: 0,
             exp: u64::MAX / 1000,
@@ -385,7 +387,7 @@ impl Sim {
                 Output::Close(session) => self.close(End { node, session }),
                 Output::Rejected(reason) => *self.rejected.entry((node, reason)).or_default() += 1,
                 Output::PauseReading(session, until) => drop(self.paused.insert(End { node, session }, until)),
-                Output::PeerStatus { .. } | Output::Established(_) => {}
+                Output::DialTransfers(_) | Output::PeerStatus { .. } | Output::Established(_) => {}
                 Output::PeerReady(peer) => self.log(node, format!("{} is ready", self.peer_name(node, peer))),
                 Output::PeerProblem { peer, problem } => {
                     self.log(node, format!("{}: {problem}", self.peer_name(node, peer)));
@@ -416,6 +418,7 @@ impl Sim {
             tenants: self.peer_tenants.clone(),
             publish: vec![TopicFilter::all()],
             subscribe: vec![],
+            objects: crate::grant::ObjectRights::default(),
             admin: false,
             nbf: 0,
             exp: self.peers_expire,

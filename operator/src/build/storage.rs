@@ -1,0 +1,36 @@
+//! The volume for objects. It belongs to the pod, because the claim templates of a StatefulSet can't change.
+
+use k8s_openapi::api::core::v1::{
+    EmptyDirVolumeSource, EphemeralVolumeSource, PersistentVolumeClaimSpec, PersistentVolumeClaimTemplate, Volume,
+    VolumeResourceRequirements,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+use crate::api::Storage;
+
+pub(super) const VOLUME: &str = "objects";
+
+pub(super) fn volume(storage: &Storage) -> Volume {
+    let (named, size) = (Volume { name: VOLUME.to_owned(), ..Default::default() }, volume_size(storage));
+    let Some(class) = &storage.storage_class_name else {
+        return Volume { empty_dir: Some(EmptyDirVolumeSource { medium: None, size_limit: Some(size) }), ..named };
+    };
+    let spec = PersistentVolumeClaimSpec {
+        access_modes: Some(vec!["ReadWriteOnce".to_owned()]),
+        storage_class_name: Some(class.clone()),
+        resources: Some(VolumeResourceRequirements {
+            requests: Some([("storage".to_owned(), size)].into()),
+            limits: None,
+        }),
+        ..Default::default()
+    };
+    let template = PersistentVolumeClaimTemplate { metadata: None, spec };
+    Volume { ephemeral: Some(EphemeralVolumeSource { volume_claim_template: Some(template) }), ..named }
+}
+
+/// A tenth and 32 MiB more than the objects take, for the file system: the kubelet evicts a pod that exceeds its
+/// emptyDir. An odd number of MiB, which the API server doesn't rewrite in another unit.
+fn volume_size(storage: &Storage) -> Quantity {
+    let mib = storage.size.bytes().div_ceil(1 << 20);
+    Quantity(format!("{}Mi", (mib + mib / 10 + 32) | 1))
+}

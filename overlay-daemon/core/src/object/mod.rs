@@ -1,0 +1,19 @@
+//! What daemons and clients share about objects (I-4): their names, the proofs of their pieces, and their records.
+//! What a daemon does with them is in [`crate::transfer`].
+
+mod name;
+mod tree;
+mod record;
+
+pub use name::{InvalidObjectName, ObjectName};
+pub use record::{Description, MAX_RANGES, MAX_RECORD_BYTES, ObjectRecord, Offer, is_content_type};
+pub use tree::{Layout, PIECE_BYTES, Tree, TreeBuilder};
+
+/// The lifetime of an object, unless its `put` names one.
+pub const DEFAULT_TTL_MS: u64 = 3_600_000;
+/// The lifetimes that a `put` may name: a second to 30 days.
+pub const TTL_MS: std::ops::RangeInclusive<u64> = 1_000..=30 * 86_400_000;
+/// Bytes of an object, at most, whatever the configuration says.
+pub const MAX_OBJECT_BYTES: u64 = 1 << 38;
+/// Pieces that may be under way on a client's stream.
+pub const WINDOW_PIECES: u32 = 16;

@@ -1,0 +1,257 @@
+//! The payloads of frames on the streams of objects. `PROTOCOL.md` has their layouts.
+
+use std::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::name::ObjectName;
+use super::tree::Layout;
+use crate::frame::CHUNK_BYTES;
+
+/// Bytes of a record, at most: a piece with the longest proof has less.
+pub const MAX_RECORD_BYTES: usize = CHUNK_BYTES + 2_048;
+/// Ranges of pieces in one record, at most.
+pub const MAX_RANGES: usize = 1_024;
+
+/// Whether a text may be the content type of an object. It must be safe in a header and on a terminal.
+#[must_use]
+pub fn is_content_type(text: &str) -> bool {
+    text.len() <= usize::from(u8::MAX) && text.bytes().all(|byte| (b' '..=b'~').contains(&byte))
+}
+
+/// What is known of an object besides its bytes. One that was decoded has a proven size.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Description {
+    /// Name and size.
+    pub layout: Layout,
+    /// See [`Layout::verify_size`].
+    pub size_proof: Bytes,
+    /// When it was last put, in milliseconds since 1970.
+    pub put_at_ms: u64,
+    /// When its lifetime ends, in milliseconds since 1970.
+    pub expires_at_ms: u64,
+    /// Its media type; empty if it has none.
+    pub content_type: String,
+}
+
+/// An answer to the question where an object is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Offer {
+    /// The object.
+    pub description: Description,
+    /// Hops from the sender to a whole copy.
+    pub distance: u8,
+    /// Whether the sender is one of its keepers.
+    pub is_keeper: bool,
+    /// For how many milliseconds the answer holds.
+    pub valid_ms: u16,
+}
+
+/// One record on a client's stream, or on a link between daemons.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ObjectRecord {
+    /// The sender can get an object.
+    Offer(Offer),
+    /// Send these pieces.
+    Read(ObjectName, Vec<Range<u32>>),
+    /// A piece.
+    Piece {
+        /// Of which object.
+        name: ObjectName,
+        /// Which one, from 0.
+        index: u32,
+        /// See [`Layout::verify`].
+        proof: Bytes,
+        /// Its bytes.
+        bytes: Bytes,
+    },
+    /// The client of a `put` may have sent so many pieces in all.
+    Credit(u32),
+    /// The next piece of a `put`.
+    Data(Bytes),
+    /// The sender has all of an object. A client ends its `put` with it.
+    Done(ObjectName),
+    /// Who has an object? Pass the question on for so many hops.
+    Find(ObjectName, u8),
+    /// Fetch the object that you offered, so that its pieces can be read from you.
+    Relay(ObjectName),
+    /// The sender fetches an object, and has these pieces too.
+    Have(ObjectName, Vec<Range<u32>>),
+    /// The sender has all of an object.
+    Stripe {
+        /// Of which.
+        name: ObjectName,
+        /// Read those pieces from it whose index leaves this remainder, and the others from each other.
+        remainder: u8,
+        /// The divisor: how many neighbours read from it.
+        readers: u8,
+    },
+    /// The sender has nothing of an object, and won't fetch it.
+    Gone(ObjectName),
+    /// Keep this object together with the sender.
+    Keep(Description),
+    /// The sender does, and has all of it.
+    Kept(ObjectName),
+    /// The sender can't.
+    Refuse(ObjectName),
+    /// The receiver needn't keep an object any more.
+    Release(ObjectName),
+    /// The sender drains.
+    Leaving,
+    /// Drop an object, unless it was put later than this, in milliseconds since 1970.
+    Remove(ObjectName, u64),
+    /// The sender can't say yet whether it keeps an object: ask again.
+    Busy(ObjectName),
+    /// The sender can't relay an object, because it or a daemon beyond it has no room.
+    NoRoom(ObjectName),
+    /// The sender has heard a question, and has no whole copy.
+    NotHere(ObjectName),
+}
+
+impl ObjectRecord {
+    /// Decodes a payload. None if it is malformed, or of an unknown kind.
+    #[must_use]
+    pub fn decode(mut from: Bytes) -> Option<Self> {
+        if from.len() > MAX_RECORD_BYTES {
+            return None;
+        }
+        let from = &mut from;
+        let record = match from.try_get_u8().ok()? {
+            0 => Self::Offer(Offer {
+                description: Description::decode(from)?,
+                distance: from.try_get_u8().ok()?,
+                is_keeper: from.try_get_u8().ok()? & 1 == 1,
+                valid_ms: from.try_get_u16().ok()?,
+            }),
+            1 => Self::Read(name(from)?, ranges(from)?),
+            2 => Self::Piece {
+                name: name(from)?,
+                index: from.try_get_u32().ok()?,
+                proof: counted(from)?,
+                bytes: std::mem::take(from),
+            },
+            3 => Self::Credit(from.try_get_u32().ok()?),
+            4 => Self::Data(std::mem::take(from)),
+            5 => Self::Done(name(from)?),
+            6 => Self::Find(name(from)?, from.try_get_u8().ok()?),
+            7 => Self::Relay(name(from)?),
+            8 => Self::Have(name(from)?, ranges(from)?),
+            9 => Self::Stripe {
+                name: name(from)?,
+                remainder: from.try_get_u8().ok()?,
+                readers: from.try_get_u8().ok().filter(|readers| *readers > 0)?,
+            },
+            10 => Self::Gone(name(from)?),
+            11 => Self::Keep(Description::decode(from)?),
+            12 => Self::Kept(name(from)?),
+            13 => Self::Refuse(name(from)?),
+            14 => Self::Release(name(from)?),
+            15 => Self::Leaving,
+            16 => Self::Remove(name(from)?, from.try_get_u64().ok()?),
+            17 => Self::Busy(name(from)?),
+            18 => Self::NoRoom(name(from)?),
+            19 => Self::NotHere(name(from)?),
+            _ => return None,
+        };
+        from.is_empty().then_some(record)
+    }
+
+    /// Encodes it.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let join = |kind: u8, parts: &[&[u8]]| Bytes::from([&[&[kind][..]], parts].concat().concat());
+        let listed = |ranges: &[Range<u32>]| -> Vec<u8> {
+            ranges.iter().flat_map(|range| [range.start, range.end]).flat_map(u32::to_be_bytes).collect()
+        };
+        match self {
+            Self::Offer(Offer { description, distance, is_keeper, valid_ms }) => {
+                join(0, &[&description.encode(), &[*distance, u8::from(*is_keeper)], &valid_ms.to_be_bytes()])
+            }
+            Self::Read(name, ranges) => join(1, &[&name.0, &listed(ranges)]),
+            Self::Piece { name, index, proof, bytes } => {
+                join(2, &[&name.0, &index.to_be_bytes(), &length(proof), proof, bytes])
+            }
+            Self::Credit(pieces) => join(3, &[&pieces.to_be_bytes()]),
+            Self::Data(bytes) => join(4, &[bytes]),
+            Self::Done(name) => join(5, &[&name.0]),
+            Self::Find(name, hops) => join(6, &[&name.0, &[*hops]]),
+            Self::Relay(name) => join(7, &[&name.0]),
+            Self::Have(name, ranges) => join(8, &[&name.0, &listed(ranges)]),
+            Self::Stripe { name, remainder, readers } => join(9, &[&name.0, &[*remainder, *readers]]),
+            Self::Gone(name) => join(10, &[&name.0]),
+            Self::Keep(description) => join(11, &[&description.encode()]),
+            Self::Kept(name) => join(12, &[&name.0]),
+            Self::Refuse(name) => join(13, &[&name.0]),
+            Self::Release(name) => join(14, &[&name.0]),
+            Self::Leaving => join(15, &[]),
+            Self::Busy(name) => join(17, &[&name.0]),
+            Self::NoRoom(name) => join(18, &[&name.0]),
+            Self::NotHere(name) => join(19, &[&name.0]),
+            Self::Remove(name, at_ms) => join(16, &[&name.0, &at_ms.to_be_bytes()]),
+        }
+    }
+}
+
+impl Description {
+    /// Adds what another `put` of the same object says: the later content type, and the longer lifetime. Returns whether
+    /// anything changed.
+    pub(crate) fn merge(&mut self, other: &Self) -> bool {
+        let before = (self.put_at_ms, self.expires_at_ms);
+        if other.put_at_ms > self.put_at_ms && !other.content_type.is_empty() {
+            self.content_type.clone_from(&other.content_type);
+        }
+        self.put_at_ms = self.put_at_ms.max(other.put_at_ms);
+        self.expires_at_ms = self.expires_at_ms.max(other.expires_at_ms);
+        before != (self.put_at_ms, self.expires_at_ms)
+    }
+
+    pub(crate) fn decode(from: &mut Bytes) -> Option<Self> {
+        let description = Self {
+            layout: Layout { name: name(from)?, size: from.try_get_u64().ok()? },
+            put_at_ms: from.try_get_u64().ok()?,
+            expires_at_ms: from.try_get_u64().ok()?,
+            content_type: str::from_utf8(&counted(from)?).ok().filter(|text| is_content_type(text))?.to_owned(),
+            // A copy, since a slice would keep the whole read buffer alive.
+            size_proof: Bytes::copy_from_slice(&counted(from)?),
+        };
+        description.layout.verify_size(&description.size_proof).then_some(description)
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = self.layout.name.0.to_vec();
+        [self.layout.size, self.put_at_ms, self.expires_at_ms].into_iter().for_each(|number| out.put_u64(number));
+        for bytes in [self.content_type.as_bytes(), &self.size_proof] {
+            out.put_slice(&length(bytes));
+            out.put_slice(bytes);
+        }
+        out
+    }
+}
+
+fn name(from: &mut Bytes) -> Option<ObjectName> {
+    let mut name = [0; 32];
+    from.try_copy_to_slice(&mut name).ok().map(|()| ObjectName(name))
+}
+
+fn length(bytes: &[u8]) -> [u8; 2] {
+    u16::try_from(bytes.len()).unwrap_or(u16::MAX).to_be_bytes()
+}
+
+/// Bytes that follow their number.
+fn counted(from: &mut Bytes) -> Option<Bytes> {
+    let len = usize::from(from.try_get_u16().ok()?);
+    (len <= from.len()).then(|| from.split_to(len))
+}
+
+/// Ranges to the end of the record. They ascend, so that no piece is named twice.
+fn ranges(from: &mut Bytes) -> Option<Vec<Range<u32>>> {
+    let mut ranges: Vec<Range<u32>> = Vec::new();
+    while !from.is_empty() && ranges.len() < MAX_RANGES {
+        let range = from.try_get_u32().ok()?..from.try_get_u32().ok()?;
+        if range.is_empty() || ranges.last().is_some_and(|last| range.start < last.end) {
+            return None;
+        }
+        ranges.push(range);
+    }
+    Some(ranges)
+}

@@ -1,0 +1,101 @@
+//! What the engine exchanges with the daemon around it.
+
+use bytes::Bytes;
+
+use crate::config::ObjectLimits;
+use crate::identity::{Incarnation, TenantId};
+use crate::object::ObjectName;
+use crate::status::Rejection;
+
+/// A stream of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StreamId {
+    /// The number of the session.
+    pub session: u64,
+    /// The number of the stream within it.
+    pub corr_id: u64,
+}
+
+/// What a stream is for. Its token allows that.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// It is the link to this neighbour.
+    Link(Incarnation),
+    /// A client stores an object.
+    Put(crate::control::Put),
+    /// A client reads one.
+    Get(ObjectName),
+    /// A client asks whether any daemon has all of one.
+    Has(ObjectName),
+    /// A client removes one from all daemons.
+    Remove(ObjectName),
+}
+
+/// Something that happened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// A stream is open.
+    Opened(StreamId, TenantId, Purpose),
+    /// A record arrived on it.
+    Record(StreamId, Bytes),
+    /// It is closed.
+    Closed(StreamId),
+    /// The configuration has changed.
+    Limits(ObjectLimits),
+    /// Whether peers are configured.
+    Peers(bool),
+    /// The daemon is about to stop.
+    Drain,
+}
+
+/// Something to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Command {
+    /// Send a record.
+    Send(StreamId, Bytes),
+    /// End a stream with 200 and this record.
+    Finish(StreamId, Bytes),
+    /// End a stream with a rejection, and this text after its message.
+    Reject(StreamId, Rejection, String),
+}
+
+/// Something for the log. None has the name of an object: that is all it takes to read it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Warning {
+    /// A neighbour sent a false piece.
+    #[error("the peer with the incarnation {} sent a false piece of an object, and isn't asked again", String::from(*.0))]
+    FalsePiece(Incarnation),
+    /// The disk failed, or returned other bytes than were written.
+    #[error("storage.path: dropped an object: {0}")]
+    Disk(String),
+    /// The volume has less room than the configuration says.
+    #[error("storage.path: no room for an object, although storage.size_bytes has it: {0}")]
+    VolumeFull(String),
+    /// A manifest could not be written.
+    #[error("storage.path: an object won't outlast this process: {0}")]
+    NotSaved(String),
+}
+
+/// The state of the engine, for metrics, the memory budget and the drain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ObjectStats {
+    /// Objects that this daemon keeps for their lifetime.
+    pub kept: u64,
+    /// Those of them that aren't whole at two keepers.
+    pub unpaired: u64,
+    /// Other objects, whole or not.
+    pub cached: u64,
+    /// Bytes of memory that objects take or will.
+    pub memory_bytes: u64,
+    /// The same on the disk.
+    pub disk_bytes: u64,
+    /// Bytes of the pieces sent to peers.
+    pub sent_bytes: u64,
+    /// Bytes of the verified pieces from peers.
+    pub received_bytes: u64,
+    /// Pieces from peers or from the disk that didn't match their name.
+    pub false_pieces: u64,
+    /// Whether the drain must wait: an upload is under way, or a neighbour may still take over an object.
+    #[serde(skip)]
+    pub delays_drain: bool,
+}

@@ -1,0 +1,80 @@
+//! Sends neighbours the pieces that they ask for, in the order of their questions and within `cache.rate`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use super::events::StreamId;
+use super::{Engine, Key};
+use crate::object::ObjectRecord;
+use crate::time::Millis;
+
+/// Pieces that one link may wait for. More than an honest one asks for; further ones are ignored.
+const MAX_WAITING: usize = 128;
+/// How much unused time of the rate may be caught up with, in microseconds.
+const BURST_US: u64 = 100_000;
+
+/// The pieces that neighbours wait for.
+#[derive(Debug, Default)]
+pub(super) struct SendQueue {
+    waiting: VecDeque<(StreamId, Key, u32)>,
+    counts: BTreeMap<StreamId, usize>,
+    /// When the rate allows the next one, in microseconds.
+    next_at_us: u64,
+}
+
+impl SendQueue {
+    pub(super) fn push(&mut self, link: StreamId, key: Key, ranges: Vec<Range<u32>>) {
+        let count = self.counts.entry(link).or_default();
+        for index in ranges.into_iter().flatten().take(MAX_WAITING - *count) {
+            // At a low rate, a neighbour asks again for what it still waits for.
+            if !self.waiting.contains(&(link, key, index)) {
+                *count += 1;
+                self.waiting.push_back((link, key, index));
+            }
+        }
+    }
+
+    pub(super) fn remove_link(&mut self, link: StreamId) {
+        self.waiting.retain(|(other, ..)| *other != link);
+        self.counts.remove(&link);
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+        (!self.waiting.is_empty()).then(|| Millis(self.next_at_us.div_ceil(1_000)))
+    }
+
+    fn pop(&mut self, now: Millis) -> Option<(StreamId, Key, u32)> {
+        self.poll_timeout().filter(|at| *at <= now)?;
+        let next = self.waiting.pop_front()?;
+        self.counts.entry(next.0).and_modify(|count| *count -= 1);
+        Some(next)
+    }
+
+    fn count(&mut self, bytes: u64, bytes_per_second: u64, now: Millis) {
+        let earliest = now.0.saturating_mul(1_000).saturating_sub(BURST_US);
+        self.next_at_us = self.next_at_us.max(earliest) + bytes * 1_000_000 / bytes_per_second.max(1);
+    }
+}
+
+impl Engine {
+    pub(super) fn send_pieces(&mut self) {
+        while let Some((link, key, index)) = self.send_queue.pop(self.time.now) {
+            let Some(piece) = self.read_piece(key, index) else { continue };
+            if let ObjectRecord::Piece { bytes, .. } = &piece {
+                self.totals.sent_bytes += bytes.len() as u64;
+                self.send_queue.count(bytes.len() as u64, self.limits.bytes_per_second, self.time.now);
+            }
+            self.links.send(link, &piece);
+        }
+    }
+
+    /// A neighbour begins or ends to read a whole copy: the stripes are dealt anew.
+    pub(super) fn set_reader(&mut self, link: StreamId, key: Key, reads: bool) {
+        let Some(copy) = self.copies.get_mut(&key) else { return };
+        let has_changed = if reads { copy.readers.insert(link) } else { copy.readers.remove(&link) };
+        let readers = u8::try_from(copy.readers.len()).unwrap_or(u8::MAX);
+        for (remainder, reader) in (0..readers).zip(&copy.readers).filter(|_| has_changed) {
+            self.links.send(*reader, &ObjectRecord::Stripe { name: key.1, remainder, readers });
+        }
+    }
+}

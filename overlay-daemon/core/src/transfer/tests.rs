@@ -1,0 +1,10 @@
+//! Meshes of engines in virtual time, with restarts, disks that fail, and members that lie.
+
+mod mesh;
+mod memory_disk;
+
+mod spreading;
+mod keeping;
+mod bounds;
+mod hostile;
+mod crashes;

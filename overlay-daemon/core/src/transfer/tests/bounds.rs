@@ -1,0 +1,79 @@
+//! What has no room.
+
+use super::mesh::{LIMITS, Mesh, code};
+use crate::config::ObjectLimits;
+use crate::control::Put;
+use crate::object::{ObjectName, ObjectRecord};
+use crate::transfer::{Event, Purpose};
+
+const SMALL: ObjectLimits = ObjectLimits { memory_bytes: 1 << 20, max_object_bytes: 2 << 20, ..LIMITS };
+
+#[test]
+fn refusals_name_the_limit() {
+    let mut mesh = Mesh::new((2, 6), 1, SMALL);
+    let name = mesh.put(0, 600_000);
+    let before = mesh.stats(0);
+    for (size, is_announced, want, limit) in [
+        (500_000, true, 429, "1 MiB of cache.memory"),
+        (500_000, false, 429, "1 MiB of cache.memory"),
+        (1 << 20, true, 413, "1 MiB of cache.memory"),
+        (3 << 20, true, 413, "cache.maxObjectSize is 2097152"),
+    ] {
+        let put = Put { size: is_announced.then_some(size as u64), ..Put::default() };
+        let (code, text) = mesh.try_put(0, size, put).unwrap_err();
+        assert!(code == want && text.contains(limit), "{size}: {code} {text}");
+    }
+    mesh.try_put(0, 600_000, Put { size: Some(600_000), ..Put::default() }).expect("a repetition needs no room");
+    assert_eq!(mesh.stats(0), before);
+    mesh.request(1, Purpose::Remove(name)).unwrap();
+    mesh.run(10);
+    mesh.put(0, 500_000);
+}
+
+#[test]
+fn caches_make_way_and_kept_objects_do_not() {
+    let mut mesh = Mesh::new((5, 6), 1, SMALL);
+    let first = mesh.put(0, 600_000);
+    mesh.get(0..5, first);
+    let free = |mesh: &Mesh| (0..5).find(|member| mesh.stats(*member).kept == 0).unwrap();
+    let second = mesh.put(free(&mesh), 600_001);
+    let (code, text) = mesh.try_put(free(&mesh), 600_002, Put::default()).unwrap_err();
+    assert!(code == 429 && text.contains("second copy"), "{code} {text}");
+    for name in [first, second, first] {
+        mesh.get([free(&mesh)], name);
+    }
+}
+
+#[test]
+fn a_full_daemon_on_the_way_is_passed_by_or_named() {
+    for (full, want) in [(1, 200), (2, 429)] {
+        let mut mesh = Mesh::new((8, 2), 1, LIMITS);
+        let name = mesh.put(0, 1_500_000);
+        let mut by_distance = Vec::from_iter(0..8);
+        by_distance.sort_by_cached_key(|member| mesh.request(*member, Purpose::Has(name)).unwrap().distance);
+        by_distance[2..][..full].iter().for_each(|member| mesh.tell(*member, 1, Event::Limits(SMALL)));
+        for member in &by_distance[4..] {
+            assert_eq!(code(mesh.request(*member, Purpose::Get(name))), want);
+        }
+    }
+}
+
+#[test]
+fn an_upload_that_is_wrong_or_abandoned_leaves_nothing() {
+    let mut mesh = Mesh::new((1, 6), 1, SMALL);
+    let data = || ObjectRecord::Data("abc".into());
+    let done = |bytes: &[u8]| ObjectRecord::Done(ObjectName::of(bytes));
+    for (size, records, want) in [
+        (None, vec![data(), done(b"abd")], 400),
+        (Some(4), vec![data(), done(b"abc")], 400),
+        (Some(2), vec![data()], 400),
+        (None, vec![data(), data()], 400),
+        (None, vec![ObjectRecord::Leaving], 400),
+        (Some(u64::MAX), vec![], 413),
+        (Some(500_000), vec![], 503),
+    ] {
+        let id = mesh.open(0, Purpose::Put(Put { size, ..Put::default() }));
+        records.iter().for_each(|record| mesh.tell(0, 1, Event::Record(id, record.encode())));
+        assert_eq!((code(mesh.answer(id)), mesh.stats(0).memory_bytes), (want, 0), "{records:?}");
+    }
+}

@@ -1,0 +1,86 @@
+//! Members that send false or endless data, and pieces that are lost, reordered or repeated (G-1).
+
+use proptest::prelude::*;
+
+use super::mesh::{LIMITS, Mesh};
+use crate::backoff::Jitter;
+use crate::object::{ObjectRecord, Offer};
+
+const SIZE: usize = 3_000_000;
+
+/// Everybody gets an object, although one of its keepers does this to the pieces that it sends.
+fn despite(seed: u64, change: fn(ObjectRecord) -> Vec<ObjectRecord>) -> Mesh {
+    let mut mesh = Mesh::new((12, 4), seed, LIMITS);
+    let name = mesh.put(0, SIZE);
+    mesh.tamper = Some(Box::new(move |from, record| match record {
+        ObjectRecord::Piece { .. } if from == 0 => change(record).into_iter().map(|record| (0, record)).collect(),
+        record => vec![(0, record)],
+    }));
+    mesh.get(mesh.neighbours[0].clone().into_iter().take(1).map(|member| member as usize), name);
+    mesh.get(0..12, name);
+    assert_eq!(mesh.sum(|stats| stats.received_bytes), 11 * SIZE as u64);
+    mesh
+}
+
+#[test]
+fn a_false_piece_stops_at_the_first_hop_and_its_sender_is_not_asked_again() {
+    for seed in 0..4 {
+        let mesh = despite(seed, |mut record| {
+            if let ObjectRecord::Piece { bytes, .. } = &mut record {
+                *bytes = vec![7; bytes.len()].into();
+            }
+            vec![record]
+        });
+        assert!(mesh.sum(|stats| stats.false_pieces) > 0);
+        for member in 0..12 {
+            assert!(mesh.stats(member as usize).false_pieces <= mesh.neighbours[0].contains(&member).into());
+        }
+    }
+}
+
+#[test]
+fn a_member_that_withholds_pieces_or_sends_endless_others_stops_nobody() {
+    for seed in 0..3 {
+        despite(seed, |_| Vec::new());
+        despite(seed, |record| {
+            let ObjectRecord::Piece { name, proof, bytes, .. } = record else { return Vec::new() };
+            (1_000..1_020)
+                .map(|index| ObjectRecord::Piece { name, index, proof: proof.clone(), bytes: bytes.clone() })
+                .collect()
+        });
+    }
+}
+
+#[test]
+fn a_false_size_takes_no_room() {
+    let mut mesh = Mesh::new((5, 6), 1, LIMITS);
+    let name = mesh.put(0, SIZE);
+    mesh.tamper = Some(Box::new(|from, mut record| {
+        if let (0, ObjectRecord::Offer(Offer { description, .. })) = (from, &mut record) {
+            description.layout.size = 200 << 20;
+        }
+        vec![(if from == 0 { 0 } else { 5 }, record)]
+    }));
+    mesh.get(0..5, name);
+    assert_eq!(mesh.sum(|stats| stats.memory_bytes), 5 * mesh.stats(0).memory_bytes);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+
+    #[test]
+    fn pieces_that_are_lost_reordered_or_repeated_make_the_same_object(seed: u64, size in 0..SIZE, mut losses in 0..3) {
+        let (mut mesh, mut random) = (Mesh::new((6, 4), seed, LIMITS), Jitter::new(seed));
+        mesh.tamper = Some(Box::new(move |_, record| match record {
+            ObjectRecord::Piece { .. } if losses > 0 && random.below(30) == 0 => {
+                losses -= 1;
+                Vec::new()
+            }
+            ObjectRecord::Piece { .. } => (0..=random.below(3)).map(|_| (random.below(50), record.clone())).collect(),
+            record => vec![(0, record)],
+        }));
+        let name = mesh.put(0, size);
+        mesh.get(0..6, name);
+        prop_assert_eq!((mesh.sum(|stats| stats.received_bytes), mesh.sum(|stats| stats.false_pieces)), (5 * size as u64, 0));
+    }
+}

@@ -1,0 +1,145 @@
+//! What is accepted is kept, until its lifetime ends or it is removed.
+
+use super::mesh::{LIMITS, Mesh, code, content};
+use crate::config::ObjectLimits;
+use crate::control::Put;
+use crate::object::ObjectName;
+use crate::transfer::Purpose;
+
+fn put_many(mesh: &mut Mesh, members: usize) -> Vec<ObjectName> {
+    (0..12).map(|number| mesh.put(number % members, 60_000 * number)).collect()
+}
+
+#[test]
+fn a_put_is_answered_once_two_daemons_have_it() {
+    let mut mesh = Mesh::new((3, 6), 1, LIMITS);
+    let name = mesh.put(0, 3_000_000);
+    assert_eq!(mesh.keepers(name).len(), 2);
+    mesh.disconnect(0);
+    assert_eq!(code(mesh.try_put(0, 10, Put::default())), 503);
+    assert_eq!(mesh.stats(0).kept, 1, "what was refused takes no room");
+    Mesh::new((1, 6), 1, LIMITS).put(0, 10);
+}
+
+#[test]
+fn rolling_restarts_without_a_pause_lose_nothing() {
+    for (seed, (members, fanout)) in (0..12).zip([(2, 6), (3, 6), (6, 2), (12, 6)].into_iter().cycle()) {
+        let mut mesh = Mesh::new((members, fanout), seed, LIMITS);
+        let names = put_many(&mut mesh, members as usize);
+        for member in (0..members as usize).cycle().take(2 * members as usize) {
+            mesh.drain(&[member]);
+            let least = if members == 2 { 1 } else { 2 };
+            assert!(names.iter().all(|name| mesh.keepers(*name).len() >= least), "seed {seed}, member {member}");
+            mesh.start(member);
+        }
+        mesh.run(3_000);
+        assert!(names.iter().all(|name| mesh.keepers(*name).len() == 2), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_mesh_that_shrinks_at_once_loses_nothing() {
+    for seed in 0..6 {
+        let mut mesh = Mesh::new((7, 6), seed, LIMITS);
+        let names = put_many(&mut mesh, 7);
+        mesh.drain(&[2, 3, 4, 5, 6]);
+        mesh.run(3_000);
+        assert!(names.iter().all(|name| mesh.keepers(*name) == [0, 1]), "seed {seed}");
+        let start = mesh.now;
+        mesh.drain(&[0, 1]);
+        assert!(mesh.now.since(start) < 100, "nobody is left to wait for");
+    }
+}
+
+#[test]
+fn kills_and_broken_links_neither_lose_nor_multiply_keepers() {
+    for seed in 0..8 {
+        let mut mesh = Mesh::new((7, 6), seed, ObjectLimits { disk_bytes: (seed % 2) << 30, ..LIMITS });
+        let names = put_many(&mut mesh, 7);
+        for _ in 0..10 {
+            let (member, away_ms) = (mesh.random.below(7) as usize, mesh.random.below(1_500));
+            let is_killed = mesh.random.below(2) == 0;
+            if is_killed {
+                mesh.kill(member)
+            } else {
+                mesh.disconnect(member)
+            }
+            mesh.run(away_ms);
+            if is_killed {
+                mesh.start(member)
+            } else {
+                mesh.connect(member)
+            }
+            mesh.run(3_000);
+            assert_eq!(mesh.sum(|stats| stats.unpaired), 0, "seed {seed}");
+            assert!(names.iter().all(|name| mesh.keepers(*name).len() >= 2), "seed {seed}");
+        }
+        assert_eq!(mesh.sum(|stats| stats.kept), 24, "seed {seed}");
+    }
+}
+
+#[test]
+fn the_same_object_may_be_put_everywhere_at_once() {
+    for (members, seed) in (2..8).zip(0..) {
+        let mut mesh = Mesh::new((members, 6), seed, LIMITS);
+        let bytes = content(200_000);
+        let puts = Vec::from_iter((0..members as usize).map(|member| mesh.send_object(member, &bytes, Put::default())));
+        puts.into_iter().for_each(|id| drop(mesh.answer(id).unwrap()));
+        assert!(mesh.keepers(ObjectName::of(&bytes)).len() >= 2);
+    }
+}
+
+/// The third daemon is busy with the first one's copy for longer than a put waits for room.
+#[test]
+fn two_slow_puts_of_the_same_object_both_succeed() {
+    for seed in 0..3 {
+        let mut mesh = Mesh::new((3, 6), seed, ObjectLimits { bytes_per_second: 1_000_000, ..LIMITS });
+        let puts = [0, 1].map(|member| mesh.send_object(member, &content(12_000_000), Put::default()));
+        assert_eq!(puts.map(|id| code(mesh.answer(id))), [200; 2]);
+    }
+}
+
+#[test]
+fn a_put_whose_client_leaves_is_not_kept() {
+    let mut mesh = Mesh::new((2, 6), 1, LIMITS);
+    mesh.kill(1);
+    let id = mesh.send_object(0, &content(10), Put::default());
+    mesh.tell(0, 100, crate::transfer::Event::Closed(id));
+    mesh.run(1_000);
+    assert_eq!(mesh.stats(0).memory_bytes, 0);
+}
+
+#[test]
+fn caches_end_before_the_lifetime_which_another_put_extends() {
+    for again_at in 0..3 {
+        let mut mesh = Mesh::new((3, 6), 1, ObjectLimits { ttl_ms: 2_000, ..LIMITS });
+        let put = |ttl_ms| Put { ttl_ms: Some(ttl_ms), ..Put::default() };
+        let name = mesh.try_put(0, 100, put(5_000)).unwrap().description.layout.name;
+        mesh.get(0..3, name);
+        mesh.run(3_000);
+        assert_eq!((mesh.sum(|stats| stats.kept), mesh.sum(|stats| stats.cached)), (2, 0));
+        [10_000, 1_000].into_iter().for_each(|ttl_ms| drop(mesh.try_put(again_at, 100, put(ttl_ms)).unwrap()));
+        mesh.run(9_000);
+        assert_eq!(mesh.keepers(name).len(), 2);
+        mesh.run(5_000);
+        assert!(
+            (0..3).all(|member| mesh.stats(member).memory_bytes == 0 && mesh.engine(member).poll_timeout().is_none())
+        );
+    }
+}
+
+#[test]
+fn a_removal_reaches_a_keeper_that_was_away_and_allows_another_put() {
+    let mut mesh = Mesh::new((12, 4), 1, ObjectLimits { disk_bytes: 1 << 30, ..LIMITS });
+    let name = mesh.put(0, 200_000);
+    mesh.get(0..11, name);
+    mesh.kill(0);
+    mesh.request(11, Purpose::Remove(name)).unwrap();
+    mesh.run(1_000);
+    mesh.start(0);
+    mesh.run(1_000);
+    assert!(mesh.disks.iter().all(|disk| disk.files().bytes.is_empty()));
+    assert_eq!(code(mesh.request(0, Purpose::Get(name))), 404);
+    mesh.put(5, 200_000);
+    mesh.get(0..12, name);
+}

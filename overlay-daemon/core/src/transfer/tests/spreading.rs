@@ -1,0 +1,93 @@
+//! Finding an object, and getting it to one daemon or to all.
+
+use super::mesh::{LIMITS, Mesh, code};
+use crate::identity::TenantId;
+use crate::object::ObjectName;
+use crate::transfer::Purpose;
+
+#[test]
+fn objects_of_any_size_cross_a_ring_and_leave_no_way_behind() {
+    let mut mesh = Mesh::new((12, 2), 1, LIMITS);
+    for size in [0, 1, 1_024, 65_536, 65_537, 3_000_000] {
+        let name = mesh.put(0, size);
+        let distances = (0..12).map(|member| (mesh.request(member, Purpose::Has(name)).unwrap().distance, member));
+        let (distance, farthest) = distances.max().unwrap();
+        assert!(distance >= 5, "{distance}");
+        assert!(mesh.get([farthest], name) < 500);
+        assert_eq!(mesh.request(farthest, Purpose::Has(name)).unwrap().distance, 0);
+    }
+    mesh.run(5_000);
+    assert!((0..12).all(|member| mesh.engine(member).questions.is_empty()), "I-1");
+}
+
+#[test]
+fn what_nobody_has_in_a_tenant_is_not_found_however_many_ask() {
+    let mut mesh = Mesh::new((16, 6), 1, LIMITS);
+    let name = mesh.put(0, 100);
+    for (tenant, name) in [(0, ObjectName::of(b"other")), (1, name)] {
+        mesh.tenant = TenantId(tenant);
+        let (start, clients) = (mesh.now, Vec::from_iter((0..16).map(|member| mesh.open(member, Purpose::Get(name)))));
+        clients.into_iter().for_each(|id| assert_eq!(code(mesh.answer(id)), 404));
+        assert!((5_000..5_100).contains(&mesh.now.since(start)));
+    }
+    assert_eq!(code(mesh.request(0, Purpose::Remove(name))), 404);
+    mesh.tenant = TenantId(0);
+    mesh.get([9], name);
+    let keepers = mesh.keepers(name);
+    let neighbour = mesh.neighbours[0].iter().map(|member| *member as usize).find(|member| !keepers.contains(member));
+    mesh.tamper = Some(Box::new(|from, record| if from == 0 { Vec::new() } else { vec![(0, record)] }));
+    assert_eq!(code(mesh.request(neighbour.unwrap(), Purpose::Has(ObjectName::of(b"x")))), 503, "one is frozen");
+    mesh.disconnect(3);
+    assert_eq!(code(mesh.request(3, Purpose::Get(ObjectName::of(b"other")))), 503, "it can't know");
+}
+
+/// In virtual time, with each daemon held to 20 MB/s.
+#[test]
+fn everybody_at_once_takes_little_longer_than_one() {
+    for (members, size, max_percent) in [(3, 20_000_000, 120), (16, 40_000_000, 120), (100, 6_000_000, 200)] {
+        let mut mesh = Mesh::new((members, 6), 1, LIMITS);
+        let name = mesh.put(0, size as usize);
+        let percent = mesh.get(0..members as usize, name) * 100 / (size / 20_000);
+        let source_percent = mesh.stats(0).sent_bytes * 100 / size - 100;
+        assert!(
+            percent <= max_percent && source_percent <= max_percent,
+            "{members}: {percent} %, source {source_percent} %"
+        );
+        assert_eq!(mesh.sum(|stats| stats.sent_bytes), u64::from(members - 1) * size, "no piece arrives twice");
+    }
+}
+
+#[test]
+fn a_source_without_a_rate_sends_about_one_copy() {
+    let mut mesh = Mesh::new((12, 6), 2, crate::config::ObjectLimits { bytes_per_second: u64::MAX, ..LIMITS });
+    let name = mesh.put(0, 20_000_000);
+    mesh.get(0..12, name);
+    assert!(mesh.stats(0).sent_bytes < 20_000_000 + 25_000_000, "{:?}", mesh.stats(0));
+}
+
+/// Two groups whose only connection is the source.
+#[test]
+fn stripes_that_are_out_of_reach_come_from_the_source() {
+    let mut mesh = Mesh::new((7, 6), 1, LIMITS);
+    (0..7).for_each(|member| mesh.kill(member));
+    let neighbours: [&[u32]; 7] = [&[1, 2, 3, 4, 5, 6], &[0, 2], &[0, 1], &[0, 4], &[0, 3], &[0, 6], &[0, 5]];
+    mesh.neighbours = neighbours.iter().map(|of_one| of_one.iter().copied().collect()).collect();
+    (0..7).for_each(|member| mesh.start(member));
+    let name = mesh.put(0, 10_000_000);
+    assert!(mesh.get(0..7, name) < 4_000);
+}
+
+#[test]
+fn a_broken_transfer_resumes_at_another_neighbour() {
+    for seed in 0..6 {
+        let mut mesh = Mesh::new((8, 2), seed, LIMITS);
+        let name = mesh.put(0, 8_000_000);
+        let reader = (0..8).max_by_key(|member| mesh.request(*member, Purpose::Has(name)).unwrap().distance).unwrap();
+        let client = mesh.open(reader, Purpose::Get(name));
+        mesh.until("half has arrived", 5_000, |mesh| mesh.stats(reader).received_bytes > 4_000_000);
+        let senders: Vec<usize> = (1..8).filter(|member| mesh.stats(*member).sent_bytes > 0).collect();
+        mesh.kill(senders[seed as usize % senders.len()]);
+        mesh.answer(client).unwrap();
+        assert_eq!(mesh.stats(reader).received_bytes, 8_000_000);
+    }
+}

@@ -1,0 +1,132 @@
+//! Arguments of the commands for objects, with their help texts.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use overlay_client::{ObjectName, TenantId};
+
+use crate::cli::args::{StatusFormat, TargetArgs, content_type};
+use crate::time_format::{parse_duration, parse_ttl};
+
+const PUT_HELP: &str = "\
+Prints the object's name once two daemons have all of it. With several files, each line also has
+the file's path. The name is 'b3:' and the BLAKE3 of the bytes: the same bytes have the same name,
+and putting them again can only lengthen their lifetime.
+
+If the daemon fails on the way, a file is sent again. Standard input can't be: repeat the command.
+It may pause for a minute at most.
+
+Examples:
+  overlay-daemon put model.bin
+  overlay-daemon put rules/*.json --content-type application/json --ttl 7d
+  tar c assets | overlay-daemon put -
+  name=$(overlay-daemon put model.bin) && overlay-daemon pub models $name
+
+Exit code: 0 all objects are kept; 1 one is not, or there is no connection; 2 wrong usage.";
+
+const GET_HELP: &str = "\
+Every byte is verified against the name before it is written. If the connection fails, get goes on
+where it was. If no daemon has the object, get says so after 5 s.
+
+Examples:
+  overlay-daemon get $name > model.bin
+  overlay-daemon get $name -o model.bin
+  overlay-daemon get $first $second --output-dir models
+
+Exit code: 0 all objects were written, or the reader of the output is gone; 1 one was not, or there
+is no connection; 2 wrong usage.";
+
+const HAS_HELP: &str = "\
+Prints name, size in bytes, end of the lifetime and content type, and fetches nothing. If no daemon
+has all of the object, has says so after 5 s.
+
+Exit code: 0 all objects exist; 1 one does not, or there is no connection; 2 wrong usage.";
+
+const REMOVE_HELP: &str = "\
+Needs a token that allows to put objects. The same bytes may be put again afterwards.
+
+Exit code: 0 all objects were removed; 1 one did not exist, or there is no connection; 2 wrong usage.";
+
+/// Arguments of `overlay-daemon put`.
+#[derive(Debug, Args)]
+#[command(after_long_help = PUT_HELP)]
+pub struct PutArgs {
+    /// The files. '-' stands for standard input
+    #[arg(required = true, value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// How long the objects are kept, 1s to 30d [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    pub ttl: Option<Duration>,
+    /// The media type of the objects, such as application/json
+    #[arg(long, value_name = "TYPE", value_parser = content_type)]
+    pub content_type: Option<String>,
+    /// Show no progress
+    #[arg(long, short = 'q')]
+    pub quiet: bool,
+    /// The daemon.
+    #[command(flatten)]
+    pub common: ObjectArgs,
+}
+
+/// Arguments of `overlay-daemon get`.
+#[derive(Debug, Args)]
+#[command(after_long_help = GET_HELP)]
+pub struct GetArgs {
+    /// The objects: 'b3:' and 64 hexadecimal digits. Several need --output-dir
+    #[arg(required = true, value_name = "NAME")]
+    pub names: Vec<ObjectName>,
+    /// Write to this file instead of standard output. It appears, or is replaced, only once it is whole
+    #[arg(long, short = 'o', value_name = "FILE", conflicts_with = "output_dir")]
+    pub output: Option<PathBuf>,
+    /// The same for a file in this folder that is called like the object, without 'b3:'
+    #[arg(long, value_name = "FOLDER")]
+    pub output_dir: Option<PathBuf>,
+    /// Show no progress
+    #[arg(long, short = 'q')]
+    pub quiet: bool,
+    /// The daemon.
+    #[command(flatten)]
+    pub common: ObjectArgs,
+}
+
+/// Arguments of `overlay-daemon has`.
+#[derive(Debug, Args)]
+#[command(after_long_help = HAS_HELP)]
+pub struct HasArgs {
+    /// The objects: 'b3:' and 64 hexadecimal digits
+    #[arg(required = true, value_name = "NAME")]
+    pub names: Vec<ObjectName>,
+    /// The output format, for one line each
+    #[arg(long, short = 'o', value_enum, default_value_t = StatusFormat::Table)]
+    pub output: StatusFormat,
+    /// The daemon.
+    #[command(flatten)]
+    pub common: ObjectArgs,
+}
+
+/// Arguments of `overlay-daemon remove`.
+#[derive(Debug, Args)]
+#[command(after_long_help = REMOVE_HELP)]
+pub struct RemoveArgs {
+    /// The objects: 'b3:' and 64 hexadecimal digits
+    #[arg(required = true, value_name = "NAME")]
+    pub names: Vec<ObjectName>,
+    /// The daemon.
+    #[command(flatten)]
+    pub common: ObjectArgs,
+}
+
+/// Arguments of all four.
+#[derive(Debug, Args)]
+pub struct ObjectArgs {
+    /// The tenant: 0, a UUID, a ULID or 32 hexadecimal digits
+    #[arg(long, default_value = "0")]
+    pub tenant: TenantId,
+    /// Give up if no daemon is available for this time. A transfer that makes progress may take longer
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    pub timeout: Duration,
+    /// The daemon.
+    #[command(flatten)]
+    pub target: TargetArgs,
+}

@@ -1,0 +1,29 @@
+//! An object as the command line and the sidecar describe it.
+
+use std::time::SystemTime;
+
+use overlay_client::{ObjectInfo, ObjectName};
+use serde::Serialize;
+
+use crate::time_format::rfc3339;
+
+#[derive(Debug, Serialize)]
+pub(crate) struct ObjectJson {
+    pub(crate) name: ObjectName,
+    pub(crate) size: u64,
+    pub(crate) content_type: String,
+    /// RFC 3339.
+    pub(crate) expires: String,
+}
+
+impl From<ObjectInfo> for ObjectJson {
+    fn from(info: ObjectInfo) -> Self {
+        let seconds = info.expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        Self {
+            name: info.name,
+            size: info.size,
+            content_type: info.content_type.unwrap_or_else(|| mime::APPLICATION_OCTET_STREAM.to_string()),
+            expires: rfc3339(seconds.saturating_mul(1_000)).unwrap_or_default(),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! `/objects`: bodies stream through, so the sidecar holds about a megabyte of each, whatever its size.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::{Body, HttpBody};
+use axum::extract::{Path, RawQuery, State};
+use axum::http::header::{self, HeaderName};
+use axum::http::{HeaderMap, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use futures::{StreamExt, TryStreamExt};
+use http_range_header::{RangeUnsatisfiableError, parse_range_header};
+use overlay_client::{ObjectError, ObjectInfo, ObjectName, Objects, PutOptions};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+use tokio_util::io::StreamReader;
+
+use super::Sidecar;
+use super::authorization::BearerToken;
+use super::problem::Problem;
+use crate::content_type::Form;
+use crate::object_json::ObjectJson;
+use crate::time_format::parse_ttl;
+
+/// Requests for objects at the same time. Each has a session with a daemon.
+const MAX_REQUESTS: usize = 16;
+/// How long a further one waits for its turn, and any for a daemon.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Bounds the requests for objects.
+#[derive(Debug)]
+pub(super) struct ObjectRequests(Arc<Semaphore>);
+
+impl Default for ObjectRequests {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(MAX_REQUESTS)))
+    }
+}
+
+async fn admit(sidecar: &Sidecar, token: &BearerToken) -> Result<(Objects, OwnedSemaphorePermit), Problem> {
+    let Ok(Ok(permit)) = timeout(TIMEOUT, Arc::clone(&sidecar.object_requests.0).acquire_owned()).await else {
+        return Err(Problem::unavailable(format!("{MAX_REQUESTS} other requests for objects are under way")));
+    };
+    Ok((sidecar.client.with_token(token.token()).objects().with_timeout(TIMEOUT), permit))
+}
+
+fn parse_name(text: &str) -> Result<ObjectName, Problem> {
+    text.parse().map_err(|error| Problem::bad_request(format!("the name of an object {error}")))
+}
+
+fn etag(name: ObjectName) -> String {
+    format!("\"{name}\"")
+}
+
+fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+pub(super) async fn put(
+    State(sidecar): State<Arc<Sidecar>>,
+    RawQuery(query): RawQuery,
+    token: BearerToken,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let options = put_options(&query.unwrap_or_default(), &headers)?.with_size(HttpBody::size_hint(&body).exact());
+    let (objects, _permit) = admit(&sidecar, &token).await?;
+    let info = objects.put(StreamReader::new(body.into_data_stream().map_err(io::Error::other)), options).await?;
+    let headers = [(header::LOCATION, format!("/objects/{}", info.name)), (header::ETAG, etag(info.name))];
+    Ok((StatusCode::CREATED, headers, Json(ObjectJson::from(info))).into_response())
+}
+
+fn put_options(query: &str, headers: &HeaderMap) -> Result<PutOptions, Problem> {
+    if text(headers, header::CONTENT_ENCODING).is_some_and(|coding| !coding.eq_ignore_ascii_case("identity")) {
+        let detail = "an object has no Content-Encoding: say it in its Content-Type, such as application/gzip";
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
+    }
+    if headers.contains_key(header::CONTENT_RANGE) {
+        return Err(Problem::bad_request("an object is put as a whole, without Content-Range"));
+    }
+    let content_type = text(headers, header::CONTENT_TYPE);
+    if content_type.is_some_and(|text| Form::of(text).is_none()) {
+        return Err(Problem::bad_request("Content-Type must be a media type, such as application/json"));
+    }
+    if content_type.is_some_and(|text| text.starts_with(mime::MULTIPART_FORM_DATA.as_ref())) {
+        return Err(Problem::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "send the file itself as the body, as curl -T does, not a form",
+        ));
+    }
+    let options = PutOptions::default().with_content_type(content_type.unwrap_or_default());
+    form_urlencoded::parse(query.as_bytes()).try_fold(options, |options, (name, value)| match &*name {
+        "ttl" => {
+            Ok(options
+                .with_ttl(parse_ttl(&value).map_err(|error| Problem::bad_request(format!("ttl={value} {error}")))?))
+        }
+        other => Err(Problem::bad_request(format!("there is no parameter {other:?}: only ttl is possible"))),
+    })
+}
+
+/// GET and HEAD. Only a response with a body makes the daemon fetch the object.
+pub(super) async fn get(
+    State(sidecar): State<Arc<Sidecar>>,
+    Path(name): Path<String>,
+    method: Method,
+    token: BearerToken,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let name = parse_name(&name)?;
+    let (objects, permit) = admit(&sidecar, &token).await?;
+    let names_it = |condition| text(&headers, condition).map(|tags| tags == "*" || tags.contains(&etag(name)));
+    if names_it(header::IF_MATCH) == Some(false) {
+        return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "If-Match names another object"));
+    }
+    let is_known = names_it(header::IF_NONE_MATCH) == Some(true);
+    if is_known || method == Method::HEAD {
+        let info = objects.has(name).await?.ok_or(ObjectError::NotFound)?;
+        let status = if is_known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
+        return Ok((status, describe(&info, info.size)).into_response());
+    }
+    let reader = objects.get(name).await?;
+    let size = reader.info().size;
+    let asked = text(&headers, header::RANGE).filter(|_| names_it(header::IF_RANGE) != Some(false));
+    let part = asked.and_then(|asked| range(asked, size));
+    if part.as_ref().is_some_and(Range::is_empty) {
+        let problem = Problem::new(StatusCode::RANGE_NOT_SATISFIABLE, format!("the object has {size} bytes"));
+        return Ok(([(header::CONTENT_RANGE, format!("bytes */{size}"))], problem).into_response());
+    }
+    let content_range =
+        part.as_ref().map(|part| [(header::CONTENT_RANGE, format!("bytes {}-{}/{size}", part.start, part.end - 1))]);
+    let (status, part) = part.map_or((StatusCode::OK, 0..size), |part| (StatusCode::PARTIAL_CONTENT, part));
+    let described = describe(reader.info(), part.end - part.start);
+    let body = reader.with_range(part).into_stream().inspect(move |_| {
+        let _held_until_the_end = &permit;
+    });
+    Ok((status, described, content_range, Body::from_stream(body)).into_response())
+}
+
+/// The offsets that a `Range` asks for; empty if the object has none of them. None for a header that is malformed or
+/// has several ranges, which a server may ignore (RFC 9110, 14.2).
+fn range(header: &str, size: u64) -> Option<Range<u64>> {
+    match parse_range_header(header).and_then(|ranges| ranges.validate(size)).as_deref() {
+        Ok([range]) => Some(*range.start()..size.min(range.end() + 1)),
+        Err(RangeUnsatisfiableError::Unsatisfiable) => Some(0..0),
+        Ok(_) | Err(_) => None,
+    }
+}
+
+fn describe(info: &ObjectInfo, length: u64) -> [(HeaderName, String); 7] {
+    let ObjectJson { name, content_type, expires, .. } = info.clone().into();
+    [
+        (header::CONTENT_LENGTH, length.to_string()),
+        (header::CONTENT_TYPE, content_type),
+        (header::ETAG, etag(name)),
+        (header::ACCEPT_RANGES, "bytes".to_owned()),
+        (HeaderName::from_static("overlay-expires"), expires),
+        // Whoever put it chose its type, and it must not run in a browser.
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
+        (header::CONTENT_SECURITY_POLICY, "sandbox".to_owned()),
+    ]
+}
+
+pub(super) async fn remove(
+    State(sidecar): State<Arc<Sidecar>>,
+    Path(name): Path<String>,
+    token: BearerToken,
+) -> Result<StatusCode, Problem> {
+    let name = parse_name(&name)?;
+    let (objects, _permit) = admit(&sidecar, &token).await?;
+    Ok(objects.remove(name).await?.then_some(StatusCode::NO_CONTENT).ok_or(ObjectError::NotFound)?)
+}

@@ -1,0 +1,50 @@
+//! `/objects`.
+
+use anyhow::{Result, ensure};
+use overlay_client::ObjectName;
+use overlay_core::config::Profile;
+use serde_json::Value;
+
+use super::{Target, validate};
+
+#[test]
+fn objects_are_answered_as_documented() -> Result<()> {
+    let target = Target::start(Profile::Micronode)?;
+    let token = target.token()?;
+    let send = |method, path: &str, body: &str, headers: &[(&str, &str)]| {
+        target.sidecar.send(method, path, body, &[headers, &[("authorization", &token)]].concat())
+    };
+    let document: Value = send("GET", "/openapi.json", "", &[])?.body_mut().read_json()?;
+    let content = "0123456789".repeat(200_000);
+    let name = ObjectName::of(content.as_bytes());
+    let (path, etag) = (&format!("/objects/{name}")[..], &format!("\"{name}\"")[..]);
+    let mut created = send("PUT", "/objects?ttl=2h", &content, &[("content-type", "text/csv")])?;
+    ensure!(created.status() == 201 && created.headers()["location"] == path, "{created:?}");
+    validate(&document, "StoredObject", &created.body_mut().read_json()?)?;
+    let problem = ("content-type", "application/problem+json");
+    for (method, path, headers, status, (header, value), body) in [
+        ("GET", path, &[][..], 200, ("content-type", "text/csv"), &content[..]),
+        ("HEAD", path, &[], 200, ("content-length", "2000000"), ""),
+        ("GET", path, &[("range", "bytes=65535-65537")], 206, ("content-range", "bytes 65535-65537/2000000"), "567"),
+        ("GET", path, &[("range", "bytes=-2"), ("if-range", etag)], 206, ("etag", etag), "89"),
+        ("GET", path, &[("range", "bytes=1999999-3000000")], 206, ("content-length", "1"), "9"),
+        ("GET", path, &[("range", "bytes=0-1"), ("if-range", "\"other\"")], 200, ("etag", etag), &content),
+        ("GET", path, &[("range", "bytes=0-1,5-6")], 200, ("accept-ranges", "bytes"), &content),
+        ("GET", path, &[("range", "bytes=2000000-")], 416, ("content-range", "bytes */2000000"), "2000000 bytes"),
+        ("GET", path, &[("if-none-match", etag)], 304, ("etag", etag), ""),
+        ("GET", "/objects/model.bin", &[], 400, problem, "b3:"),
+        ("PUT", "/objects?ttl=1", &[], 400, problem, "30d"),
+        ("PUT", "/objects", &[("content-encoding", "gzip")], 415, problem, "Content-Type"),
+    ] {
+        let mut answer = send(method, path, "", headers)?;
+        let route = if method == "PUT" { "/objects" } else { "/objects/{name}" };
+        ensure!(document["paths"][route][method.to_lowercase()]["responses"][status.to_string()].is_object());
+        ensure!(answer.status() == status && answer.headers()[header] == value, "{method} {headers:?}: {answer:?}");
+        let text = answer.body_mut().read_to_string()?;
+        ensure!(if status < 400 { text == body } else { text.contains(body) }, "{method} {headers:?}: {text:.200}");
+    }
+    for (method, status) in [("PUT", 405), ("DELETE", 204), ("DELETE", 404), ("HEAD", 404), ("GET", 404)] {
+        ensure!(send(method, path, "", &[])?.status() == status, "{method}");
+    }
+    Ok(())
+}

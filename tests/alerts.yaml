@@ -146,6 +146,17 @@ tests:
         exp_samples: [] # well
       - { expr: *MessagesLost, eval_time: 20m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *MessagesLost, eval_time: 40m, exp_samples: [] } # gone
+  - name: OverlayObjectsAtRisk
+    interval: 1m
+    input_series:
+      - series: overlay_objects_unpaired{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x10 1+0x15 stale
+    promql_expr_test:
+      - expr: &ObjectsAtRisk count(ALERTS{alertname="OverlayObjectsAtRisk",alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [] # well
+      - { expr: *ObjectsAtRisk, eval_time: 25m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *ObjectsAtRisk, eval_time: 40m, exp_samples: [] } # gone
   - name: OverlaySubscriberGaps
     interval: 1m
     input_series:

@@ -92,6 +92,13 @@ groups:
         annotations:
           summary: Daemons of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} have lost messages.
           description: Their subscribers were told of a gap, and may have to load their state again.
+      - alert: OverlayObjectsAtRisk
+        expr: sum by (namespace, overlay_rustyonions_io_name) (overlay_objects_unpaired) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Objects of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} have only one keeper.
+          description: They are lost if that daemon stops.
       - alert: OverlaySubscriberGaps
         expr: sum by (namespace, pod) (increase(overlay_sidecar_gaps_total[10m])) > 0
         labels: { severity: warning }

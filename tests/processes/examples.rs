@@ -50,6 +50,34 @@ fn rust_survives_a_killed_daemon() -> Result<()> {
     survives_a_killed_daemon(|role| vec![if role == "publisher" { publisher.clone() } else { subscriber.clone() }])
 }
 
+/// `deploy/examples/model`, with the mesh of the example. The last replica starts after the release.
+#[test]
+fn every_replica_runs_a_new_model() -> Result<()> {
+    let mesh = Mesh::start_file(&source("../mesh.yaml"))?;
+    let daemons = mesh.ready()?;
+    let python = |role: &str, files: &[&str]| {
+        let files = files.iter().map(|file| source(&format!("../model/{file}")));
+        start(role, &Vec::from_iter(["python3".into()].into_iter().chain(files)), &mesh, &daemons)
+    };
+    let mut replicas = vec![python("first", &["replica.py"])?];
+    for (model, ending) in [("v1.json", "scores 1\n"), ("v2.json", "scores -3\n")] {
+        let release = python(model, &["release.py", model])?;
+        let runs_it = |replica: &Process| {
+            wait::until(ending, || {
+                Ok(if replica.log().ends_with(ending) {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending(replica.log() + &release.log())
+                })
+            })
+        };
+        runs_it(&replicas[0])?;
+        replicas.push(python(&format!("after-{model}"), &["replica.py"])?);
+        replicas.iter().try_for_each(runs_it)?;
+    }
+    Ok(())
+}
+
 fn is_installed(program: &str, argument: &str) -> bool {
     let is_installed = Command::new(program).arg(argument).stdout(Stdio::null()).status().is_ok();
     if !is_installed {

@@ -12,6 +12,7 @@ mod idle;
 mod latency;
 mod link;
 mod machine;
+mod objects;
 mod operator;
 mod servers;
 mod sessions;
@@ -38,7 +39,7 @@ struct Arguments {
     /// A quarter of the time and of the sessions, for a quick look
     #[arg(long, global = true)]
     short: bool,
-    /// Without a benchmark, all but `gossip`, `sessions` and `operator` run
+    /// Without a benchmark, all but `gossip`, `objects`, `sessions` and `operator` run
     #[command(subcommand)]
     row: Option<Row>,
     /// `cargo bench` adds this option
@@ -68,6 +69,8 @@ enum Row {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
         starts: Option<u32>,
     },
+    /// One object to all daemons at once, with a rate and beside nginx: time, copies, latency of messages
+    Objects,
     /// 10,000 sessions that come and go for ten minutes: memory, rejections, readiness, latency
     Sessions,
     /// Many OverlayNodes at once, in one round: time beside `kubectl create`, CPU, memory, writes while idle
@@ -119,7 +122,10 @@ fn bench(arguments: &Arguments) -> Result<()> {
     let scale = Scale { repeat: arguments.repeat, short: arguments.short };
     raise_open_files_limit()?;
     println!("{}", machine::describe());
-    if !matches!(arguments.row, Some(Row::Sessions | Row::Codec | Row::Gossip { .. } | Row::Operator { .. })) {
+    if !matches!(
+        arguments.row,
+        Some(Row::Sessions | Row::Codec | Row::Objects | Row::Gossip { .. } | Row::Operator { .. })
+    ) {
         println!("limits of overlay-daemon: {}", servers::RAISED);
     }
     match arguments.row {
@@ -127,6 +133,7 @@ fn bench(arguments: &Arguments) -> Result<()> {
         Some(Row::Fanout { bytes: None }) => fanout::rows(&cores, scale, &fanout::SIZES),
         Some(Row::Sessions) => sessions::rows(&cores, scale),
         Some(Row::Operator { nodes, idle }) => operator::rows(nodes, scale.time(Duration::from_secs(idle))),
+        Some(Row::Objects) => objects::rows(scale),
         Some(Row::Latency) => latency::rows(&cores, scale),
         Some(Row::Idle) => idle::rows(&cores, scale),
         Some(Row::Accept) => accept::rows(&cores, scale),

@@ -30,10 +30,15 @@ pub(crate) fn template(script: &str) -> Value {
     })
 }
 
+/// Loads the image of that template.
+pub(crate) fn load_image(world: &World) -> Result<()> {
+    let programs = ["sh", "cat", "curl"].map(|program| PathBuf::from("/usr/bin").join(program));
+    world.cluster.load(IMAGE, &programs)
+}
+
 /// A Job publishes one message with curl, and completes although its sidecar would run for ever.
 pub(crate) fn a_job_publishes_and_completes(world: &World) -> Result<()> {
-    let programs = ["sh", "cat", "curl"].map(|program| PathBuf::from("/usr/bin").join(program));
-    world.cluster.load(IMAGE, &programs)?;
+    load_image(world)?;
     let subscriber = world.subscribe(APPS, "mesh-1", &["orders.new", "--count", "1"])?;
     let script = format!("{CURL} -d hello $OVERLAY_URL/topics/orders.new");
     let job = json!({

@@ -7,6 +7,7 @@ mod applications;
 mod certificates;
 mod rejected_pods;
 mod restarts;
+mod objects;
 mod prometheus;
 mod named_applications;
 mod network_policy;
@@ -31,6 +32,10 @@ const CASES: &[Case<World>] = &[
     ("a_mebibyte_arrives_complete", path::a_mebibyte_arrives_complete),
     ("a_job_publishes_and_completes", applications::a_job_publishes_and_completes),
     ("a_pod_subscribes_while_no_operator_runs", applications::a_pod_subscribes_while_no_operator_runs),
+    (
+        "an_object_outlasts_restarts_and_a_full_budget_is_explained",
+        objects::an_object_outlasts_restarts_and_a_full_budget_is_explained,
+    ),
     ("a_gossip_setting_changes_in_running_daemons", path::a_gossip_setting_changes_in_running_daemons),
     ("a_deleted_pod_rejoins_under_traffic", path::a_deleted_pod_rejoins_under_traffic),
     ("another_operator_takes_over", path::another_operator_takes_over),

@@ -4,6 +4,7 @@
 mod codec;
 mod configuration;
 mod inflate;
+mod objects;
 mod payloads;
 mod streams;
 mod token;
@@ -11,6 +12,7 @@ mod token;
 pub use codec::codec;
 pub use configuration::configuration;
 pub use inflate::inflate;
+pub use objects::objects;
 pub use payloads::payloads;
 pub use streams::streams;
 pub use token::token;
@@ -19,13 +21,14 @@ pub use token::token;
 type Target = (&'static str, fn(&[u8]));
 
 /// Every target.
-pub const TARGETS: [Target; 6] = [
+pub const TARGETS: [Target; 7] = [
     ("codec", codec),
     ("streams", streams),
     ("configuration", configuration),
     ("token", token),
     ("payloads", payloads),
     ("inflate", inflate),
+    ("objects", objects),
 ];
 
 /// Splits off the first byte, which selects a variant. It is 0 if there are no bytes.

@@ -1,0 +1,100 @@
+//! Whatever neighbours and clients send about objects, in whatever order, a daemon passes on only true pieces and stays
+//! within its memory.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use overlay_core::config::ObjectLimits;
+use overlay_core::control::Put;
+use overlay_core::identity::{Incarnation, TenantId};
+use overlay_core::object::{Description, ObjectRecord, Offer, TreeBuilder};
+use overlay_core::time::{Millis, Time};
+use overlay_core::transfer::{Command, Engine, Event, Purpose, StreamId};
+
+const LIMITS: ObjectLimits = ObjectLimits {
+    memory_bytes: 300_000,
+    disk_bytes: 0,
+    ttl_ms: 5_000,
+    max_object_bytes: 1 << 20,
+    bytes_per_second: 1 << 20,
+};
+
+/// An object of three pieces, and every record that an honest sender has about it.
+static HONEST: LazyLock<Option<(Description, Vec<ObjectRecord>)>> = LazyLock::new(|| {
+    let pieces = [vec![1; 65_536], vec![2; 65_536], vec![3; 9]].map(Bytes::from);
+    let mut builder = TreeBuilder::default();
+    pieces.iter().try_for_each(|piece| builder.push(piece.clone()).map(drop))?;
+    let (tree, size_proof) = builder.finish()?;
+    let (layout, name, all) = (tree.layout(), tree.layout().name, vec![0..1, 1..3]);
+    let description =
+        Description { layout, size_proof, put_at_ms: 1, expires_at_ms: 100_000, content_type: "a/b".into() };
+    let mut records = vec![
+        ObjectRecord::Offer(Offer { description: description.clone(), distance: 0, is_keeper: true, valid_ms: 3_000 }),
+        ObjectRecord::Keep(description.clone()),
+        ObjectRecord::Have(name, all.clone()),
+        ObjectRecord::Read(name, all),
+        ObjectRecord::Stripe { name, remainder: 0, readers: 2 },
+        ObjectRecord::Find(name, 3),
+        ObjectRecord::Remove(name, 1),
+        ObjectRecord::Leaving,
+    ];
+    for (index, bytes) in (0..).zip(pieces) {
+        records.extend([
+            ObjectRecord::Data(bytes.clone()),
+            ObjectRecord::Piece { name, index, proof: tree.proof(index), bytes },
+        ]);
+    }
+    use ObjectRecord::{Busy, Done, Gone, Kept, NoRoom, Refuse, Relay, Release};
+    records.extend([Done, Relay, Gone, Kept, Refuse, Release, Busy, NoRoom].map(|record| record(name)));
+    Some((description, records))
+});
+
+/// The bytes are a record, and also steps of four bytes: a stream, what happens on it, and an offset and bits to change
+/// in a record. Streams 0 to 2 are links.
+pub fn objects(data: &[u8]) {
+    if let Some(record) = ObjectRecord::decode(Bytes::copy_from_slice(data)) {
+        assert_eq!(ObjectRecord::decode(record.encode()), Some(record));
+    }
+    assert!(HONEST.is_some());
+    let Some((Description { layout, .. }, records)) = &*HONEST else { return };
+    let time = |ms| Time { now: Millis(ms), unix_ms: ms };
+    let (mut engine, mut ms) = (Engine::new(LIMITS, true, None, time(0)), 0);
+    let stream = |session| StreamId { session, corr_id: 1 };
+    for &[number, step, offset, bits] in data.as_chunks().0.iter().take(256) {
+        let id = stream(u64::from(number % 7));
+        let events = match (records.get(usize::from(step)), step) {
+            (Some(record), _) => {
+                let mut payload = record.encode().to_vec();
+                payload.get_mut(usize::from(offset)).into_iter().for_each(|byte| *byte ^= bits);
+                vec![Event::Record(id, payload.into())]
+            }
+            (None, 254) => vec![Event::Drain],
+            (None, 255) => {
+                let purpose = match id.session {
+                    3 => Purpose::Get(layout.name),
+                    4 => Purpose::Remove(layout.name),
+                    5 | 6 => Purpose::Put(Put::default()),
+                    link => Purpose::Link(Incarnation(link)),
+                };
+                vec![Event::Closed(id), Event::Opened(id, TenantId(0), purpose)]
+            }
+            (None, _) => {
+                ms += u64::from(offset) * u64::from(bits);
+                Vec::new()
+            }
+        };
+        let outcome = engine.handle(events, time(ms));
+        assert!(outcome.stats.memory_bytes <= LIMITS.memory_bytes);
+        for command in outcome.commands {
+            let (Command::Send(_, payload) | Command::Finish(_, payload)) = command else { continue };
+            match ObjectRecord::decode(payload) {
+                Some(piece @ ObjectRecord::Piece { .. }) => {
+                    assert!(records.contains(&piece), "a false piece was passed on")
+                }
+                other => assert!(other.is_some()),
+            }
+        }
+    }
+    let after_a_year = engine.handle((0..7).map(stream).map(Event::Closed), time(365 * 86_400_000));
+    assert_eq!((after_a_year.stats.memory_bytes, engine.poll_timeout()), (0, None));
+}

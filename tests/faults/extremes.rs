@@ -26,7 +26,12 @@ fn are_refused_or_reported(world: &World, is_chosen: fn(&str) -> bool, stride: u
     let schema = crd.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec").context("no schema")?;
     let mut specs = extremes(schema);
     specs.retain(|(field, _)| is_chosen(field));
-    let specs: Vec<_> = specs.into_iter().step_by(if is_soak() { 1 } else { stride }).collect();
+    // The sidecar's resources are copied to the status, and so can keep it from being written.
+    let is_due = |index: usize, field: &str| {
+        is_soak() || index.is_multiple_of(stride) || field.starts_with(".sidecar.resources.limits =")
+    };
+    let specs: Vec<_> =
+        (0..).zip(specs).filter(|(index, (field, _))| is_due(*index, field)).map(|(_, spec)| spec).collect();
     world.reset(State::default())?;
     for name in ["mesh", "extreme"] {
         world.create_node(name, &json!({ "replicas": 0 }))?;

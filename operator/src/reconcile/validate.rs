@@ -31,6 +31,7 @@ pub(super) fn validate(
     tls_source: TlsSource,
     pod_identities: bool,
 ) -> Result<ValidatedNode, Problem> {
+    check_sidecar_resources(node)?;
     let identity = names::identity(node, trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
     let mut config = build::daemon_config(node, &Layout::pod(node, tls_source));
     config.overlay.clients = Some(build::accepted_clients(node, &identity).map_err(|e| Problem::invalid_spec(&e))?);
@@ -47,6 +48,20 @@ pub(super) fn validate(
         ordinals.map(|ordinal| build::peers_config(node, ordinal, &identity, identity_of, address_of)).collect();
     check(&config, &peers)?;
     Ok(ValidatedNode { identity, config, peers })
+}
+
+/// These names become keys in the status, which the API server refuses as a whole if one is too long or unprintable.
+fn check_sidecar_resources(node: &OverlayNode) -> Result<(), Problem> {
+    // A domain, a slash and a name.
+    const MAX_NAME: usize = 253 + 1 + 63;
+    let resources = node.spec.sidecar.iter().flat_map(|sidecar| &sidecar.resources);
+    let mut names = resources.flat_map(|resources| resources.limits.keys().chain(resources.requests.keys()));
+    if names.all(|name| name.len() <= MAX_NAME && name.bytes().all(|byte| byte.is_ascii_graphic())) {
+        return Ok(());
+    }
+    Err(Problem::invalid_spec(
+        &"spec.sidecar.resources: a key is no name of a resource: write cpu or memory, for example",
+    ))
 }
 
 /// Parses the files as a daemon does.

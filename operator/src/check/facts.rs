@@ -19,6 +19,8 @@ pub(super) struct Facts {
     pub schema: Known<Value>,
     /// The operator's namespace.
     pub namespace: String,
+    /// Whether installations in other namespaces were not looked for.
+    pub ignores_other_installations: bool,
     pub operators: Known<Vec<Operator>>,
     pub lease: Known<LeaseSpec>,
     /// None if the operator's service account is not known.
@@ -30,11 +32,13 @@ pub(super) struct Facts {
     pub token_root: Known<Result<(), String>>,
     /// None if only the installation is checked.
     pub workloads: Option<Workloads>,
+    /// Without `workloads`, the meshes that depend on the installation. They are not judged themselves.
+    pub dependents: Known<Vec<OverlayNode>>,
 }
 
 impl Facts {
     pub(super) fn nodes(&self) -> impl Iterator<Item = &OverlayNode> {
-        self.workloads.iter().flat_map(Workloads::nodes)
+        self.workloads.iter().flat_map(Workloads::nodes).chain(self.dependents.iter().flatten())
     }
 }
 

@@ -53,7 +53,12 @@ pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
     let (now, lease) = (Timestamp::now(), send(leases.get(lease)).await);
 
     let workloads = if target.as_operator.is_none() { Some(workloads(client, target.namespace).await) } else { None };
-    let sources = workloads.iter().flat_map(Workloads::nodes).filter_map(|node| node.status.as_ref()?.tls.as_ref());
+    let dependents = match &target.as_operator {
+        Some(managed) => dependents(client, managed).await,
+        None => Ok(Vec::new()),
+    };
+    let nodes = workloads.iter().flat_map(Workloads::nodes).chain(dependents.iter().flatten());
+    let sources = nodes.filter_map(|node| node.status.as_ref()?.tls.as_ref());
     let signs = sources.map(|tls| tls.source).any(|source| source == TlsSource::PodCertificate);
     let of_deployment = operator.map(|operator| (Some(operator.account.as_str()), &operator.managed));
     let missing_permissions = match target.as_operator.as_ref().map(|managed| (None, managed)).or(of_deployment) {
@@ -68,6 +73,7 @@ pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
         kubernetes,
         schema: schema(client).await,
         namespace: namespace.to_owned(),
+        ignores_other_installations: given.is_some(),
         operators,
         lease: lease.map(|lease| lease.spec.unwrap_or_default()),
         missing_permissions,
@@ -75,6 +81,7 @@ pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
         ca: send(secrets.get(names::CA_SECRET)).await.map(|secret| ca_expiry(&secret).map_err(|e| e.to_string())),
         token_root: send(secrets.get(names::TOKEN_ROOT_SECRET)).await.map(token_root),
         workloads,
+        dependents,
     })
 }
 
@@ -111,6 +118,15 @@ fn ca_expiry(secret: &Secret) -> Result<Timestamp, TrustError> {
         try_ca(&ca, now)?;
     }
     Ok(Timestamp::try_from(expiry).unwrap_or(Timestamp::MAX))
+}
+
+/// The readable OverlayNodes of the `managed` namespaces, or of all if there are none.
+async fn dependents(client: &Client, managed: &[String]) -> Known<Vec<OverlayNode>> {
+    let mut nodes = Vec::new();
+    for namespace in managed.iter().map(String::as_str).map(Some).chain(managed.is_empty().then_some(None)) {
+        nodes.extend(list(api(client, namespace), "", |node: DeserializeGuard<OverlayNode>| node.0.ok()).await?);
+    }
+    Ok(nodes)
 }
 
 async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads {

@@ -138,6 +138,7 @@ pub(super) fn injection(facts: &Facts, report: &mut Report) {
 
 pub(super) fn keys(facts: &Facts, report: &mut Report) {
     const REPLACE: &str = "replace it: see \"Certificates and keys\" in the chart's README";
+    report.known("list the OverlayNodes that need the keys", &facts.dependents);
     match key(facts, report, names::CA_SECRET, &facts.ca) {
         None => {}
         Some(end) if *end <= facts.now => report.error(format!("the CA expired at {end}"), REPLACE),

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+
 use super::facts::{Facts, Member, Workloads, minor_version};
 use super::report::{Report, some_of};
 use crate::api::{OverlayNode, OverlayNodeStatus, UpgradePhase, Versions};
@@ -10,6 +12,8 @@ use crate::trust::LEAF_LIFETIME;
 
 /// Credentials are renewed after a third of their lifetime. In the last third, that is overdue.
 const OVERDUE_SECONDS: i64 = LEAF_LIFETIME.as_secs() as i64 / 3;
+/// A mesh that is not ready for so long is stuck, even if its status reports progress.
+const MAX_PROGRESS: SignedDuration = SignedDuration::from_hours(1);
 
 fn id(node: &OverlayNode) -> String {
     format!("{}/{}", names::namespace(node), names::name(node))
@@ -137,6 +141,9 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<Member>>, report
     let (id, namespace) = (id(node), names::namespace(node));
     let manages = |managed: &[String]| managed.is_empty() || managed.iter().any(|name| name == namespace);
     if facts.operators.as_ref().is_ok_and(|all| !all.is_empty() && !all.iter().any(|one| manages(&one.managed))) {
+        if facts.ignores_other_installations {
+            return report.skipped(format!("{id} is in a namespace that this installation does not manage"));
+        }
         let remedy = format!("add {namespace} to the chart's value namespaces");
         return report.error(format!("{id} is in a namespace that the operator does not manage"), remedy);
     }
@@ -144,7 +151,7 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<Member>>, report
         let remedy = "if that lasts, the operator is down, lacks permissions, or does not manage this namespace";
         return report.error(format!("no operator has seen the latest spec of {id}"), remedy);
     };
-    conditions(node, status, report);
+    conditions(node, status, facts.now, report);
     let Some(daemons) = daemons.filter(|_| status.is("Ready")) else { return };
     let ready: Vec<_> = daemons.iter().filter(|pod| pod.is_ready && belongs_to(pod, node)).collect();
     let cut_off = ready.iter().find(|pod| pod.gauge("overlay_peers_connected") < pod.gauge("overlay_peers_configured"));
@@ -160,7 +167,7 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<Member>>, report
     }
 }
 
-fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, report: &mut Report) {
+fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Timestamp, report: &mut Report) {
     let conditions = ["Ready", "TrustReady"].into_iter().filter_map(|kind| status.condition(kind));
     let mut notable: Vec<_> = conditions.filter(|c| c.status != "True" || c.reason == "Paused").collect();
     notable.dedup_by_key(|condition| condition.reason.clone());
@@ -169,6 +176,9 @@ fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, report: &mut Repor
         let message = format!("{}: {reason}: {}", id(node), condition.message);
         match reason {
             "Paused" => report.warning(message, "remove spec.paused when the repair is done"),
+            "Progressing" | "ConfigPending" if now.duration_since(condition.last_transition_time.0) > MAX_PROGRESS => {
+                report.error(format!("{message}; not ready for over an hour"), remedy(node, reason));
+            }
             "Progressing" | "ConfigPending" | "AwaitingCollection" => report.warning(message, "wait, and check again"),
             _ => report.error(message, remedy(node, reason)),
         }
@@ -192,7 +202,7 @@ fn remedy(node: &OverlayNode, reason: &str) -> String {
         }
         "CrashLooping" => format!("`kubectl logs {pods} --previous` shows the error"),
         "NotReady" => format!("`kubectl logs {pods}` names the failed condition"),
-        "DaemonsNotReady" | "VolumeNotMounted" | "ContainerNotCreated" => {
+        "Progressing" | "DaemonsNotReady" | "VolumeNotMounted" | "ContainerNotCreated" => {
             format!("`kubectl describe pods {pods}` shows why")
         }
         _ => format!("mend what the message names: see {reason} under \"Troubleshooting\" in the chart's README"),

@@ -33,6 +33,8 @@ fn healthy() -> Facts {
         operators: Ok(vec![Operator { replicas: 2, ready: 2, lease: Some("lease".into()), ..Operator::default() }]),
         lease: Ok(from_value(json!({ "holderIdentity": "one_1", "renewTime": day(1).to_string() })).unwrap()),
         missing_permissions: Some(Ok(Vec::new())),
+        ignores_other_installations: false,
+        dependents: Ok(Vec::new()),
         injects: Ok(true),
         ca: Ok(Ok(day(1_000))),
         token_root: Ok(Ok(())),
@@ -67,6 +69,16 @@ fn serve(facts: &mut Facts, metrics: &str) {
     daemon(facts).metrics = Some(metrics.to_owned());
 }
 
+fn progress_since(facts: &mut Facts, time: Timestamp) {
+    let ready = &mut node(facts).status.as_mut().unwrap().conditions[0];
+    (ready.status, ready.reason, ready.last_transition_time.0) = ("False".into(), "Progressing".into(), time);
+}
+
+fn as_operator(facts: &mut Facts) -> &mut Facts {
+    (facts.dependents, facts.workloads) = (Ok(vec![node(facts).clone()]), None);
+    facts
+}
+
 #[test]
 fn each_fault_is_one_finding() {
     type Case = (fn(&mut Facts), Level, &'static str);
@@ -81,6 +93,14 @@ fn each_fault_is_one_finding() {
         (|f| f.operators = Ok(Vec::new()), Error, "no operator is installed"),
         (|f| f.operators.as_mut().unwrap()[0].ready = 1, Warning, "1 of 2 pods"),
         (|f| f.operators.as_mut().unwrap()[0].managed = vec!["other".into()], Error, "does not manage"),
+        (
+            |f| (f.operators.as_mut().unwrap()[0].managed, f.ignores_other_installations) = (vec!["b".into()], true),
+            Skipped,
+            "does not manage",
+        ),
+        (|f| progress_since(f, day(1)), Warning, "Progressing"),
+        (|f| progress_since(f, day(0)), Error, "over an hour"),
+        (|f| as_operator(f).ca = Err(Unknown::NotFound), Error, "overlay-ca is missing"),
         (|f| f.now = day(2), Error, "no operator is the leader"),
         (|f| f.lease = Err(Unknown::Forbidden), Skipped, "you may not"),
         (|f| f.lease = Err(Unknown::Failed("a\x1bb".into())), Error, "a b"),

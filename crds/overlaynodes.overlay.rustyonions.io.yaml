@@ -975,7 +975,7 @@ spec:
                 maxProperties: 32
                 type: object
               paused:
-                description: "If true, the operator leaves the pods, their configuration and the Services as they are: it applies no change of the spec, reverts no edit and restarts no pod. It still renews certificates and tokens, and updates the status."
+                description: "If true, the operator leaves the pods, their configuration and the Services as they are: it applies no change of the spec to them, and reverts no edit. It still updates the status and renews certificates and tokens, so changed permissions of clients and applications apply, and the credentials of removed ones expire within a day. It restarts pods only if their CA is dropped early."
                 type: boolean
               peers:
                 default:
@@ -4281,7 +4281,7 @@ spec:
                         serviceAccount:
                           description: >-
                             The ServiceAccount of the pods. It is the application's name in messages and
-                            metrics. At most 63 characters.
+                            metrics. At most 63 characters. It must not contain `-sidecar.`.
                           maxLength: 63
                           type: string
                           x-kubernetes-validations:
@@ -4733,6 +4733,10 @@ spec:
           status:
             description: The observed state of an OverlayNode.
             properties:
+              appliedGeneration:
+                description: The generation of the spec that was last applied in full.
+                format: int64
+                type: integer
               conditions:
                 default: []
                 description: >-

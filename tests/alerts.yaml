@@ -204,6 +204,22 @@ tests:
       - { expr: *UpgradeStuck, eval_time: 129m, exp_samples: [] } # not for long enough
       - { expr: *UpgradeStuck, eval_time: 140m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *UpgradeStuck, eval_time: 160m, exp_samples: [] } # gone
+  - name: OverlayUpgradeQueueStuck
+    interval: 1m
+    input_series:
+      - series: overlay_operator_overlaynode_upgrade_rolling{namespace="shop",name="first"}
+        values: 1+0x70 0+0x150
+      - series: overlay_operator_overlaynode_upgrade_queued{namespace="shop",name="mesh"}
+        values: 1+0x141 stale
+      - series: overlay_operator_overlaynode_upgrade_queued{namespace="shop",name="paused"}
+        values: 0+0x220
+    promql_expr_test:
+      - expr: &UpgradeQueueStuck count(ALERTS{alertname="OverlayUpgradeQueueStuck",alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [] # well
+      - { expr: *UpgradeQueueStuck, eval_time: 129m, exp_samples: [] } # not for long enough
+      - { expr: *UpgradeQueueStuck, eval_time: 140m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *UpgradeQueueStuck, eval_time: 220m, exp_samples: [] } # gone
   - name: a mesh without replicas needs nobody
     interval: 1m
     input_series:

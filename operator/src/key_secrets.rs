@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use serde::{Deserialize, Serialize};
@@ -121,7 +122,9 @@ pub(crate) struct InstallationKeys {
     pub(crate) token_keys: String,
     pub(crate) status: TrustStatus,
     /// See [`Rotation::revoked_before`].
-    pub(crate) revoked_before: Option<k8s_openapi::jiff::Timestamp>,
+    pub(crate) revoked_before: Option<Timestamp>,
+    /// Why a desired key cannot be used, while the previous one goes on signing.
+    pub(crate) rejection: Option<String>,
 }
 
 impl TrustState {
@@ -149,13 +152,31 @@ impl TrustState {
 
     /// Takes the steps towards `desired` that are due. An old private key is forgotten as soon as the new one signs.
     pub(crate) fn advance(&mut self, desired: &DesiredKey, input: RotationInput<'_>) {
-        let (rotation, private) = match desired.kind {
-            KeyKind::Ca => (&mut self.rotations.ca, &mut self.ca_key),
-            KeyKind::TokenRoot => (&mut self.rotations.token_root, &mut self.token_root_key),
-        };
+        let (rotation, private) = self.part(desired.kind);
         rotation.advance(input);
         if *rotation.signing() == desired.public {
             *private = desired.private.clone();
+        }
+    }
+
+    /// Trusts only `desired`, unless it is trusted already.
+    pub(crate) fn reset_if_unknown(&mut self, desired: &DesiredKey) {
+        let (rotation, private) = self.part(desired.kind);
+        if !rotation.trusted().any(|key| *key == desired.public) {
+            (*rotation, *private) = (Rotation::new(desired.public.clone()), desired.private.clone());
+        }
+    }
+
+    /// Drops the old keys whose time is over, and takes no other step.
+    pub(crate) fn expire(&mut self, now: Timestamp) {
+        self.rotations.ca.expire(now);
+        self.rotations.token_root.expire(now);
+    }
+
+    fn part(&mut self, kind: KeyKind) -> (&mut Rotation, &mut Zeroizing<String>) {
+        match kind {
+            KeyKind::Ca => (&mut self.rotations.ca, &mut self.ca_key),
+            KeyKind::TokenRoot => (&mut self.rotations.token_root, &mut self.token_root_key),
         }
     }
 
@@ -172,6 +193,7 @@ impl TrustState {
             token_keys: key_set(token_root.trusted().map(|key| key.text.as_str()))?,
             status: self.status(),
             revoked_before: ca.revoked_before(),
+            rejection: None,
         })
     }
 }

@@ -64,6 +64,12 @@ enum RotateError {
         "the CA in Secret overlay-ca is your own: put the next one there, or let cert-manager renew it, which starts the rotation. For the other key, pass --only token-root"
     )]
     OwnCa,
+    #[error(
+        "the CA in Secret overlay-ca is your own, and is still trusted: put the next one there, or let cert-manager renew it. Then run `overlay-operator trust drop-old --only ca`"
+    )]
+    OwnCaLeaked,
+    #[error("no key was dropped")]
+    NothingToDrop,
     #[error("cannot write to standard output: {0}")]
     Output(#[from] io::Error),
 }
@@ -80,12 +86,16 @@ async fn execute(args: &Args) -> Result<(), RotateError> {
     // Also proves that the operator rotates: an earlier one would use a new key at once.
     let state = TrustState::parse(&read(&api, names::TRUST_SECRET).await?);
     let status = state.map_err(|error| RotateError::Key(names::TRUST_SECRET, error))?.status();
-    for kind in KeyKind::ALL.into_iter().filter(|kind| args.only.is_none_or(|only| only == *kind)) {
+    // An own CA ends the command: after a leak only once the token root is replaced, else before anything changes.
+    let is_leaked = matches!(args.command, Command::Rotate { leaked: true });
+    let kinds = if is_leaked { [KeyKind::TokenRoot, KeyKind::Ca] } else { KeyKind::ALL };
+    let mut has_written = false;
+    for kind in kinds.into_iter().filter(|kind| args.only.is_none_or(|only| only == *kind)) {
         let (name, now) = (kind.secret(), SystemTime::now());
         let mut secret = read(&api, name).await?;
         if let Command::Rotate { .. } = args.command {
             if kind == KeyKind::Ca && !Ca::is_generated(text(&secret, TLS_CERTIFICATE)) {
-                return Err(RotateError::OwnCa);
+                return Err(if is_leaked { RotateError::OwnCaLeaked } else { RotateError::OwnCa });
             }
             secret.data = kind.generate(now).map_err(|error| RotateError::Key(name, error))?.data;
             secret.annotations_mut().remove(TRUST_ONLY);
@@ -95,6 +105,11 @@ async fn execute(args: &Args) -> Result<(), RotateError> {
         let report = match args.command {
             Command::Status => describe(&key, kind.status(&status)),
             Command::Rotate { leaked: false } => format!("the operator now rotates to key {id}. Back it up"),
+            Command::DropOld if key.is_urgent || kind.status(&status).trusted.iter().all(|other| other == id) => {
+                let report = format!("nothing to drop, and key {id} stays trusted. If it has leaked, replace it first");
+                write_text(&mut io::stdout(), &format!("{name}: {report}\n"))?;
+                continue;
+            }
             Command::Rotate { leaked: true } | Command::DropOld => {
                 secret.annotations_mut().insert(TRUST_ONLY.to_owned(), id.clone());
                 format!("the operator now drops every key but {id}. Back it up")
@@ -102,8 +117,12 @@ async fn execute(args: &Args) -> Result<(), RotateError> {
         };
         if !matches!(args.command, Command::Status) {
             api.replace(name, &PostParams::default(), &secret).await.map_err(|e| RotateError::Request(name, e))?;
+            has_written = true;
         }
         write_text(&mut io::stdout(), &format!("{name}: {report}\n"))?;
+    }
+    if matches!(args.command, Command::DropOld) && !has_written {
+        return Err(RotateError::NothingToDrop);
     }
     Ok(())
 }

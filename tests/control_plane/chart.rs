@@ -100,6 +100,8 @@ pub(crate) fn images_have_a_tag_or_a_digest(world: &World) -> Result<()> {
         let deployment = to_json(world, &text)?;
         assert_eq!(deployment["spec"]["template"]["spec"]["containers"][0]["image"], *expected);
     }
+    let outdated = helm_template(&world.plane, &["--set", "image.tag=0.1.0"]);
+    ensure!(outdated.is_err_and(|error| error.to_string().contains("operator of version 0.1")));
     let daemon = format!("daemonImage.repository=r/d,daemonImage.tag=v9,daemonImage.digest={digest}");
     for (values, expected) in [
         ("replicas=2".to_owned(), vec!["--daemon-image=ghcr.io/rustyonions/overlay-daemon:0.2.0".to_owned()]),

@@ -75,6 +75,7 @@ const CASES: &[Case<World>] = &[
         privileges::a_network_policy_comes_and_goes_with_its_field,
     ),
     ("privileges_chosen_namespaces_need_only_roles", privileges::chosen_namespaces_need_only_roles),
+    ("trust_stored_keys_sign_only_while_they_should", trust::stored_keys_sign_only_while_they_should),
     ("trust_keys_are_restored_into_a_new_cluster_and_rotated", trust::keys_are_restored_into_a_new_cluster_and_rotated),
     ("faults_a_restarted_operator_writes_nothing", faults::a_restarted_operator_writes_nothing),
     ("mesh_an_outdated_status_is_recognisable", mesh::an_outdated_status_is_recognisable),

@@ -17,6 +17,7 @@ pub(crate) fn every_alert_has_a_runbook_and_a_test(world: &World) -> Result<()> 
     let (runbook, tests) = (read("charts/overlay-operator/RUNBOOK.md")?, read("tests/alerts.yaml")?);
     let alerts = render("runbookUrl=book")?;
     assert_eq!(alerts.len(), runbook.matches("\n## ").count());
+    ensure!(alerts[0]["expr"].as_str().is_some_and(|text| text.contains("leader{namespace=")), "{}", alerts[0]);
     for alert in &alerts {
         let name = alert["alert"].as_str().context("no name")?;
         ensure!(runbook.contains(&format!("\n## {name}\n")), "RUNBOOK.md lacks {name}");
@@ -35,11 +36,16 @@ pub(crate) fn a_paused_mesh_only_gets_credentials(world: &World) -> Result<()> {
     world.apply_node(namespace, name, "{replicas: 1, paused: true}")?;
     world.condition(namespace, name, "Ready", ("False", "Paused"))?;
     ensure!(world.children(namespace, name)?.is_empty());
-    world.apply_node(namespace, name, "{replicas: 1}")?;
+    world.apply_node(namespace, name, "{replicas: 1, sidecar: {publish: [a]}}")?;
     let before = world.settled(namespace, name)?;
 
-    world.apply_node(namespace, name, "{replicas: 3, limits: {inflight: 300}, paused: true}")?;
-    world.admin().run(&["delete", "-n", namespace, "secret", "mesh-token"])?;
+    let clients = "sidecar: {publish: [a]}, auth: {clients: [{name: new, publish: [a]}]}";
+    world.apply_node(
+        namespace,
+        name,
+        &format!("{{replicas: 3, limits: {{inflight: 300}}, paused: true, {clients}}}"),
+    )?;
+    world.admin().run(&["delete", "-n", namespace, "secret", "mesh-token", "mesh-sidecar"])?;
     world.patch(namespace, "statefulset/mesh", &json!({ "spec": { "replicas": 2 } }))?;
     world.node_where(namespace, name, "the pods to be counted", |node| node["status"]["replicas"] == 2)?;
     world.mark_ready(namespace, name)?;
@@ -48,6 +54,7 @@ pub(crate) fn a_paused_mesh_only_gets_credentials(world: &World) -> Result<()> {
     assert_eq!(paused["StatefulSet/mesh"]["spec"]["replicas"], 2);
     assert_eq!(paused["ConfigMap/mesh-config"], before["ConfigMap/mesh-config"]);
     ensure!(paused.contains_key("Secret/mesh-token"), "the tokens were not issued again");
+    ensure!(paused.contains_key("Secret/mesh-sidecar") && !paused.contains_key("Secret/mesh-client-new"));
 
     world.apply_node(namespace, name, "{replicas: 3, limits: {inflight: 300}}")?;
     assert_eq!(world.settled(namespace, name)?["StatefulSet/mesh"]["spec"]["replicas"], 3);
@@ -77,7 +84,7 @@ pub(crate) fn the_client_service_can_be_exposed(world: &World) -> Result<()> {
 
 /// On a control plane of its own, because the default image concerns all meshes.
 pub(crate) fn meshes_are_upgraded_in_turn(_: &World) -> Result<()> {
-    let (world, namespace, meshes) = (World::start()?, "upgrades", ["a", "b", "c"]);
+    let (world, namespace, meshes) = (World::start()?, "upgrades", ["a", "b", "c", "d", "e"]);
     for name in meshes {
         world.apply_node(namespace, name, "{replicas: 1}")?;
         world.settled(namespace, name)?;
@@ -111,6 +118,15 @@ pub(crate) fn meshes_are_upgraded_in_turn(_: &World) -> Result<()> {
         waits("b", image)?;
         waits("c", image)?;
     }
+    // Waiting meshes are repaired.
+    world.patch(namespace, "statefulset/d", &json!({ "spec": { "replicas": 0 } }))?;
+    world.admin().run(&["delete", "-n", namespace, "service", "e-peers"])?;
+    wait::until_true("the repairs", || {
+        let is_scaled = world.admin().must_get(namespace, "statefulset", "d")?["spec"]["replicas"] == 1;
+        Ok(is_scaled && world.admin().get(namespace, "service", "e-peers")?.is_some())
+    })?;
+    world.admin().run(&["delete", "-n", namespace, "overlaynode", "d", "e"])?;
+
     world.mark_ready(namespace, "a")?;
     gets("b-0", "daemon:new")?;
     waits("c", "daemon:new")?;

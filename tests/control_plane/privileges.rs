@@ -40,6 +40,7 @@ pub(crate) fn the_operator_writes_only_its_own_objects(world: &World) -> Result<
         ("label -n overlay-system secret overlay-ca a=b", None, foreign),
         ("label -n own serviceaccount default a=b", None, foreign),
         ("delete -n own pod theirs", None, foreign),
+        (r#"patch -n own service mesh -p {"spec":{"externalIPs":["192.0.2.1"]}}"#, None, "may not add externalIPs"),
         ("set image -n own pod/mesh-0 overlay-daemon=other", None, "the spec of a pod"),
         (r#"patch -n own netpol mesh -p {"spec":{"podSelector":null}}"#, None, "only select daemons"),
     ] {

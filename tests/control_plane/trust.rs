@@ -11,6 +11,7 @@ use overlay_tests::process::Process;
 use overlay_tests::{programs, wait};
 use serde_json::{Value, json};
 
+use crate::sidecars::pod;
 use crate::world::World;
 
 const SPEC: &str = "{replicas: 0, sidecar: {publish: [a]}}";
@@ -75,8 +76,17 @@ pub(crate) fn keys_are_restored_into_a_new_cluster_and_rotated(old: &World) -> R
     old.apply_node("trust", "mesh", SPEC)?;
     let original = Snapshot::take(old)?;
     // As the chart's README says.
-    let backup =
-        old.admin().run(&["get", "-n", NAMESPACE, "secret", "overlay-ca", "overlay-token-root", "-o", "yaml"])?;
+    let backup = old.admin().run(&[
+        "get",
+        "-n",
+        NAMESPACE,
+        "secret",
+        "overlay-ca",
+        "overlay-token-root",
+        "overlay-trust",
+        "-o",
+        "yaml",
+    ])?;
     let is_kept = |line: &&str| {
         ["namespace", "uid", "resourceVersion", "creationTimestamp"]
             .iter()
@@ -112,6 +122,55 @@ pub(crate) fn keys_are_restored_into_a_new_cluster_and_rotated(old: &World) -> R
     trust(world, "rotate --leaked --only ca")?;
     phases(world, "Stable", "Stable")?;
     assert_eq!(Snapshot::take(world)?.accepts(&retiring)?, [false, true]);
+    Ok(())
+}
+
+pub(crate) fn stored_keys_sign_only_while_they_should(_: &World) -> Result<()> {
+    let world = &start()?;
+    let run = |command: &str| world.admin().run(&command.split(' ').collect::<Vec<_>>());
+    let remove_while_stopped = |path: &str, command: &str| {
+        world.operator.borrow_mut().stop()?;
+        let patch = json!([{ "op": "remove", "path": path }]);
+        run(&format!("patch -n trust overlaynode/mesh --subresource=status --type=json -p {patch}"))?;
+        trust(world, command)?;
+        world.operator.borrow_mut().start()
+    };
+    world.namespace("far")?;
+    run("create -n far serviceaccount app")?;
+    let mut app = pod("app", "");
+    app["metadata"]["labels"] = json!({});
+    world.admin().apply("far", &app.to_string())?;
+    run("label -n far pod app overlay.rustyonions.io/sidecar=mesh.trust")?;
+    let spec = "{replicas: 0, sidecar: {applications: [{namespace: far, serviceAccount: app, publish: [a]}]}}";
+    world.apply_node("trust", "mesh", spec)?;
+    world.node_where("trust", "mesh", "an exported Secret", |node| node["status"]["exportedSecrets"].is_array())?;
+    let said = trust(world, "drop-old")?;
+    ensure!(said.matches("nothing to drop").count() == 2 && said.contains("error: no key"), "{said}");
+
+    // A Secret in another namespace that can't get the new CA holds up the rotation.
+    let before = phases(world, "Stable", "Stable")?;
+    world.patch("far", "secret/mesh.trust-sidecar.app", &json!({ "immutable": true }))?;
+    trust(world, "rotate --only ca")?;
+    assert_eq!(world.condition("trust", "mesh", "TrustReady", ("False", "RenewalFailed"))?["status"]["trust"], before);
+    world.apply_node("trust", "mesh", SPEC)?;
+    let retiring = phases(world, "Retiring", "Stable")?;
+
+    // A restored mesh has no status, and the rotation goes on.
+    remove_while_stopped("/status", "status")?;
+    assert_eq!(phases(world, "Retiring", "Stable")?, retiring);
+
+    // Keys that were replaced under version 0.1, which writes no status.trust, don't come back.
+    remove_while_stopped("/status/trust", "rotate")?;
+    let replaced = phases(world, "Stable", "Stable")?;
+    assert_ne!(replaced["ca"]["signing"], retiring["ca"]["signing"]);
+
+    // An unusable CA of one's own stops neither the stored one nor the replacement of the token root.
+    let leaked = Snapshot::take(world)?;
+    world.patch(NAMESPACE, "secret/overlay-ca", &json!({ "stringData": { "tls.crt": "damaged" } }))?;
+    world.condition("trust", "mesh", "TrustReady", ("False", "CAInvalid"))?;
+    ensure!(trust(world, "rotate --leaked")?.contains("is still trusted"));
+    world.node_where("trust", "mesh", "a new token root", |node| node["status"]["trust"] != replaced)?;
+    assert_eq!(Snapshot::take(world)?.accepts(&leaked)?, [true, false]);
     Ok(())
 }
 

@@ -63,8 +63,8 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: Certificates or tokens of mesh {{ $labels.namespace }}/{{ $labels.name }} are not renewed.
-          description: They expire within a day. The condition TrustReady of the OverlayNode names the Secret.
+          summary: Certificates or tokens of mesh {{ $labels.namespace }}/{{ $labels.name }} are not renewed, or not with the desired key.
+          description: They may expire within a day. The condition TrustReady of the OverlayNode names the Secret.
       - alert: OverlayCertificateExpiring
         expr: min by (namespace, overlay_rustyonions_io_name) (overlay_certificate_expiry_timestamp_seconds) - time() < 8 * 3600
         for: 10m
@@ -126,3 +126,12 @@ groups:
         annotations:
           summary: Mesh {{ $labels.namespace }}/{{ $labels.name }} has been changing to a new image for an hour.
           description: Other meshes may wait for it. Mend it, roll the release back, or set its spec.paused.
+      - alert: OverlayUpgradeQueueStuck
+        expr: |
+          max(max_over_time(overlay_operator_overlaynode_upgrade_queued[2m])) == 1
+          unless max(max_over_time(overlay_operator_overlaynode_upgrade_rolling[2m])) == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: Meshes have waited for a new image for an hour, and none is changing to it.
+          description: They keep their old image. overlay-operator check names them.

@@ -5,6 +5,8 @@
 {{- $rules := list }}
 {{- range $rule := $group.rules }}
   {{- $_ := mergeOverwrite $rule.labels ($settings.labels | default dict) }}
+  {{- /* The leader of another installation must not stand in for this one's. */}}
+  {{- $_ := set $rule "expr" (replace "overlay_operator_leader" (printf "overlay_operator_leader{namespace=%q}" $.Release.Namespace) $rule.expr) }}
   {{- with $settings.runbookUrl }}
     {{- $_ := set $rule.annotations "runbook_url" (printf "%s#%s" . (lower $rule.alert)) }}
   {{- end }}

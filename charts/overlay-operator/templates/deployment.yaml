@@ -1,3 +1,6 @@
+{{- if and (not .Values.image.digest) (regexMatch "^v?0[.]1[.]0$" (toString .Values.image.tag)) }}
+{{- fail "image.tag names an operator of version 0.1, which cannot renew certificates with this chart: remove the value, for instance with --set image.tag=" }}
+{{- end }}
 {{- /* Two operators with different CAs would overwrite each other's objects. */ -}}
 {{- range (lookup "apps/v1" "Deployment" "" "").items }}
 {{- $labels := .metadata.labels | default dict }}

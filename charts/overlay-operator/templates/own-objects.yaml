@@ -41,6 +41,12 @@ spec:
     - expression: variables.written != 'Secret' || object.type in ['Opaque', 'kubernetes.io/tls']
       reason: Forbidden
       message: the operator may only write Secrets of type Opaque or kubernetes.io/tls
+    # Such a Service takes the cluster's traffic to any address.
+    - expression: >-
+        variables.written != 'Service' || !has(object.spec.externalIPs) ||
+        oldObject != null && has(oldObject.spec.externalIPs) && object.spec.externalIPs.all(ip, ip in oldObject.spec.externalIPs)
+      reason: Forbidden
+      message: the operator may not add externalIPs to a Service
     - expression: variables.written != 'Pod' || object.spec == oldObject.spec
       reason: Forbidden
       message: the operator may not change the spec of a pod

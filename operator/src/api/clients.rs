@@ -61,6 +61,7 @@ pub struct Client {
 #[schemars(transform = require_topics)]
 pub struct Application {
     /// The ServiceAccount of the pods. It is the application's name in messages and metrics. At most 63 characters.
+    /// It must not contain `-sidecar.`.
     #[schemars(schema_with = "service_account")]
     pub service_account: String,
     /// The namespace of the pods, if it is not that of the OverlayNode. Their label then has the value NAME.NAMESPACE of

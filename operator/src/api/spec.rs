@@ -122,7 +122,9 @@ pub struct OverlayNodeSpec {
     #[schemars(range(min = 0, max = 100))]
     pub replicas: i32,
     /// If true, the operator leaves the pods, their configuration and the Services as they are: it applies no change of
-    /// the spec, reverts no edit and restarts no pod. It still renews certificates and tokens, and updates the status.
+    /// the spec to them, and reverts no edit. It still updates the status and renews certificates and tokens, so changed
+    /// permissions of clients and applications apply, and the credentials of removed ones expire within a day. It
+    /// restarts pods only if their CA is dropped early.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
     /// The daemon's image. What is left out comes from the operator's own setting (the chart's value

@@ -15,6 +15,9 @@ pub struct OverlayNodeStatus {
     /// The generation of the spec that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
+    /// The generation of the spec that was last applied in full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub applied_generation: Option<i64>,
     /// Number of daemon pods that exist.
     pub replicas: i32,
     /// Number of daemon pods that are ready.
@@ -105,6 +108,12 @@ pub enum UpgradePhase {
 }
 
 impl OverlayNodeStatus {
+    /// The generation that was last applied. An operator of version 0.1 only tells which one it has seen.
+    #[must_use]
+    pub fn last_applied(&self) -> Option<i64> {
+        self.applied_generation.or(self.observed_generation.filter(|_| self.versions.is_none() && !self.is("Stalled")))
+    }
+
     /// The condition of this type.
     #[must_use]
     pub fn condition(&self, kind: &str) -> Option<&Condition> {

@@ -99,13 +99,16 @@ pub struct InvalidApplications(String);
 /// The applications, for the daemons' configuration. `identity` is the OverlayNode's.
 ///
 /// # Errors
-/// One is listed twice, or they reserve more than a daemon has.
+/// One is listed twice or has an ambiguous name, or they reserve more than a daemon has.
 pub fn applications(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<config::Application>, InvalidApplications> {
     let mut list: Vec<config::Application> = Vec::new();
     for (user, name) in sidecar_users(node).filter_map(|user| Some((user, user.name()?))) {
         let invalid = |problem: &dyn std::fmt::Display| InvalidApplications(format!("{name} {problem}"));
         if list.iter().any(|other| other.name.as_str() == name) {
             return Err(invalid(&"is listed twice: join its entries"));
+        }
+        if name.contains("-sidecar.") {
+            return Err(invalid(&"contains '-sidecar.', so its Secret could be another mesh's: rename the account"));
         }
         list.push(config::Application {
             name: name.parse().map_err(|error| invalid(&error))?,
@@ -171,4 +174,24 @@ pub fn client_secret(node: &OverlayNode, client: &ClientCredentials, ca: &[u8]) 
 
 pub(super) fn client_secrets(node: &OverlayNode, credentials: &Credentials) -> Vec<Secret> {
     credentials.clients.iter().map(|client| client_secret(node, client, &credentials.ca)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_account_cannot_take_the_secret_of_another_mesh() {
+        for (account, is_valid) in [("web-sidecar", true), ("a.b", true), ("shop-sidecar.cart", false)] {
+            let node: OverlayNode = serde_json::from_value(json!({
+                "metadata": { "namespace": "shop", "name": "mesh" },
+                "spec": { "sidecar": { "applications": [{ "serviceAccount": account }] } },
+            }))
+            .unwrap();
+            let identity = names::identity(&node, "overlay.local").unwrap();
+            assert_eq!(applications(&node, &identity).is_ok(), is_valid, "{account}");
+        }
+    }
 }

@@ -82,6 +82,24 @@ pub fn sidecar(
     Ok(SidecarStatus { hash: hash(&status)?, applications, ..status })
 }
 
+/// The sidecar `previous`, for the applications and with the credentials of `latest`. No pods are counted.
+///
+/// # Errors
+/// As [`sidecar`].
+pub fn sidecar_with_users_of(
+    previous: &SidecarStatus,
+    latest: SidecarStatus,
+) -> Result<SidecarStatus, serde_json::Error> {
+    // The environment names the container's port.
+    let SidecarStatus { container, image_pull_secrets, env, .. } = previous.clone();
+    let mut status = SidecarStatus { container, image_pull_secrets, env, hash: String::new(), ..latest };
+    let mut applications = std::mem::take(&mut status.applications);
+    for own in &mut applications {
+        own.hash = hash(&(&own.name, &SidecarStatus { volumes: own.volumes.clone(), ..status.clone() }))?;
+    }
+    Ok(SidecarStatus { hash: hash(&status)?, applications, ..status })
+}
+
 fn hash(value: &impl serde::Serialize) -> Result<String, serde_json::Error> {
     Ok(blake3::hash(&serde_json::to_vec(value)?).to_hex()[..16].to_owned())
 }
@@ -234,5 +252,12 @@ mod tests {
         assert_eq!(first, hash(json!({ "publish": ["b"], "subscribe": ["c"] })), "tokens are renewed in running pods");
         assert_eq!(first, hash(json!({ "publish": ["a"], "applications": [{ "serviceAccount": "b" }] })));
         assert_ne!(first, hash(json!({ "publish": ["a"], "port": 9581 })));
+    }
+
+    #[test]
+    fn an_earlier_container_serves_new_applications() {
+        let named = |port: u16| build(json!({ "port": port, "applications": [{ "serviceAccount": "b" }] }));
+        let previous = SidecarStatus { pods: 3, ..build(json!({ "publish": ["a"], "port": 9000 })) };
+        assert_eq!(sidecar_with_users_of(&previous, named(9001)).unwrap(), named(9000));
     }
 }

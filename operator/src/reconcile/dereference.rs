@@ -117,6 +117,26 @@ impl Reader {
         Ok(Existing { stateful_set, config_map, secrets: ExistingSecrets { tls, token, clients } })
     }
 
+    /// Whether `node` has its replicas, and the objects without which daemons cannot start or be reached.
+    ///
+    /// # Errors
+    /// A request fails.
+    pub(super) async fn is_intact(&self, node: &OverlayNode, existing: &Existing) -> Result<bool, Problem> {
+        let (namespace, name, peers) = (names::namespace(node), names::name(node), names::peers_service(node));
+        for (kind, name) in
+            [(ObjectKind::ServiceAccount, name), (ObjectKind::Service, name), (ObjectKind::Service, peers.as_str())]
+        {
+            let failed = |error| Problem::request_failed(kind.as_str(), name, &error);
+            if self.caches.object(kind, namespace, name).is_none()
+                && self.object(kind, namespace, name).await.map_err(failed)?.is_none()
+            {
+                return Ok(false);
+            }
+        }
+        let replicas = existing.stateful_set.as_ref().and_then(|set| set.spec.as_ref()?.replicas);
+        Ok(existing.config_map.is_some() && replicas == Some(node.spec.replicas))
+    }
+
     /// Confirms a cache miss with a live read, if the operator has created the objects of `node`
     /// before: right after a start, caches may still be incomplete.
     async fn confirmed<K>(

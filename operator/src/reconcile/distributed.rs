@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::problem::Problem;
 use crate::api::TrustStatus;
 
 /// When a Secret in another namespace that could not be written is tried again.
@@ -11,10 +12,12 @@ const RETRY: Duration = Duration::from_secs(30);
 /// Credentials that were written.
 #[derive(Clone, Debug)]
 pub(super) struct Distributed {
-    /// The keys that they were written for.
+    /// The keys that all of them were written for.
     pub trust: TrustStatus,
     /// Those in other namespaces.
     pub exported: Exported,
+    /// What makes `TrustReady` false, although the mesh itself has valid credentials.
+    pub problem: Option<Problem>,
 }
 
 impl Distributed {
@@ -32,4 +35,6 @@ pub(super) struct Exported {
     pub secrets: BTreeSet<String>,
     /// What could not be done.
     pub warnings: Vec<String>,
+    /// Why a Secret that sidecars use could not be renewed.
+    pub renewal_failure: Option<String>,
 }

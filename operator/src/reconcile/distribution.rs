@@ -9,7 +9,7 @@ use super::credentials::Subject;
 use super::diff::digest;
 use super::distributed::Distributed;
 use super::exported_secrets::export;
-use super::problem::Problem;
+use super::problem::{Problem, Reason};
 use super::tls_source::CertificateMode;
 use crate::api::OverlayNode;
 use crate::build::names;
@@ -27,11 +27,17 @@ pub(super) async fn distribute(
     is_applied: bool,
 ) -> Result<Distributed, Problem> {
     let exported = export(context, node, keys, subject, is_applied).await;
-    if node.status.as_ref().and_then(|status| status.trust.as_ref()).is_some_and(|trust| *trust != keys.status) {
+    let previous = node.status.as_ref().and_then(|status| status.trust.as_ref());
+    if previous.is_some_and(|trust| *trust != keys.status) {
         let updated = update_daemons(context, node, keys, subject.mode).await;
         updated.map_err(|error| Problem::request_failed("the pods of StatefulSet", names::name(node), &error))?;
     }
-    Ok(Distributed { trust: keys.status.clone(), exported })
+    let failure = exported.renewal_failure.clone().map(|message| Problem { reason: Reason::RenewalFailed, message });
+    // A rotation must wait for sidecars that lack the new keys.
+    let trust = previous.filter(|_| failure.is_some()).unwrap_or(&keys.status).clone();
+    let rejection = keys.rejection.as_ref().map(|why| format!("the previous key still signs, because {why}"));
+    let problem = failure.or(rejection.map(|message| Problem { reason: Reason::CaInvalid, message }));
+    Ok(Distributed { trust, exported, problem })
 }
 
 /// Lets the kubelets update the daemons' files now. Nothing makes a kubelet renew a pod's own certificate early, and a

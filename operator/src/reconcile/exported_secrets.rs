@@ -33,7 +33,7 @@ pub(super) async fn export(
     is_applied: bool,
 ) -> Exported {
     let secrets: BTreeSet<String> = node.status.iter().flat_map(|status| status.exported_secrets.clone()).collect();
-    let (mut removed, mut exported) = (secrets.clone(), Exported { secrets, warnings: Vec::new() });
+    let (mut removed, mut exported) = (secrets.clone(), Exported { secrets, ..Exported::default() });
     for user in build::sidecar_users(node).filter(|user| user.namespace() != names::namespace(node)) {
         let id = format!("{}/{}", user.namespace(), user.secret());
         if !removed.remove(&id) && !is_applied {
@@ -42,7 +42,13 @@ pub(super) async fn export(
         match write(context, user, keys, subject).await {
             Ok(true) => drop(exported.secrets.insert(id)),
             Ok(false) => drop(exported.secrets.remove(&id)),
-            Err(cause) => exported.warnings.push(format!("spec.sidecar.applications: Secret {id}: {}", quote(&cause))),
+            Err(cause) => {
+                let failure = format!("Secret {id}: {}", quote(&cause));
+                exported.warnings.push(format!("spec.sidecar.applications: {failure}"));
+                if exported.secrets.contains(&id) && context.reader.scope.contains(user.namespace()) {
+                    exported.renewal_failure = Some(failure);
+                }
+            }
         }
     }
     for id in removed.into_iter().filter(|_| is_applied) {

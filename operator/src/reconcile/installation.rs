@@ -21,7 +21,7 @@ use super::status::whole_seconds;
 use crate::api::OverlayNode;
 use crate::build::names::TRUST_SECRET;
 use crate::key_secrets::{DesiredKey, InstallationKeys, KeyKind, TrustState};
-use crate::trust::{RotationInput, TrustError};
+use crate::trust::{RotationInput, TrustError, try_ca};
 
 /// How long the keys are cached.
 const MAX_AGE: Duration = Duration::from_secs(2);
@@ -59,8 +59,8 @@ impl Installation {
                 return Ok(keys);
             }
             let started = Instant::now();
-            let Some(state) = self.advance().await? else { continue };
-            let keys = Arc::new(state.keys().map_err(|error| self.invalid(TRUST_SECRET, &error))?);
+            let Some((state, rejection)) = self.advance().await? else { continue };
+            let keys = Arc::new(self.signing_keys(&state, rejection)?);
             let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
             // A slow reader must not bring back keys that a later one has replaced.
             latest.take_if(|(at, _)| *at <= started);
@@ -83,11 +83,15 @@ impl Installation {
 
     /// Keeps rotations going, and tells `changed` whenever the meshes need other credentials.
     pub(super) async fn follow(&self, mut changed: mpsc::Sender<()>) -> Infallible {
-        let mut announced = None;
+        let (mut announced, mut rejection) = (None, None);
         loop {
             sleep(INTERVAL).await;
             // Reconciliations report the problems.
             let Ok(keys) = self.keys_if_needed().await else { continue };
+            if rejection != keys.rejection {
+                rejection.clone_from(&keys.rejection);
+                let _is_pending_already = changed.try_send(());
+            }
             let is_behind = |node: &OverlayNode| {
                 node.status.as_ref().and_then(|status| status.trust.as_ref()).is_some_and(|trust| *trust != keys.status)
             };
@@ -98,32 +102,59 @@ impl Installation {
         }
     }
 
+    fn signing_keys(&self, state: &TrustState, rejection: Option<Problem>) -> Result<InstallationKeys, Problem> {
+        let keys = state.keys().map_err(|error| self.invalid(TRUST_SECRET, &error))?;
+        match rejection {
+            // The stored CA is no better, for instance because both are the same expired one.
+            Some(problem) if try_ca(&keys.ca, SystemTime::now()).is_err() => Err(problem),
+            other => Ok(InstallationKeys { rejection: other.map(|problem| problem.message), ..keys }),
+        }
+    }
+
     fn cached(&self) -> Option<Arc<InstallationKeys>> {
         let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         latest.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE).map(|(_, keys)| keys.clone())
     }
 
-    /// Brings the stored state up to date. None if a Secret has changed meanwhile.
-    async fn advance(&self) -> Result<Option<TrustState>, Problem> {
+    /// Brings the stored state up to date, and says why a desired key was left out. None if a Secret has changed
+    /// meanwhile.
+    async fn advance(&self) -> Result<Option<(TrustState, Option<Problem>)>, Problem> {
         // Check before reading: another reconciliation may create the keys and issue the
         // first certificate in between.
         let in_use = self.reader.caches.any_has_certificate();
+        let has_trust = |node: &OverlayNode| node.status.as_ref().is_some_and(|status| status.trust.is_some());
+        let is_state_in_use = self.reader.caches.nodes.find(has_trust).is_some();
         // First, so that the desired keys are never older than those that the state was written for.
         let secret = self.read(TRUST_SECRET).await?;
-        let desired = (self.desired(KeyKind::Ca, in_use).await?, self.desired(KeyKind::TokenRoot, in_use).await?);
-        let (Some(ca), Some(root)) = desired else { return Ok(None) };
+        let (mut desired, mut rejection, can_fall_back) = (Vec::new(), None, is_state_in_use && secret.is_some());
+        for kind in KeyKind::ALL {
+            match self.desired(kind, in_use).await {
+                Err(problem) if can_fall_back && problem.reason == Reason::CaInvalid => rejection = Some(problem),
+                key => desired.push(key?),
+            }
+        }
+        let Some(desired) = desired.into_iter().collect::<Option<Vec<_>>>() else { return Ok(None) };
         let stored = secret.as_ref().map(TrustState::parse).transpose().map_err(|e| self.invalid(TRUST_SECRET, &e))?;
-        let mut state = stored.clone().filter(|_| in_use).unwrap_or_else(|| TrustState::new(&ca, &root));
-        for key in [&ca, &root] {
+        let mut state = match (&stored, desired.as_slice()) {
+            (Some(stored), _) => stored.clone(),
+            (None, [ca, root]) => TrustState::new(ca, root),
+            (None, _) => return Ok(None),
+        };
+        state.expire(whole_seconds(Timestamp::now()).0);
+        for key in &desired {
+            // A restored state knows the key. One that was left behind, as by a rollback to 0.1, may hold a leaked key.
+            if !is_state_in_use {
+                state.reset_if_unknown(key);
+            }
             state.advance(key, self.rotation_input(key));
         }
         let written = match &secret {
-            _ if stored.as_ref() == Some(&state) => return Ok(stored),
+            _ if stored.as_ref() == Some(&state) => return Ok(Some((state, rejection))),
             Some(old) => self.writer.update_secret(old, &state.to_secret()).await,
             None => self.writer.create_secret(&self.namespace, &state.to_secret()).await,
         };
         let is_written = written.map_err(|error| self.request_failed("write", TRUST_SECRET, &error))?;
-        Ok(is_written.then_some(state).inspect(|state| {
+        Ok(is_written.then_some((state, rejection)).inspect(|(state, _)| {
             tracing::info!(trust = %serde_json::json!(state.status()), "the keys of the installation have changed");
         }))
     }

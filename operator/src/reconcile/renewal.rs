@@ -4,7 +4,7 @@
 use std::time::SystemTime;
 
 use kube::ResourceExt;
-use overlay_core::identity::TenantId;
+use overlay_core::identity::{SpiffeId, TenantId};
 
 use super::apply::apply_changes;
 use super::context::Context;
@@ -50,7 +50,9 @@ pub(super) struct Renewed {
     pub distributed: Distributed,
 }
 
-/// Renews what is due in the Secrets of a mesh that was applied before, and the CA in its ConfigMap. Writes nothing else.
+/// Renews what is due in the Secrets of a mesh that was applied before, and the CA in its ConfigMap.
+/// Tokens get the permissions of the current spec. If the keys have changed, [`distribute`] also annotates the daemons'
+/// pods, or deletes those of a revoked CA.
 ///
 /// # Errors
 /// The first Secret that cannot be renewed. All others were.
@@ -71,7 +73,8 @@ pub(super) async fn renew(context: &Context, node: &OverlayNode) -> Result<Optio
 
     let mut problems = Vec::new();
     let mut clients = build::clients(node, &id).map_err(|e| Problem::invalid_spec(&e))?;
-    clients.retain(|client| secrets.clients.contains_key(&client.secret));
+    let accepted: Vec<SpiffeId> = existing.stored_setting("clients").unwrap_or_default();
+    clients.retain(|client| secrets.clients.contains_key(&client.secret) || accepted.contains(&client.client.id));
     clients.retain(|client| {
         let token = ClientToken::mint(&keys.tokens, &id, &tenants, &client.client, SystemTime::now());
         token.map_err(|error| problems.push(Problem::invalid_spec(&error))).is_ok()

@@ -5,7 +5,7 @@ use kube::core::PartialObjectMeta;
 use kube::{Resource, ResourceExt};
 
 use crate::api::{OverlayNode, SidecarStatus};
-use crate::build::labels;
+use crate::build::{self, labels};
 
 /// What a pod's annotation says about its sidecar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,21 +18,29 @@ enum State {
     HostNetwork,
 }
 
-/// The sidecar for new pods. That is `latest` only once a daemon was ready with its image: a pod with an image that
-/// cannot be pulled never starts, not even after the spec is corrected.
-#[must_use]
-pub(super) fn handed_out(node: &OverlayNode, latest: SidecarStatus, is_proven: bool) -> Option<SidecarStatus> {
+/// The sidecar for new pods. It has the container of `latest` only once a daemon was ready with its image: a pod with an
+/// image that cannot be pulled never starts, not even after the spec is corrected.
+///
+/// # Errors
+/// As [`build::sidecar`].
+pub(super) fn handed_out(
+    node: &OverlayNode,
+    latest: SidecarStatus,
+    is_proven: bool,
+) -> Result<Option<SidecarStatus>, serde_json::Error> {
     let pull = |SidecarStatus { container, image_pull_secrets, .. }: &SidecarStatus| {
         (container.image.clone(), container.image_pull_policy.clone(), image_pull_secrets.clone())
     };
     let is_default_image =
         node.spec.image.iter().all(|i| i.repository.is_none() && i.tag.is_none() && i.digest.is_none());
-    match node.status.as_ref().and_then(|status| status.sidecar.as_ref()) {
-        Some(previous) if !is_proven && pull(previous) != pull(&latest) => Some(previous.clone()),
+    Ok(match node.status.as_ref().and_then(|status| status.sidecar.as_ref()) {
+        Some(previous) if !is_proven && pull(previous) != pull(&latest) => {
+            Some(build::sidecar_with_users_of(previous, latest)?)
+        }
         Some(_) => Some(latest),
         // No daemon will try the image of a mesh without replicas. The installation's own is taken on trust.
         None => (is_proven || node.spec.replicas == 0 && is_default_image).then_some(latest),
-    }
+    })
 }
 
 /// Fills in the counts and the message of `status` from the running pods that have the label.

@@ -84,6 +84,7 @@ pub(super) struct Facts<'a> {
 #[must_use]
 pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     let mut status = facts.previous.cloned().unwrap_or_default();
+    status.applied_generation = status.last_applied();
     let assessments = [
         ("Ready", ready(facts)),
         ("Reconciling", reconciling(facts)),
@@ -95,7 +96,7 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     status.observed_generation = facts.generation;
     status.oldest_daemon = facts.rollout.as_ref().and_then(|rollout| rollout.oldest).or(status.oldest_daemon);
     status.warnings.clone_from(&facts.warnings);
-    if let Some(Distributed { trust, exported }) = facts.distributed.clone() {
+    if let Some(Distributed { trust, exported, .. }) = facts.distributed.clone() {
         status.trust = Some(trust);
         status.exported_secrets = exported.secrets.into_iter().collect();
         status.warnings.extend(exported.warnings);
@@ -116,6 +117,7 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
         status.effective = Some(built.effective.clone());
         // Hashes and certificate describe what runs, so they change only if the spec is applied.
         if facts.problem.is_none() {
+            status.applied_generation = facts.generation;
             status.config_hash = Some(built.config_hash.clone());
             // Cleared during a rollout: some daemons run the previous configuration, others not.
             status.running_hash = pending_rollout(facts).is_none().then(|| built.running_hash.clone());

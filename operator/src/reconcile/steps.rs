@@ -70,7 +70,8 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
     if let Some(problem) = &problem {
         tracing::warn!(namespace, name, reason = problem.reason.as_str(), "cannot apply the spec: {}", problem.message);
     }
-    let replicas = progress.held.as_ref().and_then(|held| held.replicas).unwrap_or(node.spec.replicas);
+    let paused = progress.held.as_ref().filter(|held| held.is_paused);
+    let replicas = paused.and_then(|held| held.replicas).unwrap_or(node.spec.replicas);
     let diagnosis = context.diagnoses.diagnose(&context.reader, node, replicas, progress.pods, problem.is_some()).await;
     let rollout = match &progress.target {
         Some(target) if problem.is_none() => {
@@ -106,8 +107,8 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         held: progress.held,
         upgrade: progress.upgrade,
         renewed_until: renewed_until.flatten().and_then(time),
+        renewal_problem: renewal.clone().err().or_else(|| distributed.as_ref()?.problem.clone()),
         distributed,
-        renewal_problem: renewal.clone().err(),
         warnings: progress.warnings,
         cause: diagnosis.cause,
         rollout,
@@ -130,10 +131,11 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
         let message = format!("cannot find out whether the cluster assigns user ids: {}", describe(&error));
         Problem { reason: Reason::ApplyFailed, message }
     })?;
-    let Some(image) = choose_image(context, node, stateful_set, cluster_assigns_user, progress) else {
+    let (image, should_hold) = choose_image(context, node, stateful_set, cluster_assigns_user, progress);
+    if should_hold && context.reader.is_intact(node, &existing).await? {
         hold(context, node, stateful_set, progress);
         return Ok(());
-    };
+    }
     let source = choose_tls_source(context, node, &image, stateful_set, cluster_assigns_user).await?;
     let keys = context.installation.keys().await?;
 
@@ -188,26 +190,24 @@ fn hold(context: &Context, node: &OverlayNode, set: Option<&StatefulSet>, progre
     });
 }
 
-/// The image to apply. None if the mesh waits for its upgrade, and this version of the operator builds other pods from
-/// the same spec: applying that would restart all waiting meshes at once.
+/// The image to apply, and whether to hold the mesh: it waits for its upgrade, and this version of the operator builds
+/// other pods from the same spec. Applying that would restart all waiting meshes at once.
 fn choose_image(
     context: &Context,
     node: &OverlayNode,
     set: Option<&StatefulSet>,
     cluster_assigns_user: bool,
     progress: &mut Progress,
-) -> Option<String> {
+) -> (String, bool) {
     let all = || context.reader.caches.nodes.state();
     let upgrade::Decision { image, upgrade, wait } =
         upgrade::decide(node, set, &context.daemon_image, context.max_concurrent_upgrades, all);
     (progress.upgrade, progress.next_upgrade_step) = (upgrade, wait);
-    let is_applied = node.status.as_ref().is_some_and(|status| {
-        let has_failed = status.condition("Ready").is_some_and(|ready| ready.reason == Reason::ApplyFailed.as_str());
-        status.observed_generation == node.metadata.generation && !status.is("Stalled") && !has_failed
-    });
+    let is_applied = node.status.as_ref().is_some_and(|status| status.last_applied() == node.metadata.generation);
     let restarts =
         |set| restarts_pods(context, node, &image, set, tls_source::source_of_set(set), cluster_assigns_user);
-    (!(wait.is_some() && is_applied && set.is_some_and(restarts))).then_some(image)
+    let should_hold = wait.is_some() && is_applied && set.is_some_and(restarts);
+    (image, should_hold)
 }
 
 /// Writes what differs, and takes the next step of a rolling restart.
@@ -317,8 +317,8 @@ fn sidecar(
     let node = inputs.node;
     let Some(sidecar) = &node.spec.sidecar else { return Ok(None) };
     let latest = build::sidecar(node, sidecar, identity, inputs.image, inputs.pull_policy, inputs.cluster_assigns_user);
-    let latest = latest.map_err(|error| Problem::invalid_spec(&error))?;
-    Ok(handed_out(node, latest, daemons.has_ready_update).map(|status| with_counts(context, node, status)))
+    let status = latest.and_then(|latest| handed_out(node, latest, daemons.has_ready_update));
+    Ok(status.map_err(|error| Problem::invalid_spec(&error))?.map(|status| with_counts(context, node, status)))
 }
 
 fn with_counts(context: &Context, node: &OverlayNode, mut status: SidecarStatus) -> SidecarStatus {

@@ -53,7 +53,8 @@ pub(super) fn decide(
     let Some(old) = outdated_image(node, &wanted) else { return proceed(is_rolling(node)) };
 
     let all = all();
-    let others = || all.iter().filter(|other| key(other) != key(node) && !other.spec.paused);
+    let is_active = |other: &OverlayNode| !other.spec.paused && other.metadata.deletion_timestamp.is_none();
+    let others = || all.iter().filter(|other| key(other) != key(node) && is_active(other));
     let rolling = others().filter(|other| is_rolling(other)).count();
     if is_rolling(node) && rolling < limit {
         return proceed(true);
@@ -74,6 +75,9 @@ pub(super) fn decide(
 /// its daemons was ready when the default changed.
 fn outdated_image<'a>(node: &'a OverlayNode, wanted: &str) -> Option<&'a str> {
     let status = node.status.as_ref()?;
+    if is_pinned(node) && status.last_applied() != node.metadata.generation {
+        return None;
+    }
     let image = status.effective.as_ref()?.image.as_deref().filter(|image| *image != wanted)?;
     let is_known = status.upgrade.as_ref().is_some_and(|upgrade| upgrade.image == wanted);
     let is_same_spec = status.observed_generation == node.metadata.generation;
@@ -84,8 +88,12 @@ fn outdated_image<'a>(node: &'a OverlayNode, wanted: &str) -> Option<&'a str> {
 #[must_use]
 pub(super) fn while_paused(node: &OverlayNode, default: &str) -> Option<Upgrade> {
     let image = build::image(node, default);
-    let is_pinned = node.spec.image.as_ref().is_some_and(|image| image.tag.is_some() || image.digest.is_some());
-    (!is_pinned && outdated_image(node, &image).is_some()).then_some(Upgrade { phase: UpgradePhase::Waiting, image })
+    (!is_pinned(node) && outdated_image(node, &image).is_some())
+        .then_some(Upgrade { phase: UpgradePhase::Waiting, image })
+}
+
+fn is_pinned(node: &OverlayNode) -> bool {
+    node.spec.image.as_ref().is_some_and(|image| image.tag.is_some() || image.digest.is_some())
 }
 
 fn is_queued(node: &OverlayNode, default: &str) -> bool {
@@ -165,5 +173,23 @@ mod tests {
             });
             assert_eq!(found.collect::<Vec<_>>().join(" "), expected, "{meshes}");
         }
+    }
+
+    #[test]
+    fn a_mesh_that_is_being_deleted_gives_up_its_turn() {
+        let mut all = vec![mesh(0, "Rolling"), mesh(1, "Waiting")];
+        Arc::make_mut(&mut all[0]).metadata.deletion_timestamp =
+            serde_json::from_value(json!("2027-01-01T00:00:00Z")).unwrap();
+        let decision = decide(&all[1], Some(&StatefulSet::default()), "new", 1, || all.clone());
+        assert_eq!(decision.upgrade.unwrap().phase, UpgradePhase::Rolling);
+    }
+
+    #[test]
+    fn a_mesh_that_is_pinned_to_the_new_image_leaves_the_queue() {
+        let mut node = Arc::unwrap_or_clone(mesh(1, "Waiting+edited"));
+        node.spec.image = serde_json::from_value(json!({ "tag": "2" })).unwrap();
+        node.status.as_mut().unwrap().upgrade.as_mut().unwrap().image = "new:2".into();
+        let decision = decide(&node, Some(&StatefulSet::default()), "new:2", 1, || vec![mesh(0, "Rolling")]);
+        assert_eq!(decision, Decision { image: "new:2".into(), upgrade: None, wait: None });
     }
 }

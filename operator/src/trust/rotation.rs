@@ -83,8 +83,7 @@ impl Rotation {
     /// Takes the steps that are due.
     pub fn advance(&mut self, input: RotationInput<'_>) {
         let RotationInput { desired, is_urgent, now, .. } = input;
-        self.retired.retain(|retired| now < retired.until());
-        self.revoked_before.take_if(|time| now >= after(*time, lifetime()));
+        self.expire(now);
         self.next.take_if(|next| next.key != *desired);
         if self.signing != *desired && (is_urgent || self.distribute(input)) {
             self.next = None;
@@ -95,6 +94,12 @@ impl Rotation {
             let is_in_use = now < after(last.since, POD_RENEWAL);
             self.revoked_before = is_in_use.then(|| after(last.since, Duration::from_secs(1)));
         }
+    }
+
+    /// Drops the old keys whose time is over.
+    pub fn expire(&mut self, now: Timestamp) {
+        self.retired.retain(|retired| now < retired.until());
+        self.revoked_before.take_if(|time| now >= after(*time, lifetime()));
     }
 
     /// Trusts the desired key too. Returns whether it may sign.

@@ -10,7 +10,7 @@ use crate::build::names;
 /// The end of a metric's name, its help, and its value. A mesh without a value has no series.
 type Gauge = (&'static str, &'static str, fn(&OverlayNodeStatus) -> Option<i32>);
 
-const GAUGES: [Gauge; 8] = [
+const GAUGES: [Gauge; 9] = [
     ("ready", "1 if the condition Ready of an OverlayNode is true, else 0.", |status| Some(status.is("Ready").into())),
     ("trust_ready", "1 if the condition TrustReady of an OverlayNode is true, else 0.", |status| {
         Some(status.is("TrustReady").into())
@@ -22,6 +22,10 @@ const GAUGES: [Gauge; 8] = [
         Some(status.sidecar.as_ref()?.missing_pods)
     }),
     ("upgrade_waiting", "1 while it waits for a new default image.", |status| in_phase(status, UpgradePhase::Waiting)),
+    ("upgrade_queued", "1 while it waits for a new default image, and is neither paused nor stalled.", |status| {
+        let is_paused = status.condition("Reconciling").is_some_and(|c| c.reason == "Paused");
+        if is_paused || status.is("Stalled") { Some(0) } else { in_phase(status, UpgradePhase::Waiting) }
+    }),
     ("upgrade_rolling", "1 while it changes to a new default image.", |status| in_phase(status, UpgradePhase::Rolling)),
 ];
 

@@ -242,3 +242,17 @@ fn a_change_is_pending_until_every_daemon_runs_it() {
         assert_eq!(message.contains("mesh-1"), want == "DaemonUnreachable", "{message}");
     }
 }
+
+#[test]
+fn a_failure_keeps_the_applied_generation() {
+    let fail = |previous: &OverlayNodeStatus, generation| {
+        let problem = Some(problem(Reason::ApplyFailed));
+        status(&Facts { problem, generation: Some(generation), ..facts(Some(previous), pods(3, 3, 3, true), 1) })
+    };
+    let applied = status(&facts(None, pods(3, 3, 3, true), 0));
+    let of_first_version = OverlayNodeStatus { applied_generation: None, versions: None, ..fail(&applied, 1) };
+    for previous in [applied, of_first_version] {
+        assert_eq!(fail(&previous, 1).last_applied(), Some(1));
+        assert_eq!(fail(&fail(&previous, 2), 2).last_applied(), Some(1));
+    }
+}

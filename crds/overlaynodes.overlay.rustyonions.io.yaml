@@ -481,7 +481,7 @@ spec:
                           - message: "must not be sidecar, which is the name of the sidecars: see spec.sidecar"
                             rule: self != 'sidecar'
                         objects:
-                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change reaches running pods with their next token, without a restart."
+                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change issues new tokens, which reach running pods without a restart."
                           items:
                             description: Something to do with objects.
                             enum:
@@ -491,7 +491,7 @@ spec:
                           maxItems: 2
                           type: array
                         publish:
-                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running pods with their next token, without a restart."
+                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change issues new tokens, which reach running pods without a restart."
                           items:
                             maxLength: 255
                             minLength: 1
@@ -509,7 +509,7 @@ spec:
                         subscribe:
                           description: >-
                             Topics to which subscribing is allowed, in the same form. At most 64. A change
-                            reaches running pods with their next token, without a restart.
+                            issues new tokens, which reach running pods without a restart.
                           items:
                             maxLength: 255
                             minLength: 1
@@ -911,7 +911,8 @@ spec:
                           type: string
                           x-kubernetes-validations:
                           - message: must be a range of addresses, such as 192.0.2.0/24
-                            rule: self.matches('^[0-9a-fA-F:.]+/[0-9]{1,3}$')
+                            rule: >-
+                              self.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])/(3[0-2]|[12]?[0-9])|([0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))$')
                         namespace:
                           description: The namespace of the pods, if it is not that of the OverlayNode.
                           maxLength: 63
@@ -943,7 +944,8 @@ spec:
                           type: string
                           x-kubernetes-validations:
                           - message: must be a range of addresses, such as 192.0.2.0/24
-                            rule: self.matches('^[0-9a-fA-F:.]+/[0-9]{1,3}$')
+                            rule: >-
+                              self.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])/(3[0-2]|[12]?[0-9])|([0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))$')
                         namespace:
                           description: The namespace of the pods, if it is not that of the OverlayNode.
                           maxLength: 63
@@ -4135,7 +4137,7 @@ spec:
                   rule: self.recoverAtPercent < self.shedAtPercent
               replicas:
                 default: 3
-                description: "Number of daemons. Each is a peer of `gossip.fanout` others. Default: 3. Range: 0 to 100. Scaling does not restart the pods that stay."
+                description: "Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is away. Default: 3. Range: 0 to 100. Scaling does not restart the pods that stay."
                 format: int32
                 maximum: 100
                 minimum: 0
@@ -4247,7 +4249,7 @@ spec:
                           - message: "must be the name of a namespace: lowercase letters, digits and '-'"
                             rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
                         objects:
-                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change reaches running pods with their next token, without a restart."
+                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change issues new tokens, which reach running pods without a restart."
                           items:
                             description: Something to do with objects.
                             enum:
@@ -4257,7 +4259,7 @@ spec:
                           maxItems: 2
                           type: array
                         publish:
-                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running pods with their next token, without a restart."
+                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change issues new tokens, which reach running pods without a restart."
                           items:
                             maxLength: 255
                             minLength: 1
@@ -4290,7 +4292,7 @@ spec:
                         subscribe:
                           description: >-
                             Topics to which subscribing is allowed, in the same form. At most 64. A change
-                            reaches running pods with their next token, without a restart.
+                            issues new tokens, which reach running pods without a restart.
                           items:
                             maxLength: 255
                             minLength: 1
@@ -4322,7 +4324,7 @@ spec:
                     minimum: 1024
                     type: integer
                   objects:
-                    description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change reaches running pods with their next token, without a restart."
+                    description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change issues new tokens, which reach running pods without a restart."
                     items:
                       description: Something to do with objects.
                       enum:
@@ -4339,7 +4341,7 @@ spec:
                     minimum: 1024
                     type: integer
                   publish:
-                    description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running pods with their next token, without a restart."
+                    description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change issues new tokens, which reach running pods without a restart."
                     items:
                       maxLength: 255
                       minLength: 1
@@ -4397,7 +4399,7 @@ spec:
                   subscribe:
                     description: >-
                       Topics to which subscribing is allowed, in the same form. At most 64. A change
-                      reaches running pods with their next token, without a restart.
+                      issues new tokens, which reach running pods without a restart.
                     items:
                       maxLength: 255
                       minLength: 1
@@ -4433,8 +4435,9 @@ spec:
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   storageClassName:
                     description: >-
-                      The StorageClass of an ephemeral volume. Without it, the volume is an emptyDir
-                      on the node's disk. At most 253 characters. A change restarts the pods.
+                      The StorageClass of a claim that is created and deleted with each pod, and is
+                      about a tenth larger than size. Without it, the volume is an emptyDir on the
+                      node's disk. At most 253 characters. A change restarts the pods.
                     maxLength: 253
                     pattern: ^[a-z0-9]+((-+|[.])[a-z0-9]+)*$
                     type: string

@@ -522,7 +522,7 @@ spec:
                           - message: "must not be sidecar, which is the name of the sidecars: see spec.sidecar"
                             rule: self != 'sidecar'
                         objects:
-                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change reaches running pods with their next token, without a restart."
+                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change issues new tokens, which reach running pods without a restart."
                           items:
                             description: Something to do with objects.
                             enum:
@@ -532,7 +532,7 @@ spec:
                           maxItems: 2
                           type: array
                         publish:
-                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running pods with their next token, without a restart."
+                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change issues new tokens, which reach running pods without a restart."
                           items:
                             maxLength: 255
                             minLength: 1
@@ -550,7 +550,7 @@ spec:
                         subscribe:
                           description: >-
                             Topics to which subscribing is allowed, in the same form. At most 64. A change
-                            reaches running pods with their next token, without a restart.
+                            issues new tokens, which reach running pods without a restart.
                           items:
                             maxLength: 255
                             minLength: 1
@@ -952,7 +952,8 @@ spec:
                           type: string
                           x-kubernetes-validations:
                           - message: must be a range of addresses, such as 192.0.2.0/24
-                            rule: self.matches('^[0-9a-fA-F:.]+/[0-9]{1,3}$')
+                            rule: >-
+                              self.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])/(3[0-2]|[12]?[0-9])|([0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))$')
                         namespace:
                           description: The namespace of the pods, if it is not that of the OverlayNode.
                           maxLength: 63
@@ -984,7 +985,8 @@ spec:
                           type: string
                           x-kubernetes-validations:
                           - message: must be a range of addresses, such as 192.0.2.0/24
-                            rule: self.matches('^[0-9a-fA-F:.]+/[0-9]{1,3}$')
+                            rule: >-
+                              self.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])/(3[0-2]|[12]?[0-9])|([0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}/(12[0-8]|1[01][0-9]|[1-9]?[0-9]))$')
                         namespace:
                           description: The namespace of the pods, if it is not that of the OverlayNode.
                           maxLength: 63
@@ -4176,7 +4178,7 @@ spec:
                   rule: self.recoverAtPercent < self.shedAtPercent
               replicas:
                 default: 3
-                description: "Number of daemons. Each is a peer of `gossip.fanout` others. Default: 3. Range: 0 to 100. Scaling does not restart the pods that stay."
+                description: "Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is away. Default: 3. Range: 0 to 100. Scaling does not restart the pods that stay."
                 format: int32
                 maximum: 100
                 minimum: 0
@@ -4288,7 +4290,7 @@ spec:
                           - message: "must be the name of a namespace: lowercase letters, digits and '-'"
                             rule: self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
                         objects:
-                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change reaches running pods with their next token, without a restart."
+                          description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change issues new tokens, which reach running pods without a restart."
                           items:
                             description: Something to do with objects.
                             enum:
@@ -4298,7 +4300,7 @@ spec:
                           maxItems: 2
                           type: array
                         publish:
-                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running pods with their next token, without a restart."
+                          description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change issues new tokens, which reach running pods without a restart."
                           items:
                             maxLength: 255
                             minLength: 1
@@ -4331,7 +4333,7 @@ spec:
                         subscribe:
                           description: >-
                             Topics to which subscribing is allowed, in the same form. At most 64. A change
-                            reaches running pods with their next token, without a restart.
+                            issues new tokens, which reach running pods without a restart.
                           items:
                             maxLength: 255
                             minLength: 1
@@ -4363,7 +4365,7 @@ spec:
                     minimum: 1024
                     type: integer
                   objects:
-                    description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change reaches running pods with their next token, without a restart."
+                    description: "What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2. A change issues new tokens, which reach running pods without a restart."
                     items:
                       description: Something to do with objects.
                       enum:
@@ -4380,7 +4382,7 @@ spec:
                     minimum: 1024
                     type: integer
                   publish:
-                    description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change reaches running pods with their next token, without a restart."
+                    description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change issues new tokens, which reach running pods without a restart."
                     items:
                       maxLength: 255
                       minLength: 1
@@ -4438,7 +4440,7 @@ spec:
                   subscribe:
                     description: >-
                       Topics to which subscribing is allowed, in the same form. At most 64. A change
-                      reaches running pods with their next token, without a restart.
+                      issues new tokens, which reach running pods without a restart.
                     items:
                       maxLength: 255
                       minLength: 1
@@ -4474,8 +4476,9 @@ spec:
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   storageClassName:
                     description: >-
-                      The StorageClass of an ephemeral volume. Without it, the volume is an emptyDir
-                      on the node's disk. At most 253 characters. A change restarts the pods.
+                      The StorageClass of a claim that is created and deleted with each pod, and is
+                      about a tenth larger than size. Without it, the volume is an emptyDir on the
+                      node's disk. At most 253 characters. A change restarts the pods.
                     maxLength: 253
                     pattern: ^[a-z0-9]+((-+|[.])[a-z0-9]+)*$
                     type: string
@@ -5703,7 +5706,8 @@ spec:
         ? '", which is missing, is in none of the namespaces in the chart value injection.meshNamespaces'
         : '", which is missing in namespace ' + request.namespace) +
         ', has no spec.sidecar for ServiceAccount ' + object.spec.serviceAccountName + ', or is not ready yet. ' +
-        'Try again when it is ready, or remove the label overlay.rustyonions.io/sidecar'
+        'Compare serviceAccountName with spec.sidecar.applications, try again when the mesh is ready, ' +
+        'or remove the label overlay.rustyonions.io/sidecar'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -17,6 +17,8 @@ use crate::cluster;
 use crate::key_secrets::{DesiredKey, KeyKind, TRUST_ONLY, TrustState, text};
 use crate::trust::{Ca, TrustError};
 
+const BACK_UP: &str = "Save it: see \"Back up and restore\" in the chart's README";
+
 /// Rotate the CA and the token root of a cluster
 ///
 /// Your kubeconfig must allow you to get and update the Secrets in the operator's namespace.
@@ -104,7 +106,7 @@ async fn execute(args: &Args) -> Result<(), RotateError> {
         let id = &key.public.id;
         let report = match args.command {
             Command::Status => describe(&key, kind.status(&status)),
-            Command::Rotate { leaked: false } => format!("the operator now rotates to key {id}. Back it up"),
+            Command::Rotate { leaked: false } => format!("the operator now rotates to key {id}. {BACK_UP}"),
             Command::DropOld if key.is_urgent || kind.status(&status).trusted.iter().all(|other| other == id) => {
                 let report = format!("nothing to drop, and key {id} stays trusted. If it has leaked, replace it first");
                 write_text(&mut io::stdout(), &format!("{name}: {report}\n"))?;
@@ -112,7 +114,7 @@ async fn execute(args: &Args) -> Result<(), RotateError> {
             }
             Command::Rotate { leaked: true } | Command::DropOld => {
                 secret.annotations_mut().insert(TRUST_ONLY.to_owned(), id.clone());
-                format!("the operator now drops every key but {id}. Back it up")
+                format!("the operator now drops every key but {id}. {BACK_UP}")
             }
         };
         if !matches!(args.command, Command::Status) {

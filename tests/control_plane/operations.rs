@@ -55,6 +55,9 @@ pub(crate) fn a_paused_mesh_only_gets_credentials(world: &World) -> Result<()> {
     assert_eq!(paused["ConfigMap/mesh-config"], before["ConfigMap/mesh-config"]);
     ensure!(paused.contains_key("Secret/mesh-token"), "the tokens were not issued again");
     ensure!(paused.contains_key("Secret/mesh-sidecar") && !paused.contains_key("Secret/mesh-client-new"));
+    world.patch(namespace, "statefulset/mesh", &json!({ "spec": { "replicas": 0 } }))?;
+    world.node_where(namespace, name, "the pods to be gone", |node| node["status"]["replicas"] == 0)?;
+    world.condition(namespace, name, "Ready", ("False", "Paused"))?;
 
     world.apply_node(namespace, name, "{replicas: 3, limits: {inflight: 300}}")?;
     assert_eq!(world.settled(namespace, name)?["StatefulSet/mesh"]["spec"]["replicas"], 3);

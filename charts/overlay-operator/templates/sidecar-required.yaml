@@ -21,7 +21,8 @@ spec:
         ? '", which is missing, is in none of the namespaces in the chart value injection.meshNamespaces'
         : '", which is missing in namespace ' + request.namespace) +
         ', has no spec.sidecar for ServiceAccount ' + object.spec.serviceAccountName + ', or is not ready yet. ' +
-        'Try again when it is ready, or remove the label overlay.rustyonions.io/sidecar'
+        'Compare serviceAccountName with spec.sidecar.applications, try again when the mesh is ready, ' +
+        'or remove the label overlay.rustyonions.io/sidecar'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -83,17 +83,17 @@ pub struct Application {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Permissions {
     /// Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64.
-    /// A change reaches running pods with their next token, without a restart.
+    /// A change issues new tokens, which reach running pods without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "topics")]
     pub publish: Vec<TopicFilter>,
-    /// Topics to which subscribing is allowed, in the same form. At most 64. A change reaches running pods with their
-    /// next token, without a restart.
+    /// Topics to which subscribing is allowed, in the same form. At most 64. A change issues new tokens, which reach
+    /// running pods without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "topics")]
     pub subscribe: Vec<TopicFilter>,
     /// What is allowed with objects: get reads any whose name is known; put stores objects, and removes any. At most 2.
-    /// A change reaches running pods with their next token, without a restart.
+    /// A change issues new tokens, which reach running pods without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 2))]
     pub objects: Vec<ObjectAction>,

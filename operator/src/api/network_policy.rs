@@ -49,11 +49,15 @@ fn pod_labels(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "object", "maxProperties": 16, "additionalProperties": { "type": "string", "maxLength": 63 } })
 }
 
+/// Kubernetes 1.29 has no `isCIDR`.
 fn cidr(_: &mut SchemaGenerator) -> Schema {
+    let byte = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])";
+    let v4 = format!("({byte}[.]){{3}}{byte}/(3[0-2]|[12]?[0-9])");
+    let v6 = "([0-9a-fA-F]{0,4}:){2,7}[0-9a-fA-F]{0,4}/(12[0-8]|1[01][0-9]|[1-9]?[0-9])";
     json_schema!({
         "type": "string", "maxLength": 49,
         "x-kubernetes-validations": [{
-            "rule": "self.matches('^[0-9a-fA-F:.]+/[0-9]{1,3}$')",
+            "rule": format!("self.matches('^({v4}|{v6})$')"),
             "message": "must be a range of addresses, such as 192.0.2.0/24",
         }],
     })

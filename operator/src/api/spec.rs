@@ -116,8 +116,8 @@ pub struct OverlayNodeSpec {
     /// where it can. Must be true with profile Micronode. Default: true. A change restarts the pods.
     #[serde(default = "default_amnesia")]
     pub amnesia: bool,
-    /// Number of daemons. Each is a peer of `gossip.fanout` others. Default: 3. Range: 0 to 100. Scaling does not
-    /// restart the pods that stay.
+    /// Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is away.
+    /// Default: 3. Range: 0 to 100. Scaling does not restart the pods that stay.
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 0, max = 100))]
     pub replicas: i32,

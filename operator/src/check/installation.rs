@@ -60,6 +60,10 @@ pub(super) fn operator(facts: &Facts, report: &mut Report) {
     let look = format!("`kubectl describe pods {pods}` and `kubectl logs {pods}` show why");
     match report.known("list the operator's Deployment", &facts.operators).map(Vec::as_slice) {
         None => {}
+        Some([]) if facts.ignores_other_installations => report.error(
+            format!("no operator is installed in namespace {namespace}"),
+            "without --operator-namespace, all namespaces are searched",
+        ),
         Some([]) => {
             report.error("no operator is installed", format!("{REINSTALL}; use the namespace that has its keys"))
         }

@@ -6,7 +6,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::facts::{Facts, Member, Workloads, minor_version};
 use super::report::{Report, some_of};
-use crate::api::{OverlayNode, OverlayNodeStatus, UpgradePhase, Versions};
+use crate::api::{OverlayNode, OverlayNodeStatus, RotationPhase, UpgradePhase, Versions};
 use crate::build::{client_secret_names, labels, names};
 use crate::trust::LEAF_LIFETIME;
 
@@ -36,6 +36,14 @@ pub(super) fn secrets(workloads: &Workloads, report: &mut Report) {
             let message = format!("Secrets that new pods of {} need are missing: {}", id(node), some_of(&missing));
             report.warning(message, "wait: a running operator issues them again within five minutes");
         }
+    }
+}
+
+pub(super) fn rotation(workloads: &Workloads, report: &mut Report) {
+    let trusts = workloads.nodes().filter_map(|node| node.status.as_ref()?.trust.as_ref());
+    let keys = trusts.flat_map(|trust| [("CA", trust.ca.phase), ("token root", trust.token_root.phase)]);
+    for (key, phase) in keys.filter(|(_, phase)| *phase != RotationPhase::Stable).collect::<BTreeMap<_, _>>() {
+        report.ok(format!("the {key} is in phase {phase:?} of a rotation: see `overlay-operator trust status`"));
     }
 }
 
@@ -132,7 +140,9 @@ pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) 
         let remedy = "apply or restore their OverlayNode, or delete their StatefulSet";
         report.warning(format!("daemons without an OverlayNode get no certificates: {}", some_of(&orphans)), remedy);
     }
-    if healthy > 0 || all.is_empty() {
+    if all.is_empty() {
+        report.skipped(format!("found no OverlayNode in {place}"));
+    } else if healthy > 0 {
         report.ok(format!("{healthy} of {} meshes in {place} are healthy", all.len()));
     }
 }
@@ -196,6 +206,9 @@ fn remedy(node: &OverlayNode, reason: &str) -> String {
         "ImagePullFailed" => "correct spec.image, the chart's daemonImage or spec.imagePullSecrets".to_owned(),
         "QuotaExceeded" => {
             format!("raise what `kubectl describe quota -n {namespace}` shows, or change spec.resources")
+        }
+        "Unschedulable" if node.spec.storage.as_ref().is_some_and(|storage| storage.storage_class_name.is_some()) => {
+            format!("`kubectl describe pvc -n {namespace}` shows whether spec.storage gets volumes; if so, add nodes")
         }
         "Unschedulable" => {
             "uncordon or add nodes, or ask for less in spec.resources, nodeSelector and affinity".to_owned()

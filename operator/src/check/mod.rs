@@ -87,6 +87,7 @@ fn judge(facts: &Facts, report: &mut Report) {
     installation::keys(facts, report.section("certificates"));
     if let Some(workloads) = &facts.workloads {
         meshes::secrets(workloads, report);
+        meshes::rotation(workloads, report);
         meshes::expiry(facts, workloads, report);
         meshes::versions(workloads, report.section("versions"));
         meshes::meshes(facts, workloads, report.section("meshes"));

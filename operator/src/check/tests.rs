@@ -91,6 +91,7 @@ fn each_fault_is_one_finding() {
             "spec.service.type",
         ),
         (|f| f.operators = Ok(Vec::new()), Error, "no operator is installed"),
+        (|f| (f.operators, f.ignores_other_installations) = (Ok(Vec::new()), true), Error, "in namespace system"),
         (|f| f.operators.as_mut().unwrap()[0].ready = 1, Warning, "1 of 2 pods"),
         (|f| f.operators.as_mut().unwrap()[0].managed = vec!["other".into()], Error, "does not manage"),
         (
@@ -128,4 +129,14 @@ fn each_fault_is_one_finding() {
         assert!(matches!(found[..], [one] if one.level == *level && one.message.contains(text)), "{text}:\n{report}");
         assert_eq!(report.is_ok(), *level != Error);
     }
+}
+
+#[test]
+fn a_rotation_is_shown_and_is_no_fault() {
+    let (mut facts, mut report) = (healthy(), Report::default());
+    node(&mut facts).status.as_mut().unwrap().trust.get_or_insert_default().ca.phase =
+        crate::api::RotationPhase::Retiring;
+    judge(&facts, &mut report);
+    let found: Vec<_> = report.findings().iter().filter(|finding| finding.message.contains("rotation")).collect();
+    assert!(matches!(found[..], [one] if one.level == Level::Ok && one.message.contains("CA is in phase Retiring")));
 }

@@ -71,7 +71,8 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         tracing::warn!(namespace, name, reason = problem.reason.as_str(), "cannot apply the spec: {}", problem.message);
     }
     let paused = progress.held.as_ref().filter(|held| held.is_paused);
-    let replicas = paused.and_then(|held| held.replicas).unwrap_or(node.spec.replicas);
+    // A paused mesh may be scaled by hand. If it is stopped that way, it lacks all daemons of its spec.
+    let replicas = paused.and_then(|held| held.replicas).filter(|scaled| *scaled > 0).unwrap_or(node.spec.replicas);
     let diagnosis = context.diagnoses.diagnose(&context.reader, node, replicas, progress.pods, problem.is_some()).await;
     let rollout = match &progress.target {
         Some(target) if problem.is_none() => {

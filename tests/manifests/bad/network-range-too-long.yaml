@@ -1,0 +1,7 @@
+# names: spec.networkPolicy.clients[0].cidr
+apiVersion: overlay.rustyonions.io/v1alpha1
+kind: OverlayNode
+metadata:
+  name: bad
+spec:
+  networkPolicy: {clients: [{cidr: 192.0.2.0/33}]}

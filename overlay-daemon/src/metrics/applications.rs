@@ -45,10 +45,7 @@ impl ApplicationMetrics {
         for stats in new.iter().filter(|stats| !old.contains(stats)) {
             raise(self.requests.with_label_values(&[label(stats)]), stats.requests);
             for (reason, count) in Reason::ALL.into_iter().zip(stats.rejected) {
-                // Alerts use these two, and need their first increase. Most others never occur.
-                if count > 0 || matches!(reason, Reason::Quota | Reason::Auth) {
-                    raise(self.rejected.with_label_values(&[label(stats), reason.label()]), count);
-                }
+                raise(self.rejected.with_label_values(&[label(stats), reason.label()]), count);
             }
         }
     }
@@ -68,7 +65,9 @@ mod tests {
         let metrics = ApplicationMetrics::new(&registry).unwrap();
         let text = || String::from_utf8(registry.render().unwrap()).unwrap();
         let cart = |count| [ApplicationStats { name: "cart".parse().ok(), rps: 1, requests: 1, rejected: [count; _] }];
-        metrics.update(&[], &cart(2));
+        metrics.update(&[], &cart(0));
+        assert_eq!(text().matches("cart").count(), 1 + Reason::ALL.len());
+        metrics.update(&cart(0), &cart(2));
         metrics.update(&cart(2), &cart(5));
         assert!(text().contains(r#"rejected_total{application="cart",reason="size",amnesia="on"} 5"#), "{}", text());
         metrics.update(&cart(5), &[]);

@@ -95,12 +95,8 @@ impl PublisherId {
     /// The publisher `nonce` of the client `identity`. Another client can't take this id.
     #[must_use]
     pub fn new(identity: &str, PublisherNonce(nonce): PublisherNonce) -> Self {
-        let mut hasher = blake3::Hasher::new();
-        field(&mut hasher, PUBLISHER_DOMAIN);
-        field(&mut hasher, identity.as_bytes());
-        field(&mut hasher, &nonce.to_be_bytes());
         let mut id = [0; 16];
-        hasher.finalize_xof().fill(&mut id);
+        id.copy_from_slice(&hash_fields([PUBLISHER_DOMAIN, identity.as_bytes(), &nonce.to_be_bytes()])[..16]);
         Self(id)
     }
 }
@@ -155,19 +151,18 @@ impl Envelope {
     /// BLAKE3 over a domain string, the tenant and every field, each after its length.
     #[must_use]
     pub fn id(&self, tenant: TenantId) -> MessageId {
-        let mut hasher = blake3::Hasher::new();
-        let mut field = |bytes: &[u8]| field(&mut hasher, bytes);
-        field(ID_DOMAIN);
-        field(&tenant.0.to_be_bytes());
-        field(&[self.attributes]);
-        field(self.topic.as_str().as_bytes());
-        field(&self.publisher.0);
-        field(&self.number.to_be_bytes());
-        field(&self.previous.0);
-        field(&self.headers);
-        field(&self.size.to_be_bytes());
-        field(&self.hash);
-        MessageId(hasher.finalize().into())
+        MessageId(hash_fields([
+            ID_DOMAIN,
+            &tenant.0.to_be_bytes(),
+            &[self.attributes],
+            self.topic.as_str().as_bytes(),
+            &self.publisher.0,
+            &self.number.to_be_bytes(),
+            &self.previous.0,
+            &self.headers,
+            &self.size.to_be_bytes(),
+            &self.hash,
+        ]))
     }
 
     /// How many chunks its payload travels in; 0 if it travels whole.
@@ -216,10 +211,15 @@ impl Envelope {
     }
 }
 
-/// Feeds one field to a hash, after its length: no two lists of fields have the same bytes.
-fn field(hasher: &mut blake3::Hasher, bytes: &[u8]) {
-    hasher.update(&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
-    hasher.update(bytes);
+/// BLAKE3 of fields, each after its length: no two lists of fields have the same bytes.
+fn hash_fields<const N: usize>(fields: [&[u8]; N]) -> Digest {
+    // In one piece: twenty updates of a hasher cost more than the hash.
+    let mut bytes = Vec::with_capacity(fields.iter().map(|field| 4 + field.len()).sum());
+    for field in fields {
+        bytes.extend_from_slice(&u32::try_from(field.len()).unwrap_or(u32::MAX).to_be_bytes());
+        bytes.extend_from_slice(field);
+    }
+    blake3::hash(&bytes).into()
 }
 
 /// How many chunks a payload of `size` bytes travels in; 0 if it travels whole.

@@ -313,6 +313,8 @@ impl Outbox {
         let mut batch_bytes = batch.iter().map(Frame::wire_len).sum();
         self.bytes -= batch_bytes;
         self.cost -= batch.iter().map(|frame| cost(TrafficClass::Control, frame)).sum::<u64>();
+        // As many as fit, if all have the average size.
+        batch.reserve(self.len().div_ceil(self.bytes.div_ceil(max_bytes.max(1)).max(1)));
         let mut lanes_without_frames = 0; // in a row
         while lanes_without_frames < TrafficClass::ALL.len() {
             match self.take_from_lane(max_bytes, now, &mut batch_bytes, &mut batch) {

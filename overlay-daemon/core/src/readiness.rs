@@ -1,6 +1,6 @@
 //! Whether the daemon is ready, and whether it sheds writes (I-6, G-3).
 //!
-//! The shell reports what it observes, several times a second. [`ReadinessTracker`] turns that into named
+//! The shell reports what it observes, at least once a second. [`ReadinessTracker`] turns that into named
 //! conditions with reasons. Under pressure, writes are rejected first and `/readyz` fails later. Both recover
 //! together, well below the level at which they began, so that they don't flap.
 //!
@@ -47,7 +47,7 @@ pub struct Observations {
     /// Whether every listener is bound, and none has failed to accept in the last second because file
     /// descriptors or memory ran out.
     pub listeners: bool,
-    /// Milliseconds since the hub last answered.
+    /// Milliseconds by which the hub's heartbeat is late.
     pub hub_silence_ms: u64,
     /// Why certificates, trust bundle or token keys are not valid.
     pub credentials_error: Option<&'static str>,

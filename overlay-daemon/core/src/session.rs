@@ -50,7 +50,7 @@ use crate::control::{Hello, HelloReply, json, parse};
 use crate::frame::{AppProto, Flags, Frame};
 use crate::identity::TenantId;
 use crate::status::{Reason, Rejection, Status};
-use crate::time::Millis;
+use crate::time::{Millis, TICK_MS};
 
 /// Streams that one side may have open in a session.
 pub const MAX_STREAMS: usize = 256;
@@ -431,10 +431,13 @@ impl<K> Session<K> {
         Ok(TimerAction::Nothing)
     }
 
-    /// When to ping: after a third of the idle timeout without a frame from the other side.
+    /// When to ping: after a third of the idle timeout without a frame from the other side. If that is
+    /// several seconds, at the tick before.
     fn ping_at(&self) -> Option<Millis> {
         let is_due = self.expects_pongs && self.pinged_at.is_none();
-        is_due.then(|| self.last_received.after(self.timers.idle_timeout_ms / 3))
+        let silence_ms = self.timers.idle_timeout_ms / 3;
+        let latest = self.last_received.after(silence_ms);
+        is_due.then(|| if silence_ms < 4 * TICK_MS { latest } else { latest.next_tick().before(TICK_MS) })
     }
 
     /// When the session ends. What was sent proves nothing to a side that pings: the other one may be frozen while

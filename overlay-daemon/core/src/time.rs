@@ -1,5 +1,8 @@
 //! Points in time, as the shell passes them in. Nothing in this crate reads a clock.
 
+/// Milliseconds between two ticks: see [`Millis::next_tick`].
+pub const TICK_MS: u64 = 1_000;
+
 /// Milliseconds on a monotonic clock.
 ///
 /// Arithmetic saturates, so it never panics, even if the clock jumps.
@@ -20,6 +23,13 @@ impl Millis {
     #[must_use]
     pub fn before(self, ms: u64) -> Self {
         Self(self.0.saturating_sub(ms))
+    }
+
+    /// The first whole second after this time. Periodic work is due at these, so that an idle daemon wakes once for all
+    /// of it.
+    #[must_use]
+    pub fn next_tick(self) -> Self {
+        self.after(TICK_MS - self.0 % TICK_MS)
     }
 
     /// Milliseconds from `earlier` to this time; 0 if `earlier` is later.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::links::LinkId;
 use super::missing::MAX_ASKED_PER_LINK;
-use super::{ANNOUNCE_MS, CONTROL, Engine, HISTORY_MS, LinkOutboxes};
+use super::{CONTROL, Engine, HISTORY_MS, LinkOutboxes};
 use crate::identity::TenantId;
 use crate::message::MessageId;
 use crate::record::{MAX_IHAVE_IDS, Record};
@@ -21,7 +21,7 @@ impl Engine {
         for link in self.links.all().iter() {
             if self.links.is_paused(link, (pace_ms, rounds), now) {
                 self.announce_news(link, now, out);
-                self.announce_at.get_or_insert(now.after(ANNOUNCE_MS));
+                self.announcements.schedule_soon(now);
                 continue;
             }
             let start = self.links.cursor(link).max(self.log.start());
@@ -34,7 +34,7 @@ impl Engine {
                 if start < reached {
                     self.links.pause(link, now);
                 }
-                self.announce_at.get_or_insert(now.after(ANNOUNCE_MS));
+                self.announcements.schedule_soon(now);
             }
         }
     }

@@ -52,6 +52,12 @@ impl LinkSet {
         Self(self.0 & !other.0)
     }
 
+    /// The number of its links.
+    #[must_use]
+    pub fn len(self) -> usize {
+        self.0.count_ones() as usize
+    }
+
     /// Whether it contains no link.
     #[must_use]
     pub fn is_empty(self) -> bool {
@@ -60,7 +66,7 @@ impl LinkSet {
 
     /// Its links, lowest index first.
     pub fn iter(self) -> impl Iterator<Item = LinkId> {
-        (0..64).map(LinkId).filter(move |link| self.contains(*link))
+        (0..64).take_while(move |index| self.0 >> index != 0).map(LinkId).filter(move |link| self.contains(*link))
     }
 }
 

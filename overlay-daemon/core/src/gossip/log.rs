@@ -8,6 +8,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use foldhash::fast::RandomState;
 
 use super::links::{LinkId, LinkSet};
 use crate::config::Gossip;
@@ -147,7 +148,8 @@ pub(super) struct Log {
     /// Messages that were evicted while an outbox still holds them.
     queued: VecDeque<Arc<Message>>,
     queued_bytes: u64,
-    seen: HashMap<MessageId, Seen>,
+    /// The keys are hashes, which nobody can choose, so a fast hasher with a seed is enough.
+    seen: HashMap<MessageId, Seen, RandomState>,
     /// Every id in `seen`, oldest first.
     seen_at: VecDeque<(MessageId, Millis)>,
 }
@@ -166,7 +168,7 @@ impl Log {
             bytes: 0,
             queued: VecDeque::new(),
             queued_bytes: 0,
-            seen: HashMap::new(),
+            seen: HashMap::default(),
             seen_at: VecDeque::new(),
         }
     }

@@ -24,6 +24,7 @@ mod cut_off;
 mod readers;
 mod push;
 mod publish;
+mod announce_timer;
 mod announce;
 mod repair;
 mod bridge;
@@ -41,6 +42,7 @@ use crate::record::Record;
 use crate::status::Reason;
 use crate::time::Millis;
 
+use announce_timer::AnnounceTimer;
 use assembly::{Assemblies, Complete};
 use backlog::{Backlog, RECENT_MS};
 use bridge::Bridge;
@@ -53,11 +55,10 @@ use push::Senders;
 use readers::Readers;
 use tree::Trees;
 
+pub use announce_timer::{ANNOUNCE_MS, CALM_ANNOUNCE_MS};
 pub use links::{LinkId, LinkSet, MAX_LINKS};
 pub use log::Message;
 
-/// How often links are told of messages that they weren't pushed.
-pub const ANNOUNCE_MS: u64 = 100;
 /// A message that is older when it arrives is history: it is announced, not pushed.
 const HISTORY_MS: u64 = 1_000;
 /// Neighbours may have evicted what they logged before their oldest message, up to so much later than published.
@@ -66,8 +67,6 @@ const MAX_LOG_DELAY_MS: u64 = 5_000;
 pub const STALL_MS: u64 = 300;
 /// How long a peer may take to confirm a message.
 pub const CONFIRM_MS: u64 = 3_000;
-/// How often old messages are evicted.
-const PURGE_MS: u64 = 1_000;
 /// Asks [`Engine::push`] for a whole message. No set of at most 16 chunks has this value.
 const WHOLE: u32 = u32::MAX;
 
@@ -147,7 +146,8 @@ pub struct Engine {
     acks: BTreeMap<(LinkId, TenantId), Vec<MessageId>>,
     deliveries: VecDeque<Delivery>,
     confirmations: VecDeque<(MessageId, bool)>,
-    announce_at: Option<Millis>,
+    announcements: AnnounceTimer,
+    /// When old messages are evicted.
     purge_at: Millis,
     stats: GossipStats,
 }
@@ -178,8 +178,8 @@ impl Engine {
             acks: BTreeMap::new(),
             deliveries: VecDeque::new(),
             confirmations: VecDeque::new(),
-            announce_at: None,
-            purge_at: now.after(PURGE_MS),
+            announcements: AnnounceTimer::default(),
+            purge_at: now.next_tick(),
             stats: GossipStats::default(),
         }
     }
@@ -210,7 +210,7 @@ impl Engine {
         }
         self.history.handle_link(now);
         self.trees.reset_link(link);
-        self.announce_at = Some(now);
+        self.announcements.schedule_now(now);
         Some(link)
     }
 
@@ -219,7 +219,7 @@ impl Engine {
         self.links.set_cursor(link, self.log.start());
         self.history.handle_link(now);
         self.readers.handle_link(now);
-        self.announce_at = Some(now);
+        self.announcements.schedule_now(now);
     }
 
     /// Some of what was sent over a link was dropped at its other end: it hears of every message
@@ -320,7 +320,7 @@ impl Engine {
             }
             Record::GraftAll => {
                 self.trees.reset_link(link);
-                self.announce_at = Some(now);
+                self.announcements.schedule_now(now);
                 Ok(())
             }
             Record::Ack(ids) => {
@@ -408,6 +408,8 @@ impl Engine {
         let mut entry = Entry::new(message, known, from.is_some() || !self.has_peers, now);
         if now.since(entry.message.published_at) < HISTORY_MS {
             self.spread(&mut entry, from, now, out);
+        } else {
+            self.announcements.handle_disturbance(now);
         }
         match turn {
             Turn::Later { .. } => {
@@ -421,8 +423,8 @@ impl Engine {
 
     /// Logs a message whose turn it is, and those that waited for it.
     fn deliver(&mut self, entry: Entry, now: Millis) {
-        let mut next = VecDeque::from([entry]);
-        while let Some(mut entry) = next.pop_front() {
+        let (mut first, mut next) = (Some(entry), VecDeque::new());
+        while let Some(mut entry) = first.take().or_else(|| next.pop_front()) {
             let Envelope { previous, number, .. } = *entry.message.envelope;
             let before = self.log.seen(&previous);
             if !self.order.is_plausible(&entry.message, before, now) {
@@ -436,7 +438,7 @@ impl Engine {
                 self.log.remember(previous, Seen::Stale, now); // from now on it would be out of order
             }
             if !self.links.all().difference(entry.known).is_empty() {
-                self.announce_at.get_or_insert(now.after(ANNOUNCE_MS));
+                self.announcements.handle_logged(entry.message.bytes(), now);
             }
             let (missed, message) = (entry.missed, Arc::clone(&entry.message));
             let position = self.log.append(entry, now);

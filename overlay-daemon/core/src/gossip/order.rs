@@ -120,7 +120,7 @@ fn number_before(message: &Message, previous: Option<Seen>, flow: Option<&Flow>)
 impl Default for Order {
     fn default() -> Self {
         Self {
-            flows: LruCache::new(MAX_FLOWS),
+            flows: LruCache::sparse(MAX_FLOWS),
             flow_bytes: 0,
             held: HashMap::new(),
             successors: HashMap::new(),
@@ -152,7 +152,8 @@ impl Order {
     /// Whether a message can have the number that it says: the next one after that of the message before it or, if that
     /// is lost, one that its publisher can have reached, and not passed while it waited.
     pub(super) fn is_plausible(&self, message: &Message, previous: Option<Seen>, now: Millis) -> bool {
-        let flow = self.flows.peek(&flow_key(message));
+        let follows = matches!(previous, Some(Seen::Logged { .. }));
+        let flow = if follows { None } else { self.flows.peek(&flow_key(message)) };
         let number = message.envelope.number;
         match (number_before(message, previous, flow), flow) {
             (Some(before), _) => before.checked_add(1) == Some(number),
@@ -252,24 +253,18 @@ impl Order {
         let key = flow_key(message);
         let Envelope { number, previous, .. } = *message.envelope;
         let before = now.before(LATE_MS);
-        let (lowest, joint) = match self.flows.peek(&key) {
-            Some(flow) => (flow.lowest, flow.joint),
-            None => (number, (!follows).then_some(position)),
-        };
-        let (missed, late_before) = match self.flows.get(&key) {
-            Some(flow) => {
-                let follows = follows || number == 1 || flow.last == previous;
-                let missed = if follows { 0 } else { number.saturating_sub(flow.number.saturating_add(1)).max(1) };
-                (missed, flow.late_before.max(before))
-            }
-            None => {
-                self.flow_bytes += flow_bytes(&key.2);
-                // Those before it may still be under way.
-                (0, if number == 1 { before } else { now.after(LATE_MS) })
-            }
-        };
-        let flow = Flow { lowest, joint, last: message.id, number, late_before };
-        if let Some((evicted, _)) = self.flows.push(key.clone(), flow).filter(|(evicted, _)| *evicted != key) {
+        if let Some(flow) = self.flows.get_mut(&key) {
+            let follows = follows || number == 1 || flow.last == previous;
+            let missed = if follows { 0 } else { number.saturating_sub(flow.number.saturating_add(1)).max(1) };
+            (flow.last, flow.number, flow.late_before) = (message.id, number, flow.late_before.max(before));
+            return missed;
+        }
+        self.flow_bytes += flow_bytes(&key.2);
+        // Those before it may still be under way.
+        let late_before = if number == 1 { before } else { now.after(LATE_MS) };
+        let flow =
+            Flow { lowest: number, joint: (!follows).then_some(position), last: message.id, number, late_before };
+        if let Some((evicted, _)) = self.flows.push(key, flow) {
             self.flow_bytes -= flow_bytes(&evicted.2);
         }
         while self.flow_bytes > MAX_FLOW_BYTES
@@ -277,11 +272,14 @@ impl Order {
         {
             self.flow_bytes -= flow_bytes(&evicted.2);
         }
-        missed
+        0
     }
 
     /// Takes the messages that waited for this one.
     pub(super) fn take_successors(&mut self, id: &MessageId) -> Vec<Entry> {
+        if self.successors.is_empty() {
+            return Vec::new(); // without hashing the id
+        }
         let successors = self.successors.remove(id).unwrap_or_default();
         successors.into_iter().filter_map(|id| self.remove(&id)).collect()
     }

@@ -43,13 +43,19 @@ impl Engine {
     /// neighbours ask for what it brings beyond that, as fast as they can take it.
     pub(super) fn spread(&mut self, entry: &mut Entry, from: Option<LinkId>, now: Millis, out: &mut impl LinkOutboxes) {
         self.senders.handle_new(from);
+        let links = self.links.all();
         let is_heavy = from.is_some() && self.senders.is_heaviest(from);
         let lazy = self.trees.lazy(entry.message.origin.daemon, now);
-        for link in self.links.all().difference(lazy).difference(entry.known).iter() {
+        for link in links.difference(lazy).difference(entry.known).iter() {
             let may_push = !is_heavy || !out.is_busy(link, entry.message.tenant, class_of(&entry.message));
             if may_push && self.push(link, &entry.message, WHOLE, out) {
                 entry.known.insert(link);
+            } else {
+                self.announcements.handle_disturbance(now);
             }
+        }
+        if links.len() > self.config.fanout as usize {
+            self.announcements.handle_disturbance(now); // a new tree lacks links that never pruned it
         }
     }
 

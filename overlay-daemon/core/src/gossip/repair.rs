@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::assembly::{Assembly, Begun, Key as AssemblyKey};
 use super::links::{LinkId, LinkSet};
 use super::missing::{Action, Key};
-use super::{CONFIRM_MS, CONTROL, Engine, HISTORY_MS, LinkOutboxes, PURGE_MS, STALL_MS, WHOLE};
+use super::{CONFIRM_MS, CONTROL, Engine, HISTORY_MS, LinkOutboxes, STALL_MS, WHOLE};
 use crate::identity::TenantId;
 use crate::message::{Envelope, MessageId, Origin};
 use crate::record::{Chunk, Record};
@@ -21,8 +21,7 @@ const MAX_ATTEMPTS: u8 = 10;
 impl Engine {
     /// A deadline passed.
     pub fn handle_timeout(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
-        if self.announce_at.is_some_and(|at| now >= at) {
-            self.announce_at = None;
+        if self.announcements.take_due(now) {
             self.announce(now, out);
         }
         self.look_for_history(now, out);
@@ -34,7 +33,7 @@ impl Engine {
         self.give_up_unconfirmed(now);
         if now >= self.purge_at {
             self.log.purge(now);
-            self.purge_at = now.after(PURGE_MS);
+            self.purge_at = now.next_tick();
         }
     }
 
@@ -44,7 +43,7 @@ impl Engine {
         let unconfirmed = self.unconfirmed_since.front().map(|(since, _)| since.after(CONFIRM_MS));
         let stall = self.assemblies.next_stall(STALL_MS);
         [
-            self.announce_at,
+            self.announcements.poll_timeout(),
             self.history.poll_timeout(),
             self.readers.poll_timeout(),
             self.missing.poll_timeout(),
@@ -122,6 +121,7 @@ impl Engine {
                 Action::Ask(link) => {
                     if self.send(link, tenant, CONTROL, Record::Graft { id, chunks: 0 }.encode(), out) {
                         self.stats.grafts += 1;
+                        self.announcements.handle_disturbance(now);
                         self.missing.handle_asked(key, link, self.links.timeout_ms(link), now);
                     } else {
                         self.missing.postpone(key, 0, now);
@@ -150,6 +150,7 @@ impl Engine {
         out: &mut impl LinkOutboxes,
     ) {
         self.links.handle_graft(link, now);
+        self.announcements.handle_disturbance(now);
         let Some(entry) = self.entry_mut(&id).filter(|entry| entry.message.tenant == tenant) else { return };
         let message = Arc::clone(&entry.message);
         let may_answer = entry.may_answer(link, now);

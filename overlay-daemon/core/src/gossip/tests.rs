@@ -3,6 +3,7 @@
 
 mod backlog;
 mod bridge;
+mod calm;
 mod false_claims;
 mod flood;
 mod history;

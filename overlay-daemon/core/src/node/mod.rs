@@ -197,9 +197,6 @@ pub enum Output {
     PauseReading(SessionId, Millis),
 }
 
-/// How often stalled uploads, removed peers and the like are looked for.
-const HOUSEKEEPING_MS: u64 = 1_000;
-
 /// What the daemon as a whole can take.
 #[derive(Debug, Default)]
 struct Load {
@@ -227,6 +224,7 @@ pub struct Node {
     /// Bytes of the shell's read buffers.
     reader_memory: u64,
     jitter: Jitter,
+    /// When stalled uploads, removed peers and the like are looked for.
     housekeeping_at: Millis,
 }
 
@@ -254,7 +252,7 @@ impl Node {
             load: Load::default(),
             reader_memory: 0,
             jitter: Jitter::new(incarnation.0),
-            housekeeping_at: now.after(HOUSEKEEPING_MS),
+            housekeeping_at: now.next_tick(),
             config,
         }
     }
@@ -477,7 +475,7 @@ impl Node {
             self.handle_session_timeout(id, now);
         }
         if now >= self.housekeeping_at {
-            self.housekeeping_at = now.after(HOUSEKEEPING_MS);
+            self.housekeeping_at = now.next_tick();
             self.reject_stalled_uploads(now);
             self.back_off_under_pressure(now);
             self.close_idle_under_pressure(now);

@@ -1,0 +1,70 @@
+//! When links are told of messages that they weren't pushed.
+//!
+//! An announcement wakes a neighbour as a message does, and in a mesh whose trees are whole it tells nothing new. So a
+//! daemon announces less often while it has no sign that anybody lacks something. What that delays is the first repair
+//! behind a neighbour that stops forwarding and keeps its connections open.
+
+use crate::time::Millis;
+
+/// How long a daemon collects ids before it announces them.
+pub const ANNOUNCE_MS: u64 = 100;
+/// The same in a calm mesh. What is then asked for is still new enough to be pushed on, and in every log.
+pub const CALM_ANNOUNCE_MS: u64 = 300;
+/// A mesh is calm so long after the last disturbance.
+const SETTLE_MS: u64 = 3_000;
+/// Messages that take more of the log than this are announced soon in a calm mesh too.
+const MAX_CALM_BYTES: u64 = 128 * 1024;
+
+/// The time of the next announcement.
+#[derive(Debug, Default)]
+pub(super) struct AnnounceTimer {
+    due_at: Option<Millis>,
+    calm_from: Millis,
+    /// Bytes of the messages that wait for it.
+    bytes: u64,
+}
+
+impl AnnounceTimer {
+    /// A message was logged that some link may lack.
+    pub(super) fn handle_logged(&mut self, bytes: u64, now: Millis) {
+        self.bytes += bytes;
+        if self.bytes > MAX_CALM_BYTES {
+            self.handle_disturbance(now);
+        }
+        self.schedule(now.after(if now < self.calm_from { ANNOUNCE_MS } else { CALM_ANNOUNCE_MS }));
+    }
+
+    /// A message was asked for, or could not be pushed.
+    pub(super) fn handle_disturbance(&mut self, now: Millis) {
+        self.calm_from = now.after(SETTLE_MS);
+        self.due_at = self.due_at.map(|at| at.min(now.after(ANNOUNCE_MS)));
+    }
+
+    /// Links or trees have changed.
+    pub(super) fn schedule_now(&mut self, now: Millis) {
+        self.handle_disturbance(now);
+        self.schedule(now);
+    }
+
+    /// A link has not heard of everything yet.
+    pub(super) fn schedule_soon(&mut self, now: Millis) {
+        self.schedule(now.after(ANNOUNCE_MS));
+    }
+
+    fn schedule(&mut self, latest: Millis) {
+        self.due_at = Some(self.due_at.map_or(latest, |at| at.min(latest)));
+    }
+
+    /// Whether to announce now.
+    pub(super) fn take_due(&mut self, now: Millis) -> bool {
+        let is_due = self.due_at.take_if(|at| *at <= now).is_some();
+        if is_due {
+            self.bytes = 0;
+        }
+        is_due
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+        self.due_at
+    }
+}

@@ -1,0 +1,53 @@
+//! A calm mesh announces seldom, and still repairs.
+
+use super::*;
+
+/// Publishes `count` messages, 50 a second. Returns the records without a message that members sent meanwhile.
+fn publish(mesh: &mut Mesh, publisher: &mut Publisher, count: usize, size: usize) -> u64 {
+    let others = |mesh: &Mesh| mesh.members.iter().flatten().map(|m| m.engine.stats().tx).sum::<u64>() - mesh.copies;
+    let before = others(mesh);
+    for _ in 0..count {
+        mesh.publish(publisher, size);
+        mesh.run(20);
+        mesh.confirm(publisher);
+    }
+    others(mesh) - before
+}
+
+fn calm_mesh(seed: u64) -> (Mesh, Publisher) {
+    let mut mesh = Mesh::new(32, seed);
+    let mut publisher = publishers(1, 32).remove(0);
+    mesh.run(4_000);
+    publish(&mut mesh, &mut publisher, 20, 100);
+    (mesh, publisher)
+}
+
+#[test]
+fn a_calm_mesh_announces_seldom_and_a_busy_one_often() {
+    let (mut mesh, mut publisher) = calm_mesh(1);
+    let acks = 100 * u64::from(FANOUT);
+    let most = acks + mesh.wires.len() as u64 * 2_000 / CALM_ANNOUNCE_MS;
+    let calm = publish(&mut mesh, &mut publisher, 100, 100);
+    let busy = publish(&mut mesh, &mut publisher, 100, 20_000);
+    assert!(calm <= most && most < busy, "{calm}, {most}, {busy}");
+    mesh.check(1);
+}
+
+/// Its links stay up, so only announcements tell those behind it what they lack.
+#[test]
+fn messages_get_past_a_daemon_that_freezes_in_a_calm_mesh() {
+    for_each_seed("messages_get_past_a_daemon_that_freezes_in_a_calm_mesh", 0..6, |seed| {
+        let (mut mesh, mut publisher) = calm_mesh(seed);
+        let neighbours = mesh.neighbours[publisher.at].iter().map(|neighbour| *neighbour as usize);
+        let frozen = neighbours.max_by_key(|n| mesh.members[*n].as_ref().unwrap().engine.stats().tx).unwrap();
+        mesh.paused.insert(frozen);
+        let count = if seed % 2 == 0 { 1 } else { 50 };
+        publish(&mut mesh, &mut publisher, count, 100);
+        mesh.run(HISTORY_MS);
+        let others = mesh.members.iter().flatten().enumerate().filter(|(index, _)| *index != frozen);
+        others
+            .for_each(|(index, member)| assert_eq!((member.received.len(), member.missed), (20 + count, 0), "{index}"));
+        assert!(mesh.slowest_ms < HISTORY_MS, "{} virtual ms", mesh.slowest_ms);
+        assert!(mesh.members.iter().flatten().any(|member| member.engine.stats().grafts > 0), "nobody was behind it");
+    });
+}

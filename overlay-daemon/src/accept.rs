@@ -10,11 +10,11 @@ use std::thread;
 use std::time::Duration;
 
 use overlay_core::time::Millis;
-use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::metrics::Metrics;
+use crate::runtime::SessionRuntimes;
 use crate::session::{self, SessionContext};
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{KeySet, Keys};
@@ -71,13 +71,13 @@ type HandshakeResult = (Result<Connection, HandshakeError>, SocketAddr, blake3::
 struct AcceptedConnections {
     handshakes: JoinSet<HandshakeResult>,
     sessions: JoinSet<()>,
-    session_runtime: Handle,
+    runtimes: SessionRuntimes,
     context: SessionContext,
 }
 
 impl AcceptedConnections {
-    fn new(context: SessionContext, session_runtime: Handle) -> Self {
-        Self { handshakes: JoinSet::new(), sessions: JoinSet::new(), session_runtime, context }
+    fn new(context: SessionContext, runtimes: SessionRuntimes) -> Self {
+        Self { handshakes: JoinSet::new(), sessions: JoinSet::new(), runtimes, context }
     }
 
     fn is_empty(&self) -> bool {
@@ -87,12 +87,13 @@ impl AcceptedConnections {
     /// Waits until a handshake or session ends, and starts the session of a successful handshake. Cancel
     /// safe.
     async fn handle_next(&mut self) {
-        let Self { handshakes, sessions, session_runtime, context } = self;
+        let Self { handshakes, sessions, runtimes, context } = self;
         tokio::select! {
             Some(ended) = sessions.join_next() => count_panic(&context.metrics, &ended),
             Some(result) = handshakes.join_next() => match result {
                 Ok((Ok(connection), address, trust_digest)) => {
-                    sessions.spawn_on(run_session(connection, address, trust_digest, context.clone()), session_runtime);
+                    let session = run_session(connection, address, trust_digest, context.clone());
+                    sessions.spawn_on(session, runtimes.next(sessions.len()));
                 }
                 Ok((Err(error), address, _)) => count_rejection(&error, address, &context.metrics),
                 Err(_) => count_panic(&context.metrics, &result),
@@ -108,17 +109,17 @@ impl AcceptedConnections {
 }
 
 /// Accepts TLS connections until `shutdown.accepting`, and then waits for their sessions. Runs handshakes on
-/// the current runtime, and sessions on `session_runtime`.
+/// the current runtime, and sessions on `runtimes`.
 pub async fn accept_tls(
     listener: TlsListener,
     keys: Arc<Keys>,
     context: SessionContext,
     health: AcceptHealth,
     shutdown: Shutdown,
-    session_runtime: Handle,
+    runtimes: SessionRuntimes,
 ) {
     let mut listener = Some(listener);
-    let mut connections = AcceptedConnections::new(context, session_runtime);
+    let mut connections = AcceptedConnections::new(context, runtimes);
     while listener.is_some() || !connections.is_empty() {
         tokio::select! {
             () = shutdown.all.cancelled() => break,
@@ -191,9 +192,9 @@ pub async fn accept_quic(
     keys: Arc<Keys>,
     context: SessionContext,
     shutdown: Shutdown,
-    session_runtime: Handle,
+    runtimes: SessionRuntimes,
 ) {
-    let mut connections = AcceptedConnections::new(context, session_runtime);
+    let mut connections = AcceptedConnections::new(context, runtimes);
     loop {
         tokio::select! {
             () = shutdown.all.cancelled() => break,
@@ -276,6 +277,7 @@ fn count_panic<T>(metrics: &Metrics, ended: &Result<T, JoinError>) {
 #[cfg(test)]
 mod tests {
     use overlay_core::config::KeyExchange;
+    use tokio::runtime::Handle;
     use tokio::sync::mpsc;
 
     use super::*;
@@ -294,9 +296,10 @@ mod tests {
         let (hub, idle_writers) = (mpsc::channel(1).0, mpsc::channel(1).0);
         let metrics = Arc::new(Metrics::new(true, "").unwrap());
         let context = SessionContext::new(hub, idle_writers, keys.verifier(), CONFIG.into(), clock, metrics);
+        let runtimes = SessionRuntimes { hub: session_runtime.clone(), workers: session_runtime };
         tokio::select! {
             dialed = dial_quic(&address, current.quic().map(QuicKeys::client), &CONFIG, clock, &endpoints) => dialed.map(drop),
-            () = accept_quic(listener, Arc::clone(&keys), context, shutdown, session_runtime) => {
+            () = accept_quic(listener, Arc::clone(&keys), context, shutdown, runtimes) => {
                 panic!("the accept loop ended");
             }
         }

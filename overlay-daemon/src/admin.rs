@@ -30,8 +30,8 @@ const RETRY_AFTER_SECONDS: &str = "1";
 pub struct Admin {
     /// For `/metrics`.
     pub metrics: Arc<Metrics>,
-    /// For `/readyz`. When its sender is gone, the daemon is not ready.
-    pub report: watch::Receiver<ReadinessReport>,
+    /// Finds out whether the daemon is ready, and updates the metric that says so.
+    pub check_readiness: Box<dyn Fn() -> ReadinessReport + Send + Sync>,
     /// The hashes of the running configuration, for `/readyz`.
     pub running: watch::Receiver<RunningConfig>,
     /// Measures the latency of responses.
@@ -91,6 +91,7 @@ async fn measure(State((admin, route)): State<(Arc<Admin>, Route)>, request: Req
 }
 
 async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
+    (admin.check_readiness)();
     match admin.metrics.render() {
         Ok(text) => ([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
@@ -103,21 +104,14 @@ async fn healthz() -> &'static str {
 }
 
 async fn readyz(State(admin): State<Arc<Admin>>) -> Response {
-    let monitor_stopped = admin.report.has_changed().is_err();
-    let report = admin.report.borrow().clone();
+    let report = (admin.check_readiness)();
     let conditions = report.conditions.iter().map(|condition| Condition {
         name: condition.name,
         ok: condition.ok,
         reason: &condition.reason,
         since_ms: condition.since_ms,
     });
-    let mut conditions: Vec<_> = conditions.collect();
-    if monitor_stopped {
-        conditions.retain(|condition| condition.name != "bus");
-        let since_ms = admin.clock.unix_ms();
-        conditions.push(Condition { name: "bus", ok: false, reason: "the hub has stopped", since_ms });
-    }
-    let ready = report.ready && !monitor_stopped;
+    let (ready, conditions) = (report.ready, conditions.collect());
     let running = admin.running.borrow().clone();
     let version = env!("CARGO_PKG_VERSION");
     let body = Json(Readyz { ready, config: &running.config, peers: &running.peers, conditions, version });

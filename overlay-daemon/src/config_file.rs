@@ -59,9 +59,15 @@ pub fn read_peers(path: &Path, daemon: Option<&DaemonConfig>) -> Result<PeersCon
 /// The file that is read for the `overlay.toml` at `path`.
 #[must_use]
 pub fn newest(path: &Path) -> PathBuf {
+    Some(newer(path)).filter(|newer| newer.exists()).unwrap_or_else(|| path.to_owned())
+}
+
+/// The file that takes the place of the `overlay.toml` at `path`, if it exists.
+#[must_use]
+pub fn newer(path: &Path) -> PathBuf {
     let mut newer = path.as_os_str().to_owned();
     newer.push(config::NEWER_FILE_SUFFIX);
-    if Path::new(&newer).exists() { newer.into() } else { path.to_owned() }
+    newer.into()
 }
 
 fn read(path: &Path) -> Result<String, FileError> {

@@ -18,7 +18,7 @@
 //! | Module | Task |
 //! | --- | --- |
 //! | [`objects`] | verifies, stores and serves objects, on a thread of its own |
-//! | [`readiness`] | decides five times a second whether the daemon is ready, and whether it sheds writes |
+//! | [`readiness`] | decides whether the daemon is ready, and whether it sheds writes |
 //! | [`reload`] | applies changed configuration, peers and keys |
 //! | [`admin`] | serves metrics and readiness over HTTP |
 //!

@@ -1,13 +1,11 @@
-//! Monitors whether the daemon is ready, five times a second. It runs beside the hub, so that it notices
-//! when the hub hangs.
+//! Monitors whether the daemon is ready. It has no timer: it looks after each heartbeat of the hub, and for each request to
+//! the admin server, whose thread notices when the hub hangs.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use overlay_core::config::Readiness;
 use overlay_core::readiness::{Observations, ReadinessReport, ReadinessTracker};
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
 
 use crate::accept::AcceptHealth;
 use crate::expiry::ExpiryMonitor;
@@ -17,8 +15,6 @@ use overlay_transport::clock::Clock;
 use overlay_transport::credentials::Keys;
 use overlay_transport::{DescriptorLimit, ProxyHealth};
 
-const INTERVAL: Duration = Duration::from_millis(200);
-
 /// The reason shown for the condition `config`. The condition stays ok, because the old configuration
 /// still works, and a typo must not make a whole mesh unready.
 const CONFIG_NOT_APPLIED: &str = "the configuration files contain changes that were not applied, see the log";
@@ -26,8 +22,8 @@ const CONFIG_NOT_APPLIED: &str = "the configuration files contain changes that w
 /// The same for the condition `kms`.
 const KEYS_NOT_USED: &str = "the key files have changed and can't be used, see the log: the previous ones stay in use";
 
-/// Collects what readiness depends on, and publishes the result.
-pub struct ReadinessMonitor {
+/// What readiness depends on.
+pub struct Sources {
     /// The current thresholds.
     pub config: watch::Receiver<Readiness>,
     /// The hub's state.
@@ -46,52 +42,68 @@ pub struct ReadinessMonitor {
     pub keys: Arc<Keys>,
     /// The daemon's clock.
     pub clock: Clock,
-    /// The result for `/readyz`.
-    pub report: watch::Sender<ReadinessReport>,
-    /// The result for the hub.
-    pub state: watch::Sender<ReadinessState>,
-    /// The result for Prometheus.
-    pub metrics: Arc<Metrics>,
+}
+
+/// Decides whether the daemon is ready, and tells the hub, Prometheus and the log.
+pub struct ReadinessMonitor {
+    sources: Sources,
+    trackers: Mutex<(ReadinessTracker, ExpiryMonitor)>,
+    state: watch::Sender<ReadinessState>,
+    metrics: Arc<Metrics>,
 }
 
 impl ReadinessMonitor {
-    /// Runs until it is dropped.
-    pub async fn run(mut self) {
-        let mut tracker = ReadinessTracker::new(self.config.borrow().clone());
-        let mut expiry_monitor = ExpiryMonitor::default();
-        let mut ticks = interval(INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    /// A monitor that has not looked yet. `state` takes the results for the hub.
+    #[must_use]
+    pub fn new(sources: Sources, state: watch::Sender<ReadinessState>, metrics: Arc<Metrics>) -> Self {
+        let trackers = Mutex::new((ReadinessTracker::new(sources.config.borrow().clone()), ExpiryMonitor::default()));
+        Self { sources, trackers, state, metrics }
+    }
+
+    /// Checks after each heartbeat, and when the drain begins. Runs until it is dropped.
+    pub async fn run(self: Arc<Self>) {
+        let (mut heartbeat, mut draining) = (self.sources.heartbeat.clone(), self.sources.draining.clone());
         loop {
             tokio::select! {
-                _ = ticks.tick() => {}
-                // Without a delay: `/readyz` must fail as soon as the drain begins.
-                Ok(()) = self.draining.changed() => {}
+                Ok(()) = heartbeat.changed() => {}
+                Ok(()) = draining.changed() => {}
+                else => return,
             }
-            tracker.handle_config(&self.config.borrow());
-            let report = tracker.handle_observations(&self.observe(), self.clock.time());
-            self.metrics.set_ready(report.ready);
-            log_change(&self.report.borrow(), &report);
-            self.report.send_replace(report.clone());
-            let expiry = expiry_monitor.check(&self.keys.current(), &self.metrics.reloads, self.clock.unix_ms());
-            let state = ReadinessState { report, shedding: tracker.is_shedding(), expiry };
-            // Only changes wake the hub.
-            self.state.send_if_modified(|current| {
-                let changed = *current != state;
-                if changed {
-                    *current = state;
-                }
-                changed
-            });
+            self.update();
         }
     }
 
+    /// Whether the daemon is ready now.
+    #[must_use]
+    pub fn check(&self) -> ReadinessReport {
+        self.update();
+        self.state.borrow().report.clone()
+    }
+
+    fn update(&self) {
+        // Held to the end, so that an older result never replaces a newer one.
+        let (tracker, expiry) = &mut *self.trackers.lock().unwrap_or_else(PoisonError::into_inner);
+        let time = self.sources.clock.time();
+        tracker.handle_config(&self.sources.config.borrow());
+        let report = tracker.handle_observations(&self.sources.observe(), time);
+        self.metrics.set_ready(report.ready);
+        log_change(&self.state.borrow().report, &report);
+        let expiry = expiry.check(&self.sources.keys.current(), &self.metrics.reloads, time.unix_ms);
+        let state = ReadinessState { report, shedding: tracker.is_shedding(), expiry };
+        if *self.state.borrow() != state {
+            self.state.send_replace(state);
+        }
+    }
+}
+
+impl Sources {
     fn observe(&self) -> Observations {
         let (heartbeat, now) = (*self.heartbeat.borrow(), self.clock.now());
         let expired = self.keys.current().not_after_ms() <= self.clock.unix_ms();
         Observations {
             // Every listener is bound before this runs, and the process ends if an accept loop does.
             listeners: self.accept_health.is_good(now),
-            hub_silence_ms: now.since(heartbeat.at),
+            hub_silence_ms: heartbeat.silence_ms(now),
             credentials_error: expired.then_some("this daemon's certificate has expired"),
             keys_error: self.keys.are_outdated().then_some(KEYS_NOT_USED),
             proxy_error: self.proxy_health.error(now),

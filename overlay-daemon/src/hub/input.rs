@@ -10,7 +10,6 @@ use overlay_core::grant::{Grant, PeerTokens, TokenKey};
 use overlay_core::node::{CredentialExpiry, NewSession, SessionId};
 use overlay_core::readiness::ReadinessReport;
 use overlay_core::status::{Rejection, Status};
-use overlay_core::time::Millis;
 use overlay_core::transfer::{Command, ObjectStats};
 use overlay_sync::{CountedBytes, ReadGate};
 use prometheus::IntGauge;
@@ -100,27 +99,6 @@ pub struct Peers {
     pub connected: Vec<watch::Sender<bool>>,
     /// Asks the dialer of each peer for a session for objects.
     pub wants_transfers: Vec<Arc<Notify>>,
-}
-
-/// The hub's state, published several times a second.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Heartbeat {
-    /// When it was published.
-    pub at: Millis,
-    /// The utilization of queues, in percent: see [`overlay_core::node::Node::queue_utilization`].
-    pub queue_utilization: u8,
-    /// The utilization of the memory budget, in percent.
-    pub memory_utilization: u8,
-    /// Daemons with which messages can be exchanged.
-    pub ready_peers: u32,
-    /// Whether any peer is configured.
-    pub has_configured_peers: bool,
-    /// [`overlay_core::node::Node::is_starting`].
-    pub is_starting: bool,
-    /// The drain has begun, and no queue holds a message.
-    pub is_drained: bool,
-    /// The drain has begun, and no session is left.
-    pub is_empty: bool,
 }
 
 /// The readiness of the daemon, as the hub needs it.

@@ -11,10 +11,13 @@
 //! | [`Hub::objects`] | the hub | what happens on the streams of objects |
 //! | [`Hub::heartbeat`] | the hub | its state, for readiness and the drain |
 
+use std::iter::from_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError};
 
 use overlay_core::node::{Node, SessionId};
+use overlay_core::time::Millis;
 use overlay_core::transfer;
 use overlay_sync::ByteCounter;
 use tokio::sync::{mpsc, watch};
@@ -25,10 +28,12 @@ use crate::metrics::Metrics;
 use overlay_transport::clock::Clock;
 
 mod input;
+mod heartbeat;
 mod state;
 
-pub use input::{Batch, BatchSender, Heartbeat, Input, Peers, ReadinessState, SessionEnd};
-use state::{HEARTBEAT_MS, HubState};
+pub use heartbeat::Heartbeat;
+pub use input::{Batch, BatchSender, Input, Peers, ReadinessState, SessionEnd};
+use state::HubState;
 
 /// The capacity of the channels to the hub. When they are full, readers wait, and flow control slows
 /// down the clients.
@@ -65,6 +70,10 @@ pub struct Hub {
 impl Hub {
     /// Runs until `stop` is triggered or all senders of inputs are gone.
     pub async fn run(self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.run_turns()).await;
+    }
+
+    async fn run_turns(self) {
         let Self {
             node,
             clock,
@@ -79,36 +88,35 @@ impl Hub {
         } = self;
         let mut state = HubState::new(node, clock, metrics, peers, heartbeat);
         let mut object_events = Vec::new();
+        let mut wake_at = clock.now();
+        let mut timer = pin!(sleep_until(clock.instant_at(wake_at)));
         loop {
-            let next_heartbeat = clock.now().after(HEARTBEAT_MS);
-            let wake = state.next_timeout().map_or(next_heartbeat, |at| at.min(next_heartbeat));
-            let input = tokio::select! {
-                () = stop.cancelled() => return,
-                Some((id, writer)) = idle_writers.recv() => {
-                    state.handle_idle_writer(id, writer);
-                    None
-                }
-                input = inputs.recv() => match input {
-                    Some(input) => Some(input),
+            let (mut input, mut idle_writer) = (None, None);
+            tokio::select! {
+                // Whichever wakes it, a turn serves both channels and the deadlines.
+                biased;
+                received = inputs.recv() => match received {
+                    Some(received) => input = Some(received),
                     None => return,
                 },
-                () = sleep_until(clock.instant_at(wake)) => None,
-            };
-            state.handle_read_bytes(read_bytes.total());
+                Some(writer) = idle_writers.recv() => idle_writer = Some(writer),
+                () = &mut timer => wake_at = Millis::NEVER,
+            }
+            state.begin_turn(read_bytes.total());
             if readiness.has_changed().unwrap_or(false) {
                 state.handle_readiness(readiness.borrow_and_update().clone());
             }
-            if let Some(input) = input {
-                state.handle_input(input);
-                for _ in 1..MAX_INPUTS_PER_TURN {
-                    let Ok(input) = inputs.try_recv() else { break };
-                    state.handle_input(input);
-                }
-            }
-            while let Ok((id, writer)) = idle_writers.try_recv() {
+            let waiting = from_fn(|| input.take().or_else(|| inputs.try_recv().ok()));
+            waiting.take(MAX_INPUTS_PER_TURN).for_each(|input| state.handle_input(input));
+            while let Some((id, writer)) = idle_writer.take().or_else(|| idle_writers.try_recv().ok()) {
                 state.handle_idle_writer(id, writer);
             }
-            state.finish_turn();
+            let next_turn = state.finish_turn();
+            // Setting a timer can cost a system call, so one that is too early stays.
+            if next_turn < wake_at {
+                wake_at = next_turn;
+                timer.as_mut().reset(clock.instant_at(wake_at));
+            }
             if object_events.is_empty() {
                 object_events = state.poll_object_events();
             }

@@ -4,20 +4,21 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
 use overlay_core::config::PeerIndex;
+use overlay_core::frame::AppProto;
 use overlay_core::gossip::GossipStats;
 use overlay_core::node::{ApplicationStats, Node, Output, PeerProblem, SessionId};
-use overlay_core::time::Millis;
+use overlay_core::time::{Millis, Time};
 use overlay_sync::ReadGate;
 use tokio::sync::watch;
 
-use super::input::{BatchSender, Heartbeat, Input, Peers, ReadinessState};
+use super::heartbeat::Heartbeat;
+use super::input::{BatchSender, Input, Peers, ReadinessState};
 use crate::metrics::{ActiveSession, Metrics, Route};
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::KeyExchangeGroup;
 
-/// How often the hub publishes its heartbeat.
-pub(super) const HEARTBEAT_MS: u64 = 200;
 /// The capacity that the table of sessions keeps when most sessions are gone.
 const MIN_TABLE_CAPACITY: usize = 256;
 
@@ -34,10 +35,15 @@ struct SessionHandle {
 pub(super) struct HubState {
     node: Node,
     clock: Clock,
+    /// When this turn began.
+    time: Time,
     metrics: Arc<Metrics>,
     peers: Peers,
     heartbeat: watch::Sender<Heartbeat>,
-    sessions: HashMap<SessionId, SessionHandle>,
+    last_heartbeat: Heartbeat,
+    /// Something besides pings has happened since.
+    has_news: bool,
+    sessions: HashMap<SessionId, SessionHandle, RandomState>,
     /// What the metrics already include.
     gossip_stats: GossipStats,
     application_stats: Vec<ApplicationStats>,
@@ -51,21 +57,30 @@ impl HubState {
         peers: Peers,
         heartbeat: watch::Sender<Heartbeat>,
     ) -> Self {
-        let (sessions, gossip_stats) = (HashMap::new(), GossipStats::default());
-        Self { node, clock, metrics, peers, heartbeat, sessions, gossip_stats, application_stats: Vec::new() }
-    }
-
-    /// When the node needs a turn, even if nothing happens.
-    pub(super) fn next_timeout(&self) -> Option<Millis> {
-        self.node.poll_timeout()
+        let (sessions, gossip_stats) = (HashMap::default(), GossipStats::default());
+        Self {
+            node,
+            clock,
+            time: clock.time(),
+            last_heartbeat: Heartbeat::default(),
+            has_news: true,
+            metrics,
+            peers,
+            heartbeat,
+            sessions,
+            gossip_stats,
+            application_stats: Vec::new(),
+        }
     }
 
     pub(super) fn poll_object_events(&mut self) -> Vec<overlay_core::transfer::Event> {
         self.node.poll_object_events()
     }
 
-    pub(super) fn handle_read_bytes(&mut self, bytes: u64) {
-        self.node.handle_reader_memory(bytes);
+    /// Begins a turn, while read buffers take so many bytes.
+    pub(super) fn begin_turn(&mut self, read_bytes: u64) {
+        self.time = self.clock.time();
+        self.node.handle_reader_memory(read_bytes);
     }
 
     pub(super) fn handle_readiness(&mut self, ReadinessState { report, shedding, expiry }: ReadinessState) {
@@ -77,15 +92,16 @@ impl HubState {
         // Of a closed session, `writer` is dropped, which ends the writer.
         let Some(session) = self.sessions.get_mut(&id) else { return };
         session.writer = Some(writer);
-        self.node.handle_sent(id, self.clock.now());
+        self.node.handle_sent(id, self.time.now);
     }
 
     pub(super) fn handle_input(&mut self, input: Input) {
+        self.has_news |= !matches!(&input, Input::Frame { frame, .. } if frame.app == AppProto::CONTROL);
         match input {
             Input::Connected { id, session, group, writer, gate } => {
                 // Added first, because the node may send HELLO at once.
                 self.sessions.insert(id, SessionHandle { writer: Some(writer), gate, group, active: None });
-                if !self.node.handle_open(id, session, self.clock.now()) {
+                if !self.node.handle_open(id, session, self.time.now) {
                     self.remove_session(id);
                 }
             }
@@ -93,17 +109,20 @@ impl HubState {
                 // The reader may have seen a ping before HELLO was answered.
                 let is_ping = route == Some(Route::Hello) && self.node.is_established(id);
                 let route = if is_ping { Some(Route::Ping) } else { route };
+                let may_establish = frame.app == AppProto::CONTROL;
                 let responses = self.node.response_count();
-                self.node.handle_frame(id, frame, grant, self.clock.time());
+                self.node.handle_frame(id, frame, grant, self.time);
                 drop(memory);
-                self.open_gate(id);
+                if may_establish {
+                    self.open_gate(id);
+                }
                 // A chunk of a message that is not complete has no response.
                 if let Some(route) = route.filter(|_| self.node.response_count() != responses) {
                     self.metrics.latency(route).observe(received.elapsed().as_secs_f64());
                 }
             }
             Input::NotDecompressed(id, frame, rejection) => {
-                self.node.handle_corrupt_payload(id, frame, &rejection, self.clock.time());
+                self.node.handle_corrupt_payload(id, frame, &rejection, self.time);
             }
             Input::FramingError(id, status) => self.node.handle_framing_error(id, status),
             Input::Disconnected(id, reason) => {
@@ -116,7 +135,7 @@ impl HubState {
                 self.node.handle_token(peer_tokens);
             }
             Input::Objects(commands, stats) => self.node.handle_object_commands(commands, stats),
-            Input::Config(config) => self.node.handle_config(&config, self.clock.now()),
+            Input::Config(config) => self.node.handle_config(&config, self.time.now),
             Input::Peers(peers) => self.replace_peers(peers),
             Input::Drain => self.node.handle_drain(),
             Input::CloseSessions => self.node.handle_shutdown(),
@@ -127,7 +146,7 @@ impl HubState {
         // Pending outputs refer to the old table.
         self.apply_outputs();
         self.peers = peers;
-        self.node.handle_peers(self.peers.table.clone(), self.clock.time());
+        self.node.handle_peers(self.peers.table.clone(), self.time);
         for (index, connected) in self.peers.table.indices().zip(&self.peers.connected) {
             connected.send_replace(self.node.is_peer_connected(index));
         }
@@ -152,9 +171,9 @@ impl HubState {
     }
 
     /// Ends a turn: handles timeouts, sends batches to idle writers, applies outputs and publishes the
-    /// heartbeat.
-    pub(super) fn finish_turn(&mut self) {
-        let time = self.clock.time();
+    /// heartbeat. Returns when the next turn is due, even if nothing happens.
+    pub(super) fn finish_turn(&mut self) -> Millis {
+        let time = self.time;
         if self.node.poll_timeout().is_some_and(|at| at <= time.now) {
             self.node.handle_timeout(time);
         }
@@ -167,6 +186,11 @@ impl HubState {
         self.apply_outputs();
         let drained = self.node.is_draining() && self.node.is_drained();
         self.publish_state(time.now, drained);
+        self.node.poll_timeout().unwrap_or(Millis::NEVER).min(self.next_heartbeat())
+    }
+
+    fn next_heartbeat(&self) -> Millis {
+        Heartbeat::due_after(self.last_heartbeat.at, self.has_news || self.last_heartbeat.is_starting)
     }
 
     fn apply_outputs(&mut self) {
@@ -229,10 +253,10 @@ impl HubState {
         let stats = self.node.gossip_stats();
         self.metrics.gossip.add(self.gossip_stats, stats);
         self.gossip_stats = stats;
-        let last = *self.heartbeat.borrow();
+        let last = self.last_heartbeat;
         let empty = self.node.is_draining() && !self.node.has_sessions();
-        // The rest visits every session, which costs more than a turn.
-        if now.since(last.at) < HEARTBEAT_MS / 2 && (drained, empty) == (last.is_drained, last.is_empty) {
+        // The rest costs more than a turn.
+        if now < self.next_heartbeat() && (drained, empty) == (last.is_drained, last.is_empty) {
             return;
         }
         for (gauge, value) in self.peers.inflight.iter().zip(self.node.requests_in_flight()) {
@@ -247,7 +271,8 @@ impl HubState {
         self.metrics.gossip.set_history(self.node.history_ms(now), self.node.max_lag_ms(now));
         // The last gauge is that of all other sessions.
         self.metrics.gossip.set_peers(self.peers.inflight.len().saturating_sub(1), self.node.ready_peers());
-        self.heartbeat.send_replace(Heartbeat {
+        self.has_news = false;
+        self.last_heartbeat = Heartbeat {
             at: now,
             queue_utilization: self.node.queue_utilization(),
             memory_utilization: self.node.memory_utilization(),
@@ -256,13 +281,14 @@ impl HubState {
             is_starting: self.node.is_starting(now),
             is_drained: drained,
             is_empty: empty,
-        });
+        };
+        self.heartbeat.send_replace(self.last_heartbeat);
     }
 }
 
 /// Frees memory of a table that is mostly empty. The new capacity is twice what is needed, so that this
 /// happens seldom.
-fn shrink<K: Eq + Hash, V>(table: &mut HashMap<K, V>) {
+fn shrink<K: Eq + Hash, V>(table: &mut HashMap<K, V, RandomState>) {
     if table.capacity() > 4 * table.len().max(MIN_TABLE_CAPACITY) {
         table.shrink_to(2 * table.len().max(MIN_TABLE_CAPACITY));
     }
@@ -275,7 +301,7 @@ mod tests {
     /// F1: the memory of ten thousand sessions is freed in a few steps.
     #[test]
     fn f1_the_session_table_shrinks() {
-        let mut table: HashMap<_, _> = (0..10_000).map(|n| (n, ())).collect();
+        let mut table: HashMap<_, _, _> = (0..10_000).map(|n| (n, ())).collect();
         let (mut capacity, mut steps) = (table.capacity(), 0);
         for n in 0..10_000 {
             table.remove(&n);

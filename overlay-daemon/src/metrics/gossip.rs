@@ -67,10 +67,16 @@ impl GossipMetrics {
 
     /// Adds what happened between two readings of the core's counters.
     pub fn add(&self, before: GossipStats, after: GossipStats) {
-        self.sent.inc_by(after.tx.saturating_sub(before.tx));
-        self.received.inc_by(after.rx.saturating_sub(before.rx));
-        self.duplicates.inc_by(after.duplicates.saturating_sub(before.duplicates));
-        self.grafts.inc_by(after.grafts.saturating_sub(before.grafts));
-        self.lost.inc_by(after.lost.saturating_sub(before.lost));
+        for (counter, before, after) in [
+            (&self.sent, before.tx, after.tx),
+            (&self.received, before.rx, after.rx),
+            (&self.duplicates, before.duplicates, after.duplicates),
+            (&self.grafts, before.grafts, after.grafts),
+            (&self.lost, before.lost, after.lost),
+        ] {
+            if after > before {
+                counter.inc_by(after - before);
+            }
+        }
     }
 }

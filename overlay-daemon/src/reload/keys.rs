@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::sleep;
 
+use super::watch::INTERVAL;
 use crate::hub::Input;
 use crate::metrics::Metrics;
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{Keys, Reload};
 
-/// How often the files are read. A removed token key must be rejected within a second.
-const INTERVAL: Duration = Duration::from_millis(500);
+/// How often unused tokens are evicted from the cache. The files are then read too, whatever their metadata says.
+const CALM_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The task that reloads the key files.
 pub struct KeyReloader {
@@ -25,17 +26,16 @@ pub struct KeyReloader {
 }
 
 impl KeyReloader {
-    /// Reads the files twice a second, and whenever `requests` changes. Runs until it is dropped.
-    pub async fn run(self, mut requests: watch::Receiver<u64>) {
+    /// Reads the files after `changes` and `requests`. Runs until it is dropped.
+    pub async fn run(self, mut changes: watch::Receiver<()>, mut requests: watch::Receiver<u64>) {
         let mut generation = self.keys.current().generation();
         self.metrics.reloads.set_certificate_expiry(self.keys.current().not_after_ms());
-        let mut tick = interval(INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // The first tick is immediate, and the files were just loaded.
-        tick.tick().await;
         loop {
+            // Rejected files may become usable as they are, such as a certificate that isn't valid yet.
+            let interval = if self.keys.are_outdated() { INTERVAL } else { CALM_INTERVAL };
             tokio::select! {
-                _ = tick.tick() => {}
+                () = sleep(interval) => {}
+                Ok(()) = changes.changed() => {}
                 Ok(()) = requests.changed() => self.keys.repeat_errors(),
             }
             self.keys.evict_unused_tokens(self.clock.now());
@@ -83,7 +83,7 @@ mod tests {
 
     /// A broken file is counted once for each change, not each time that it is read.
     #[tokio::test(start_paused = true)]
-    async fn replaced_files_are_loaded_at_the_next_tick_or_on_request() {
+    async fn replaced_files_are_loaded_after_a_change_or_on_request() {
         let (ca, issuer) = (TestCa::new(), TokenIssuer::new());
         let files = || KeyVolume::files(&ca, &issuer, LeafOptions::default());
         let mut volume = KeyVolume::new(&files());
@@ -94,10 +94,12 @@ mod tests {
         let metrics = Arc::new(Metrics::new(true, "").unwrap());
         let mut updates = keys.subscribe();
         let (requests, requested) = watch::channel(0);
+        let (changes, changed) = watch::channel(());
         let mut tasks = JoinSet::new();
-        tasks.spawn(KeyReloader { keys, metrics: Arc::clone(&metrics), clock }.run(requested));
+        tasks.spawn(KeyReloader { keys, metrics: Arc::clone(&metrics), clock }.run(changed, requested));
 
         volume.replace(&files());
+        changes.send_replace(());
         updates.changed().await.unwrap();
         assert_eq!(updates.borrow_and_update().generation(), 2);
         assert!(clock.now().since(began) < 2 * INTERVAL.as_millis() as u64, "{:?}", clock.now());

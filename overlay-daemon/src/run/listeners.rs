@@ -55,6 +55,7 @@ impl Listeners {
         let local =
             LocalListener::bind(&unix.socket, &unix.allow_uids, transports.clone(), descriptors.clone(), clock)?;
         let address = config.observability.metrics;
+        let _entered = runtimes.sessions.workers.enter();
         let admin =
             listen::tcp(address).with_context(|| format!("observability.metrics: cannot listen on {address}"))?;
         Ok(Self { tls, onion, quic, local, admin })

@@ -20,7 +20,7 @@ mod daemon;
 
 pub use prepare::{Prepared, RunArgs};
 
-/// Runs a daemon until SIGTERM or SIGINT, and drains it. Call it on the runtime of sessions.
+/// Runs a daemon until SIGTERM or SIGINT, and drains it. Call it on the hub's runtime.
 ///
 /// # Errors
 /// The daemon cannot start.

@@ -6,10 +6,8 @@ use anyhow::Context as _;
 use overlay_core::config::{DaemonConfig, PeersConfig};
 use overlay_core::identity::Incarnation;
 use overlay_core::node::{Node, SessionId};
-use overlay_core::readiness::ReadinessReport;
 use overlay_core::transfer::Engine;
 use overlay_service::signals::Signals;
-use tokio::runtime::Handle;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::{mpsc, watch};
 
@@ -24,8 +22,8 @@ use crate::hub::{BatchSender, Heartbeat, Hub, Input, Peers, QUEUE_CAPACITY, Read
 use crate::logging;
 use crate::metrics::Metrics;
 use crate::objects::{self, Worker};
-use crate::readiness::ReadinessMonitor;
-use crate::reload::{ConfigReloader, ConfigSubscribers, KeyReloader, RunningConfig, forward_keys};
+use crate::readiness::{ReadinessMonitor, Sources};
+use crate::reload::{ConfigReloader, ConfigSubscribers, KeyReloader, RunningConfig, forward_keys, watch_files};
 use crate::runtime::AcceptRuntimes;
 use crate::session::SessionContext;
 use overlay_transport::clock::Clock;
@@ -65,8 +63,7 @@ pub(super) async fn start(prepared: Prepared, runtimes: &AcceptRuntimes) -> anyh
     let node = new_node(&config, &peers, &keys, clock)?;
     let (heartbeat, readiness) = starter.start_hub((node, engine), dialers.peers(), inputs, waiting_writers);
     let (draining, is_draining) = watch::channel(false);
-    let (report, current_report) = watch::channel(ReadinessReport::default());
-    let monitor = ReadinessMonitor {
+    let sources = Sources {
         config: live.readiness,
         heartbeat: heartbeat.clone(),
         draining: is_draining,
@@ -76,12 +73,11 @@ pub(super) async fn start(prepared: Prepared, runtimes: &AcceptRuntimes) -> anyh
         proxy_health: starter.proxy_health.clone(),
         keys: Arc::clone(&keys),
         clock,
-        report,
-        state: readiness,
-        metrics: Arc::clone(&metrics),
     };
-    starter.tasks.helpers.spawn(monitor.run());
-    let admin = Admin { metrics: Arc::clone(&metrics), report: current_report, running: live.running, clock };
+    let monitor = Arc::new(ReadinessMonitor::new(sources, readiness, Arc::clone(&metrics)));
+    starter.tasks.helpers.spawn(Arc::clone(&monitor).run());
+    let check_readiness = Box::new(move || monitor.check());
+    let admin = Admin { metrics: Arc::clone(&metrics), check_readiness, running: live.running, clock };
     starter.start_servers(listeners, admin, runtimes);
     let drain = config.drain.clone();
     starter.start_reloads(hangups, ConfigReloader { files, config, peers, dialers, subscribers, keys, metrics, clock });
@@ -159,20 +155,20 @@ impl Starter {
         let accept_loops = &mut tasks.accept_loops;
         for listener in [Some(listeners.tls), listeners.onion].into_iter().flatten() {
             let (keys, sessions, health) = (Arc::clone(keys), sessions.clone(), accept_health.clone());
-            let accept = accept_tls(listener, keys, sessions, health, shutdown.clone(), Handle::current());
+            let accept = accept_tls(listener, keys, sessions, health, shutdown.clone(), runtimes.sessions.clone());
             accept_loops.spawn_on(accept, &runtimes.handshakes);
         }
         if let Some(listener) = listeners.quic {
             let (keys, sessions) = (Arc::clone(keys), sessions.clone());
-            let accept = accept_quic(listener, keys, sessions, shutdown.clone(), Handle::current());
+            let accept = accept_quic(listener, keys, sessions, shutdown.clone(), runtimes.sessions.clone());
             accept_loops.spawn_on(accept, &runtimes.quic);
         }
         let (sessions, health) = (sessions.clone(), accept_health.clone());
         accept_loops.spawn(accept_local(listeners.local, sessions, health, shutdown.clone()));
-        tasks.servers.spawn(admin::serve(listeners.admin, admin, shutdown.all.clone()));
+        tasks.servers.spawn_on(admin::serve(listeners.admin, admin, shutdown.all.clone()), &runtimes.sessions.workers);
     }
 
-    /// Starts to reload configuration and keys, periodically and on SIGHUP.
+    /// Starts to reload configuration and keys, when their files change and on SIGHUP.
     fn start_reloads(&mut self, mut hangups: Signals, config: ConfigReloader) {
         let (requests, requested) = watch::channel(0);
         let helpers = &mut self.tasks.helpers;
@@ -185,8 +181,10 @@ impl Starter {
         });
         let SessionContext { hub, metrics, clock, .. } = &self.sessions;
         let keys = KeyReloader { keys: Arc::clone(&self.keys), metrics: Arc::clone(metrics), clock: *clock };
-        helpers.spawn(config.run(requested.clone()));
-        helpers.spawn(keys.run(requested));
+        let (changes, changed) = watch::channel(());
+        helpers.spawn(watch_files([config.files.paths(), self.keys.paths()].concat(), changes));
+        helpers.spawn(config.run(changed.clone(), requested.clone()));
+        helpers.spawn(keys.run(changed, requested));
         helpers.spawn(forward_keys(Arc::clone(&self.keys), hub.clone()));
     }
 }

@@ -1,7 +1,12 @@
 //! The reader task of a session: turns bytes into frames, decompresses payloads and verifies tokens, and
 //! sends the frames to the hub.
 
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use overlay_core::frame::{Flags, Frame, HEADER_LEN};
@@ -12,7 +17,7 @@ use overlay_core::status::{Reason, Rejection, Status};
 use overlay_core::time::Millis;
 use overlay_core::{codec, compress};
 use overlay_sync::ReadGate;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::context::SessionContext;
@@ -23,10 +28,8 @@ use crate::metrics::Route;
 /// The free space of the buffer before a read, while the client sends much. A frame of which only the
 /// header has arrived allocates no more than this.
 pub(super) const LARGE_READ_BYTES: usize = 64 * 1024;
-/// The same, while the client sends little.
+/// The size of the first read after a pause. It goes to the stack, so that an idle session has no buffer.
 const SMALL_READ_BYTES: usize = 4 * 1024;
-/// The same, for an idle session. A ping fits, and most other requests.
-pub(super) const IDLE_READ_BYTES: usize = 256;
 /// A frame with the largest gossip record. Larger frames are rejected when memory is short.
 const MAX_RECORD_FRAME_BYTES: usize = HEADER_LEN + MAX_RECORD_BYTES;
 /// The most that is read from a closed session.
@@ -63,7 +66,8 @@ impl Reader {
         // When the frame that has begun must be complete (I-2). Between frames only the idle timeout
         // counts, which the core enforces.
         let mut deadline: Option<Instant> = None;
-        let mut free_space = IDLE_READ_BYTES;
+        // Whether the last read filled all the space that it had.
+        let mut is_busy = false;
         loop {
             // Frames in the buffer wait too. Flow control then stops the client.
             while let Some(until) = self.paused_until() {
@@ -75,8 +79,12 @@ impl Reader {
             match codec::decode(&mut buffer) {
                 Ok(Some(frame)) => {
                     deadline = None;
+                    let is_costly = frame.flags.has(Flags::START) || frame.flags.has(Flags::COMP);
                     if !self.forward(frame).await {
                         return ReadEnd::Task(TaskEnd::Failed(DAEMON_STOPS));
+                    }
+                    if is_costly {
+                        tokio::task::yield_now().await; // the hub may share this thread
                     }
                     continue;
                 }
@@ -89,21 +97,19 @@ impl Reader {
             if buffer.len() > MAX_RECORD_FRAME_BYTES && self.is_memory_short() {
                 return ReadEnd::FramingError(Status::Unavailable);
             }
-            if buffer.is_empty() && buffer.capacity() > free_space {
-                buffer = BytesMut::new(); // frees the memory of a large frame, or of a session that is idle now
+            if is_busy {
+                buffer.reserve(LARGE_READ_BYTES);
+            } else if buffer.is_empty() {
+                buffer = BytesMut::new();
+            } else {
+                buffer.reserve(SMALL_READ_BYTES);
             }
-            buffer.reserve(free_space);
             memory.set(buffer.capacity());
-            let space = buffer.capacity() - buffer.len();
-            let bytes = match self.read_some(read, &mut buffer, deadline).await {
-                Ok(bytes) => bytes,
+            let space = SMALL_READ_BYTES.max(buffer.capacity() - buffer.len());
+            match self.read_some(read, &mut buffer, deadline).await {
+                Ok(bytes) => is_busy = bytes == space,
                 Err(end) => return ReadEnd::Task(end),
-            };
-            free_space = match free_space {
-                _ if bytes < space => IDLE_READ_BYTES,
-                IDLE_READ_BYTES => SMALL_READ_BYTES,
-                _ => LARGE_READ_BYTES,
-            };
+            }
         }
     }
 
@@ -125,6 +131,7 @@ impl Reader {
         deadline: Option<Instant>,
     ) -> Result<usize, TaskEnd> {
         let result = match deadline {
+            None if buffer.capacity() == 0 => read_after_pause(read, buffer).await,
             None => read.read_buf(buffer).await,
             Some(at) => timeout_at(at, read.read_buf(buffer)).await.map_err(|_| {
                 self.context.metrics.rejected(Reason::Timeout).inc();
@@ -163,6 +170,18 @@ impl Reader {
     fn verify_token(&self, frame: &Frame) -> Result<Grant, Rejection> {
         self.context.verifier.verify(&frame.cap, &self.principal, self.context.clock.time())
     }
+}
+
+/// Waits for bytes, and only then allocates as much as they need.
+async fn read_after_pause<R: AsyncRead + Unpin>(read: &mut R, buffer: &mut BytesMut) -> io::Result<usize> {
+    poll_fn(|context| {
+        let mut stack = [MaybeUninit::uninit(); SMALL_READ_BYTES];
+        let mut bytes = ReadBuf::uninit(&mut stack);
+        ready!(Pin::new(&mut *read).poll_read(context, &mut bytes))?;
+        *buffer = BytesMut::from(bytes.filled());
+        Poll::Ready(Ok(buffer.len()))
+    })
+    .await
 }
 
 /// Why the reader stopped reading frames.

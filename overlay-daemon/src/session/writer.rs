@@ -1,5 +1,8 @@
 //! The writer task of a session, and the only one that writes to its socket (I-2).
 
+use std::pin::pin;
+use std::task::Poll;
+
 use bytes::{Buf, Bytes, BytesMut};
 use overlay_core::codec::{self, FrameError};
 use overlay_core::frame::Frame;
@@ -48,11 +51,16 @@ async fn send<W: AsyncWrite + Unpin>(batch: Batch, write: &mut W, context: &Sess
     while !frames.as_slice().is_empty() {
         let payload = encode_write(&mut frames, &mut buffer).map_err(|_| TaskEnd::Failed(INVALID_FRAME))?;
         let mut bytes = Buf::chain(buffer.as_ref(), payload);
-        let written = async {
+        let mut written = pin!(async {
             write.write_all_buf(&mut bytes).await?;
             write.flush().await
+        });
+        // Most writes don't wait, and need no timer.
+        let result = match futures::poll!(&mut written) {
+            Poll::Ready(result) => Ok(result),
+            Poll::Pending => timeout(context.config.get().write_timeout, written).await,
         };
-        match timeout(context.config.get().write_timeout, written).await {
+        match result {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(TaskEnd::WriteFailed),
             Err(_) => {

@@ -13,7 +13,7 @@ impl Default for ByteCounter {
 }
 
 impl ByteCounter {
-    /// The number of bytes. Never too low: while a part changes, both its old and its new size may count.
+    /// The number of bytes.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
@@ -39,9 +39,11 @@ impl CountedBytes {
     /// Changes the size of the part.
     pub fn set(&mut self, bytes: usize) {
         let bytes = bytes as u64;
-        // Adding first keeps the sum from being too low or wrapping.
-        self.counter.0.fetch_add(bytes, Ordering::Relaxed);
-        self.counter.0.fetch_sub(std::mem::replace(&mut self.bytes, bytes), Ordering::Relaxed);
+        // Wraps around for a part that shrinks, as the addition does.
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        if change != 0 {
+            self.counter.0.fetch_add(change, Ordering::Relaxed);
+        }
     }
 }
 

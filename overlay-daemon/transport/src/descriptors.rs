@@ -71,12 +71,14 @@ fn process_utilization() -> u8 {
 }
 
 /// Counts the open descriptors of this process. Since Linux 6.2 the size of the folder is their number.
-/// Before that they must be listed, which takes 5 ms for 10,000 and blocks the thread.
+/// Before that they must be listed, which takes 5 ms for 10,000 and blocks the hub. So the list ends early: that many
+/// are connections, which [`DescriptorLimit`] counts itself.
 fn count_open() -> io::Result<u64> {
     const OPEN: &str = "/proc/self/fd";
+    const MAX_LISTED: usize = 1_024;
     // Opened rather than only queried, so that it fails when no descriptor is left.
     match File::open(OPEN)?.metadata()?.len() {
-        0 => Ok(std::fs::read_dir(OPEN)?.count() as u64),
+        0 => Ok(std::fs::read_dir(OPEN)?.take(MAX_LISTED).count() as u64),
         open => Ok(open),
     }
 }

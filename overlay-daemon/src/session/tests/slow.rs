@@ -12,7 +12,7 @@ use overlay_core::status::Status;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadBuf, duplex};
 use tokio::sync::mpsc;
 
-use super::super::reader::{IDLE_READ_BYTES, LARGE_READ_BYTES};
+use super::super::reader::LARGE_READ_BYTES;
 use super::super::*;
 use crate::hub::BatchSender;
 use crate::metrics::Metrics;
@@ -158,7 +158,7 @@ async fn m1_large_frames_are_rejected_when_read_buffers_are_full() {
     assert!(matches!(harness.inputs.recv().await, Some(Input::FramingError(_, Status::Unavailable))));
 }
 
-/// A frame is counted until the hub has handled it. An idle session has a small buffer.
+/// A frame is counted until the hub has handled it. An idle session has no buffer.
 #[tokio::test(start_paused = true)]
 async fn m1_the_memory_of_readers_is_counted() {
     let mut harness = Harness::new(CONFIG);
@@ -173,7 +173,7 @@ async fn m1_the_memory_of_readers_is_counted() {
     other.write_all(&codec::encoded(&frame(10)).unwrap()).await.unwrap();
     drop(harness.inputs.recv().await);
     tokio::task::yield_now().await;
-    assert_eq!(harness.context.read_bytes.total(), IDLE_READ_BYTES as u64, "idle");
+    assert_eq!(harness.context.read_bytes.total(), 0, "idle");
     drop(other);
     harness.closed(id).await;
     assert_eq!(harness.context.read_bytes.total(), 0);

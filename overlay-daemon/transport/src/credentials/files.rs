@@ -135,6 +135,13 @@ impl<'a> KeyFiles<'a> {
             key_exchange: tls.key_exchange,
         }
     }
+
+    /// The files that [`Contents::read`] reads.
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        let Self { certificate, key, ca, token_keys, peer_token, key_exchange: _ } = self;
+        let required = [certificate, key, ca, token_keys, peer_token].map(|file| file.path.to_owned());
+        required.into_iter().chain(PEER_TOKEN_SUFFIXES.map(|suffix| peer_token.path_with(suffix))).collect()
+    }
 }
 
 /// The content of [`KeyFiles`] at one point in time.

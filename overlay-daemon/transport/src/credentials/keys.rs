@@ -2,6 +2,7 @@
 //! old one stays in use.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -116,6 +117,12 @@ impl Keys {
     #[must_use]
     pub fn verifier(&self) -> TokenVerifier {
         self.verifier.clone()
+    }
+
+    /// Every file that a reload may read.
+    #[must_use]
+    pub fn paths(&self) -> Vec<PathBuf> {
+        KeyFiles::new(&self.tls, &self.token).paths()
     }
 
     /// Reads the files again, and replaces the current set if they changed. Blocks on files.

@@ -1,0 +1,40 @@
+//! What the hub publishes of its state, and when.
+
+use overlay_core::time::Millis;
+
+/// Milliseconds between two heartbeats while something happens.
+const INTERVAL_MS: u64 = 200;
+
+/// The hub's state.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Heartbeat {
+    /// When it was published.
+    pub at: Millis,
+    /// The utilization of queues, in percent: see [`overlay_core::node::Node::queue_utilization`].
+    pub queue_utilization: u8,
+    /// The utilization of the memory budget, in percent.
+    pub memory_utilization: u8,
+    /// Daemons with which messages can be exchanged.
+    pub ready_peers: u32,
+    /// Whether any peer is configured.
+    pub has_configured_peers: bool,
+    /// [`overlay_core::node::Node::is_starting`].
+    pub is_starting: bool,
+    /// The drain has begun, and no queue holds a message.
+    pub is_drained: bool,
+    /// The drain has begun, and no session is left.
+    pub is_empty: bool,
+}
+
+impl Heartbeat {
+    /// When the one after a heartbeat `at` is due. An idle hub waits for the node's tick, which wakes it anyway.
+    pub(super) fn due_after(at: Millis, has_news: bool) -> Millis {
+        if has_news { at.after(INTERVAL_MS).min(at.next_tick()) } else { at.next_tick() }
+    }
+
+    /// For how long the hub has been silent although the next heartbeat is due.
+    #[must_use]
+    pub fn silence_ms(&self, now: Millis) -> u64 {
+        now.since(Self::due_after(self.at, false))
+    }
+}

@@ -1,0 +1,121 @@
+//! Notices that files have changed, without reading them.
+//!
+//! It polls their metadata. inotify(7) would miss a replaced symbolic link anywhere above them and changes on a network
+//! file system, and all pods of a user on one machine share 128 instances by default.
+
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::time::Duration;
+
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use rustix::io::Errno;
+use tokio::sync::watch;
+
+/// How often the files are looked at. A removed token key must be rejected within a second.
+pub(super) const INTERVAL: Duration = Duration::from_millis(500);
+/// For so many looks a change is reported. A second change within the resolution of the file system's clock, which may be
+/// a second, leaves the metadata as it is.
+const REPORTS: u8 = 4;
+
+/// Notifies `changes` when one of the files may have another content. Runs until it is dropped.
+pub async fn watch_files(paths: Vec<PathBuf>, changes: watch::Sender<()>) {
+    // The thread sleeps by itself, so that a look wakes no runtime. It ends when this future drops the sender.
+    let (_running, stopped) = sync_channel::<()>(0);
+    let mut files = Files::new(paths);
+    let _panicked = tokio::task::spawn_blocking(move || {
+        while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            if files.may_have_changed() {
+                changes.send_replace(());
+            }
+        }
+    })
+    .await;
+}
+
+/// What tells one state of a file from another.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Version {
+    Unknown,
+    Missing,
+    /// `changed` is the inode's time, which `cp -p` and `touch` can't set back.
+    Present {
+        device: (u32, u32),
+        inode: u64,
+        size: u64,
+        changed: (i64, u32),
+    },
+}
+
+impl Version {
+    fn of(path: &Path) -> Self {
+        // FORCE_SYNC: a network file system asks its server.
+        match statx(CWD, path, AtFlags::STATX_FORCE_SYNC, StatxFlags::INO | StatxFlags::SIZE | StatxFlags::CTIME) {
+            Ok(file) => Self::Present {
+                device: (file.stx_dev_major, file.stx_dev_minor),
+                inode: file.stx_ino,
+                size: file.stx_size,
+                changed: (file.stx_ctime.tv_sec, file.stx_ctime.tv_nsec),
+            },
+            Err(Errno::NOENT) => Self::Missing,
+            Err(_) => Self::Unknown,
+        }
+    }
+}
+
+/// Files as they were at the last look.
+struct Files {
+    versions: Vec<(PathBuf, Version)>,
+    reports_left: u8,
+}
+
+impl Files {
+    fn new(paths: Vec<PathBuf>) -> Self {
+        Self { versions: paths.into_iter().map(|path| (path, Version::Unknown)).collect(), reports_left: 0 }
+    }
+
+    fn may_have_changed(&mut self) -> bool {
+        self.reports_left = self.reports_left.saturating_sub(1);
+        for (path, version) in &mut self.versions {
+            let before = std::mem::replace(version, Version::of(path));
+            if before != *version || before == Version::Unknown {
+                self.reports_left = REPORTS;
+            }
+        }
+        self.reports_left > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn every_kind_of_change_is_reported_for_a_while() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        for version in ["1", "2"] {
+            fs::create_dir(path(version)).unwrap();
+            fs::write(path(version).join("key"), version).unwrap();
+        }
+        symlink("1", path("..data")).unwrap();
+        symlink("..data/key", path("key")).unwrap();
+        let mut files = Files::new(vec![path("key"), path("optional")]);
+        let mut reports = || (0..10).filter(|_| files.may_have_changed()).count();
+        assert_eq!(reports(), 4, "they may have changed since the daemon read them");
+        assert_eq!(reports(), 0);
+        symlink("2", path("..new")).unwrap();
+        fs::rename(path("..new"), path("..data")).unwrap();
+        assert_eq!(reports(), 4, "as a kubelet replaces them");
+        fs::write(path("key"), "longer").unwrap();
+        assert_eq!(reports(), 4, "written in place");
+        fs::write(path("optional"), "").unwrap();
+        assert_eq!(reports(), 4, "created");
+        fs::remove_file(path("optional")).unwrap();
+        assert_eq!(reports(), 4, "removed");
+        symlink("optional", path("optional")).unwrap();
+        assert_eq!(reports(), 10, "without metadata, only reading tells");
+    }
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use serde::Deserialize;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::lifecycle::{FailedCondition, ProbeResult};
@@ -16,6 +16,9 @@ use crate::admin_client::get;
 const STARTING_INTERVAL: Duration = Duration::from_millis(200);
 /// Time between two probes while it is ready.
 const READY_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while all programs are ready, and no table shows their sessions. A probe costs a daemon more than an idle
+/// second.
+const CALM_INTERVAL: Duration = Duration::from_secs(5);
 /// Time for both responses together.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Size of one response in bytes.
@@ -35,19 +38,33 @@ pub(super) enum Probe {
 }
 
 /// Probes the program again and again, and sends the results with its index. Ends when nobody receives them.
-pub(super) async fn watch(member: usize, target: Probe, results: mpsc::Sender<(usize, ProbeResult)>) {
+/// While `calm` is true, it asks seldom and only for readiness.
+pub(super) async fn watch(
+    member: usize,
+    target: Probe,
+    mut calm: watch::Receiver<bool>,
+    results: mpsc::Sender<(usize, ProbeResult)>,
+) {
     loop {
-        let result = timeout(TIMEOUT, probe(target)).await.ok().flatten().unwrap_or(ProbeResult::Unreachable);
-        let interval = if matches!(result, ProbeResult::Ready { .. }) { READY_INTERVAL } else { STARTING_INTERVAL };
+        let is_calm = *calm.borrow_and_update();
+        let result = timeout(TIMEOUT, probe(target, !is_calm)).await.ok().flatten().unwrap_or(ProbeResult::Unreachable);
+        let interval = match result {
+            ProbeResult::Ready { .. } if is_calm => CALM_INTERVAL,
+            ProbeResult::Ready { .. } => READY_INTERVAL,
+            ProbeResult::NotReady { .. } | ProbeResult::Unreachable => STARTING_INTERVAL,
+        };
         if results.send((member, result)).await.is_err() {
             return;
         }
-        sleep(interval).await;
+        tokio::select! {
+            () = sleep(interval) => {}
+            Ok(()) = calm.changed(), if is_calm => {}
+        }
     }
 }
 
 /// `None` if there is no HTTP response.
-async fn probe(target: Probe) -> Option<ProbeResult> {
+async fn probe(target: Probe, counts_sessions: bool) -> Option<ProbeResult> {
     let admin = match target {
         Probe::Daemon(admin) => admin,
         Probe::Sidecar(listen) => {
@@ -55,7 +72,8 @@ async fn probe(target: Probe) -> Option<ProbeResult> {
         }
     };
     let (status, readyz) = get(admin, "/readyz", MAX_RESPONSE).await?;
-    let metrics = get(admin, "/metrics", MAX_RESPONSE).await.filter(|(status, _)| *status == StatusCode::OK);
+    let metrics = if counts_sessions { get(admin, "/metrics", MAX_RESPONSE).await } else { None };
+    let metrics = metrics.filter(|(status, _)| *status == StatusCode::OK);
     let sessions = metrics.and_then(|(_, text)| sessions(&text));
     Some(match status {
         StatusCode::OK => ProbeResult::Ready { sessions },
@@ -160,15 +178,16 @@ mod tests {
         let no = "HTTP/1.1 503 Service Unavailable\r\n\r\n{\"conditions\":[{\"name\":\"peers\",\"ok\":false,\"reason\":\"0 of 2\"}]}";
         let sessions = Some(2);
         let mut servers = JoinSet::new();
-        assert_eq!(probe(Probe::Daemon(serve(&mut servers, ok))).await, Some(ProbeResult::Ready { sessions }));
+        assert_eq!(probe(Probe::Daemon(serve(&mut servers, ok)), true).await, Some(ProbeResult::Ready { sessions }));
         assert_eq!(
-            probe(Probe::Daemon(serve(&mut servers, no))).await,
+            probe(Probe::Daemon(serve(&mut servers, no)), true).await,
             Some(ProbeResult::NotReady { failed: no_peers(), sessions })
         );
-        assert_eq!(probe(Probe::Daemon(serve(&mut servers, "SSH-2.0-x\r\n\r\n"))).await, None, "not HTTP");
+        assert_eq!(probe(Probe::Daemon(serve(&mut servers, "SSH-2.0-x\r\n\r\n")), true).await, None, "not HTTP");
         let refusal = "HTTP/1.1 401 Unauthorized\r\n\r\n";
         let answered = Some(ProbeResult::Ready { sessions: None });
-        assert_eq!(probe(Probe::Sidecar(serve(&mut servers, refusal))).await, answered);
-        assert_eq!(probe(Probe::Daemon("127.0.0.1:1".parse().unwrap())).await, None, "nobody listens");
+        assert_eq!(probe(Probe::Daemon(serve(&mut servers, ok)), false).await, answered, "without /metrics");
+        assert_eq!(probe(Probe::Sidecar(serve(&mut servers, refusal)), true).await, answered);
+        assert_eq!(probe(Probe::Daemon("127.0.0.1:1".parse().unwrap()), true).await, None, "nobody listens");
     }
 }

@@ -114,12 +114,15 @@ impl<O: Write, E: Write> Supervisor<O, E> {
     ) -> (Outcome, Output<O, E>) {
         let mut probes = JoinSet::new();
         let (results, mut received_results) = mpsc::channel(MAX_QUEUED_RESULTS);
+        let calm = watch::Sender::new(false);
         for (index, member) in self.members.iter().enumerate() {
-            probes.spawn(probe::watch(index, member.program.probe(), results.clone()));
+            probes.spawn(probe::watch(index, member.program.probe(), calm.subscribe(), results.clone()));
         }
         loop {
             self.start_due();
             self.draw_table();
+            let is_calm = self.output.format() != OutputFormat::Table && self.are_all_ready();
+            calm.send_if_modified(|was_calm| std::mem::replace(was_calm, is_calm) != is_calm);
             if self.output.is_closed() && !self.stopping {
                 match self.stop_condition {
                     StopCondition::Ready(_) if !self.was_ready => self.fail("standard output was closed too early"),
@@ -149,6 +152,10 @@ impl<O: Write, E: Write> Supervisor<O, E> {
         }
         self.draw_table();
         (self.outcome, self.output)
+    }
+
+    fn are_all_ready(&self) -> bool {
+        self.members.iter().all(|member| member.lifecycle.is_ready())
     }
 
     fn now(&self) -> Duration {
@@ -226,7 +233,7 @@ impl<O: Write, E: Write> Supervisor<O, E> {
             };
             self.output.report(&text, None);
         }
-        if !self.was_ready && self.members.iter().all(|member| member.lifecycle.is_ready()) {
+        if !self.was_ready && self.are_all_ready() {
             self.was_ready = true;
             self.report_ready();
             if matches!(self.stop_condition, StopCondition::Ready(_)) {

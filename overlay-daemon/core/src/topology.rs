@@ -10,6 +10,12 @@ use std::collections::BTreeSet;
 
 use crate::backoff::Jitter;
 
+/// The most daemons of a mesh that the operator runs. [`plan`] itself has no limit.
+pub const MAX_MEMBERS: u32 = 1_000;
+/// The first members rank all connections, as released versions do: an upgrade must not rewire a mesh. That takes
+/// quadratic time, so later members draw theirs.
+const RANKED_MEMBERS: u32 = 100;
+
 /// The neighbours of each member, by ordinal.
 ///
 /// Up to `fanout + 1` members, everyone is everyone's neighbour. Each further member takes
@@ -23,18 +29,18 @@ use crate::backoff::Jitter;
 /// ```
 #[must_use]
 pub fn plan(members: u32, fanout: u32) -> Vec<BTreeSet<u32>> {
-    let fanout = (fanout - fanout % 2).max(2);
+    let fanout = degree(members, fanout);
     let mut neighbours: Vec<BTreeSet<u32>> =
         (0..members.min(fanout + 1)).map(|own| (0..members.min(fanout + 1)).filter(|n| *n != own).collect()).collect();
     for new in fanout + 1..members {
-        let mut edges: Vec<(u64, u32, u32)> = (0..new)
-            .zip(&neighbours)
-            .flat_map(|(a, of_a)| of_a.range(a + 1..).map(move |b| (order(new, a, *b), a, *b)))
-            .collect();
-        edges.sort_unstable();
+        let edges = if new < RANKED_MEMBERS { ranked_edges(new, &neighbours) } else { Vec::new() };
+        let (mut edges, mut random) = (edges.into_iter(), Jitter::new(new.into()));
         let mut own = BTreeSet::new();
-        for (_, a, b) in edges {
-            if own.len() < fanout as usize && !own.contains(&a) && !own.contains(&b) {
+        // A member outside `own` has more neighbours than `own` has members, so there is always another edge to take.
+        while own.len() < fanout as usize
+            && let Some((a, b)) = edges.next().or_else(|| random_edge(&neighbours, &mut random))
+        {
+            if !own.contains(&a) && !own.contains(&b) {
                 own.extend([a, b]);
                 for (end, other) in [(a, b), (b, a)] {
                     if let Some(of_end) = neighbours.get_mut(end as usize) {
@@ -47,6 +53,28 @@ pub fn plan(members: u32, fanout: u32) -> Vec<BTreeSet<u32>> {
         neighbours.push(own);
     }
     neighbours
+}
+
+/// How many neighbours each member has in the [`plan`].
+#[must_use]
+pub fn degree(members: u32, fanout: u32) -> u32 {
+    (fanout - fanout % 2).max(2).min(members.saturating_sub(1))
+}
+
+/// All connections, in the order in which `new` tries them.
+fn ranked_edges(new: u32, neighbours: &[BTreeSet<u32>]) -> Vec<(u32, u32)> {
+    let mut edges: Vec<_> =
+        (0..).zip(neighbours).flat_map(|(a, of_a)| of_a.range(a + 1..).map(move |b| (a, *b))).collect();
+    edges.sort_by_cached_key(|(a, b)| order(new, *a, *b));
+    edges
+}
+
+/// One of the connections. All are equally likely, since all members have as many.
+fn random_edge(neighbours: &[BTreeSet<u32>], random: &mut Jitter) -> Option<(u32, u32)> {
+    let a = u32::try_from(random.below(neighbours.len() as u64)).ok()?;
+    let of_a = neighbours.get(a as usize)?;
+    let b = of_a.iter().nth(usize::try_from(random.below(of_a.len() as u64)).ok()?)?;
+    Some((a, *b))
 }
 
 /// Where the connection between `a` and `b` stands among those that `new` may take apart: an order
@@ -137,7 +165,7 @@ mod tests {
     #[test]
     fn everyone_has_as_many_neighbours_and_is_theirs() {
         for fanout in [2, 4, 6, 8] {
-            for members in 0..=MOST {
+            for members in (0..=MOST + 1).chain([MAX_MEMBERS]) {
                 let neighbours = plan(members, fanout);
                 assert_eq!(neighbours.len(), members as usize);
                 for (own, of_own) in (0..).zip(&neighbours) {
@@ -158,22 +186,31 @@ mod tests {
                 .filter(|(a, b)| a < b)
                 .collect()
         };
-        for members in 8..MOST {
+        for members in (8..=MOST).chain([MAX_MEMBERS - 1]) {
             assert_eq!(edges(members).symmetric_difference(&edges(members + 1)).count(), 9);
         }
     }
 
     #[test]
+    fn meshes_that_released_versions_run_keep_their_plan() {
+        let plans = [(8, 6), (32, 6), (100, 2), (100, 6), (100, 64)].map(|(members, fanout)| plan(members, fanout));
+        let ordinals = plans.into_iter().flatten().flatten();
+        let checksum = ordinals.fold(0_u64, |sum, ordinal| sum.wrapping_mul(1_000_003).wrapping_add(ordinal.into()));
+        assert_eq!(checksum, 7_198_513_938_780_082_692);
+    }
+
+    #[test]
     fn no_few_failures_cut_the_mesh() {
-        for (members, fanout) in (8..=40).step_by(8).map(|members| (members, 6)).chain([(30, 4), (MOST, 6)]) {
+        for (members, fanout) in (8..=40).step_by(8).map(|members| (members, 6)).chain([(30, 4), (MOST, 6), (150, 6)]) {
             assert!(survives(&plan(members, fanout), fanout as usize), "{members} members, fanout {fanout}");
         }
     }
 
     #[test]
     fn any_two_members_are_few_hops_apart() {
-        for (members, most) in [(7, 1), (16, 3), (32, 3), (MOST, 4), (500, 6)] {
-            let hops = diameter(&plan(members, 6)).unwrap();
+        let largest = [(MAX_MEMBERS, 6, 6), (MAX_MEMBERS, 4, 9)];
+        for (members, fanout, most) in [(7, 6, 1), (16, 6, 3), (32, 6, 3), (MOST, 6, 4)].into_iter().chain(largest) {
+            let hops = diameter(&plan(members, fanout)).unwrap();
             assert!(hops <= most, "{members} members: {hops} hops");
         }
     }

@@ -13,6 +13,7 @@ use crate::time::Millis;
 /// Trees that are remembered; the least recently used one is evicted and starts anew. A mesh has
 /// one for each daemon that publishes.
 const MAX_TREES: usize = 1_024;
+const _: () = assert!(MAX_TREES >= crate::topology::MAX_MEMBERS as usize);
 /// Duplicates in a row after which a link is pruned. One alone may be chance.
 const DUPLICATES: u8 = 2;
 

@@ -8,7 +8,7 @@ use super::{Engine, Key};
 use crate::object::{Description, ObjectRecord, Offer};
 use crate::time::Millis;
 
-/// How far a question goes: half way round a ring of 100 daemons, and a little more.
+/// How far a question goes: half way round a ring of 100 daemons, and a little more. Larger meshes are no rings.
 pub(super) const MAX_HOPS: u8 = 64;
 /// How long a question stays open, and an answer holds.
 const VALID_MS: u16 = 3_000;

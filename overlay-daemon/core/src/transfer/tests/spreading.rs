@@ -21,6 +21,16 @@ fn objects_of_any_size_cross_a_ring_and_leave_no_way_behind() {
 }
 
 #[test]
+fn an_object_is_found_across_the_largest_mesh() {
+    let mut mesh = Mesh::new((crate::topology::MAX_MEMBERS, 4), 1, LIMITS);
+    let name = mesh.put(0, 100_000);
+    let distances = (990..1_000).map(|member| (mesh.request(member, Purpose::Has(name)).unwrap().distance, member));
+    let (distance, farthest) = distances.max().unwrap();
+    assert!(distance >= 5, "{distance}");
+    assert!(mesh.get([farthest], name) < 500);
+}
+
+#[test]
 fn what_nobody_has_in_a_tenant_is_not_found_however_many_ask() {
     let mut mesh = Mesh::new((16, 6), 1, LIMITS);
     let name = mesh.put(0, 100);

@@ -9,6 +9,7 @@ mod history;
 mod hostile;
 mod hostile_members;
 mod restarts;
+mod scale;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -115,6 +116,10 @@ struct Mesh {
     /// What hostile members invented in the name of publishers.
     invented: Vec<(Envelope, Bytes)>,
     copies: u64,
+    /// Bytes of all frames that members have read.
+    bytes: u64,
+    /// For the messages that a test lists here, by publisher and number: the hops of each member's first copy.
+    hops: BTreeMap<(PublisherId, u64), Vec<Option<u16>>>,
     /// When each message was first published.
     published_at: BTreeMap<MessageId, Millis>,
     /// How long the slowest of these took to an honest member's subscriber.
@@ -198,6 +203,8 @@ impl Mesh {
             lies: false,
             invented: Vec::new(),
             copies: 0,
+            bytes: 0,
+            hops: BTreeMap::new(),
             published_at: BTreeMap::new(),
             slowest_ms: 0,
             longest_silence_ms: 0,
@@ -384,17 +391,18 @@ impl Mesh {
     fn read(&mut self) {
         let now = self.now;
         let mut reads = vec![0_usize; self.members.len()];
+        let arrived = |wire: &Wire| wire.sent.first_key_value().is_some_and(|((at, _), _)| *at <= now);
+        let is_readable = |wire: &Wire| !wire.sent.is_empty() && arrived(wire) && !self.paused.contains(&wire.to);
+        // What is sent meanwhile takes at least a millisecond, so no other wire becomes readable.
+        let mut ends: Vec<(usize, usize)> =
+            self.wires.iter().filter(|(_, wire)| is_readable(wire)).map(|(ends, _)| *ends).collect();
         loop {
-            let can_read = |wire: &Wire| !self.paused.contains(&wire.to) && reads[wire.to] < self.speed;
-            let arrived = |wire: &Wire| wire.sent.first_key_value().is_some_and(|((at, _), _)| *at <= now);
-            let mut ends: Vec<(usize, usize)> =
-                self.wires.iter().filter(|(_, wire)| can_read(wire) && arrived(wire)).map(|(ends, _)| *ends).collect();
+            ends.retain(|ends| reads[ends.1] < self.speed && arrived(&self.wires[ends]));
             if ends.is_empty() {
                 return;
             }
-            let first = now.0 as usize % ends.len();
-            ends.rotate_left(first);
-            for (from, to) in ends {
+            let (later, sooner) = ends.split_at(now.0 as usize % ends.len());
+            for &(from, to) in sooner.iter().chain(later) {
                 if reads[to] < self.speed
                     && let Some(payload) = self.wires.get_mut(&(from, to)).and_then(|wire| wire.pop(now))
                 {
@@ -412,6 +420,12 @@ impl Mesh {
             return;
         }
         self.copies += u64::from(matches!(record, Record::Message { .. } | Record::Begin { .. }));
+        self.bytes += (crate::frame::HEADER_LEN + payload.len()) as u64;
+        if let Record::Message { envelope, .. } = &record
+            && let Some(hops) = self.hops.get_mut(&(envelope.publisher, envelope.number))
+        {
+            hops[to] = hops[to].or(hops[from].map(|hops| hops + 1));
+        }
         self.with(to, |engine, out, links| {
             let _ = engine.handle_record(links[&from], TENANT, (record, payload), now, out);
         });

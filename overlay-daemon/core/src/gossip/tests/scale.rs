@@ -1,0 +1,211 @@
+//! Large meshes, a tenth of whose daemons fail at once. `tests/bench scale` prints their figures.
+
+use super::*;
+
+const MESSAGE_BYTES: usize = 1_024;
+const PUBLISHERS: usize = 3;
+/// Messages of each publisher in a phase, and the time between them.
+const ROUNDS: usize = 4;
+const ROUND_MS: u64 = 100;
+/// Virtual time after which a message counts as lost.
+const DEADLINE_MS: u64 = 30_000;
+
+/// What the messages of one phase took.
+#[derive(Debug)]
+struct Figures {
+    phase: &'static str,
+    /// The daemons that run and are not cut off.
+    daemons: usize,
+    /// The longest time and the longest path of any message to any daemon.
+    slowest_ms: u64,
+    hops: u16,
+    /// What a daemon received for each message, on average.
+    copies: f64,
+    bytes: u64,
+    /// The most that an engine counts against its memory budget, and the messages in its log.
+    memory: (u64, usize),
+}
+
+/// A mesh with a few steady publishers.
+struct Scenario {
+    mesh: Mesh,
+    publishers: Vec<Publisher>,
+    /// For each daemon, the messages that were published before it started.
+    published_before: Vec<usize>,
+    figures: Vec<Figures>,
+}
+
+impl Scenario {
+    fn new(members: u32, seed: u64) -> Self {
+        let mut mesh = Mesh::new(members, seed);
+        mesh.run(500);
+        let (publishers, published_before) = (publishers(PUBLISHERS, members as usize), vec![0; members as usize]);
+        Self { mesh, publishers, published_before, figures: Vec::new() }
+    }
+
+    fn member(&self, index: usize) -> &Member {
+        self.mesh.members[index].as_ref().unwrap()
+    }
+
+    /// The daemons that have a path of running daemons to the first publisher.
+    fn reachable(&self) -> BTreeSet<usize> {
+        let (mut found, mut next) = (BTreeSet::new(), vec![self.publishers[0].at]);
+        while let Some(index) = next.pop() {
+            if !self.mesh.paused.contains(&index) && found.insert(index) {
+                next.extend(self.member(index).links.keys());
+            }
+        }
+        found
+    }
+
+    fn is_near_publisher(&self, index: usize) -> bool {
+        self.publishers.iter().any(|p| p.at == index || self.member(p.at).links.contains_key(&index))
+    }
+
+    /// A tenth of the daemons, without publishers: all neighbours of one daemon, and others at random.
+    fn choose_failures(&mut self) -> BTreeSet<usize> {
+        let members = self.mesh.members.len();
+        let cut_off = (0..members).rfind(|index| !self.is_near_publisher(*index)).unwrap();
+        let mut failures: BTreeSet<usize> = self.member(cut_off).links.keys().copied().collect();
+        while failures.len() < members / 10 {
+            let index = self.mesh.random.below(members as u64) as usize;
+            if index != cut_off && self.publishers.iter().all(|publisher| publisher.at != index) {
+                failures.insert(index);
+            }
+        }
+        failures
+    }
+
+    /// Publishes the messages of a phase. `fault` strikes while the first ones are under way.
+    fn publish(&mut self, fault: impl FnOnce(&mut Mesh)) {
+        let mut fault = Some(fault);
+        for _ in 0..ROUNDS {
+            self.publishers.iter_mut().for_each(|publisher| self.mesh.publish_traced(publisher));
+            self.mesh.run(8);
+            if let Some(fault) = fault.take() {
+                fault(&mut self.mesh);
+            }
+            self.mesh.run(ROUND_MS - 8);
+            self.publishers.iter_mut().for_each(|publisher| self.mesh.confirm(publisher));
+        }
+    }
+
+    /// Runs until every reachable daemon has every message since its start, and has announced them.
+    fn await_delivery(&mut self) {
+        let deadline = self.mesh.now.after(DEADLINE_MS);
+        for index in self.reachable() {
+            let due = self.mesh.published.len() - self.published_before[index];
+            while self.member(index).received.len() < due && self.mesh.now < deadline {
+                self.mesh.run(10);
+            }
+            let member = self.member(index);
+            assert_eq!((member.received.len(), member.missed), (due, 0), "member {index}: messages and gaps");
+        }
+        self.mesh.run(ANNOUNCE_MS + 10);
+    }
+
+    /// Notes the figures of what `run` publishes.
+    fn measure(&mut self, phase: &'static str, run: impl FnOnce(&mut Self)) {
+        (self.mesh.copies, self.mesh.bytes, self.mesh.slowest_ms, self.mesh.hops) = Default::default();
+        run(self);
+        self.await_delivery();
+        let (mesh, daemons) = (&self.mesh, self.reachable());
+        let deliveries = mesh.hops.len() * (daemons.len() - 1);
+        let engines = daemons.iter().map(|index| &self.member(*index).engine);
+        self.figures.push(Figures {
+            phase,
+            daemons: daemons.len(),
+            slowest_ms: mesh.slowest_ms,
+            hops: *mesh.hops.values().flatten().flatten().max().unwrap(),
+            copies: mesh.copies as f64 / deliveries as f64,
+            bytes: mesh.bytes / deliveries as u64,
+            memory: engines.map(|engine| (engine.memory(), engine.logged_size().0)).max().unwrap(),
+        });
+    }
+
+    /// Messages without a fault.
+    fn steady(&mut self) {
+        self.publish(|_| ());
+    }
+
+    /// A tenth of the daemons fail, and are replaced later. The daemons that they cut off then catch up.
+    fn fail(&mut self, phase: &'static str, fault: fn(&mut Mesh, usize)) {
+        let (failures, members) = (self.choose_failures(), self.mesh.members.len());
+        self.measure(phase, |scenario| scenario.publish(|mesh| failures.iter().for_each(|index| fault(mesh, *index))));
+        self.measure("after that", Self::steady);
+        assert!(self.reachable().len() + failures.len() < members, "no daemon is cut off");
+        failures.iter().for_each(|index| self.mesh.kill(*index));
+        self.mesh.paused.clear();
+        for index in failures {
+            self.mesh.start(index);
+            self.published_before[index] = self.mesh.published.len();
+        }
+        assert_eq!(self.reachable().len(), members);
+        self.steady();
+        self.await_delivery();
+    }
+
+    /// Each daemon publishes its first message, one in each millisecond.
+    fn publish_everywhere(&mut self) {
+        let members = self.mesh.members.len();
+        for (at, publisher) in publishers(PUBLISHERS + members, members).into_iter().skip(PUBLISHERS).enumerate() {
+            self.mesh.publish_traced(&mut Publisher { at, ..publisher });
+            self.mesh.run(1);
+        }
+    }
+}
+
+impl Mesh {
+    /// Publishes a message whose hops are counted.
+    fn publish_traced(&mut self, publisher: &mut Publisher) {
+        let hops = self.hops.entry((publisher.id, publisher.last.1 + 1));
+        hops.or_insert_with(|| vec![None; self.members.len()])[publisher.at] = Some(0);
+        self.publish(publisher, MESSAGE_BYTES);
+    }
+}
+
+/// Runs all phases, and checks that every daemon gets every message once and in order.
+fn simulate(members: u32, seed: u64) -> Vec<Figures> {
+    let mut scenario = Scenario::new(members, seed);
+    scenario.measure("first messages", Scenario::steady);
+    scenario.measure("settled", Scenario::steady);
+    scenario.fail("10 % crash", Mesh::kill);
+    scenario.fail("10 % hang", |mesh, index| mesh.paused.extend([index]));
+    scenario.measure("all replaced", Scenario::steady);
+    // The logs of all daemons together grow with the square of their number.
+    if members <= topology::MAX_MEMBERS {
+        scenario.measure("each daemon's first message", Scenario::publish_everywhere);
+        scenario.measure("after that", Scenario::steady);
+    }
+    scenario.mesh.check(seed);
+    scenario.figures
+}
+
+#[test]
+fn a_mesh_that_loses_a_tenth_delivers_everything_and_settles() {
+    for_each_seed("a_mesh_that_loses_a_tenth_delivers_everything_and_settles", 0..1, |seed| {
+        let last = simulate(120, seed).pop().unwrap();
+        assert!(last.copies < 1.1 && last.slowest_ms < 50, "{last:?}");
+    });
+}
+
+#[test]
+#[ignore = "takes two minutes and over a gigabyte of memory: run tests/bench scale"]
+fn large_meshes() {
+    println!(
+        "\nVirtual time. Each daemon has {FANOUT} peers. A link takes 1 to 5 ms, and a daemon no time. In each phase \
+         {PUBLISHERS} daemons publish {ROUNDS} messages of {MESSAGE_BYTES} bytes each, {ROUND_MS} ms apart. A daemon \
+         that crashes closes its links, one that hangs does not. Time and hops are the worst of any message. Copies \
+         and bytes are what a daemon receives for each message, without TLS. Memory is what the fullest engine counts.\n"
+    );
+    println!("| Daemons | Phase | Reachable | Last daemon | Hops | Copies | Bytes | Memory |");
+    println!("| ---: | --- | ---: | ---: | ---: | ---: | ---: | --- |");
+    for members in [1_000, 10_000] {
+        for Figures { phase, daemons, slowest_ms, hops, copies, bytes, memory } in simulate(members, 1) {
+            let memory = format!("{} KiB for {} messages", memory.0 / 1_024, memory.1);
+            println!(
+                "| {members} | {phase} | {daemons} | {slowest_ms} ms | {hops} | {copies:.2} | {bytes} | {memory} |"
+            );
+        }
+    }
+}

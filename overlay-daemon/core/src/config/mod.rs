@@ -17,6 +17,7 @@ use crate::transport::Transport;
 pub mod bounds;
 mod live;
 mod objects;
+mod peer_groups;
 mod peer_table;
 mod read;
 mod tor;
@@ -26,7 +27,8 @@ pub use peer_table::{PeerIndex, PeerTable};
 pub use read::{ConfigError, ignored_fields, parse_daemon, parse_peers, parse_peers_for};
 pub use tor::{Tor, is_onion};
 
-/// The version of the files' format. A daemon rejects any other.
+/// The version of the files' format. A daemon rejects any other, except that of
+/// [compact peers files](PeersConfig::to_compact_toml).
 pub const FORMAT: u32 = 1;
 
 /// The default of `overlay.listen` (C-6).

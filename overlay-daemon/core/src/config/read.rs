@@ -6,19 +6,20 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use super::{
-    DEFAULT_LISTEN, DaemonConfig, Drain, FORMAT, Gossip, KeyExchange, LogFormat, LogLevel, MAX_PEERS, Observability,
-    Overlay, Peer, PeersConfig, Profile, Readiness, Tls, Token, Transport, Unix, bounds,
+    DEFAULT_LISTEN, DaemonConfig, Drain, FORMAT, Gossip, KeyExchange, LogFormat, LogLevel, Observability, Overlay,
+    PeersConfig, Profile, Readiness, Tls, Token, Unix, bounds,
 };
 use crate::identity::{SpiffeId, TenantId};
 
 mod applications;
 mod objects;
+mod peers;
 mod table;
 mod transports;
 
 pub use table::ConfigError;
 use table::{Errors, Table};
-use transports::{check_onion, tor};
+use transports::tor;
 
 /// The default of `observability.metrics` (C-6).
 const DEFAULT_METRICS: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 9600);
@@ -100,44 +101,10 @@ pub fn parse_peers_for(text: &str, daemon: Option<&DaemonConfig>) -> Result<Peer
     let (mut errors, entries) = Errors::parse(text);
     let e = &mut errors;
     let mut root = Table::root(&entries);
-    let format = root.integer("format", FORMAT..=FORMAT, FORMAT, e);
     let name = root.parsed("name", NAME, None, e).map(|Name(name)| name);
-    let mut list: Vec<Peer> = Vec::new();
-    for mut table in root.tables("peer", MAX_PEERS, e) {
-        let peer_name = table.parsed("name", NAME, None, e).map(|Name(name)| name);
-        let address = table.parsed("address", HOST_PORT, None, e).map(|Address(address)| address);
-        let identity: Option<SpiffeId> = table.parsed("identity", IDENTITY, None, e);
-        let transport = table.choice("transport", &Transport::ALL, Transport::default(), e);
-        if transport == Some(Transport::Quic) && !may_use_quic {
-            table.error(
-                "transport",
-                format!("must not be QUIC unless tls.key_exchange is RequireHybrid: {QUIC_NEEDS_HYBRID}"),
-                e,
-            );
-        }
-        if let (Some(address), Some(transport)) = (&address, transport) {
-            check_onion(&table, address, transport, e);
-        }
-        if let Some(peer) = peer_name.as_deref() {
-            let taken = match peer {
-                "other" => Some("must not be \"other\": metrics use that name for all other sessions"),
-                _ if name.as_deref() == Some(peer) => Some("must not be this daemon's own name"),
-                _ if list.iter().any(|known| known.name == peer) => Some("must differ from the names of other peers"),
-                _ => None,
-            };
-            if let Some(message) = taken {
-                table.error("name", message, e);
-            }
-        }
-        table.finish(e);
-        if let (Some(name), Some(address), Some(identity), Some(transport)) = (peer_name, address, identity, transport)
-        {
-            list.push(Peer { name, address, identity, transport });
-        }
-    }
+    let peers = peers::parse(&mut root, name.as_deref(), may_use_quic, e);
     root.finish(e);
-    let config = format.zip(name).map(|(format, name)| PeersConfig { format, name, peers: list });
-    errors.finish(config)
+    errors.finish(name.map(|name| PeersConfig { format: FORMAT, name, peers }))
 }
 
 const HOST_PORT: &str = "HOST:PORT";

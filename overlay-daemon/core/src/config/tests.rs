@@ -4,6 +4,7 @@ use super::*;
 
 mod applications;
 mod objects;
+mod peer_groups;
 mod transports;
 
 /// The example of the requirement (C-6), with the files that every daemon needs.

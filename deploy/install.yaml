@@ -702,7 +702,7 @@ spec:
                     type: object
                   fanout:
                     default: 6
-                    description: "Peers of each daemon, besides those in `peers.static`. An OverlayNode with more replicas is planned so that few failures can't cut it into pieces. Odd numbers count as the even one below, and 1 as 2. Default: 6. Range: 1 to 64. A change applies without a restart."
+                    description: "Peers of each daemon, besides those in `peers.static`. An OverlayNode with more replicas is planned so that few failures can't cut it into pieces. Odd numbers count as the even one below, and 1 as 2. Default: 6. Range: 1 to 64, or 4 to 16 with more than 100 replicas. A change applies without a restart."
                     format: int32
                     maximum: 64
                     minimum: 1
@@ -4178,9 +4178,9 @@ spec:
                   rule: self.recoverAtPercent < self.shedAtPercent
               replicas:
                 default: 3
-                description: "Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is away. Default: 3. Range: 0 to 100. Scaling does not restart the pods that stay."
+                description: "Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is away. Default: 3. Range: 0 to 1000. More than 100 need daemons of version 0.2 or later, a `gossip.fanout` of 4 to 16, and no `peers.static`. Scaling does not restart the pods that stay."
                 format: int32
-                maximum: 100
+                maximum: 1000
                 minimum: 0
                 type: integer
               resources:
@@ -4766,6 +4766,14 @@ spec:
               message: "must leave each daemon at most 64 peers, counting gossip.fanout of the other replicas: remove static peers or lower gossip.fanout"
               reason: FieldValueInvalid
               rule: "!has(self.peers.static) || self.gossip.fanout + size(self.peers.static) <= 64 || self.replicas + size(self.peers.static) <= 65"
+            - fieldPath: .gossip.fanout
+              message: "must be 4 to 16 with more than 100 replicas: fewer peers form a ring, and more make the configuration too large"
+              reason: FieldValueInvalid
+              rule: self.replicas <= 100 || self.gossip.fanout >= 4 && self.gossip.fanout <= 16
+            - fieldPath: .peers.static
+              message: "must be empty with more than 100 replicas: each of them would dial a static peer, which has at most 64 peers"
+              reason: FieldValueInvalid
+              rule: self.replicas <= 100 || !has(self.peers.static) || size(self.peers.static) == 0
             - fieldPath: .sidecar.metricsPort
               message: must differ from sidecar.port, which only the application may reach
               reason: FieldValueInvalid

@@ -16,6 +16,7 @@ mod releases;
 mod restarts;
 mod shortage;
 mod sidecars;
+mod size;
 mod pod_certificates;
 mod trust;
 mod world;
@@ -118,6 +119,7 @@ const CASES: &[Case<World>] = &[
     ("installation_openshift_lets_the_operator_adopt_objects", installation::openshift_lets_the_operator_adopt_objects),
     ("shortage_an_exceeded_quota_is_reported_while_it_lasts", shortage::an_exceeded_quota_is_reported_while_it_lasts),
     ("shortage_rejected_pods_are_reported", shortage::rejected_pods_are_reported),
+    ("size_the_largest_mesh_with_the_longest_names_fits", size::the_largest_mesh_with_the_longest_names_fits),
     ("leader_a_standby_takes_over", leader::a_standby_takes_over),
     ("leader_a_leader_without_its_lease_exits", leader::a_leader_without_its_lease_exits),
     ("leader_a_leader_without_api_server_exits", leader::a_leader_without_api_server_exits),
@@ -142,6 +144,10 @@ fn main() -> ExitCode {
     // Only on demand: it takes minutes to compile.
     if std::env::args().any(|word| word == "cert_manager") {
         cases.push(("cert_manager_issues_and_renews_the_ca", trust::cert_manager_issues_and_renews_the_ca));
+    }
+    // Only on demand: Kubernetes takes a minute to create them.
+    if std::env::args().any(|word| word == "thousand_pods") {
+        cases.push(("thousand_pods_are_told_of_a_change", size::thousand_pods_are_told_of_a_change));
     }
     cases.retain(|(name, _)| !(Kubernetes::is_oldest() && NEWEST_ONLY.iter().any(|start| name.starts_with(start))));
     cases::run(World::start, &cases)

@@ -226,7 +226,7 @@ pub(crate) fn daemons_accept_their_configuration(world: &World) -> Result<()> {
     Ok(())
 }
 
-fn check(folder: &Path, peers: &str) -> Result<(bool, String)> {
+pub(crate) fn check(folder: &Path, peers: &str) -> Result<(bool, String)> {
     let output = Command::new(programs::built("overlay-daemon")?)
         .arg("check")
         .arg("--config")

@@ -12,7 +12,7 @@ use super::duration::{Duration, within};
 pub struct Gossip {
     /// Peers of each daemon, besides those in `peers.static`. An OverlayNode with more replicas is planned so that
     /// few failures can't cut it into pieces. Odd numbers count as the even one below, and 1 as 2. Default: 6.
-    /// Range: 1 to 64. A change applies without a restart.
+    /// Range: 1 to 64, or 4 to 16 with more than 100 replicas. A change applies without a restart.
     #[schemars(range(min = bounds::FANOUT.min, max = bounds::FANOUT.max))]
     pub fanout: u32,
     /// Frames in each send queue of a session. A session has one queue for each traffic class: control,

@@ -44,7 +44,7 @@ pub use readiness::{Drain, Readiness};
 pub use security::{Auth, CertificateSource, KeyExchange, Tls};
 pub use service::{ClientService, ServiceType};
 pub use size::Size;
-pub use spec::{OverlayNode, OverlayNodeSpec, Profile};
+pub use spec::{MAX_SMALL_MESH, OverlayNode, OverlayNodeSpec, Profile};
 pub use status::{
     ApplicationStatus, Effective, EffectiveLimits, OverlayNodeStatus, Release, SidecarStatus, TlsSource, TlsStatus,
     Upgrade, UpgradePhase, Versions,

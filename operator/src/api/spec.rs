@@ -21,6 +21,9 @@ use super::service::ClientService;
 use super::status::OverlayNodeStatus;
 use super::transports::Transports;
 
+/// The most replicas that version 0.1 allowed. Larger meshes need later daemons, and have further rules.
+pub const MAX_SMALL_MESH: u32 = 100;
+
 /// The desired state of the mesh.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
@@ -97,6 +100,14 @@ use super::transports::Transports;
         .message("must leave each daemon at most 64 peers, counting gossip.fanout of the other replicas: remove static peers or lower gossip.fanout")
         .field_path(".peers.static")
         .reason(Reason::FieldValueInvalid),
+    validation = Rule::new("self.replicas <= 100 || self.gossip.fanout >= 4 && self.gossip.fanout <= 16")
+        .message("must be 4 to 16 with more than 100 replicas: fewer peers form a ring, and more make the configuration too large")
+        .field_path(".gossip.fanout")
+        .reason(Reason::FieldValueInvalid),
+    validation = Rule::new("self.replicas <= 100 || !has(self.peers.static) || size(self.peers.static) == 0")
+        .message("must be empty with more than 100 replicas: each of them would dial a static peer, which has at most 64 peers")
+        .field_path(".peers.static")
+        .reason(Reason::FieldValueInvalid),
     validation = Rule::new("!has(self.sidecar) || !has(self.sidecar.metricsPort) || self.sidecar.metricsPort != self.sidecar.port")
         .message("must differ from sidecar.port, which only the application may reach")
         .field_path(".sidecar.metricsPort")
@@ -117,9 +128,10 @@ pub struct OverlayNodeSpec {
     #[serde(default = "default_amnesia")]
     pub amnesia: bool,
     /// Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is away.
-    /// Default: 3. Range: 0 to 100. Scaling does not restart the pods that stay.
+    /// Default: 3. Range: 0 to 1000. More than 100 need daemons of version 0.2 or later, a `gossip.fanout` of 4 to 16,
+    /// and no `peers.static`. Scaling does not restart the pods that stay.
     #[serde(default = "default_replicas")]
-    #[schemars(range(min = 0, max = 100))]
+    #[schemars(range(min = 0, max = overlay_core::topology::MAX_MEMBERS))]
     pub replicas: i32,
     /// If true, the operator leaves the pods, their configuration and the Services as they are: it applies no change of
     /// the spec to them, and reverts no edit. It still updates the status and renews certificates and tokens, so changed

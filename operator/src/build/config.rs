@@ -139,37 +139,39 @@ fn gossip(node: &OverlayNode, out: &mut config::Gossip) {
 #[must_use]
 pub fn min_peers(node: &OverlayNode) -> u32 {
     let fixed = u32::try_from(node.spec.peers.static_peers.len()).unwrap_or(u32::MAX);
-    let planned = topology::plan(names::replicas(node), node.spec.gossip.fanout).first().map_or(0, BTreeSet::len);
-    let peers = u32::try_from(planned).unwrap_or(u32::MAX).saturating_add(fixed);
+    let peers = topology::degree(names::replicas(node), node.spec.gossip.fanout).saturating_add(fixed);
     node.spec.readiness.min_peers.min(peers.saturating_sub(MAX_UNAVAILABLE))
 }
 
-/// Builds the peers file of the daemon with `ordinal`: its neighbours by [`topology::plan`], and `spec.peers.static`.
+/// Builds the peers file of each daemon, by ordinal: its neighbours by [`topology::plan`], and `spec.peers.static`.
 ///
 /// `identity` is the OverlayNode's identity, which static peers must have. `identity_of` and `address_of`
 /// give the identity and address of the replica with an ordinal.
 #[must_use]
-pub fn peers_config(
+pub fn peers_configs(
     node: &OverlayNode,
-    ordinal: u32,
     identity: &SpiffeId,
     identity_of: impl Fn(u32) -> SpiffeId,
     address_of: impl Fn(u32) -> String,
-) -> PeersConfig {
-    let neighbours = topology::plan(names::replicas(node), node.spec.gossip.fanout).into_iter().nth(ordinal as usize);
-    let peers = neighbours.unwrap_or_default().into_iter().map(|other| Peer {
+) -> Vec<PeersConfig> {
+    let replica = |other| Peer {
         name: names::daemon(node, other),
         address: address_of(other),
         identity: identity_of(other),
         transport: transport(node.spec.peers.transport),
-    });
+    };
     let static_peers = node.spec.peers.static_peers.iter().map(|peer| Peer {
         name: peer.name.clone(),
         address: peer.address.clone(),
         identity: identity.clone(),
         transport: transport(peer.transport.unwrap_or_default()),
     });
-    PeersConfig { format: FORMAT, name: names::daemon(node, ordinal), peers: peers.chain(static_peers).collect() }
+    let file = |(ordinal, neighbours): (u32, BTreeSet<u32>)| PeersConfig {
+        format: FORMAT,
+        name: names::daemon(node, ordinal),
+        peers: neighbours.into_iter().map(replica).chain(static_peers.clone()).collect(),
+    };
+    (0..).zip(topology::plan(names::replicas(node), node.spec.gossip.fanout)).map(file).collect()
 }
 
 fn transport(transport: PeerTransport) -> Transport {

@@ -23,7 +23,7 @@ pub use clients::{
     ClientCredentials, InvalidApplications, MeshClient, SidecarUser, accepted_clients, applications, client_secret,
     client_secret_names, clients, sidecar_users,
 };
-pub use config::{daemon_config, effective, min_peers, peers_config};
+pub use config::{daemon_config, effective, min_peers, peers_configs};
 pub use image::{image, pull_policy};
 pub use inputs::{Credentials, Inputs, TlsSecret};
 pub use layout::*;

@@ -20,7 +20,7 @@ use super::labels::{self, metadata};
 use super::network_policy::network_policy;
 use super::overrides::OverrideError;
 use super::{layout, names, stateful_set};
-use crate::api::{OverlayNode, PullPolicy, TlsSource};
+use crate::api::{MAX_SMALL_MESH, OverlayNode, PullPolicy, TlsSource};
 
 /// Most bytes of configuration in the ConfigMap. The API server accepts objects of 1 MiB.
 pub const MAX_CONFIG: usize = 900 * 1024;
@@ -183,8 +183,10 @@ fn config_map(inputs: &Inputs<'_>) -> Result<ConfigMap, BuildError> {
         let name = format!("{}{NEWER_FILE_SUFFIX}", names::CONFIG_FILE);
         data.insert(name, inputs.config.to_toml().map_err(|e| toml_error(&e))?);
     }
+    let is_large = names::replicas(inputs.node) > MAX_SMALL_MESH;
     for peers in inputs.peers {
-        data.insert(names::peers_file(&peers.name), peers.to_toml().map_err(|e| toml_error(&e))?);
+        let text = if is_large { peers.to_compact_toml() } else { peers.to_toml() };
+        data.insert(names::peers_file(&peers.name), text.map_err(|e| toml_error(&e))?);
     }
     if inputs.source == TlsSource::PodCertificate {
         // There is no Secret NAME-tls to hold it. The pods' certificate volume includes it from here.

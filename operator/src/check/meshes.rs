@@ -14,6 +14,8 @@ use crate::trust::LEAF_LIFETIME;
 const OVERDUE_SECONDS: i64 = LEAF_LIFETIME.as_secs() as i64 / 3;
 /// A mesh that is not ready for so long is stuck, even if its status reports progress.
 const MAX_PROGRESS: SignedDuration = SignedDuration::from_hours(1);
+/// A large mesh gets so long for each pod instead, since they restart one at a time.
+const MAX_PROGRESS_PER_POD: SignedDuration = SignedDuration::from_secs(30);
 
 fn id(node: &OverlayNode) -> String {
     format!("{}/{}", names::namespace(node), names::name(node))
@@ -184,9 +186,10 @@ fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Timestamp, re
     for condition in notable {
         let reason = condition.reason.as_str();
         let message = format!("{}: {reason}: {}", id(node), condition.message);
+        let patience = MAX_PROGRESS.max(MAX_PROGRESS_PER_POD.saturating_mul(node.spec.replicas));
         match reason {
             "Paused" => report.warning(message, "remove spec.paused when the repair is done"),
-            "Progressing" | "ConfigPending" if now.duration_since(condition.last_transition_time.0) > MAX_PROGRESS => {
+            "Progressing" | "ConfigPending" if now.duration_since(condition.last_transition_time.0) > patience => {
                 report.error(format!("{message}; not ready for over an hour"), remedy(node, reason));
             }
             "Progressing" | "ConfigPending" | "AwaitingCollection" => report.warning(message, "wait, and check again"),

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use overlay_core::config::PeersConfig;
 use overlay_core::identity::{SpiffeId, TenantId};
 
 use super::runtime_dir::daemon_dir;
@@ -119,8 +120,10 @@ pub(super) fn plan(
         let identity = names::identity(node, trust_domain)
             .map_err(|_| PlanError::TrustDomain { trust_domain: trust_domain.to_owned() })?;
         let addresses: Vec<_> = pairs.by_ref().take(names::replicas(node) as usize).collect();
-        for (ordinal, at) in (0..).zip(&addresses) {
-            daemons.push(plan_daemon(node, index, &identity, ordinal, &addresses, *at, root)?);
+        let address_of = |other| addresses.get(other as usize).map(|(at, _)| at.to_string()).unwrap_or_default();
+        let peers = build::peers_configs(node, &identity, |_| identity.clone(), address_of);
+        for (peers, at) in peers.iter().zip(&addresses) {
+            daemons.push(plan_daemon(node, index, &identity, peers, *at, root)?);
         }
     }
     Ok(daemons)
@@ -177,13 +180,12 @@ fn plan_daemon(
     node: &OverlayNode,
     index: usize,
     identity: &SpiffeId,
-    ordinal: u32,
-    addresses: &[(SocketAddr, SocketAddr)],
+    peers: &PeersConfig,
     (address, admin): (SocketAddr, SocketAddr),
     root: &Path,
 ) -> Result<Daemon, PlanError> {
     let namespace = names::namespace(node);
-    let name = names::daemon(node, ordinal);
+    let name = peers.name.clone();
     let directory = daemon_dir(root, namespace, &name);
     let trust = directory.join("trust");
     let layout = Layout::local(&directory, &trust, address, admin);
@@ -198,13 +200,6 @@ fn plan_daemon(
         build::applications(node, identity).map_err(|error| PlanError::Applications { node: node_name(), error })?;
     // It gives load balancers time to notice, and there are none.
     config.drain.delay_ms = 0;
-    let peers = build::peers_config(
-        node,
-        ordinal,
-        identity,
-        |_| identity.clone(),
-        |other| addresses.get(other as usize).map(|(address, _)| address.to_string()).unwrap_or_default(),
-    );
     let unwritable = |error: String| PlanError::Toml { node: node_name(), error };
     Ok(Daemon {
         node: index,

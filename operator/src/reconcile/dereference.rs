@@ -24,9 +24,9 @@ use crate::build::{self, labels, names};
 const PODS_PER_PAGE: u32 = 20;
 /// Pages of pods that are read. Pods of others with our labels may fill them all, which harms
 /// only the namespace that they are in.
-const MAX_POD_PAGES: usize = 50;
+const MAX_POD_PAGES: usize = 2 * MAX_PODS / PODS_PER_PAGE as usize;
 /// Pods that are kept; more than any OverlayNode has.
-const MAX_PODS: usize = 500;
+const MAX_PODS: usize = overlay_core::topology::MAX_MEMBERS as usize + 100;
 /// PodDisruptionBudgets of a namespace that are read.
 const MAX_BUDGETS: u32 = 500;
 /// Events per page.

@@ -6,8 +6,8 @@ use overlay_core::config::{DaemonConfig, MAX_PEERS, bounds};
 
 use super::credentials::stored_token_version;
 use super::dereference::Existing;
-use super::problem::Reason;
-use crate::api::{OverlayNode, Release};
+use super::problem::{Problem, Reason};
+use crate::api::{MAX_SMALL_MESH, OverlayNode, Release};
 use crate::build::names;
 
 /// The oldest release that runs. Until a daemon has answered, what an earlier operator left behind decides.
@@ -22,6 +22,22 @@ pub(super) fn oldest(node: &OverlayNode, existing: &Existing) -> Release {
         None if existing.stored_setting::<Vec<String>>("clients").is_some() && !is_crashing => Release::Second,
         None => Release::Later,
     }
+}
+
+/// They cannot read the compact peers files of a large mesh.
+///
+/// # Errors
+/// The mesh is large, and such daemons run.
+pub(super) fn check_size(oldest: Release, node: &OverlayNode) -> Result<(), Problem> {
+    // Until a daemon has answered, a new mesh with clients looks like one of the second release.
+    let has_answered = node.status.as_ref().is_some_and(|status| status.oldest_daemon.is_some());
+    let is_earlier = oldest == Release::First || oldest == Release::Second && has_answered;
+    if is_earlier && names::replicas(node) > MAX_SMALL_MESH {
+        return Err(Problem::invalid_spec(&format!(
+            "spec.replicas: must be at most {MAX_SMALL_MESH} while daemons of version 0.1 run: lower it until they are upgraded"
+        )));
+    }
+    Ok(())
 }
 
 /// The only version of tokens that `release` reads. None if it reads all.

@@ -7,6 +7,7 @@
 //!
 //! Otherwise the partition is 0, so that `kubectl rollout restart` and `status` work as usual, also without an operator.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{RollingUpdateStatefulSetStrategy, StatefulSet};
@@ -65,7 +66,8 @@ pub(super) async fn pace(
         partition = if is_changed(&set) { count } else { partition_of(&set).min(count) };
         if let Some(revision) = latest_revision(&set).filter(|_| !is_changed(&set)) {
             let pods = reader.pods(&namespace, &name).await.map_err(failed)?;
-            let pod = |ordinal| pods.iter().find(|pod| pod.name_any() == format!("{name}-{ordinal}"));
+            let pods: BTreeMap<String, Pod> = pods.into_iter().map(|pod| (pod.name_any(), pod)).collect();
+            let pod = |ordinal| pods.get(&format!("{name}-{ordinal}"));
             let now = Timestamp::now();
             let states: Vec<_> = (0..count).map(|n| PodState::new(pod(n), revision, n >= partition, now)).collect();
             let due = due(&states);

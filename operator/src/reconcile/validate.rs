@@ -36,16 +36,14 @@ pub(super) fn validate(
     let mut config = build::daemon_config(node, &Layout::pod(node, tls_source));
     config.overlay.clients = Some(build::accepted_clients(node, &identity).map_err(|e| Problem::invalid_spec(&e))?);
     config.applications = build::applications(node, &identity).map_err(|e| Problem::invalid_spec(&e))?;
-    let ordinals = 0..names::replicas(node);
-    let identities = ordinals.clone().map(|ordinal| match pod_identities {
+    let identities = (0..names::replicas(node)).map(|ordinal| match pod_identities {
         true => identity.pod(&names::daemon(node, ordinal)),
         false => Ok(identity.clone()),
     });
     let identities: Vec<SpiffeId> = identities.collect::<Result<_, _>>().map_err(|e| Problem::invalid_spec(&e))?;
     let identity_of = |ordinal: u32| identities.get(ordinal as usize).unwrap_or(&identity).clone();
     let address_of = |ordinal| names::pod_address(node, ordinal);
-    let peers: Vec<PeersConfig> =
-        ordinals.map(|ordinal| build::peers_config(node, ordinal, &identity, identity_of, address_of)).collect();
+    let peers = build::peers_configs(node, &identity, identity_of, address_of);
     check(&config, &peers)?;
     Ok(ValidatedNode { identity, config, peers })
 }
@@ -70,7 +68,7 @@ fn check(config: &DaemonConfig, peers: &[PeersConfig]) -> Result<(), Problem> {
         Problem::invalid_spec(&errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
     };
     config::parse_daemon(&config.to_toml().map_err(|e| Problem::invalid_spec(&e))?).map_err(join)?;
-    // The peers files differ only in which replica is left out, so one is enough.
+    // The peers files differ only in which replicas they name, so one is enough.
     if let Some(first) = peers.first() {
         config::parse_peers_for(&first.to_toml().map_err(|e| Problem::invalid_spec(&e))?, Some(config))
             .map_err(join)?;

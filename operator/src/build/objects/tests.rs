@@ -1,4 +1,5 @@
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use overlay_core::config::{PeersConfig, parse_peers};
 use overlay_core::identity::{SpiffeId, TenantId};
 use serde_json::{Value, json};
 
@@ -6,7 +7,7 @@ use super::*;
 use crate::api::{
     Duration, Image, KeyExchange, LogLevel, OverlayNodeSpec, PodMetadata, PullPolicy, Resources, SecretName,
 };
-use crate::build::{Layout, daemon_config, image, peers_config, pull_policy, tls_source_of};
+use crate::build::{Layout, daemon_config, image, peers_configs, pull_policy, tls_source_of};
 
 const ID: &str = "spiffe://overlay.local/ns/a/overlaynode/mesh";
 
@@ -30,9 +31,7 @@ fn build_with(node: &OverlayNode, leaf: TlsSecret) -> Result<Objects, BuildError
         TlsSecret::Absent | TlsSecret::Cleared => TlsSource::PodCertificate,
     };
     let config = daemon_config(node, &Layout::pod(node, source));
-    let replicas = u32::try_from(node.spec.replicas).unwrap();
-    let peers: Vec<_> =
-        (0..replicas).map(|n| peers_config(node, n, &id, |_| id.clone(), |m| names::pod_address(node, m))).collect();
+    let peers = peers_configs(node, &id, |_| id.clone(), |m| names::pod_address(node, m));
     let some = |text: &str| text.as_bytes().to_vec();
     let credentials = Credentials {
         tls_secret: leaf,
@@ -161,7 +160,7 @@ fn config_map_and_secrets_hold_the_daemons_files() {
     let o = build(&node(|spec| spec.replicas = 2)).unwrap();
     let files = o.config.data.unwrap();
     assert_eq!(files.keys().collect::<Vec<_>>(), ["overlay.toml", "peers-mesh-0.toml", "peers-mesh-1.toml"]);
-    let peers = overlay_core::config::parse_peers(&files["peers-mesh-1.toml"]).unwrap();
+    let peers = parse_peers(&files["peers-mesh-1.toml"]).unwrap();
     assert_eq!((peers.name.as_str(), peers.peers.len()), ("mesh-1", 1));
     assert_eq!(peers.peers[0].address, "mesh-0.mesh-peers.a.svc:9500");
     let config = overlay_core::config::parse_daemon(&files["overlay.toml"]).unwrap();
@@ -337,20 +336,14 @@ fn the_spec_completes_or_overrides_the_image() {
     }
 }
 
-#[test]
-fn configuration_too_large_for_a_config_map_is_an_error() {
-    let node = node(|_| ());
-    let id: SpiffeId = format!("spiffe://overlay.local/ns/a/overlaynode/{}", "m".repeat(1_900)).parse().unwrap();
-    let mut big = node.clone();
-    big.spec.replicas = 100;
-    let peers: Vec<_> =
-        (0..100).map(|n| peers_config(&big, n, &id, |_| id.clone(), |m| names::pod_address(&big, m))).collect();
+/// The files for `node`, whose pods have identities below `id`, and the peers that they should name.
+fn files_of(node: &OverlayNode, id: &SpiffeId) -> Result<(BTreeMap<String, String>, Vec<PeersConfig>), BuildError> {
+    let peers = peers_configs(node, id, |m| id.pod(&names::daemon(node, m)).unwrap(), |m| names::pod_address(node, m));
     let source = TlsSource::PodCertificate;
-    let config = daemon_config(&big, &Layout::pod(&big, source));
-    let credentials = Credentials::default();
-    let inputs = Inputs {
+    let config = daemon_config(node, &Layout::pod(node, source));
+    let objects = objects(&Inputs {
         operator_namespace: "overlay-system",
-        node: &big,
+        node,
         config: &config,
         earlier_config: &config,
         peers: &peers,
@@ -358,11 +351,37 @@ fn configuration_too_large_for_a_config_map_is_an_error() {
         pull_policy: None,
         source,
         cluster_assigns_user: false,
-        credentials: &credentials,
-    };
-    let result = objects(&inputs);
-    match result {
+        credentials: &Credentials { ca: vec![b'c'; 8_192], ..Credentials::default() },
+    })?;
+    Ok((objects.config.data.unwrap(), peers))
+}
+
+#[test]
+fn configuration_too_large_for_a_config_map_is_an_error() {
+    let id: SpiffeId = format!("spiffe://overlay.local/ns/a/overlaynode/{}", "m".repeat(1_900)).parse().unwrap();
+    match files_of(&node(|spec| spec.replicas = 100), &id) {
         Err(BuildError::ConfigTooLarge { replicas: 100, bytes }) => assert!(bytes > MAX_CONFIG),
         _ => panic!("it was built"),
+    }
+}
+
+#[test]
+fn the_largest_mesh_with_the_longest_names_fits() {
+    let mut node = node(|spec| {
+        (spec.replicas, spec.gossip.fanout) = (overlay_core::topology::MAX_MEMBERS.cast_signed(), 16);
+        (spec.peers.transport, spec.transports.quic.port) = (crate::api::PeerTransport::Quic, u16::MAX);
+    });
+    (node.metadata.name, node.metadata.namespace) = (Some("m".repeat(48)), Some("n".repeat(63)));
+    let (files, peers) = files_of(&node, &names::identity(&node, &"t".repeat(255)).unwrap()).unwrap();
+    for peers in peers {
+        assert_eq!(parse_peers(&files[&names::peers_file(&peers.name)]), Ok(peers));
+    }
+}
+
+#[test]
+fn meshes_that_earlier_daemons_can_run_keep_their_format() {
+    for (replicas, start) in [(100, "format = 1\n"), (101, "format = 2\n")] {
+        let (files, _) = files_of(&node(|spec| spec.replicas = replicas), &ID.parse().unwrap()).unwrap();
+        assert!(files["peers-mesh-0.toml"].starts_with(start), "{replicas}");
     }
 }

@@ -101,7 +101,16 @@ impl Scenario {
             let member = self.member(index);
             assert_eq!((member.received.len(), member.missed), (due, 0), "member {index}: messages and gaps");
         }
-        self.mesh.run(ANNOUNCE_MS + 10);
+        self.rest();
+    }
+
+    /// Five seconds pass in large steps, so that the next phase finds a calm mesh.
+    fn rest(&mut self) {
+        self.mesh.run(20);
+        for _ in 0..25 {
+            self.mesh.now = self.mesh.now.after(199);
+            self.mesh.run(1);
+        }
     }
 
     /// Notes the figures of what `run` publishes.
@@ -132,7 +141,7 @@ impl Scenario {
     fn fail(&mut self, phase: &'static str, fault: fn(&mut Mesh, usize)) {
         let (failures, members) = (self.choose_failures(), self.mesh.members.len());
         self.measure(phase, |scenario| scenario.publish(|mesh| failures.iter().for_each(|index| fault(mesh, *index))));
-        self.measure("after that", Self::steady);
+        self.measure("repaired", Self::steady);
         assert!(self.reachable().len() + failures.len() < members, "no daemon is cut off");
         failures.iter().for_each(|index| self.mesh.kill(*index));
         self.mesh.paused.clear();

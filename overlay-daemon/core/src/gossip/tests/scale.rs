@@ -141,7 +141,8 @@ impl Scenario {
     fn fail(&mut self, phase: &'static str, fault: fn(&mut Mesh, usize)) {
         let (failures, members) = (self.choose_failures(), self.mesh.members.len());
         self.measure(phase, |scenario| scenario.publish(|mesh| failures.iter().for_each(|index| fault(mesh, *index))));
-        self.measure("repaired", Self::steady);
+        self.measure("5 s later", Self::steady);
+        self.measure("10 s later", Self::steady);
         assert!(self.reachable().len() + failures.len() < members, "no daemon is cut off");
         failures.iter().for_each(|index| self.mesh.kill(*index));
         self.mesh.paused.clear();

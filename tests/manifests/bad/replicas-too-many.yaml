@@ -4,4 +4,4 @@ kind: OverlayNode
 metadata:
   name: bad
 spec:
-  replicas: 101
+  replicas: 1001

@@ -3,6 +3,6 @@ kind: OverlayNode
 metadata:
   name: wide
 spec:
-  replicas: 100
+  replicas: 1000
   readiness:
     minPeers: 500

@@ -80,7 +80,7 @@ fn each_mistake_gets_one_clear_message() -> Result<()> {
 fn all_errors_are_reported_at_once() -> Result<()> {
     let operator = programs::built("overlay-operator")?;
     let twice = manifest("{}");
-    let (folder, files) = write_files(&[&manifest("{replicas: 101, gossip: {fanout: 0}}"), &twice, &twice])?;
+    let (folder, files) = write_files(&[&manifest("{replicas: 1001, gossip: {fanout: 0}}"), &twice, &twice])?;
     let missing = folder.path().join("missing.yaml");
     let (output, stderr) = run_local(&operator, |command| _ = command.arg(&files[0]).arg(missing))?;
     ensure!(output.status.code() == Some(1) && stderr.lines().count() == 1, "missing files come first: {stderr}");

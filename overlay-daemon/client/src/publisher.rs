@@ -129,7 +129,7 @@ impl Publisher {
             connecting: VecDeque::new(),
             backoff: timeouts::reconnect_backoff(),
             retry: None,
-            topics: LruCache::new(MAX_TOPICS),
+            topics: LruCache::sparse(MAX_TOPICS),
             active: VecDeque::new(),
             streams: HashMap::new(),
             window: Window::default(),

@@ -196,14 +196,34 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         }
     }
 
+    /// As [`Self::next`], but returns `None` whenever the daemon has been silent for so long that a ping is queued.
+    pub(super) async fn next_or_silence(&mut self) -> Result<Option<Frame>, SessionError> {
+        match self.early_events.pop_front() {
+            Some(frame) => Ok(Some(frame)),
+            None => self.receive_or_silence().await,
+        }
+    }
+
     async fn receive(&mut self) -> Result<Frame, SessionError> {
+        loop {
+            if let Some(frame) = self.receive_or_silence().await? {
+                return Ok(frame);
+            }
+        }
+    }
+
+    async fn receive_or_silence(&mut self) -> Result<Option<Frame>, SessionError> {
         loop {
             while let Some(frame) = codec::decode(&mut self.received)? {
                 if let Some(frame) = self.handle_frame(frame)? {
-                    return Ok(frame);
+                    return Ok(Some(frame));
                 }
             }
+            let had_pinged = self.pending_ping.is_some();
             self.step().await?;
+            if !had_pinged && self.pending_ping.is_some() {
+                return Ok(None);
+            }
         }
     }
 

@@ -15,7 +15,7 @@ use overlay_core::frame::{AppProto, Flags};
 use overlay_core::identity::{Incarnation, TenantId, Topic, TopicFilter};
 use overlay_core::message::{MessageId, PublisherId};
 use overlay_core::time::Millis;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::elapsed::ElapsedClock;
 use super::endpoint::{AnySession, ConnectError, Connector};
@@ -204,7 +204,7 @@ impl Follower {
             clock,
             begin,
             complete_until: begin,
-            last_numbers: LruCache::new(MAX_PUBLISHERS),
+            last_numbers: LruCache::sparse(MAX_PUBLISHERS),
             delayed: None,
         };
         let since_ms = match follower.options.after {
@@ -373,8 +373,7 @@ impl Active {
     /// Waits for the next message or gap. `None` says that nothing came for a while.
     async fn receive(&mut self, tenant: TenantId) -> Result<Option<Delivery>, Interruption> {
         loop {
-            let Ok(frame) = timeout(timeouts::PING_AFTER, self.session.next()).await else { return Ok(None) };
-            let frame = frame?;
+            let Some(frame) = self.session.next_or_silence().await? else { return Ok(None) };
             self.last_event = Instant::now();
             self.stream.check(&frame)?;
             if frame.flags.has(Flags::RESP) {

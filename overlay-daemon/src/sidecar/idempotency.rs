@@ -21,7 +21,7 @@ pub(super) struct Idempotency(Mutex<LruCache<Hash, Arc<Attempt>>>);
 
 impl Default for Idempotency {
     fn default() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_KEYS)))
+        Self(Mutex::new(LruCache::sparse(MAX_KEYS)))
     }
 }
 

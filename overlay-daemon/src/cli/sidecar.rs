@@ -18,7 +18,9 @@ use crate::{sidecar, stderr};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the files are looked at that the sidecar needs to connect.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The same while one is missing or unusable.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
     if args.probe {
@@ -60,7 +62,7 @@ async fn report_missing_files(endpoint: &Endpoint) -> Infallible {
             }
             reported = problem;
         }
-        sleep(CHECK_INTERVAL).await;
+        sleep(if reported.is_some() { RECHECK_INTERVAL } else { CHECK_INTERVAL }).await;
     }
 }
 

@@ -1,5 +1,7 @@
 //! Writes the events of a subscription as server-sent events, or as lines of JSON.
 
+use std::io::Write;
+
 use bytes::Bytes;
 use overlay_client::Position;
 use serde_json::{Value, json};
@@ -13,6 +15,8 @@ const EVENT_STREAM: &str = "text/event-stream";
 const JSON_LINES: [&str; 4] = ["application/x-ndjson", "application/ndjson", "application/jsonl", "application/json"];
 /// A larger event is not copied for each of its subscribers.
 const MAX_COPIED_BYTES: usize = 16 * 1_024;
+/// Room for what surrounds an event's JSON, most of which is the position.
+const FRAMING_BYTES: usize = 160;
 
 /// How a client learns its position while there is no message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,12 +111,23 @@ impl Framing {
     /// Adds the position to a JSON object. In a server-sent event, `fields` stand before the object.
     fn frame(&self, fields: &str, json: Bytes, position: Position) -> Vec<Bytes> {
         let is_large = json.len() > MAX_COPIED_BYTES;
-        let parts: Vec<Bytes> = if self.is_lines {
-            vec![json.slice(..json.len().saturating_sub(1)), format!(",\"{POSITION}\":\"{position}\"}}\n").into()]
+        let object = if self.is_lines { &json[..json.len().saturating_sub(1)] } else { &json[..] };
+        let mut parts = Vec::new();
+        // Writing to a vector cannot fail.
+        let mut text = Vec::with_capacity(FRAMING_BYTES + if is_large { 0 } else { object.len() });
+        if !self.is_lines {
+            let _ = write!(text, "id: {position}\n{fields}");
+        }
+        if is_large {
+            parts.extend((!text.is_empty()).then(|| std::mem::take(&mut text).into()));
+            parts.push(json.slice_ref(object));
         } else {
-            vec![format!("id: {position}\n{fields}").into(), json, "\n\n".into()]
-        };
-        if is_large { parts } else { vec![parts.concat().into()] }
+            text.extend_from_slice(object);
+        }
+        let _ =
+            if self.is_lines { writeln!(text, ",\"{POSITION}\":\"{position}\"}}") } else { text.write_all(b"\n\n") };
+        parts.push(text.into());
+        parts
     }
 }
 
@@ -136,6 +151,22 @@ mod tests {
             ("application/x-ndjson", Some(true), &format!("{event},\"overlayposition\":\"5\"}}\n")),
         ] {
             assert_eq!(text(&Framing::new(accept, positions).heartbeat(Position::new(5, None))), want);
+        }
+    }
+
+    #[test]
+    fn a_large_event_is_framed_like_a_small_one_but_not_copied() {
+        for bytes in [1, MAX_COPIED_BYTES] {
+            let members = format!(r#""data":"{}""#, "x".repeat(bytes));
+            let json = Bytes::from(format!("{{{members}}}"));
+            for (accept, want) in [
+                (EVENT_STREAM, format!("id: 5\ndata: {{{members}}}\n\n")),
+                (JSON_LINES[0], format!("{{{members},\"overlayposition\":\"5\"}}\n")),
+            ] {
+                let parts = Framing::new(accept, None).frame("data: ", json.clone(), Position::new(5, None));
+                assert_eq!(text(&parts), want);
+                assert_eq!(parts.iter().any(|part| part.as_ptr() == json.as_ptr()), bytes > 1);
+            }
         }
     }
 

@@ -31,7 +31,7 @@ impl Item {
         }
     }
 
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         ENTRY_BYTES + if let Self::Message { json, .. } = self { json.len() } else { 0 }
     }
 }
@@ -84,6 +84,8 @@ pub(super) struct Buffer {
     ordered_since: u64,
     /// At most one for each reader, by its id.
     waiters: BTreeMap<u64, Waiter>,
+    /// The token has a newer live feed, to which the readers should move.
+    is_superseded: bool,
     end: Option<End>,
 }
 
@@ -100,6 +102,7 @@ impl Buffer {
             complete_since: if start.last().is_some() { u64::MAX } else { start.unix_ms() },
             ordered_since: start.unix_ms(),
             waiters: BTreeMap::new(),
+            is_superseded: false,
             end: None,
         }
     }
@@ -146,6 +149,18 @@ impl Buffer {
 
     pub(super) fn is_closed(&self) -> bool {
         self.end.is_some()
+    }
+
+    /// Notes whether there is a newer live feed. Waiting readers are woken when one appears.
+    pub(super) fn set_superseded(&mut self, is_superseded: bool) {
+        if is_superseded && !self.is_superseded {
+            self.waiters.values().for_each(|waiter| waiter.waker.wake_by_ref());
+        }
+        self.is_superseded = is_superseded;
+    }
+
+    pub(super) fn is_superseded(&self) -> bool {
+        self.is_superseded
     }
 
     fn evict(&mut self) {

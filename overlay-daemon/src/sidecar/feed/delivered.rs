@@ -48,10 +48,12 @@ impl Delivered {
             return Novelty::New;
         };
         let key = (*publisher, topic.clone());
-        if self.last.get(&key).is_some_and(|last| *number <= last.number) {
-            return Novelty::Repeated;
-        }
-        let before = self.last.put(key, Last { number: *number, at: now, gaps: self.gaps });
+        let latest = Last { number: *number, at: now, gaps: self.gaps };
+        let before = match self.last.get_mut(&key) {
+            Some(last) if *number <= last.number => return Novelty::Repeated,
+            Some(last) => Some(std::mem::replace(last, latest)),
+            None => self.last.put(key, latest),
+        };
         if self.last.len() > self.capacity
             && let Some((_, forgotten)) = self.last.pop_lru()
         {

@@ -18,6 +18,9 @@ mod registry;
 mod delivered;
 mod reader;
 
+#[cfg(test)]
+mod tests;
+
 pub(super) use buffer::Item;
 pub(super) use reader::Reader;
 pub(super) use registry::{Feeds, Interest};

@@ -16,7 +16,7 @@ use crate::sidecar::problem::Problem;
 
 /// How long the answer to a request waits for a mesh that is away. httpx gives up after 5 s.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How often a reader tries to move to the newest live feed.
+/// How often a reader tries to move to the newest live feed, until it is there.
 const MOVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reads the messages and gaps of its topics.
@@ -78,14 +78,16 @@ impl Reader {
         }
         let mut is_quiet = false;
         loop {
-            if Instant::now() >= self.move_at {
-                self.move_at = Instant::now() + MOVE_INTERVAL;
-                self.move_to_live(is_quiet);
-            }
-            let read = timeout(MOVE_INTERVAL, poll_fn(|cx| self.poll_read(cx))).await;
-            is_quiet = read.is_err();
+            let read = if self.is_in_newest_feed() {
+                is_quiet = false;
+                poll_fn(|cx| self.poll_read_until_superseded(cx)).await
+            } else {
+                let read = self.move_and_read(is_quiet).await;
+                is_quiet = read.is_none();
+                read
+            };
             match read {
-                Ok(Ok(item)) => match self.delivered.insert(&item, self.feeds.unix_ms()) {
+                Some(Ok(item)) => match self.delivered.insert(&item, self.feeds.unix_ms()) {
                     Novelty::Repeated => {}
                     Novelty::New => return Ok(self.narrow(item)),
                     Novelty::After(gap) => {
@@ -93,10 +95,35 @@ impl Reader {
                         return Ok(gap);
                     }
                 },
-                Ok(Err(End::Evicted)) => self.replay(false)?,
-                Ok(Err(End::Failed(problem))) => return Err(problem),
-                Err(_) => {}
+                Some(Err(End::Evicted)) => self.replay(false)?,
+                Some(Err(End::Failed(problem))) => return Err(problem),
+                None => {}
             }
+        }
+    }
+
+    /// Whether it has nowhere to move, and so needs no timer.
+    fn is_in_newest_feed(&self) -> bool {
+        self.live.as_ref().is_some_and(|live| Arc::ptr_eq(live, &self.feed)) && !self.feed.buffer().is_superseded()
+    }
+
+    /// Tries to move if that is due, and reads. `None` if nothing comes for [`MOVE_INTERVAL`].
+    async fn move_and_read(&mut self, is_quiet: bool) -> Option<Result<Item, End>> {
+        if Instant::now() >= self.move_at {
+            self.move_at = Instant::now() + MOVE_INTERVAL;
+            self.move_to_live(is_quiet);
+        }
+        timeout(MOVE_INTERVAL, poll_fn(|cx| self.poll_read(cx))).await.ok()
+    }
+
+    fn poll_read_until_superseded(&mut self, cx: &Context<'_>) -> Poll<Option<Result<Item, End>>> {
+        match self.poll_read(cx) {
+            Poll::Pending if self.feed.buffer().is_superseded() => {
+                // Not at once: the newer feed may end soon, unless this reader keeps it open.
+                self.move_at = Instant::now() + MOVE_INTERVAL;
+                Poll::Ready(None)
+            }
+            read => read.map(Some),
         }
     }
 

@@ -103,9 +103,15 @@ impl Feeds {
             Some(feed)
                 if known.is_some_and(|known| Arc::ptr_eq(known, feed)) || feed.topics.covers(&interest.topics) =>
             {
+                // A newer one may have ended before any reader moved there.
+                feed.buffer().set_superseded(false);
                 Ok((Arc::clone(feed), feed.buffer().head()))
             }
-            _ => self.open(interest, interest.feed_topics(&live, live.len() >= MANY_LIVE), Start::Now),
+            _ => {
+                let newest = self.open(interest, interest.feed_topics(&live, live.len() >= MANY_LIVE), Start::Now)?;
+                live.iter().for_each(|feed| feed.buffer().set_superseded(true));
+                Ok(newest)
+            }
         }
     }
 

@@ -1,7 +1,9 @@
 //! A feed: one subscription to the mesh, and the task that receives it into a buffer.
 
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
@@ -21,8 +23,9 @@ use crate::sidecar::problem::Problem;
 const MAX_SESSIONS: usize = 128;
 const LIVE_BYTES: usize = 4 << 20;
 const REPLAY_BYTES: usize = 1 << 20;
-/// How often the position of a quiet feed is updated.
-const TICK: Duration = Duration::from_secs(1);
+/// In a burst, readers take their turn after so many bytes: it evicts nothing that they had no chance to read, and each
+/// of them writes several small messages at once.
+const TURN_BYTES: usize = 16 << 10;
 /// A replay that nobody has read for this long gives up its session, if sessions are scarce.
 const STALLED: Duration = Duration::from_secs(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -228,6 +231,7 @@ impl Receiver {
     }
 
     async fn receive(&self, mut subscription: Subscription) -> End {
+        let mut turn_bytes = 0;
         loop {
             while self.start != Start::Now && !self.state.buffer().has_demand() {
                 let is_stalled = timeout(STALLED, self.state.demand.notified()).await.is_err();
@@ -235,16 +239,31 @@ impl Receiver {
                     return End::Evicted;
                 }
             }
-            let item = match timeout(TICK, subscription.next()).await {
-                Ok(Some(Ok(event))) => self.handle_event(event),
-                Ok(Some(Err(error))) => return End::Failed(error.into()),
-                Ok(None) => return End::Failed(Problem::unavailable("the subscription has ended")),
-                Err(_) => None,
+            let item = match poll_fn(|cx| self.poll_event(&mut subscription, cx)).await {
+                Some(Ok(event)) => self.handle_event(event),
+                Some(Err(error)) => return End::Failed(error.into()),
+                None => return End::Failed(Problem::unavailable("the subscription has ended")),
             };
+            turn_bytes += item.as_ref().map_or(0, Item::bytes);
             self.state.buffer().advance(item, subscription.position(), self.sessions.clock.unix_ms());
-            // Readers take their turn, so that a burst doesn't evict what they had no chance to read.
-            yield_now().await;
+            if turn_bytes >= TURN_BYTES {
+                turn_bytes = 0;
+                yield_now().await;
+            }
         }
+    }
+
+    /// Polls for an event. The session's pings wake a quiet feed, which then updates its position and evicts by age.
+    fn poll_event(
+        &self,
+        subscription: &mut Subscription,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Event, SubscribeError>>> {
+        let event = subscription.poll_next_unpin(cx);
+        if event.is_pending() {
+            self.state.buffer().advance(None, subscription.position(), self.sessions.clock.unix_ms());
+        }
+        event
     }
 
     fn handle_event(&self, event: Event) -> Option<Item> {

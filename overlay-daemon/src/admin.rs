@@ -1,4 +1,4 @@
-//! The admin server: `/metrics`, `/healthz`, `/readyz` and `/version` over HTTP (I-10). It only shows state.
+//! The admin server: `/metrics`, `/healthz`, `/readyz` and `/version` over HTTP (I-10). It takes no commands.
 
 use std::sync::Arc;
 
@@ -91,7 +91,7 @@ async fn measure(State((admin, route)): State<(Arc<Admin>, Route)>, request: Req
 }
 
 async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
-    (admin.check_readiness)();
+    (admin.check_readiness)(); // a hub that hangs doesn't update the metric
     match admin.metrics.render() {
         Ok(text) => ([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),

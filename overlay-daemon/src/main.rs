@@ -50,7 +50,7 @@ fn daemon(args: &RunArgs) -> ExitCode {
         return fail(&format!("cannot start the thread that frees memory: {error}"));
     }
     let result = Runtimes::start().and_then(|runtimes| {
-        let result = runtimes.block_on(|accept| run(prepared, accept));
+        let result = runtimes.block_on(|handles| run(prepared, handles));
         runtimes.shutdown();
         result
     });

@@ -3,12 +3,12 @@
 //! | Runtime | Runs | Threads |
 //! | --- | --- | --- |
 //! | hub | the hub, dialers and their sessions, local clients, the first accepted sessions | one |
-//! | workers | further sessions, the admin server | one per processor |
+//! | workers | further sessions, the admin server, signals and the drain | one per processor |
 //! | handshakes | accepting over TCP, TLS handshakes | half as many, at lower priority |
 //! | quic | accepting over QUIC, its handshakes and packets | half as many |
 //!
 //! Waking another thread costs more than forwarding a small message, so a daemon with few sessions reads, decides and
-//! writes on one. The admin server is elsewhere, so that it can report a hub that hangs.
+//! writes on one. If that hangs, the workers still report it and obey signals.
 //!
 //! A TLS handshake costs as much CPU time as hundreds of messages, and anybody can ask for one. Beside sessions, a
 //! thousand handshakes at once would delay them all. Connections that this daemon dials are few: they are configured.
@@ -23,6 +23,7 @@ use std::thread::{self, available_parallelism};
 
 use rustix::process::nice;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The nice(2) value of handshake threads. When sessions need the processor too, handshakes get a
 /// tenth of it.
@@ -33,20 +34,22 @@ const SESSIONS_BESIDE_HUB: usize = 16;
 /// The runtimes of a daemon.
 #[derive(Debug)]
 pub struct Runtimes {
-    hub: Runtime,
+    hub: Handle,
+    /// Ends the thread that owns the hub's runtime.
+    stop_hub: DropGuard,
     workers: Runtime,
     handshakes: Runtime,
     quic: Runtime,
 }
 
-/// Where the servers run.
+/// Where tasks run.
 #[derive(Debug)]
-pub struct AcceptRuntimes {
-    /// For TCP.
+pub struct RuntimeHandles {
+    /// For accepting over TCP.
     pub handshakes: Handle,
     /// For QUIC.
     pub quic: Handle,
-    /// For the sessions that they accept, and the admin server.
+    /// For sessions, and everything else.
     pub sessions: SessionRuntimes,
 }
 
@@ -80,15 +83,17 @@ impl Runtimes {
             let _rejected = nice(HANDSHAKE_NICENESS);
         };
         let builder = Builder::new_multi_thread;
+        let (hub, stop_hub) = start_hub_thread()?;
         Ok(Self {
-            hub: Builder::new_current_thread().enable_all().build()?,
+            hub,
+            stop_hub,
             workers: builder().enable_all().build()?,
             handshakes: builder().worker_threads(half).on_thread_start(lower_priority).enable_all().build()?,
             quic: builder().worker_threads(half).enable_all().build()?,
         })
     }
 
-    /// Runs a future on the hub's runtime and returns its output.
+    /// Runs a future on the workers' runtime and returns its output.
     ///
     /// The calling thread waits in pthread_join(3), which `tests/run tsan` needs: the ThreadSanitizer
     /// delays signals to a thread that waits in futex(2), as `Runtime::block_on` does.
@@ -98,31 +103,57 @@ impl Runtimes {
     ///
     /// # Panics
     /// If the future panics.
-    pub fn block_on<T, F>(&self, run: impl FnOnce(AcceptRuntimes) -> F + Send) -> io::Result<T>
+    pub fn block_on<T, F>(&self, run: impl FnOnce(RuntimeHandles) -> F + Send) -> io::Result<T>
     where
         T: Send,
         F: Future<Output = T>,
     {
-        let sessions = SessionRuntimes { hub: self.hub.handle().clone(), workers: self.workers.handle().clone() };
-        let accept =
-            AcceptRuntimes { sessions, handshakes: self.handshakes.handle().clone(), quic: self.quic.handle().clone() };
+        let sessions = SessionRuntimes { hub: self.hub.clone(), workers: self.workers.handle().clone() };
+        let handles =
+            RuntimeHandles { sessions, handshakes: self.handshakes.handle().clone(), quic: self.quic.handle().clone() };
         thread::scope(|scope| {
-            let running =
-                thread::Builder::new().name("hub".into()).spawn_scoped(scope, || self.hub.block_on(run(accept)))?;
+            let running = thread::Builder::new().spawn_scoped(scope, || self.workers.block_on(run(handles)))?;
             running.join().map_or_else(|panic| resume_unwind(panic), Ok)
         })
     }
 
     /// Stops all threads without waiting for blocking work, such as a DNS lookup.
     pub fn shutdown(self) {
-        let Self { hub, workers, handshakes, quic } = self;
-        [hub, workers, handshakes, quic].into_iter().for_each(Runtime::shutdown_background);
+        let Self { hub: _, stop_hub, workers, handshakes, quic } = self;
+        drop(stop_hub);
+        [workers, handshakes, quic].into_iter().for_each(Runtime::shutdown_background);
     }
+}
+
+/// Starts a runtime without work stealing on a thread of its own. It runs until the guard is dropped. Nobody waits for
+/// the thread, so that a daemon whose hub hangs can exit.
+fn start_hub_thread() -> io::Result<(Handle, DropGuard)> {
+    let (runtime, stop) = (Builder::new_current_thread().enable_all().build()?, CancellationToken::new());
+    let started = (runtime.handle().clone(), stop.clone().drop_guard());
+    thread::Builder::new().name("hub".into()).spawn(move || {
+        runtime.block_on(stop.cancelled());
+        runtime.shutdown_background();
+    })?;
+    Ok(started)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deadlines_pass_and_the_daemon_exits_while_the_hub_hangs() {
+        let runtimes = Runtimes::start().unwrap();
+        let (_release, released) = std::sync::mpsc::sync_channel::<()>(0);
+        let waited = runtimes.block_on(|handles| async move {
+            let (hanging, hangs) = tokio::sync::oneshot::channel();
+            let hub = handles.sessions.hub.spawn(async move { (hanging.send(()), released.recv()) });
+            hangs.await.unwrap();
+            tokio::time::timeout(std::time::Duration::from_millis(1), hub).await
+        });
+        assert!(waited.unwrap().is_err());
+        runtimes.shutdown();
+    }
 
     #[test]
     fn sessions_leave_the_hubs_thread_when_they_are_many_and_there_are_other_processors() {

@@ -109,7 +109,10 @@ fn limits_timers_and_codes_match_the_code() {
             ms(timers.idle_timeout_ms),
         ),
         ("longest wait before an IHave is sent, to collect more ids", ms(ANNOUNCE_MS)),
-        ("the same while messages are few, and none was asked for or left unpushed for 3 s", ms(CALM_ANNOUNCE_MS)),
+        (
+            "the same while messages are few, and none was asked for or left unpushed for 3 s, with at most `gossip.fanout` peers",
+            ms(CALM_ANNOUNCE_MS),
+        ),
         ("from accepting a message to its rejection, if no peer confirms it", ms(CONFIRM_MS)),
         ("without progress in an incomplete message, until its missing chunks are requested by Graft", ms(STALL_MS)),
     ] {

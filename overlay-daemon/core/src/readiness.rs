@@ -83,8 +83,8 @@ pub struct ReadinessTracker {
     config: Readiness,
     shedding: bool,
     overloaded: bool,
-    /// When there were last enough peers.
-    enough_peers_at: Option<Millis>,
+    /// When too few peers were first observed: [`Millis::NEVER`] while there are enough, and none until there have been.
+    peers_lost_at: Option<Millis>,
     previous: Vec<Condition>,
 }
 
@@ -92,7 +92,7 @@ impl ReadinessTracker {
     /// Creates a tracker that has observed nothing.
     #[must_use]
     pub fn new(config: Readiness) -> Self {
-        Self { config, shedding: false, overloaded: false, enough_peers_at: None, previous: Vec::new() }
+        Self { config, shedding: false, overloaded: false, peers_lost_at: None, previous: Vec::new() }
     }
 
     /// Changes the thresholds. They apply from the next observations on.
@@ -124,10 +124,11 @@ impl ReadinessTracker {
     /// Whether there are enough peers, or were until a moment ago.
     fn has_peers(&mut self, connected: u32, now: Millis) -> bool {
         if connected >= self.config.min_peers {
-            self.enough_peers_at = Some(now);
+            self.peers_lost_at = Some(Millis::NEVER);
             return true;
         }
-        self.enough_peers_at.is_some_and(|at| now.since(at) < self.config.peer_loss_grace_ms)
+        self.peers_lost_at = self.peers_lost_at.map(|at| at.min(now));
+        self.peers_lost_at.is_some_and(|at| now.since(at) < self.config.peer_loss_grace_ms)
     }
 
     fn conditions(&mut self, observed: &Observations, now: Millis) -> Vec<Condition> {

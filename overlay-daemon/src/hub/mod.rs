@@ -125,6 +125,10 @@ impl Hub {
             {
                 object_events = events;
             }
+            // Other threads can keep the channels full, and sessions on this one need their turn too.
+            if !inputs.is_empty() || !idle_writers.is_empty() {
+                tokio::task::yield_now().await;
+            }
         }
     }
 }

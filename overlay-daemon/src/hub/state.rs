@@ -41,7 +41,7 @@ pub(super) struct HubState {
     peers: Peers,
     heartbeat: watch::Sender<Heartbeat>,
     last_heartbeat: Heartbeat,
-    /// Something besides pings has happened since.
+    /// Something besides HELLO and pings has happened since.
     has_news: bool,
     sessions: HashMap<SessionId, SessionHandle, RandomState>,
     /// What the metrics already include.
@@ -190,7 +190,9 @@ impl HubState {
     }
 
     fn next_heartbeat(&self) -> Millis {
-        Heartbeat::due_after(self.last_heartbeat.at, self.has_news || self.last_heartbeat.is_starting)
+        // These two end without any input.
+        let may_change = self.last_heartbeat.is_starting || self.node.is_shedding();
+        Heartbeat::due_after(self.last_heartbeat.at, self.has_news || may_change)
     }
 
     fn apply_outputs(&mut self) {

@@ -3,13 +3,14 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use overlay_core::config::{DaemonConfig, KeyExchange, Peer, PeersConfig, Readiness};
 use overlay_core::transport::Transport;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use super::watch::INTERVAL;
+use super::watch::FileWatch;
 use crate::config_file::{self, FileError};
 use crate::dial::Dialers;
 use crate::hub::Input;
@@ -18,6 +19,9 @@ use crate::metrics::Metrics;
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::Keys;
 use overlay_transport::{LiveConfig, TransportConfigs};
+
+/// How often the files are looked at.
+const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The hashes of the running configuration: what was applied, not what the files contain.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,8 +53,7 @@ pub struct ConfigFiles {
 
 impl ConfigFiles {
     /// Every file that a reload may read.
-    #[must_use]
-    pub fn paths(&self) -> Vec<PathBuf> {
+    fn paths(&self) -> Vec<PathBuf> {
         vec![self.config.clone(), config_file::newer(&self.config), self.peers.clone()]
     }
 }
@@ -122,20 +125,20 @@ pub struct ConfigReloader {
 }
 
 impl ConfigReloader {
-    /// Reads the files after `changes` and `requests`. Runs until it is dropped, which also
+    /// Reads the files when they or `requests` change. Runs until it is dropped, which also
     /// ends the sessions with dialed peers.
-    pub async fn run(mut self, mut changes: watch::Receiver<()>, mut requests: watch::Receiver<u64>) {
+    pub async fn run(mut self, mut requests: watch::Receiver<u64>) {
+        let mut watch = FileWatch::start(self.files.paths(), INTERVAL);
         let mut reported = None;
         loop {
             let is_applied = *self.subscribers.applied.borrow();
             tokio::select! {
                 Some(()) = self.dialers.join_next() => continue,
-                Ok(()) = changes.changed() => {}
+                () = watch.changed() => {}
                 // The cause may pass, such as a lack of file descriptors.
-                () = sleep(2 * INTERVAL), if !is_applied => {}
+                () = sleep(INTERVAL), if !is_applied => {}
                 // A request repeats problems that were already reported.
                 Ok(()) = requests.changed() => reported = None,
-                else => return,
             }
             let (files, running) = (self.files.clone(), self.config.clone());
             let read = move || {

@@ -6,14 +6,14 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use super::watch::INTERVAL;
+use super::watch::FileWatch;
 use crate::hub::Input;
 use crate::metrics::Metrics;
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::{Keys, Reload};
 
-/// How often unused tokens are evicted from the cache. The files are then read too, whatever their metadata says.
-const CALM_INTERVAL: Duration = Duration::from_secs(20);
+/// How often the files are looked at. A removed token key must be rejected within a second.
+const INTERVAL: Duration = Duration::from_millis(500);
 
 /// The task that reloads the key files.
 pub struct KeyReloader {
@@ -26,20 +26,20 @@ pub struct KeyReloader {
 }
 
 impl KeyReloader {
-    /// Reads the files after `changes` and `requests`. Runs until it is dropped.
-    pub async fn run(self, mut changes: watch::Receiver<()>, mut requests: watch::Receiver<u64>) {
+    /// Reads the files when they or `requests` change. Runs until it is dropped.
+    pub async fn run(self, mut requests: watch::Receiver<u64>) {
         let mut generation = self.keys.current().generation();
         self.metrics.reloads.set_certificate_expiry(self.keys.current().not_after_ms());
+        let mut watch = FileWatch::start(self.keys.paths(), INTERVAL);
         loop {
-            // Rejected files may become usable as they are, such as a certificate that isn't valid yet.
-            let interval = if self.keys.are_outdated() { INTERVAL } else { CALM_INTERVAL };
-            tokio::select! {
-                () = sleep(interval) => {}
-                Ok(()) = changes.changed() => {}
-                Ok(()) = requests.changed() => self.keys.repeat_errors(),
-            }
+            let is_requested = tokio::select! {
+                () = watch.changed() => false,
+                // Rejected files may become usable as they are, such as a certificate that isn't valid yet.
+                () = sleep(INTERVAL), if self.keys.are_outdated() => false,
+                Ok(()) = requests.changed() => true,
+            };
             self.keys.evict_unused_tokens(self.clock.now());
-            self.reload().await;
+            self.reload(is_requested).await;
             // Compared by generation, because a change of the key exchange policy loads new files too.
             let current = self.keys.current();
             if current.generation() != generation {
@@ -51,9 +51,15 @@ impl KeyReloader {
         }
     }
 
-    async fn reload(&self) {
+    async fn reload(&self, repeats_errors: bool) {
         let (keys, unix_ms) = (Arc::clone(&self.keys), self.clock.unix_ms());
-        if let Ok(Reload::Rejected(errors)) = tokio::task::spawn_blocking(move || keys.reload(unix_ms)).await {
+        let reload = move || {
+            if repeats_errors {
+                keys.repeat_errors();
+            }
+            keys.reload(unix_ms)
+        };
+        if let Ok(Reload::Rejected(errors)) = tokio::task::spawn_blocking(reload).await {
             self.metrics.reloads.count_keys(false);
             let errors = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             tracing::warn!(errors, "new keys cannot be used, the old ones stay in use");
@@ -81,7 +87,7 @@ mod tests {
     use super::*;
     use overlay_transport::testing::{KeyVolume, LeafOptions, TestCa, TokenIssuer};
 
-    /// A broken file is counted once for each change, not each time that it is read.
+    /// Paused time stands still while the watch has its thread, so no timer causes these reloads.
     #[tokio::test(start_paused = true)]
     async fn replaced_files_are_loaded_after_a_change_or_on_request() {
         let (ca, issuer) = (TestCa::new(), TokenIssuer::new());
@@ -94,12 +100,10 @@ mod tests {
         let metrics = Arc::new(Metrics::new(true, "").unwrap());
         let mut updates = keys.subscribe();
         let (requests, requested) = watch::channel(0);
-        let (changes, changed) = watch::channel(());
         let mut tasks = JoinSet::new();
-        tasks.spawn(KeyReloader { keys, metrics: Arc::clone(&metrics), clock }.run(changed, requested));
+        tasks.spawn(KeyReloader { keys, metrics: Arc::clone(&metrics), clock }.run(requested));
 
         volume.replace(&files());
-        changes.send_replace(());
         updates.changed().await.unwrap();
         assert_eq!(updates.borrow_and_update().generation(), 2);
         assert!(clock.now().since(began) < 2 * INTERVAL.as_millis() as u64, "{:?}", clock.now());
@@ -110,10 +114,14 @@ mod tests {
         updates.changed().await.unwrap();
         assert_eq!((updates.borrow_and_update().generation(), clock.now()), (3, before), "without a tick");
 
-        // Paused time advances only when every task is idle.
-        tokio::time::sleep(Duration::from_millis(1)).await;
-        let text = String::from_utf8(metrics.render().unwrap()).unwrap();
-        assert!(text.contains("overlay_key_reloads_total{result=\"ok\",amnesia=\"on\"} 2"), "{text}");
+        let render = || String::from_utf8(metrics.render().unwrap()).unwrap();
+        let counted = "overlay_key_reloads_total{result=\"ok\",amnesia=\"on\"} 2";
+        let started = std::time::SystemTime::now();
+        while !render().contains(counted) {
+            assert!(started.elapsed().unwrap_or_default().as_secs() < 60, "{}", render());
+            tokio::task::yield_now().await;
+        }
+        let text = render();
         assert!(text.contains("overlay_certificate_expiry_timestamp_seconds{amnesia=\"on\"} 13569465600"), "{text}");
     }
 }

@@ -6,4 +6,3 @@ mod keys;
 
 pub use config::{ConfigFiles, ConfigReloader, ConfigSubscribers, LiveSettings, RunningConfig};
 pub use keys::{KeyReloader, forward_keys};
-pub use watch::watch_files;

@@ -4,32 +4,50 @@
 //! file system, and all pods of a user on one machine share 128 instances by default.
 
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::io::Errno;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
-/// How often the files are looked at. A removed token key must be rejected within a second.
-pub(super) const INTERVAL: Duration = Duration::from_millis(500);
+/// After so long, files are read whatever their metadata says: some file systems have no true times.
+const REREAD_INTERVAL: Duration = Duration::from_secs(20);
 /// For so many looks a change is reported. A second change within the resolution of the file system's clock, which may be
 /// a second, leaves the metadata as it is.
 const REPORTS: u8 = 4;
 
-/// Notifies `changes` when one of the files may have another content. Runs until it is dropped.
-pub async fn watch_files(paths: Vec<PathBuf>, changes: watch::Sender<()>) {
-    // The thread sleeps by itself, so that a look wakes no runtime. It ends when this future drops the sender.
-    let (_running, stopped) = sync_channel::<()>(0);
-    let mut files = Files::new(paths);
-    let _panicked = tokio::task::spawn_blocking(move || {
-        while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            if files.may_have_changed() {
-                changes.send_replace(());
+/// Looks at some files until it is dropped. It has a thread of its own, so that a look wakes no runtime, and a file
+/// system that hangs delays no other files.
+pub(super) struct FileWatch {
+    changes: watch::Receiver<()>,
+    /// The thread ends when this is dropped.
+    _running: SyncSender<()>,
+    _thread: JoinHandle<()>,
+}
+
+impl FileWatch {
+    pub(super) fn start(paths: Vec<PathBuf>, interval: Duration) -> Self {
+        let ((running, stopped), (changed, changes)) = (sync_channel(0), watch::channel(()));
+        let mut files = Files::new(paths);
+        let thread = tokio::task::spawn_blocking(move || {
+            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                if files.may_have_changed() {
+                    changed.send_replace(());
+                }
             }
+        });
+        Self { changes, _running: running, _thread: thread }
+    }
+
+    /// Waits until a file may have another content. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.changes.changed() => {}
+            () = tokio::time::sleep(REREAD_INTERVAL) => {}
         }
-    })
-    .await;
+    }
 }
 
 /// What tells one state of a file from another.

@@ -82,8 +82,8 @@ impl Daemon {
         // After the timeout, the remaining sessions end with their accept loops.
         let _timed_out = timeout(CLOSE_TIMEOUT, sessions_closed).await;
         self.shutdown.all.cancel();
-        self.tasks.helpers.shutdown().await;
         let ended = async {
+            self.tasks.helpers.shutdown().await;
             self.quic_endpoints.close().await;
             while self.tasks.accept_loops.join_next().await.is_some() {}
             while self.tasks.servers.join_next().await.is_some() {}

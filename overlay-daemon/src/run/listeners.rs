@@ -8,7 +8,7 @@ use overlay_core::transport::Transport;
 use overlay_service::listen;
 use tokio::net::TcpListener;
 
-use crate::runtime::AcceptRuntimes;
+use crate::runtime::RuntimeHandles;
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::KeySet;
 use overlay_transport::{DescriptorLimit, LiveConfig, LocalListener, QuicListener, TlsListener};
@@ -34,7 +34,7 @@ impl Listeners {
         transports: &LiveConfig,
         descriptors: &DescriptorLimit,
         clock: Clock,
-        runtimes: &AcceptRuntimes,
+        runtimes: &RuntimeHandles,
     ) -> anyhow::Result<Self> {
         let bind_tls = async |field: &str, address: SocketAddr, transport: Transport| {
             TlsListener::bind(address, transports.of(transport), descriptors.clone(), clock)

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use overlay_service::signals::{Signals, TERMINATION};
 
-use crate::runtime::AcceptRuntimes;
+use crate::runtime::RuntimeHandles;
 
 mod prepare;
 mod listeners;
@@ -20,12 +20,14 @@ mod daemon;
 
 pub use prepare::{Prepared, RunArgs};
 
-/// Runs a daemon until SIGTERM or SIGINT, and drains it. Call it on the hub's runtime.
+/// Runs a daemon until SIGTERM or SIGINT, and drains it.
 ///
 /// # Errors
 /// The daemon cannot start.
-pub async fn run(prepared: Prepared, runtimes: AcceptRuntimes) -> anyhow::Result<ExitCode> {
+pub async fn run(prepared: Prepared, runtimes: RuntimeHandles) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::catch(&TERMINATION).context("cannot catch signals")?;
-    let daemon = start::start(prepared, &runtimes).await?;
+    // Tasks and sockets belong to the runtime on which they are created.
+    let hub = runtimes.sessions.hub.clone();
+    let daemon = hub.spawn(async move { start::start(prepared, &runtimes).await }).await.context("cannot start")??;
     Ok(daemon.run(&mut signals).await)
 }

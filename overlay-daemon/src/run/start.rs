@@ -23,8 +23,8 @@ use crate::logging;
 use crate::metrics::Metrics;
 use crate::objects::{self, Worker};
 use crate::readiness::{ReadinessMonitor, Sources};
-use crate::reload::{ConfigReloader, ConfigSubscribers, KeyReloader, RunningConfig, forward_keys, watch_files};
-use crate::runtime::AcceptRuntimes;
+use crate::reload::{ConfigReloader, ConfigSubscribers, KeyReloader, RunningConfig, forward_keys};
+use crate::runtime::RuntimeHandles;
 use crate::session::SessionContext;
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::Keys;
@@ -34,7 +34,7 @@ use overlay_transport::{DescriptorLimit, ProxyHealth, QuicEndpoints};
 ///
 /// # Errors
 /// The keys cannot be used, an address cannot be bound, or the system lacks a resource.
-pub(super) async fn start(prepared: Prepared, runtimes: &AcceptRuntimes) -> anyhow::Result<Daemon> {
+pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyhow::Result<Daemon> {
     // Caught first: a SIGHUP that comes while the daemon starts must not end it.
     let hangups = Signals::catch(&[SignalKind::hangup()]).context("cannot catch SIGHUP")?;
     let Prepared { files, config, peers, confinement } = prepared;
@@ -150,7 +150,7 @@ impl Starter {
     }
 
     /// Starts the accept loops and the admin server.
-    fn start_servers(&mut self, listeners: Listeners, admin: Admin, runtimes: &AcceptRuntimes) {
+    fn start_servers(&mut self, listeners: Listeners, admin: Admin, runtimes: &RuntimeHandles) {
         let Self { keys, sessions, accept_health, shutdown, tasks, .. } = self;
         let accept_loops = &mut tasks.accept_loops;
         for listener in [Some(listeners.tls), listeners.onion].into_iter().flatten() {
@@ -181,10 +181,8 @@ impl Starter {
         });
         let SessionContext { hub, metrics, clock, .. } = &self.sessions;
         let keys = KeyReloader { keys: Arc::clone(&self.keys), metrics: Arc::clone(metrics), clock: *clock };
-        let (changes, changed) = watch::channel(());
-        helpers.spawn(watch_files([config.files.paths(), self.keys.paths()].concat(), changes));
-        helpers.spawn(config.run(changed.clone(), requested.clone()));
-        helpers.spawn(keys.run(changed, requested));
+        helpers.spawn(config.run(requested.clone()));
+        helpers.spawn(keys.run(requested));
         helpers.spawn(forward_keys(Arc::clone(&self.keys), hub.clone()));
     }
 }

@@ -110,6 +110,7 @@ impl Reader {
                 Ok(bytes) => is_busy = bytes == space,
                 Err(end) => return ReadEnd::Task(end),
             }
+            memory.set(buffer.capacity());
         }
     }
 
@@ -146,7 +147,8 @@ impl Reader {
     }
 
     /// Sends a frame to the hub. Decompression, signature checks and finding the metrics route take CPU time, so they
-    /// run here rather than in the hub, which all sessions share. Returns false if the hub has stopped.
+    /// run here: in parallel once sessions are many, and else one frame at a time between the hub's turns.
+    /// Returns false if the hub has stopped.
     async fn forward(&self, mut frame: Frame) -> bool {
         let received = self.context.clock.instant();
         if frame.flags.has(Flags::COMP) {

@@ -1,6 +1,7 @@
 //! Sessions over in-memory pipes, with a real hub.
 
 mod slow;
+mod turns;
 
 use bytes::{Bytes, BytesMut};
 use overlay_core::codec;
@@ -28,6 +29,8 @@ struct Daemon {
     context: SessionContext,
     token: Bytes,
     readiness: watch::Sender<ReadinessState>,
+    heartbeat: watch::Receiver<Heartbeat>,
+    keys: Arc<Keys>,
     tasks: JoinSet<()>,
 }
 
@@ -37,6 +40,10 @@ impl Daemon {
     }
 
     fn with(change: impl FnOnce(&mut DaemonConfig)) -> Self {
+        Self::with_capacity(QUEUE_CAPACITY, change)
+    }
+
+    fn with_capacity(inputs: usize, change: impl FnOnce(&mut DaemonConfig)) -> Self {
         let (clock, issuer) = (Clock::start(), TokenIssuer::new());
         let volume = KeyVolume::new(&KeyVolume::files(&TestCa::new(), &issuer, LeafOptions::default()));
         let (tls, token) = volume.config(KeyExchange::RequireHybrid);
@@ -48,9 +55,8 @@ impl Daemon {
         let identity = keys.current().identity().clone();
         let node = Node::new(config.clone(), &peers, identity, Incarnation(7), clock.now());
         let metrics = Arc::new(Metrics::new(true, "").unwrap());
-        let ((hub, inputs), (idle_writers, waiting_writers)) =
-            (mpsc::channel(QUEUE_CAPACITY), mpsc::channel(QUEUE_CAPACITY));
-        let heartbeat = watch::channel(Heartbeat::default()).0;
+        let ((hub, inputs), (idle_writers, waiting_writers)) = (mpsc::channel(inputs), mpsc::channel(QUEUE_CAPACITY));
+        let (heartbeat, heartbeats) = watch::channel(Heartbeat::default());
         let live_config = LiveConfig::from(TransportConfig::tcp(&config));
         let context = SessionContext::new(hub, idle_writers, keys.verifier(), live_config, clock, Arc::clone(&metrics));
         let read_bytes = context.read_bytes.clone();
@@ -73,7 +79,14 @@ impl Daemon {
         let mut claims = local_claims();
         claims["exp"] = 4_000_000_000_u64.into();
         claims["nbf"] = 0.into();
-        Self { context, token: issuer.issue(&claims).into(), readiness, tasks }
+        Self {
+            context,
+            token: issuer.issue(&claims).into(),
+            readiness,
+            heartbeat: heartbeats,
+            keys: Arc::new(keys),
+            tasks,
+        }
     }
 
     fn connect(&mut self) -> Client {

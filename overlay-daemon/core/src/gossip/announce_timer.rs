@@ -41,7 +41,7 @@ impl AnnounceTimer {
     }
 
     /// Links or trees have changed.
-    pub(super) fn schedule_now(&mut self, now: Millis) {
+    pub(super) fn handle_changed_links(&mut self, now: Millis) {
         self.handle_disturbance(now);
         self.schedule(now);
     }

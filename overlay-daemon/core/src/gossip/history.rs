@@ -416,7 +416,7 @@ impl Engine {
         if self.history.has_found {
             // Neighbours hear of it too: this daemon may be their only connection.
             self.links.all().iter().for_each(|link| self.links.set_cursor(link, self.log.start()));
-            self.announcements.schedule_now(now);
+            self.announcements.handle_changed_links(now);
         }
     }
 }

@@ -210,7 +210,7 @@ impl Engine {
         }
         self.history.handle_link(now);
         self.trees.reset_link(link);
-        self.announcements.schedule_now(now);
+        self.announcements.handle_changed_links(now);
         Some(link)
     }
 
@@ -219,7 +219,7 @@ impl Engine {
         self.links.set_cursor(link, self.log.start());
         self.history.handle_link(now);
         self.readers.handle_link(now);
-        self.announcements.schedule_now(now);
+        self.announcements.handle_changed_links(now);
     }
 
     /// Some of what was sent over a link was dropped at its other end: it hears of every message
@@ -320,7 +320,7 @@ impl Engine {
             }
             Record::GraftAll => {
                 self.trees.reset_link(link);
-                self.announcements.schedule_now(now);
+                self.announcements.handle_changed_links(now);
                 Ok(())
             }
             Record::Ack(ids) => {

@@ -54,8 +54,9 @@ impl Engine {
                 self.announcements.handle_disturbance(now);
             }
         }
+        // With more links than that, some get a new origin's messages only by asking for what is announced.
         if links.len() > self.config.fanout as usize {
-            self.announcements.handle_disturbance(now); // a new tree lacks links that never pruned it
+            self.announcements.handle_disturbance(now);
         }
     }
 

@@ -79,6 +79,7 @@ mod object_streams;
 mod transfer_sessions;
 mod stream_end;
 mod flow_control;
+mod queries;
 mod report;
 
 use std::collections::BTreeSet;
@@ -89,7 +90,7 @@ use crate::backoff::Jitter;
 use crate::config::{DaemonConfig, PeerIndex, PeersConfig};
 use crate::control::{Hello, HelloReply, USER_AGENT};
 use crate::frame::{AppProto, Flags, Frame};
-use crate::gossip::{Engine, GossipStats};
+use crate::gossip::Engine;
 use crate::grant::{Grant, Principal};
 use crate::identity::{Incarnation, SpiffeId};
 use crate::memory::QUIC_BYTES;
@@ -536,65 +537,9 @@ impl Node {
         self.engine.unconfirmed() == 0 && self.sessions.all_sent() && !self.objects.stats.delays_drain
     }
 
-    /// Whether the drain has started.
-    #[must_use]
-    pub fn is_draining(&self) -> bool {
-        self.load.draining
-    }
-
     /// Closes every session, after the drain or when it takes too long.
     pub fn handle_shutdown(&mut self) {
         self.sessions.close_all();
-    }
-
-    /// Whether any session is left.
-    #[must_use]
-    pub fn has_sessions(&self) -> bool {
-        !self.sessions.is_empty()
-    }
-
-    /// Whether HELLO was answered. Only then may a session send compressed payloads.
-    #[must_use]
-    pub fn is_established(&self, id: SessionId) -> bool {
-        let state = self.sessions.get(id).map(|state| state.protocol.state());
-        matches!(state, Some(State::Active | State::Backoff))
-    }
-
-    /// Requests of all sessions that were handled so far. A frame was one, or completed one, if this has
-    /// changed.
-    #[must_use]
-    pub fn response_count(&self) -> u64 {
-        self.sessions.responses()
-    }
-
-    /// Counters of the gossip engine.
-    #[must_use]
-    pub fn gossip_stats(&self) -> GossipStats {
-        self.engine.stats()
-    }
-
-    /// How full the queues that publishers wait for are, in percent.
-    #[must_use]
-    pub fn queue_utilization(&self) -> u8 {
-        self.sessions.queue_utilization()
-    }
-
-    /// Whether the daemon has just started, and lacks recent messages.
-    #[must_use]
-    pub fn is_starting(&self, now: Millis) -> bool {
-        self.engine.is_starting(now)
-    }
-
-    /// How much of the memory budget is used, in percent: see [`crate::memory`].
-    #[must_use]
-    pub fn memory_utilization(&self) -> u8 {
-        self.sessions.memory_utilization()
-    }
-
-    /// Bytes of the memory budget that are used.
-    #[must_use]
-    pub fn memory_used(&self) -> u64 {
-        self.sessions.memory_used() + self.objects.stats.memory_bytes
     }
 }
 

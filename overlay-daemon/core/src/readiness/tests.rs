@@ -122,7 +122,7 @@ fn the_grace_for_lost_peers_does_not_apply_at_the_start() {
     let mut at =
         |peers, now| tracker.handle_observations(&Observations { ready_peers: peers, ..calm() }, at(now)).ready;
     assert_eq!(
-        [at(0, 0), at(1, 10), at(0, 20), at(0, 10_009), at(0, 10_010), at(1, 10_011)],
+        [at(0, 0), at(1, 10), at(0, 20), at(0, 10_019), at(0, 10_020), at(1, 10_021)],
         [false, true, true, true, false, true]
     );
 }

@@ -19,7 +19,7 @@ const MAX_CACHED_TOKENS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(1_023);
 /// to ten times the size of their token, so the cache takes at most some 10 MiB, which no memory budget
 /// counts, and usually less than one.
 const MAX_CACHED_TOKEN_BYTES: usize = 1_024;
-/// How long an unused token stays in the cache.
+/// How long an unused token stays in the cache, at least. It is evicted at the next reload after that.
 const CACHE_MS: u64 = 20_000;
 
 /// Verifies tokens. Valid signatures are cached until the keys change or the token is no longer used;

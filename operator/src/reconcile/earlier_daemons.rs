@@ -24,14 +24,16 @@ pub(super) fn oldest(node: &OverlayNode, existing: &Existing) -> Release {
     }
 }
 
-/// They cannot read the compact peers files of a large mesh.
+/// They cannot read the compact peers files of a large mesh. The StatefulSet has so many `pods` now.
 ///
 /// # Errors
 /// The mesh is large, and such daemons run.
-pub(super) fn check_size(oldest: Release, node: &OverlayNode) -> Result<(), Problem> {
-    // Until a daemon has answered, a new mesh with clients looks like one of the second release.
+pub(super) fn check_size(oldest: Release, node: &OverlayNode, pods: u32) -> Result<(), Problem> {
+    // Until a daemon has answered, a new mesh with clients looks like one of the second release. But that has pods,
+    // and is small.
     let has_answered = node.status.as_ref().is_some_and(|status| status.oldest_daemon.is_some());
-    let is_earlier = oldest == Release::First || oldest == Release::Second && has_answered;
+    let is_earlier =
+        oldest == Release::First || oldest == Release::Second && (has_answered || (1..=MAX_SMALL_MESH).contains(&pods));
     if is_earlier && names::replicas(node) > MAX_SMALL_MESH {
         return Err(Problem::invalid_spec(&format!(
             "spec.replicas: must be at most {MAX_SMALL_MESH} while daemons of version 0.1 run: lower it until they are upgraded"
@@ -74,4 +76,16 @@ pub(super) fn fully_connected(oldest: Release, node: &OverlayNode) -> Option<Ove
         node.spec.gossip.fanout = bounds::FANOUT.max;
         node
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mesh_of_the_second_release_stays_small_although_no_daemon_has_answered() {
+        let node = OverlayNode::new("mesh", serde_json::from_str(r#"{"replicas": 150}"#).unwrap());
+        let is_allowed = [0, 3, 100, 150].map(|pods| check_size(Release::Second, &node, pods).is_ok());
+        assert_eq!(is_allowed, [true, false, false, true]);
+    }
 }

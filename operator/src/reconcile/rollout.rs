@@ -27,8 +27,9 @@ const LONGEST_DELAY: Duration = Duration::from_secs(30);
 const CONCURRENCY: usize = 32;
 /// Time limit for one daemon's response.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time limit for the responses of all daemons.
+/// Time limit for the responses of all daemons, or of each [`DAEMONS_PER_TIMEOUT`] of a large mesh.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(4);
+const DAEMONS_PER_TIMEOUT: usize = 250;
 /// Bytes of a response that are read, ten times what a daemon sends.
 const MAX_RESPONSE: usize = 16 * 1024;
 
@@ -209,7 +210,8 @@ async fn query(pods: &[Pod], target: &TargetConfig) -> BTreeMap<String, DaemonSt
         (name, state)
     });
     let mut queries = queries.buffer_unordered(CONCURRENCY);
-    let deadline = Instant::now() + TOTAL_TIMEOUT;
+    let deadline =
+        Instant::now() + TOTAL_TIMEOUT * u32::try_from(states.len().div_ceil(DAEMONS_PER_TIMEOUT)).unwrap_or(1);
     while let Ok(Some((name, state))) = timeout_at(deadline, queries.next()).await {
         states.insert(name, state);
     }

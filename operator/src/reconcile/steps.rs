@@ -144,7 +144,8 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     let mode = CertificateMode::new(source, stateful_set);
     let pod_identities = uses_pod_identities(mode, stateful_set, existing.config_map.as_deref());
     let oldest = earlier_daemons::oldest(node, &existing);
-    earlier_daemons::check_size(oldest, node)?;
+    let pods = stateful_set.and_then(|set| set.spec.as_ref()?.replicas).map_or(0, i32::unsigned_abs);
+    earlier_daemons::check_size(oldest, node, pods)?;
     let connected = earlier_daemons::fully_connected(oldest, node);
     let valid = validate(connected.as_ref().unwrap_or(node), &context.trust_domain, source, pod_identities)?;
 

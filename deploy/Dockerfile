@@ -8,8 +8,9 @@
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked -p overlay-daemon -p overlay-operator \
-    && deploy/rootfs /rootfs/overlay-daemon target/release/overlay-daemon \
+RUN cargo build --profile lto --locked -p overlay-daemon \
+    && cargo build --release --locked -p overlay-operator \
+    && deploy/rootfs /rootfs/overlay-daemon target/lto/overlay-daemon \
     && deploy/rootfs /rootfs/overlay-operator target/release/overlay-operator
 
 FROM scratch AS overlay-daemon

@@ -1,6 +1,5 @@
 //! A node of libp2p's gossipsub, over TCP with Noise and Yamux, with its default configuration.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
@@ -13,8 +12,9 @@ use libp2p::multiaddr::{Multiaddr, Protocol};
 use libp2p::swarm::SwarmEvent;
 use libp2p::swarm::dial_opts::DialOpts;
 use libp2p::{Swarm, SwarmBuilder, noise, tcp, yamux};
+use tokio::io::AsyncWriteExt as _;
 
-use crate::Node;
+use crate::node::Node;
 use crate::session::Session;
 
 /// How often a node dials the peers that it has lost.
@@ -23,7 +23,7 @@ const REDIAL: Duration = Duration::from_secs(1);
 const NEVER: Duration = Duration::from_secs(86_400);
 
 /// Runs a node.
-pub async fn run(node: &Node, mut session: Session) -> Result<()> {
+pub async fn run(node: Node, mut session: Session) -> Result<()> {
     let mut registry = Registry::default();
     let topic = IdentTopic::new("bench");
     let mut swarm = SwarmBuilder::with_existing_identity(key(node.index)?)
@@ -36,14 +36,12 @@ pub async fn run(node: &Node, mut session: Session) -> Result<()> {
         .with_swarm_config(|config| config.with_idle_connection_timeout(NEVER))
         .build();
     swarm.behaviour_mut().subscribe(&topic)?;
-    swarm.listen_on(multiaddr(node, node.index)?)?;
+    swarm.listen_on(multiaddr(&node, node.index)?)?;
     let mut redial = tokio::time::interval(REDIAL);
     loop {
         tokio::select! {
-            _ = redial.tick() => {
-                dial(node, &mut swarm)?;
-                session.duplicates.store(duplicates(&registry)?, Ordering::Relaxed);
-            }
+            _ = redial.tick() => dial(&node, &mut swarm)?,
+            asker = session.duplicates.accept() => asker?.0.write_u64(duplicates(&registry)?).await?,
             Some(message) = session.published.recv() => {
                 // It fails while there are no peers: the message is lost.
                 let _ = swarm.behaviour_mut().publish(topic.clone(), message);

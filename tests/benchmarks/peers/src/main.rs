@@ -1,54 +1,48 @@
-//! One node of gossipsub, for `tests/bench gossip`: `benchmark-peers PROTOCOL INDEX NETWORK FOLDER`.
+//! The programs beside which `tests/bench` measures the daemon.
 //!
-//! Node INDEX listens on 127.NETWORK.INDEX and connects to three others, so that each has six neighbours, like a
-//! daemon of a mesh. A Unix socket in FOLDER is for its publisher and subscriber.
+//! | arguments | runs |
+//! | --- | --- |
+//! | `gossipsub INDEX NETWORK FOLDER` | a node of a mesh, with its Unix sockets in FOLDER |
+//! | `iroh-gossip INDEX NETWORK FOLDER` | the same |
+//! | `zenoh-router FOLDER` | a router, with the certificates in FOLDER |
+//! | `zenoh-clients FOLDER ADDRESS SUBSCRIBERS BYTES` | a publisher and subscribers of that router |
 
-mod gossipsub;
+mod node;
 mod session;
+mod gossipsub;
+mod iroh;
+mod zenoh;
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::Path;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 
-/// Number of nodes.
-const NODES: usize = 32;
-/// How far the three nodes to which a node connects are away from it.
-const DISTANCES: [usize; 3] = [1, 6, 15];
-/// Port of every node; their addresses differ.
-const PORT: u16 = 9_500;
+use crate::node::Node;
+use crate::session::Session;
 
-/// A node, as its command line describes it.
-struct Node {
-    index: usize,
-    /// The part of all addresses that belongs to this mesh, such as `12.34`.
-    network: String,
-}
-
-impl Node {
-    fn address(&self, index: usize) -> Result<SocketAddr> {
-        format!("127.{}.{}:{PORT}", self.network, index + 1).parse().context("NETWORK")
-    }
-
-    /// The seed of a node's key.
-    fn seed(index: usize) -> [u8; 32] {
-        [index as u8 + 1; 32]
-    }
-
-    /// The nodes to which this one connects.
-    fn bootstrap(&self) -> impl Iterator<Item = usize> {
-        DISTANCES.map(|distance| (self.index + distance) % NODES).into_iter()
-    }
-}
-
-#[tokio::main]
-async fn main() -> Result<()> {
+fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
-    let [protocol, index, network, folder] = words.as_slice() else { bail!("see tests/benchmarks/gossip") };
-    let session = session::listen(&PathBuf::from(folder).join(index))?;
-    let node = Node { index: index.parse()?, network: network.clone() };
-    match protocol.as_str() {
-        "gossipsub" => gossipsub::run(&node, session).await,
-        _ => bail!("no protocol {protocol}"),
+    match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["gossipsub", index, network, folder] => run_node(gossipsub::run, index, network, folder),
+        ["iroh-gossip", index, network, folder] => run_node(iroh::run, index, network, folder),
+        ["zenoh-router", folder] => zenoh::router(Path::new(folder)),
+        ["zenoh-clients", folder, address, subscribers, bytes] => {
+            zenoh::clients(Path::new(folder), address.parse()?, subscribers.parse()?, bytes.parse()?)
+        }
+        _ => bail!("unknown arguments: tests/bench starts this program"),
     }
+}
+
+/// Runs a node and its socket until one of them fails.
+fn run_node<F>(run: fn(Node, Session) -> F, index: &str, network: &str, folder: &str) -> Result<()>
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let mut tasks = tokio::task::JoinSet::new();
+        let session = session::listen(&Path::new(folder).join(index), &mut tasks)?;
+        // As a task: on the main thread, each message would wake one more thread.
+        tasks.spawn(run(Node { index: index.parse()?, network: network.to_owned() }, session));
+        tasks.join_next().await.transpose()?.unwrap_or(Ok(()))
+    })
 }

@@ -2,19 +2,21 @@
 //! messages of [`BYTES`] without anything between them.
 
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
 use bytes::Bytes;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, BufWriter};
+use tokio::net::UnixListener;
+use tokio::net::unix::{ReadHalf, WriteHalf};
 use tokio::sync::{broadcast, mpsc};
+use tokio::task::JoinSet;
 
 /// Size of a message.
 const BYTES: usize = 1_024;
-/// Messages that wait for the node, or for the client.
+/// Messages that wait for the node, or for the client. Then the client waits, or loses the oldest.
 const QUEUED: usize = 4_096;
+/// Maximum size of a read or a write.
+const BUFFER_BYTES: usize = 64 * 1_024;
 
 /// The node's side of its socket.
 pub struct Session {
@@ -22,30 +24,24 @@ pub struct Session {
     pub published: mpsc::Receiver<Bytes>,
     /// Takes the messages that the node receives.
     pub received: broadcast::Sender<Bytes>,
-    /// Messages that the node received and already had. A connection to the socket `INDEX.duplicates` reads it.
-    pub duplicates: Arc<AtomicU64>,
+    /// The socket `INDEX.duplicates`. The node answers with a `u64`: messages that it received and already had.
+    pub duplicates: UnixListener,
 }
 
-/// Listens on `path`.
-pub fn listen(path: &Path) -> Result<Session> {
+/// Listens on `path`, and serves one client at a time in a task of `tasks`.
+pub fn listen(path: &Path, tasks: &mut JoinSet<Result<()>>) -> Result<Session> {
     let (publish, published) = mpsc::channel(QUEUED);
     let (received, _) = broadcast::channel(QUEUED);
-    let duplicates = Arc::new(AtomicU64::new(0));
-    let (clients, readers) = (bind(path)?, bind(&path.with_extension("duplicates"))?);
-    let (deliver, count) = (received.clone(), Arc::clone(&duplicates));
-    tokio::spawn(async move {
+    let (clients, deliver) = (bind(path)?, received.clone());
+    tasks.spawn(async move {
         loop {
-            tokio::select! {
-                Ok((client, _)) = clients.accept() => {
-                    tokio::spawn(serve(client, publish.clone(), deliver.subscribe()));
-                }
-                Ok((mut reader, _)) = readers.accept() => {
-                    let _ = reader.write_all(&count.load(Ordering::Relaxed).to_be_bytes()).await;
-                }
-            }
+            let (mut client, _) = clients.accept().await?;
+            let (reader, writer) = client.split();
+            // They fail when the client has left.
+            let _ = tokio::try_join!(read(reader, &publish), write(writer, deliver.subscribe()));
         }
     });
-    Ok(Session { published, received, duplicates })
+    Ok(Session { published, received, duplicates: bind(&path.with_extension("duplicates"))? })
 }
 
 /// A node that was killed has left its socket behind.
@@ -54,35 +50,25 @@ fn bind(path: &Path) -> Result<UnixListener> {
     Ok(UnixListener::bind(path)?)
 }
 
-async fn serve(client: UnixStream, publish: mpsc::Sender<Bytes>, mut received: broadcast::Receiver<Bytes>) {
-    let (mut read, write) = client.into_split();
-    tokio::spawn(async move {
-        let mut write = BufWriter::with_capacity(64 * 1_024, write);
-        loop {
-            // Flush only when nothing else waits, so that one write carries several messages.
-            let message = match received.try_recv() {
-                Ok(message) => message,
-                Err(broadcast::error::TryRecvError::Lagged(_)) => continue,
-                Err(_) => {
-                    if write.flush().await.is_err() {
-                        return;
-                    }
-                    match received.recv().await {
-                        Ok(message) => message,
-                        Err(broadcast::error::RecvError::Lagged(_)) => continue,
-                        Err(broadcast::error::RecvError::Closed) => return,
-                    }
-                }
-            };
-            if write.write_all(&message).await.is_err() {
-                return;
-            }
+async fn read(client: ReadHalf<'_>, publish: &mpsc::Sender<Bytes>) -> Result<()> {
+    let mut client = BufReader::with_capacity(BUFFER_BYTES, client);
+    loop {
+        let mut message = vec![0; BYTES];
+        client.read_exact(&mut message).await?;
+        publish.send(message.into()).await?;
+    }
+}
+
+async fn write(client: WriteHalf<'_>, mut received: broadcast::Receiver<Bytes>) -> Result<()> {
+    let mut client = BufWriter::with_capacity(BUFFER_BYTES, client);
+    loop {
+        match received.recv().await {
+            Err(broadcast::error::RecvError::Lagged(_)) => {}
+            message => client.write_all(&message?).await?,
         }
-    });
-    let mut message = vec![0; BYTES];
-    while read.read_exact(&mut message).await.is_ok() {
-        if publish.send(Bytes::copy_from_slice(&message)).await.is_err() {
-            return;
+        // Flush only when nothing else waits, so that one write carries several messages.
+        if received.is_empty() {
+            client.flush().await?;
         }
     }
 }

@@ -1,201 +1,150 @@
-//! One publisher to eight subscribers at full speed: CPU time of the server for each delivered message.
+//! One publisher to several subscribers at full speed: CPU time of the server, and bytes on the wire.
 
+mod round;
+mod clients;
+mod zenoh;
+mod target;
+
+use std::hint::black_box;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use bytes::Bytes;
-use overlay_tests::process::cpu_time;
-use overlay_tests::wait::now;
-use rustix::event::Timespec;
-use rustix::event::epoll::{self, EventData, EventFlags};
-use rustix::fd::OwnedFd;
+use anyhow::Result;
+use rustix::time::{ClockId, clock_gettime};
 
+use self::clients::Load;
+use self::round::{Round, Shape};
+pub(crate) use self::target::Kind;
+use self::target::Target;
 use crate::Scale;
-use crate::dialect::{Dialect, Event, Reach, read_buffer};
-use crate::figures::Figures;
-use crate::link::Link;
+use crate::figures::{Figures, Grouped, print_head};
 use crate::machine::Cores;
-use crate::servers::Servers;
 
 /// Number of subscribers.
 pub(crate) const SUBSCRIBERS: usize = 8;
-/// How far the publisher may be ahead of the slowest subscriber, in bytes and in messages: enough to keep the server
-/// busy, and less than its queues hold.
-const AHEAD_BYTES: usize = 4 << 20;
-const AHEAD_MESSAGES: usize = 4_096;
-/// Size of a write of the publisher.
-const BURST_BYTES: usize = 64 * 1024;
-const WARM_UP: Duration = Duration::from_millis(500);
-
 /// Default sizes of messages.
 pub(crate) const SIZES: [usize; 4] = [256, 1_024, 64 * 1_024, 900 * 1_024];
+const SMALL_SIZES: [usize; 2] = [256, 1_024];
+/// Default servers of [`rows`].
+pub(crate) const SERVERS: [Kind; 4] = [Kind::Floor, Kind::NatsServer, Kind::Zenoh, Kind::OverlayDaemon];
+/// Default servers of [`small`].
+pub(crate) const SMALL_SERVERS: [Kind; 3] = [Kind::Floor, Kind::Zenoh, Kind::OverlayDaemon];
 /// Duration of a round.
 const SPAN: Duration = Duration::from_secs(2);
+/// Hashes in a round of BLAKE3.
+const HASHES: u32 = 100_000;
 
-/// Runs the benchmark and prints a table. For each size, the floor comes first.
-pub(crate) fn rows(cores: &Cores, scale: Scale, sizes: &[usize]) -> Result<()> {
-    let servers = Servers::start(cores)?;
-    let (floor, broker) = (Load::Writer { apart: false }, Load::Broker);
-    let measured = [
-        ("floor: raw rustls writer", &servers.to_floor, servers.floor.process.id(), floor),
-        ("floor, a record a message", &servers.to_floor, servers.floor.process.id(), Load::Writer { apart: true }),
-        ("nats-server", &servers.to_nats, servers.nats.process.id(), Load::Broker),
-        ("overlay-daemon", &servers.to_daemon, servers.daemon.process.id(), broker),
-    ];
-    println!("\nfan-out, 1 publisher to {SUBSCRIBERS} subscribers, TLS 1.3, saturated");
-    println!(
-        "| bytes | server | CPU ns a delivered message | multiple of the floor | delivered/s | server, generator: % of a core |"
-    );
-    println!("| --- | --- | --- | --- | --- | --- |");
-    for &size in sizes {
-        let mut rounds = vec![Vec::new(); measured.len()];
-        for _ in 0..scale.repeat {
-            for (index, (_, reach, process, load)) in measured.iter().enumerate() {
-                rounds[index].push(round(reach, *process, size, load, scale.time(SPAN))?);
-            }
+/// Prints what a delivery costs. Here the floor only writes: it has no publisher.
+pub(crate) fn rows(cores: &Cores, scale: Scale, sizes: &[usize], servers: &[Kind]) -> Result<()> {
+    let mut targets = Vec::new();
+    for &kind in servers {
+        let writers = [Load::Writer { apart: false }, Load::Writer { apart: true }];
+        for &load in if kind == Kind::Floor { &writers[..] } else { &[Load::Broker] } {
+            targets.push(Target::start(cores, kind, load)?);
         }
-        for ((name, ..), of) in measured.iter().zip(&rounds) {
-            let figures = |of_round: &dyn Fn(&Round) -> f64| Figures::of_rounds(of.iter().map(of_round));
-            let multiples = of.iter().zip(&rounds[0]).map(|(round, floor)| round.nanoseconds / floor.nanoseconds);
+    }
+    println!("\nfan-out, 1 publisher to {SUBSCRIBERS} subscribers, TLS 1.3, saturated");
+    print_head(&[
+        "message",
+        "server",
+        "CPU ns for each delivery",
+        "multiple of the floor",
+        "multiple of zenoh",
+        "wire bytes for each delivery",
+        "deliveries/s",
+        "server, generator: % of a core",
+    ]);
+    for &size in sizes {
+        let shape = Shape { size, subscribers: SUBSCRIBERS, span: scale.time(SPAN) };
+        let all = take_turns(&targets, scale, |target| target.round(cores, shape))?;
+        let rounds_of = |kind| targets.iter().position(|target| target.kind == kind).map(|index| &all[index][..]);
+        for (target, rounds) in targets.iter().zip(&all) {
+            let figures = |figure: fn(&Round) -> f64| Figures::of_rounds(rounds.iter().map(figure));
             println!(
-                "| {size} | {name} | {:.0} | {} | {:.0} | {:.0}, {:.0} |",
-                figures(&|round| round.nanoseconds),
-                Figures::of_rounds(multiples),
-                figures(&|round| round.rate).median(),
-                100.0 * figures(&|round| round.server).median(),
-                100.0 * figures(&|round| round.generator).median(),
+                "| {} | {} | {:.0} | {} | {} | {} | {} | {:.0}, {:.0} |",
+                size_name(size),
+                target.name,
+                figures(|round| round.nanoseconds),
+                multiple(rounds, rounds_of(Kind::Floor)),
+                multiple(rounds, rounds_of(Kind::Zenoh)),
+                Grouped(figures(|round| round.wire).median()),
+                Grouped(figures(|round| round.rate).median()),
+                figures(|round| round.server).median(),
+                figures(|round| round.generator).median(),
             );
         }
     }
     Ok(())
 }
 
-/// Figures of a round.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Round {
-    /// CPU time of the server for each delivered message, in nanoseconds.
-    pub(crate) nanoseconds: f64,
-    /// Messages delivered per second, to all subscribers together.
-    pub(crate) rate: f64,
-    /// Use of a core by the server, from 0 to 1.
-    pub(crate) server: f64,
-    /// Use of a core by the load generator.
-    pub(crate) generator: f64,
+/// Prints what a small message costs once, and what each subscriber adds. Here the floor relays for a publisher.
+pub(crate) fn small(cores: &Cores, scale: Scale, servers: &[Kind]) -> Result<()> {
+    let targets = servers.iter().map(|&kind| Target::start(cores, kind, Load::Broker)).collect::<Result<Vec<_>>>()?;
+    println!("\nsmall messages, from rounds with 1 and with {SUBSCRIBERS} subscribers, TLS 1.3, saturated");
+    print_head(&[
+        "message",
+        "server",
+        "CPU ns once for each message",
+        "CPU ns for each subscriber",
+        "wire bytes in, with answers",
+        "wire bytes out, for each subscriber",
+    ]);
+    for size in SMALL_SIZES {
+        let shape = |subscribers| Shape { size, subscribers, span: scale.time(SPAN) };
+        let all = take_turns(&targets, scale, |target| {
+            Ok((target.round(cores, shape(1))?, target.round(cores, shape(SUBSCRIBERS))?))
+        })?;
+        let name = size_name(size);
+        for (target, pairs) in targets.iter().zip(&all) {
+            let [once, each] = split(pairs, |round| round.nanoseconds);
+            let [inbound, outbound] = split(pairs, |round| round.wire).map(|bytes| Grouped(bytes.median()));
+            println!("| {name} | {} | {once:.0} | {each:.0} | {inbound} | {outbound} |", target.name);
+        }
+        let hashes = (0..scale.repeat).map(|_| hash_nanoseconds(size)).collect::<Result<Vec<_>>>()?;
+        println!("| {name} | BLAKE3 of the payload alone | {:.0} | | | |", Figures::of_rounds(hashes));
+    }
+    Ok(())
 }
 
-/// Where the messages come from.
-pub(crate) enum Load {
-    /// A publisher sends them to the server.
-    Broker,
-    /// The floor writes them by itself; with `apart`, each in its own TLS record.
-    Writer { apart: bool },
+/// The rounds of each target. Targets take turns, so that a slow minute of the machine affects all of them.
+fn take_turns<T: Clone>(targets: &[Target], scale: Scale, run: impl Fn(&Target) -> Result<T>) -> Result<Vec<Vec<T>>> {
+    let mut all = vec![Vec::new(); targets.len()];
+    for _ in 0..scale.repeat {
+        for (target, rounds) in targets.iter().zip(&mut all) {
+            rounds.push(run(target)?);
+        }
+    }
+    Ok(all)
 }
 
-struct Fanout<'a> {
-    dialect: &'a Dialect,
-    size: usize,
-    poll: OwnedFd,
-    subscribers: Vec<Link>,
-    publisher: Option<Link>,
-    delivered: Vec<u64>,
-    published: u64,
-    burst: Vec<u8>,
-    in_burst: u64,
-    ahead: u64,
-    buffer: Vec<u8>,
+/// Solves `cost of a message = once + subscribers × each`, for pairs of rounds with 1 and [`SUBSCRIBERS`] subscribers.
+fn split(pairs: &[(Round, Round)], of_delivery: fn(&Round) -> f64) -> [Figures; 2] {
+    let [mut once, mut each] = [const { Figures::new() }; 2];
+    for (one, many) in pairs {
+        let slope = (of_delivery(many) * SUBSCRIBERS as f64 - of_delivery(one)) / (SUBSCRIBERS - 1) as f64;
+        once.push(of_delivery(one) - slope);
+        each.push(slope);
+    }
+    [once, each]
 }
 
-/// Runs a round against the server with this process id.
-pub(crate) fn round(reach: &Reach, process: u32, size: usize, load: &Load, span: Duration) -> Result<Round> {
-    let mut fanout = Fanout::connect(reach, size, load)?;
-    fanout.run(WARM_UP)?;
-    let own = std::process::id();
-    let (began, server, generator) = (now(), cpu_time(process)?, cpu_time(own)?);
-    let before: u64 = fanout.delivered.iter().sum();
-    fanout.run(span)?;
-    let delivered = (fanout.delivered.iter().sum::<u64>() - before) as f64;
-    let (server, generator) = (cpu_time(process)? - server, cpu_time(own)? - generator);
-    let elapsed = began.elapsed().as_secs_f64();
-    ensure!(delivered > 0.0, "{} delivered nothing", reach.name);
-    Ok(Round {
-        nanoseconds: server.as_nanos() as f64 / delivered,
-        rate: delivered / elapsed,
-        server: server.as_secs_f64() / elapsed,
-        generator: generator.as_secs_f64() / elapsed,
-    })
+/// CPU time as a multiple of another server's in the same turn, if that server was measured.
+fn multiple(rounds: &[Round], others: Option<&[Round]>) -> String {
+    let Some(others) = others else { return "–".to_owned() };
+    let multiples = rounds.iter().zip(others).map(|(round, other)| round.nanoseconds / other.nanoseconds);
+    format!("{:.2}", Figures::of_rounds(multiples).median())
 }
 
-impl<'a> Fanout<'a> {
-    fn connect(reach: &'a Reach, size: usize, load: &Load) -> Result<Self> {
-        let mut subscribers = Vec::new();
-        for _ in 0..SUBSCRIBERS {
-            subscribers.push(match load {
-                Load::Broker => reach.subscribe()?,
-                Load::Writer { apart } => reach.take(size, *apart)?,
-            });
-        }
-        let publisher = matches!(load, Load::Broker).then(|| reach.publish(size)).transpose()?;
-        let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        for (index, link) in subscribers.iter().chain(&publisher).enumerate() {
-            link.unblock()?;
-            epoll::add(&poll, &link.socket, EventData::new_u64(index as u64), EventFlags::IN)?;
-        }
-        let message = reach.dialect.message(&Bytes::from(vec![7; size]))?;
-        let in_burst = (BURST_BYTES / size).max(1);
-        Ok(Self {
-            dialect: &reach.dialect,
-            size,
-            poll,
-            delivered: vec![0; subscribers.len()],
-            subscribers,
-            publisher,
-            published: 0,
-            burst: message.repeat(in_burst),
-            in_burst: in_burst as u64,
-            ahead: (AHEAD_BYTES / size).clamp(4, AHEAD_MESSAGES) as u64,
-            buffer: read_buffer(),
-        })
+/// CPU time of BLAKE3 for `size` bytes.
+fn hash_nanoseconds(size: usize) -> Result<f64> {
+    let payload = vec![7; size];
+    let began = clock_gettime(ClockId::ThreadCPUTime);
+    for _ in 0..HASHES {
+        black_box(blake3::hash(black_box(&payload)));
     }
+    let spent = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime) - began)?;
+    Ok(spent.as_nanos() as f64 / f64::from(HASHES))
+}
 
-    fn run(&mut self, span: Duration) -> Result<()> {
-        let began = now();
-        let mut events = Vec::with_capacity(2 * SUBSCRIBERS);
-        while began.elapsed() < span {
-            // If a socket is full, reading makes room again.
-            let wait = Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
-            self.publish()?;
-            epoll::wait(&self.poll, rustix::buffer::spare_capacity(&mut events), Some(&wait))?;
-            for event in events.drain(..) {
-                self.read(usize::try_from(event.data.u64())?)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn publish(&mut self) -> Result<()> {
-        let Some(publisher) = &mut self.publisher else { return Ok(()) };
-        let slowest = self.delivered.iter().min().copied().unwrap_or_default();
-        while publisher.flush()? && self.published + self.in_burst <= slowest + self.ahead {
-            publisher.queue(&self.burst)?;
-            self.published += self.in_burst;
-        }
-        Ok(())
-    }
-
-    fn read(&mut self, index: usize) -> Result<()> {
-        let link = match self.subscribers.get_mut(index) {
-            Some(link) => link,
-            None => match &mut self.publisher {
-                Some(publisher) => publisher,
-                None => return Ok(()),
-            },
-        };
-        link.receive(&mut self.buffer)?;
-        while let Some(event) = self.dialect.next(&mut link.read, self.size)? {
-            if let Event::Message(_) = event {
-                self.delivered[index] += 1;
-            }
-        }
-        Ok(())
-    }
+fn size_name(size: usize) -> String {
+    if size.is_multiple_of(1_024) { format!("{} KiB", size / 1_024) } else { format!("{size} B") }
 }

@@ -32,8 +32,28 @@ impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digits = f.precision().unwrap_or(2);
         let (min, max) = (self.0.first().unwrap_or(&f64::NAN), self.0.last().unwrap_or(&f64::NAN));
-        write!(f, "{:.digits$} ({min:.digits$}–{max:.digits$})", self.median())
+        write!(f, "{:.digits$} ({:.digits$}–{:.digits$})", Grouped(self.median()), Grouped(*min), Grouped(*max))
     }
+}
+
+/// A number that is printed with commas between thousands, and by default without a fraction.
+pub(crate) struct Grouped(pub(crate) f64);
+
+impl fmt::Display for Grouped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = format!("{:.*}", f.precision().unwrap_or(0), self.0);
+        let mut end = text.find('.').unwrap_or(text.len());
+        while end > 3 + usize::from(text.starts_with('-')) {
+            end -= 3;
+            text.insert(end, ',');
+        }
+        f.write_str(&text)
+    }
+}
+
+/// Prints the head of a table in Markdown.
+pub(crate) fn print_head(columns: &[&str]) {
+    println!("| {} |\n|{}", columns.join(" | "), " --- |".repeat(columns.len()));
 }
 
 /// A percentile of `sorted`.

@@ -1,5 +1,5 @@
-//! A mesh of 32 daemons beside one of gossipsub (libp2p): time until the last node has a message,
-//! messages at full speed, and CPU time.
+//! A mesh of 32 daemons beside those of iroh-gossip and gossipsub (libp2p): time until the last node has a message,
+//! messages at full speed, CPU time, and bytes between the nodes.
 //!
 //! The meshes take turns. Each is measured after a fresh start, and again after 8 of its nodes were killed and came
 //! back. Load generator and nodes share all cores.
@@ -10,99 +10,147 @@ mod mesh;
 use std::time::Duration;
 
 use anyhow::Result;
+use clap::ValueEnum;
 use overlay_tests::process::cpu_time;
 
 use self::load::{Load, Pace, Round};
 use self::mesh::{Daemons, Mesh, NODES, Peers};
 use crate::Scale;
-use crate::figures::percentile;
+use crate::figures::{Figures, Grouped, percentile, print_head};
+use crate::link::loopback_bytes;
 
 /// Size of a message.
 const BYTES: usize = 1_024;
+/// Pace of the first messages, which are flooded. If they overlap, they prune different links of iroh-gossip's one
+/// tree, and its repairs keep later messages overlapping.
+const FIRST: Pace = Pace::PerSecond(10);
 const PACED: Pace = Pace::PerSecond(50);
 const SATURATED: Pace = Pace::InFlight(256);
 /// Time for the nodes to connect, and to become idle after a load.
 const SETTLE: Duration = Duration::from_secs(5);
-const WARM_UP: Duration = Duration::from_secs(5);
+/// Duration of the warm-up, at each of its two paces.
+const WARM_UP: Duration = Duration::from_secs(4);
 /// Duration of a measurement.
 const SPAN: Duration = Duration::from_secs(10);
 /// Nodes that are killed before the second measurement.
 const KILLED: usize = 8;
 
-/// The meshes, as the table names them.
-const DAEMONS: &str = "overlay-daemon";
-const PEERS: [&str; 1] = ["gossipsub"];
+/// A measured mesh.
+#[derive(Clone, Copy, ValueEnum)]
+pub(crate) enum Kind {
+    OverlayDaemon,
+    IrohGossip,
+    Gossipsub,
+}
 
-fn start(name: &'static str) -> Result<Box<dyn Mesh>> {
-    Ok(if name == DAEMONS { Box::new(Daemons::start()?) } else { Box::new(Peers::start(name)?) })
+/// All meshes, in the order of the tables.
+pub(crate) const MESHES: [Kind; 3] = [Kind::OverlayDaemon, Kind::IrohGossip, Kind::Gossipsub];
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::OverlayDaemon => "overlay-daemon",
+            Self::IrohGossip => "iroh-gossip",
+            Self::Gossipsub => "gossipsub",
+        }
+    }
+
+    fn start(self) -> Result<Box<dyn Mesh>> {
+        Ok(match self {
+            Self::OverlayDaemon => Box::new(Daemons::start()?),
+            Self::IrohGossip | Self::Gossipsub => Box::new(Peers::start(self.name())?),
+        })
+    }
 }
 
 /// Runs the benchmark and prints a table.
-pub(crate) fn rows(scale: Scale) -> Result<()> {
+pub(crate) fn rows(scale: Scale, meshes: &[Kind], publishers: u8) -> Result<()> {
     println!(
-        "\n{NODES} nodes, a publisher and a subscriber at each, messages of {BYTES} bytes, default configurations"
+        "\n{NODES} nodes, a subscriber at each, a publisher at {publishers}, messages of {BYTES} bytes, default configurations"
     );
-    println!(
-        "| mesh | after | last node has a message: p50, p99 ms | copies received a delivery | CPU µs a message and node | lost % | saturated: messages/s at all nodes | lost % | idle: % of a core, all nodes |"
-    );
-    println!("| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
-    for name in [DAEMONS].into_iter().chain(PEERS) {
-        let mut mesh = start(name)?;
-        row(name, "a start", mesh.as_ref(), scale)?;
+    print_head(&[
+        "mesh",
+        "after",
+        "p50, p99 ms",
+        "copies received for each delivery",
+        "wire bytes for each delivery",
+        "CPU µs for each message and node",
+        "messages/s at full speed",
+        "idle: % of a core, all nodes",
+    ]);
+    for kind in meshes {
+        let mut mesh = kind.start()?;
+        row(kind.name(), "a start", mesh.as_ref(), scale, publishers)?;
         mesh.restart(KILLED)?;
-        row(name, "8 restarts", mesh.as_ref(), scale)?;
+        row(kind.name(), "8 restarts", mesh.as_ref(), scale, publishers)?;
     }
     Ok(())
 }
 
-/// Starts the daemons and gossipsub again and again, and prints how long the last node waits for a message.
-pub(crate) fn starts(count: u32, scale: Scale) -> Result<()> {
-    println!("\n{NODES} nodes, 50 messages/s of {BYTES} bytes: time until the last node has a message, p50");
-    println!("| start | overlay-daemon, ms | gossipsub, ms |");
-    println!("| --- | --- | --- |");
+/// Starts the meshes again and again, and prints how long the last node waits for a message.
+pub(crate) fn starts(count: u32, scale: Scale, meshes: &[Kind], publishers: u8) -> Result<()> {
+    println!(
+        "\n{NODES} nodes, {publishers} publishing, 50 messages/s of {BYTES} bytes: ms until the last node has a message, p50"
+    );
+    print_head(&["start"].into_iter().chain(meshes.iter().map(|kind| kind.name())).collect::<Vec<_>>());
+    let mut medians = vec![Figures::new(); meshes.len()];
     for number in 1..=count {
-        let median = |name| -> Result<f64> {
-            let mesh = start(name)?;
-            std::thread::park_timeout(SETTLE);
-            let mut load = Load::connect(mesh.as_ref())?;
-            load.run(PACED, WARM_UP)?;
-            Ok(percentile(&load.run(PACED, scale.time(SPAN))?.delays, 50))
-        };
-        println!("| {number} | {:.1} | {:.1} |", median(DAEMONS)?, median("gossipsub")?);
+        let mut cells = Vec::new();
+        for (kind, medians) in meshes.iter().zip(&mut medians) {
+            let mesh = kind.start()?;
+            let round = warm_up(mesh.as_ref(), publishers)?.run(PACED, scale.time(SPAN))?;
+            let median = percentile(&round.delays, 50);
+            medians.push(median);
+            cells.push(format!("{median:.1}{}", losses(&round)));
+        }
+        println!("| {number} | {} |", cells.join(" | "));
     }
+    println!("| all | {} |", medians.iter().map(|medians| format!("{medians:.1}")).collect::<Vec<_>>().join(" | "));
     Ok(())
+}
+
+fn warm_up(mesh: &dyn Mesh, publishers: u8) -> Result<Load> {
+    std::thread::park_timeout(SETTLE);
+    let mut load = Load::connect(mesh, publishers.into())?;
+    load.run(FIRST, WARM_UP)?;
+    load.run(PACED, WARM_UP)?;
+    Ok(load)
 }
 
 /// Measures a mesh and prints a line of the table.
-fn row(name: &str, after: &str, mesh: &dyn Mesh, scale: Scale) -> Result<()> {
+fn row(name: &str, after: &str, mesh: &dyn Mesh, scale: Scale, publishers: u8) -> Result<()> {
     let span = scale.time(SPAN);
-    std::thread::park_timeout(SETTLE);
-    let mut load = Load::connect(mesh)?;
-    load.run(PACED, WARM_UP)?;
-    let (cpu, duplicates) = (cpu_of(mesh)?, mesh.duplicates()?);
+    let mut load = warm_up(mesh, publishers)?;
+    // In this order: asking for duplicates costs CPU time and bytes. The load uses Unix sockets, which are not counted.
+    let (duplicates, cpu, wire) = (mesh.duplicates()?, cpu_of(mesh)?, loopback_bytes()?);
     let paced = load.run(PACED, span)?;
-    let (cpu, duplicates) = (cpu_of(mesh)? - cpu, mesh.duplicates()? - duplicates);
+    let (wire, cpu) = (loopback_bytes()? - wire, cpu_of(mesh)? - cpu);
+    let duplicates = mesh.duplicates()?.saturating_sub(duplicates);
     let saturated = load.run(SATURATED, span)?;
     drop(load);
     std::thread::park_timeout(SETTLE);
     let before = cpu_of(mesh)?;
     std::thread::park_timeout(span);
     let idle = (cpu_of(mesh)? - before).as_secs_f64() / span.as_secs_f64();
+    let deliveries = (paced.sent * (NODES - 1)) as f64;
     println!(
-        "| {name} | {after} | {} | {:.2} | {:.0} | {:.1} | {:.0} | {:.1} | {:.1} |",
-        delays(&paced),
-        1.0 + duplicates as f64 / (paced.sent * (NODES - 1)) as f64,
-        cpu.as_secs_f64() * 1e6 / (paced.sent * NODES) as f64,
-        100.0 * paced.lost(),
-        saturated.rate,
-        100.0 * saturated.lost(),
+        "| {name} | {after} | {:.1}, {:.1}{} | {:.2} | {} | {} | {}{} | {:.1} |",
+        percentile(&paced.delays, 50),
+        percentile(&paced.delays, 99),
+        losses(&paced),
+        1.0 + duplicates as f64 / deliveries,
+        Grouped(wire as f64 / deliveries),
+        Grouped(cpu.as_secs_f64() * 1e6 / (paced.sent * NODES) as f64),
+        Grouped(saturated.rate),
+        losses(&saturated),
         100.0 * idle,
     );
     Ok(())
 }
 
-fn delays(round: &Round) -> String {
-    format!("{:.1}, {:.1}", percentile(&round.delays, 50), percentile(&round.delays, 99))
+/// What follows a figure of a round in which messages were lost.
+fn losses(round: &Round) -> String {
+    if round.lost() > 0.0 { format!(", and {:.2} % lost", 100.0 * round.lost()) } else { String::new() }
 }
 
 /// CPU time of all nodes.

@@ -37,6 +37,13 @@ pub(crate) fn dial(address: SocketAddr, number: u32) -> Result<TcpStream> {
     Ok(stream)
 }
 
+/// Bytes that all processes have sent over the loopback interface so far, with the headers of IP and TCP or UDP.
+pub(crate) fn loopback_bytes() -> Result<u64> {
+    let interfaces = std::fs::read_to_string("/proc/net/dev")?;
+    let bytes = interfaces.lines().find_map(|line| line.trim_start().strip_prefix("lo:")?.split_whitespace().next());
+    Ok(bytes.context("/proc/net/dev has no loopback interface")?.parse()?)
+}
+
 impl Link {
     /// Completes the TLS handshake over `socket`.
     pub(crate) fn handshake(mut socket: TcpStream, config: Arc<ClientConfig>) -> Result<Self> {

@@ -1,4 +1,4 @@
-//! `tests/bench`: measures sessions of the daemon, of nats-server, and of rustls and sockets without a protocol (the
+//! `tests/bench`: measures sessions of the daemon, of its peers, and of rustls and sockets without a protocol (the
 //! floor). They take turns in one run. It prints tables and asserts nothing.
 
 mod accept;
@@ -26,12 +26,13 @@ use overlay_tests::daemon::raise_open_files_limit;
 
 use machine::Cores;
 
-/// Measures sessions of the daemon, beside nats-server and beside rustls and sockets alone (the floor).
+/// Measures sessions of the daemon, beside nats-server, zenoh, and rustls and sockets alone (the floor).
 ///
 /// Servers run on one core and the load generator on another. Every figure is the median of the rounds, with their
 /// minimum and maximum. All traffic stays on loopback.
 #[derive(Parser)]
 #[command(name = "tests/bench", bin_name = "tests/bench", version)]
+#[command(after_help = "`tests/bench picture` measures nothing: it draws tests/results.svg from tests/RESULTS.md.")]
 struct Arguments {
     /// Rounds of each benchmark
     #[arg(long, default_value_t = 3, global = true, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -47,13 +48,22 @@ struct Arguments {
     bench: bool,
 }
 
-#[derive(Clone, Copy, Subcommand)]
+#[derive(Clone, Subcommand)]
 enum Row {
     /// One publisher to 8 subscribers: CPU time of the server for each delivered message
     Fanout {
         /// Only messages of this size
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
         bytes: Option<u32>,
+        /// Only these servers
+        #[arg(long, value_enum, value_delimiter = ',', value_name = "SERVER,...", default_values_t = fanout::SERVERS)]
+        only: Vec<fanout::Kind>,
+    },
+    /// Small messages: CPU time and bytes, once for each message and once for each subscriber
+    Small {
+        /// Only these servers
+        #[arg(long, value_enum, value_delimiter = ',', value_name = "SERVER,...", default_values_t = fanout::SMALL_SERVERS)]
+        only: Vec<fanout::Kind>,
     },
     /// Latency of 2,000 messages a second to 8 subscribers
     Latency,
@@ -63,11 +73,17 @@ enum Row {
     Accept,
     /// Decoding frames
     Codec,
-    /// A mesh of 32 daemons, beside gossipsub: latency, throughput and CPU time
+    /// A mesh of 32 daemons, beside iroh-gossip and gossipsub: latency, throughput, CPU time and bytes
     Gossip {
         /// Only start them N times, and print the latency after each start
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
         starts: Option<u32>,
+        /// Nodes that take turns to publish
+        #[arg(long, default_value_t = 32, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
+        publishers: u8,
+        /// Only these meshes
+        #[arg(long, value_enum, value_delimiter = ',', value_name = "MESH,...", default_values_t = gossip::MESHES)]
+        only: Vec<gossip::Kind>,
     },
     /// One object to all daemons at once, with a rate and beside nginx: time, copies, latency of messages
     Objects,
@@ -128,9 +144,10 @@ fn bench(arguments: &Arguments) -> Result<()> {
     ) {
         println!("limits of overlay-daemon: {}", servers::RAISED);
     }
-    match arguments.row {
-        Some(Row::Fanout { bytes: Some(bytes) }) => fanout::rows(&cores, scale, &[bytes as usize]),
-        Some(Row::Fanout { bytes: None }) => fanout::rows(&cores, scale, &fanout::SIZES),
+    match arguments.row.clone() {
+        Some(Row::Fanout { bytes: Some(bytes), only }) => fanout::rows(&cores, scale, &[bytes as usize], &only),
+        Some(Row::Fanout { bytes: None, only }) => fanout::rows(&cores, scale, &fanout::SIZES, &only),
+        Some(Row::Small { only }) => fanout::small(&cores, scale, &only),
         Some(Row::Sessions) => sessions::rows(&cores, scale),
         Some(Row::Operator { nodes, idle }) => operator::rows(nodes, scale.time(Duration::from_secs(idle))),
         Some(Row::Objects) => objects::rows(scale),
@@ -138,10 +155,11 @@ fn bench(arguments: &Arguments) -> Result<()> {
         Some(Row::Idle) => idle::rows(&cores, scale),
         Some(Row::Accept) => accept::rows(&cores, scale),
         Some(Row::Codec) => codec::rows(scale),
-        Some(Row::Gossip { starts: None }) => gossip::rows(scale),
-        Some(Row::Gossip { starts: Some(count) }) => gossip::starts(count, scale),
+        Some(Row::Gossip { starts: None, only, publishers }) => gossip::rows(scale, &only, publishers),
+        Some(Row::Gossip { starts: Some(count), only, publishers }) => gossip::starts(count, scale, &only, publishers),
         None => {
-            fanout::rows(&cores, scale, &fanout::SIZES)?;
+            fanout::rows(&cores, scale, &fanout::SIZES, &fanout::SERVERS)?;
+            fanout::small(&cores, scale, &fanout::SMALL_SERVERS)?;
             latency::rows(&cores, scale)?;
             idle::rows(&cores, scale)?;
             accept::rows(&cores, scale)?;

@@ -1,10 +1,10 @@
-//! The load of a mesh: a publisher and a subscriber at each node. Nodes take turns to publish.
+//! The load of a mesh: a subscriber at each node, and publishers that take turns.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -19,6 +19,8 @@ use crate::dialect::{Dialect, Event, read_buffer};
 
 /// A message that some node does not have after this time counts as lost.
 const LOST_AFTER: Duration = Duration::from_secs(5);
+/// Time after which a full socket is tried again.
+const RETRY: Duration = Duration::from_millis(1);
 
 /// How fast messages are published.
 #[derive(Clone, Copy)]
@@ -64,16 +66,18 @@ struct Client {
 pub(super) struct Load {
     dialect: Dialect,
     clients: Vec<Client>,
+    /// How many of the clients publish.
+    publishers: usize,
     poll: OwnedFd,
-    /// Messages published so far. The number of a message chooses its publisher.
-    published: u64,
+    /// Number of the next message, which chooses its publisher.
+    next: u64,
     in_flight: BTreeMap<u64, InFlight>,
     buffer: Vec<u8>,
 }
 
 impl Load {
     /// Connects to all nodes.
-    pub(super) fn connect(mesh: &dyn Mesh) -> Result<Self> {
+    pub(super) fn connect(mesh: &dyn Mesh, publishers: usize) -> Result<Self> {
         let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut clients = Vec::new();
         for (index, stream) in mesh.connect()?.into_iter().enumerate() {
@@ -82,7 +86,9 @@ impl Load {
             clients.push(Client { stream, read: BytesMut::new(), unsent: BytesMut::new() });
         }
         let (in_flight, buffer) = (BTreeMap::new(), read_buffer());
-        Ok(Self { dialect: mesh.dialect(), clients, poll, published: 0, in_flight, buffer })
+        // No payload repeats one of an earlier load: iroh-gossip would drop it as a duplicate.
+        let next = UNIX_EPOCH.elapsed()?.as_micros().try_into()?;
+        Ok(Self { dialect: mesh.dialect(), clients, publishers, poll, next, in_flight, buffer })
     }
 
     /// Publishes for `span`, and waits until the messages are at all nodes or lost.
@@ -99,18 +105,30 @@ impl Load {
                 };
                 (0..due).try_for_each(|_| self.publish())?;
                 round.sent += due;
-                round.rate = round.delays.len() as f64 / elapsed.as_secs_f64();
+                round.rate = round.delays.len() as f64 / span.as_secs_f64();
             } else if self.in_flight.is_empty() {
                 round.delays.sort_by(f64::total_cmp);
                 return Ok(round);
             }
             self.clients.iter_mut().try_for_each(Client::flush)?;
-            let wait = Timespec { tv_sec: 0, tv_nsec: 1_000_000 };
+            let due = (elapsed < span).then(|| match pace {
+                Pace::PerSecond(rate) => began + Duration::from_secs(round.sent as u64) / rate,
+                Pace::InFlight(_) => began + span,
+            });
+            let wait = Timespec::try_from(self.timeout(due))?;
             epoll::wait(&self.poll, rustix::buffer::spare_capacity(&mut events), Some(&wait))?;
             for event in events.drain(..) {
                 self.receive(usize::try_from(event.data.u64())?, &mut round.delays)?;
             }
         }
+    }
+
+    /// Time until `due`, or until there is other work. Waking earlier would take a core from the nodes.
+    fn timeout(&self, due: Option<Instant>) -> Duration {
+        let now = now();
+        let lost = self.in_flight.first_key_value().map(|(_, oldest)| oldest.sent + LOST_AFTER);
+        let retry = self.clients.iter().any(|client| !client.unsent.is_empty()).then_some(now + RETRY);
+        [due, lost, retry].into_iter().flatten().min().unwrap_or(now).saturating_duration_since(now)
     }
 
     fn forget_lost(&mut self) {
@@ -122,20 +140,20 @@ impl Load {
     }
 
     fn publish(&mut self) -> Result<()> {
-        let number = self.published.to_be_bytes();
+        let number = self.next.to_be_bytes();
         // What follows the number cannot be compressed.
         let mut payload = vec![0; BYTES];
         blake3::Hasher::new().update(&number).finalize_xof().fill(&mut payload);
         payload[..number.len()].copy_from_slice(&number);
-        let publisher = self.publisher_of(self.published);
+        let publisher = self.publisher_of(self.next);
         self.clients[publisher].unsent.extend_from_slice(&self.dialect.message(&Bytes::from(payload))?);
-        self.in_flight.insert(self.published, InFlight { sent: now(), missing: self.clients.len() - 1 });
-        self.published += 1;
+        self.in_flight.insert(self.next, InFlight { sent: now(), missing: self.clients.len() - 1 });
+        self.next += 1;
         Ok(())
     }
 
     fn publisher_of(&self, number: u64) -> usize {
-        number as usize % self.clients.len()
+        number as usize % self.publishers
     }
 
     /// Reads what a node has received.

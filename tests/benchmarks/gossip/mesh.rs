@@ -2,9 +2,9 @@
 
 use std::io::Read as _;
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use bytes::Bytes;
 use overlay_core::control::Operation;
 use overlay_tests::http;
@@ -15,6 +15,7 @@ use overlay_tests::wait;
 use tempfile::TempDir;
 
 use crate::dialect::{Dialect, STREAM, TOPIC};
+use crate::servers::peers_program;
 
 /// Number of nodes.
 pub(super) const NODES: usize = 32;
@@ -102,7 +103,7 @@ impl Mesh for Daemons {
     }
 }
 
-/// Nodes of gossipsub: the program in `tests/benchmarks/peers`.
+/// Nodes of iroh-gossip or gossipsub: the program in `tests/benchmarks/peers`.
 pub(super) struct Peers {
     // Fields drop in this order: the processes end before their sockets are removed.
     nodes: Vec<Process>,
@@ -123,11 +124,10 @@ impl Peers {
     }
 
     fn start_node(&self, index: usize) -> Result<Process> {
-        let program = std::env::var_os("OVERLAY_BENCH_PEERS").context("OVERLAY_BENCH_PEERS: run tests/bench")?;
         // Loopback addresses of this run alone.
         let run = std::process::id();
         let network = format!("{}.{}", 1 + run / 256 % 255, run % 256);
-        Process::start(self.protocol, Path::new(&program), &self.folder.path().join("log"), |command| {
+        Process::start(self.protocol, &peers_program()?, &self.folder.path().join("log"), |command| {
             command.args([self.protocol, &index.to_string(), &network]).arg(self.folder.path());
         })
     }

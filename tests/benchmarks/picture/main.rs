@@ -1,0 +1,68 @@
+//! `tests/bench picture`: draws the README's picture from the tables of `tests/RESULTS.md`.
+
+mod results;
+mod svg;
+
+use std::fs;
+
+use anyhow::{Context as _, Result};
+use clap::Parser;
+use overlay_tests::programs::repository;
+
+use crate::svg::Panel;
+
+const RESULTS: &str = "tests/RESULTS.md";
+const PICTURE: &str = "tests/results.svg";
+const MESHES: [&str; 3] = ["overlay-daemon", "iroh-gossip", "gossipsub"];
+const SERVERS: [&str; 3] = ["overlay-daemon", "zenoh", "nats-server"];
+
+/// Draws tests/results.svg from the tables of `gossip` and `fanout` in tests/RESULTS.md.
+#[derive(Parser)]
+#[command(name = "tests/bench picture", bin_name = "tests/bench picture")]
+struct Arguments {}
+
+fn main() -> Result<()> {
+    Arguments::parse();
+    fs::write(repository().join(PICTURE), picture()?).context(PICTURE)?;
+    println!("wrote {PICTURE}");
+    Ok(())
+}
+
+fn picture() -> Result<String> {
+    let text = fs::read_to_string(repository().join(RESULTS)).context(RESULTS)?;
+    let bars = |names: [&'static str; 3], row, column| {
+        let bar = |name| Ok((name, results::figure(&text, [name, row], column).context(RESULTS)?));
+        names.into_iter().map(bar).collect::<Result<Vec<_>>>()
+    };
+    Ok(svg::draw(&[
+        Panel {
+            title: "Time to the last of 32 nodes",
+            note: "1 KiB, median · less is better",
+            unit: " ms",
+            bars: bars(MESHES, "a start", "p50, p99 ms")?,
+        },
+        Panel {
+            title: "Messages a second",
+            note: "1 KiB, to all 32 nodes · more is better",
+            unit: "",
+            bars: bars(MESHES, "a start", "messages/s at full speed")?,
+        },
+        Panel {
+            title: "CPU time for a delivery",
+            note: "1 KiB, 8 subscribers · less is better",
+            unit: " ns",
+            bars: bars(SERVERS, "1 KiB", "CPU ns for each delivery")?,
+        },
+    ])?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_committed_picture_shows_the_results() {
+        let committed = fs::read_to_string(repository().join(PICTURE)).unwrap();
+        assert!(committed == picture().unwrap(), "{PICTURE} does not match {RESULTS}: run tests/bench picture");
+    }
+}

@@ -16,6 +16,7 @@ mod objects;
 mod operator;
 mod servers;
 mod sessions;
+mod sidecars;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -32,7 +33,8 @@ use machine::Cores;
 /// minimum and maximum. All traffic stays on loopback.
 #[derive(Parser)]
 #[command(name = "tests/bench", bin_name = "tests/bench", version)]
-#[command(after_help = "`tests/bench picture` measures nothing: it draws tests/results.svg from tests/RESULTS.md.")]
+#[command(after_help = "`tests/bench scale` simulates meshes of 1,000 and 10,000 daemons.\n\
+                        `tests/bench picture` draws tests/results.svg from tests/RESULTS.md.")]
 struct Arguments {
     /// Rounds of each benchmark
     #[arg(long, default_value_t = 3, global = true, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -40,7 +42,7 @@ struct Arguments {
     /// A quarter of the time and of the sessions, for a quick look
     #[arg(long, global = true)]
     short: bool,
-    /// Without a benchmark, all but `gossip`, `objects`, `sessions` and `operator` run
+    /// Without a benchmark, those from `fanout` to `codec` run
     #[command(subcommand)]
     row: Option<Row>,
     /// `cargo bench` adds this option
@@ -89,6 +91,8 @@ enum Row {
     Objects,
     /// 10,000 sessions that come and go for ten minutes: memory, rejections, readiness, latency
     Sessions,
+    /// 10,000 sidecars on 5 daemons, and 1,000 subscriptions in one, in one round: CPU and memory for each
+    Sidecars(sidecars::Options),
     /// Many OverlayNodes at once, in one round: time beside `kubectl create`, CPU, memory, writes while idle
     Operator {
         /// Number of OverlayNodes
@@ -140,7 +144,7 @@ fn bench(arguments: &Arguments) -> Result<()> {
     println!("{}", machine::describe());
     if !matches!(
         arguments.row,
-        Some(Row::Sessions | Row::Codec | Row::Objects | Row::Gossip { .. } | Row::Operator { .. })
+        Some(Row::Sessions | Row::Sidecars(_) | Row::Codec | Row::Objects | Row::Gossip { .. } | Row::Operator { .. })
     ) {
         println!("limits of overlay-daemon: {}", servers::RAISED);
     }
@@ -150,6 +154,7 @@ fn bench(arguments: &Arguments) -> Result<()> {
         Some(Row::Small { only }) => fanout::small(&cores, scale, &only),
         Some(Row::Sessions) => sessions::rows(&cores, scale),
         Some(Row::Operator { nodes, idle }) => operator::rows(nodes, scale.time(Duration::from_secs(idle))),
+        Some(Row::Sidecars(options)) => sidecars::rows(options, scale),
         Some(Row::Objects) => objects::rows(scale),
         Some(Row::Latency) => latency::rows(&cores, scale),
         Some(Row::Idle) => idle::rows(&cores, scale),

@@ -151,6 +151,8 @@ impl ConfigReloader {
             if !problems.is_empty() && reported.as_ref() != Some(&problems) {
                 self.metrics.reloads.count_config(false);
                 tracing::warn!(problems = problems.join("; "), "some configuration changes are not applied");
+            } else if problems.is_empty() && !is_applied {
+                tracing::info!("the configuration files are in use again as they are");
             }
             self.subscribers.applied.send_replace(problems.is_empty());
             reported = Some(problems);

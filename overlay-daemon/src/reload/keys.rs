@@ -32,10 +32,11 @@ impl KeyReloader {
         self.metrics.reloads.set_certificate_expiry(self.keys.current().not_after_ms());
         let mut watch = FileWatch::start(self.keys.paths(), INTERVAL);
         loop {
+            let were_outdated = self.keys.are_outdated();
             let is_requested = tokio::select! {
                 () = watch.changed() => false,
                 // Rejected files may become usable as they are, such as a certificate that isn't valid yet.
-                () = sleep(INTERVAL), if self.keys.are_outdated() => false,
+                () = sleep(INTERVAL), if were_outdated => false,
                 Ok(()) = requests.changed() => true,
             };
             self.keys.evict_unused_tokens(self.clock.now());
@@ -47,6 +48,8 @@ impl KeyReloader {
                 self.metrics.reloads.count_keys(true);
                 self.metrics.reloads.set_certificate_expiry(current.not_after_ms());
                 tracing::info!(generation, "keys reloaded");
+            } else if were_outdated && !self.keys.are_outdated() {
+                tracing::info!("the key files hold the keys in use again");
             }
         }
     }

@@ -69,6 +69,8 @@ enum LocalError {
     Output(#[source] io::Error),
     #[error("not enough free ports on 127.0.0.1: {0}")]
     Ports(#[source] io::Error),
+    #[error("too few files may be open for so many daemons: run `ulimit -n {0}` first")]
+    OpenFiles(usize),
     #[error("cannot catch signals: {0}")]
     Signals(#[source] io::Error),
 }
@@ -107,7 +109,14 @@ async fn try_run(args: &Args) -> Result<Outcome, LocalError> {
     for orphan in dir.killed_orphans() {
         print_line(format_args!("killed a daemon that an earlier run left behind, in {}", orphan.display()));
     }
-    let ports = ports::find_free(plan::port_count(&nodes), &(&root, full_names(&nodes))).map_err(LocalError::Ports)?;
+    let count = plan::port_count(&nodes);
+    let ports =
+        ports::find_free(count, &(&root, full_names(&nodes))).map_err(
+            |error| match rustix::io::Errno::from_io_error(&error) {
+                Some(rustix::io::Errno::MFILE) => LocalError::OpenFiles((3 * count).next_power_of_two().max(1_024)),
+                _ => LocalError::Ports(error),
+            },
+        )?;
     let daemons = plan::plan(&nodes, &root, &args.trust_domain, &ports)?;
     let sidecars = plan::sidecars(&nodes, &daemons, &root, &ports)?;
     let tokens = credentials::write(&mut dir, &nodes, &daemons, &sidecars, SystemTime::now())?;

@@ -19,6 +19,8 @@ const READY_INTERVAL: Duration = Duration::from_secs(1);
 /// The same while all programs are ready, and no table shows their sessions. A probe costs a daemon more than an idle
 /// second.
 const CALM_INTERVAL: Duration = Duration::from_secs(5);
+/// Average time between two probes of any programs, at least. Else those of a large mesh starve its handshakes.
+const SPACING: Duration = Duration::from_millis(25);
 /// Time for both responses together.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Size of one response in bytes.
@@ -40,11 +42,12 @@ pub(super) enum Probe {
 /// Probes the program again and again, and sends the results with its index. Ends when nobody receives them.
 /// While `calm` is true, it asks seldom and only for readiness.
 pub(super) async fn watch(
-    member: usize,
+    (member, members): (usize, usize),
     target: Probe,
     mut calm: watch::Receiver<bool>,
     results: mpsc::Sender<(usize, ProbeResult)>,
 ) {
+    let min_interval = SPACING * u32::try_from(members).unwrap_or(u32::MAX);
     loop {
         let is_calm = *calm.borrow_and_update();
         let result = timeout(TIMEOUT, probe(target, !is_calm)).await.ok().flatten().unwrap_or(ProbeResult::Unreachable);
@@ -57,7 +60,7 @@ pub(super) async fn watch(
             return;
         }
         tokio::select! {
-            () = sleep(interval) => {}
+            () = sleep(interval.max(min_interval)) => {}
             Ok(()) = calm.changed(), if is_calm => {}
         }
     }

@@ -116,7 +116,12 @@ impl<O: Write, E: Write> Supervisor<O, E> {
         let (results, mut received_results) = mpsc::channel(MAX_QUEUED_RESULTS);
         let calm = watch::Sender::new(false);
         for (index, member) in self.members.iter().enumerate() {
-            probes.spawn(probe::watch(index, member.program.probe(), calm.subscribe(), results.clone()));
+            probes.spawn(probe::watch(
+                (index, self.members.len()),
+                member.program.probe(),
+                calm.subscribe(),
+                results.clone(),
+            ));
         }
         loop {
             self.start_due();

@@ -14,6 +14,7 @@ use overlay_core::codec;
 use overlay_core::config::{Overlay, Profile};
 use overlay_core::frame::{AppProto, Flags, Frame};
 use overlay_core::identity::TenantId;
+use overlay_core::record::Publish;
 use overlay_tests::daemon::Daemon;
 use overlay_tests::http;
 use overlay_tests::process::cpu_time;
@@ -31,7 +32,7 @@ const SESSIONS: u32 = 10_000;
 const SPAN: Duration = Duration::from_secs(600);
 /// Time before the sessions come.
 const ALONE: Duration = Duration::from_secs(20);
-/// Sessions that are reindexd each second: every one several times, so that memory which only the first reindexment
+/// Sessions that are replaced each second: every one several times, so that memory which only the first replacement
 /// takes does not look like a leak.
 const CHURN: u32 = 80;
 /// Interval of pings: a third of the default idle timeout, as the protocol requires.
@@ -63,7 +64,7 @@ pub(crate) fn rows(cores: &Cores, scale: Scale) -> Result<()> {
     let reach = Reach::new("overlay-daemon", daemon.address, oap, &daemon.authority)?;
     let (seen, over) = (Mutex::new(Observed::default()), AtomicBool::new(false));
     println!(
-        "\n{} sessions, {CHURN} of them reindexd each second, pings every {PING:?}, default limits",
+        "\n{} sessions, {CHURN} of them replaced each second, pings every {PING:?}, default limits",
         scale.count(SESSIONS)
     );
     std::thread::scope(|scope| {
@@ -156,7 +157,7 @@ fn measure_latency(reach: &Reach, seen: &Mutex<Observed>, over: &AtomicBool) -> 
         link.send(&codec::encoded(&Frame { cap: token.clone(), ..start })?)?;
         anyhow::ensure!(await_frame(&mut link)?.code == 200, "a stream of the other client was rejected");
     }
-    let message = Frame::new(Flags::REQ, AppProto::PUBSUB, TenantId(0), 5, Bytes::from_static(b"\0probe"));
+    let message = Frame::new(Flags::REQ, AppProto::PUBSUB, TenantId(0), 5, Publish::message("probe").encode());
     let message = codec::encoded(&message)?;
     while !over.load(Ordering::Relaxed) {
         let sent = now();
@@ -234,9 +235,9 @@ impl<'a> Crowd<'a> {
 
     /// Ends the oldest session.
     fn end_oldest(&mut self) {
-        while let Some(index) = self.links.get_mut(self.oldest) {
+        while let Some(link) = self.links.get_mut(self.oldest) {
             self.oldest += 1;
-            if index.take().is_some() {
+            if link.take().is_some() {
                 self.open -= 1;
                 self.gone += 1;
                 return;

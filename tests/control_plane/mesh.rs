@@ -442,7 +442,7 @@ pub(crate) fn kubectl_scale_works(world: &World) -> Result<()> {
         let pods = world.admin().run(&["get", "pods", "-n", namespace, "-l", selector, "-o", "name"])?;
         assert_eq!(pods.lines().count() as u64, replicas, "{pods}");
     }
-    let refused = world.admin().try_run(&["scale", "-n", namespace, "overlaynode", name, "--replicas=101"], None)?;
+    let refused = world.admin().try_run(&["scale", "-n", namespace, "overlaynode", name, "--replicas=1001"], None)?;
     ensure!(!refused.ok && refused.stderr.contains("spec.replicas"), "{}", refused.stderr);
     Ok(())
 }

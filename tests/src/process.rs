@@ -66,9 +66,7 @@ impl Process {
     }
 
     fn memory_kib(&self, field: &str) -> Result<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.id()))?;
-        let line = status.lines().find_map(|line| line.strip_prefix(field)).with_context(|| format!("no {field}"))?;
-        Ok(line.trim().trim_end_matches(" kB").parse()?)
+        proc_field(&format!("/proc/{}/status", self.id()), field)
     }
 
     /// Resident memory in KiB, once it no longer changes from one check to the next.
@@ -202,6 +200,16 @@ impl Process {
         }
         Ok(self.status)
     }
+}
+
+/// The number after `name` in a file of proc(5).
+///
+/// # Errors
+/// There is no such file or line.
+pub fn proc_field(path: &str, name: &str) -> Result<u64> {
+    let text = fs::read_to_string(path).with_context(|| format!("reading {path}"))?;
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
+    Ok(value.with_context(|| format!("no {name} in {path}"))?.parse()?)
 }
 
 /// CPU time of all threads of a process, as the scheduler counts it.

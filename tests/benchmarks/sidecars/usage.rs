@@ -1,10 +1,9 @@
 //! What processes use and what the machine has left, as proc(5) tells it.
 
-use std::fs;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use overlay_tests::process::cpu_time;
+use anyhow::{Result, ensure};
+use overlay_tests::process::{cpu_time, proc_field};
 use rustix::process::{Resource, getrlimit};
 
 /// What a sidecar process is expected to take, with its page tables, sockets and session.
@@ -70,7 +69,7 @@ impl Memory {
 /// Fails unless the machine has memory for so many more sidecar processes and sessions of the client library.
 pub(super) fn ensure_memory_for(processes: usize, clients: usize) -> Result<()> {
     let needed = processes as u64 * PROCESS_KIB + clients as u64 * CLIENT_KIB + SPARE_KIB;
-    let available = field("/proc/meminfo", "MemAvailable:")?;
+    let available = proc_field("/proc/meminfo", "MemAvailable:")?;
     ensure!(
         needed <= available,
         "{processes} more processes and {clients} sessions need {} MiB, and {} MiB are available: lower --processes or --sidecars",
@@ -89,11 +88,5 @@ pub(super) fn ensure_descriptors_for(subscribers: usize) -> Result<()> {
 }
 
 fn sum(processes: &[u32], file: &str, name: &str) -> Result<u64> {
-    processes.iter().map(|process| field(&format!("/proc/{process}/{file}"), name)).sum()
-}
-
-fn field(path: &str, name: &str) -> Result<u64> {
-    let text = fs::read_to_string(path).with_context(|| format!("reading {path}"))?;
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
-    Ok(value.with_context(|| format!("no {name} in {path}"))?.parse()?)
+    processes.iter().map(|process| proc_field(&format!("/proc/{process}/{file}"), name)).sum()
 }

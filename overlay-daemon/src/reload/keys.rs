@@ -118,13 +118,22 @@ mod tests {
         assert_eq!((updates.borrow_and_update().generation(), clock.now()), (3, before), "without a tick");
 
         let render = || String::from_utf8(metrics.render().unwrap()).unwrap();
-        let counted = "overlay_key_reloads_total{result=\"ok\",amnesia=\"on\"} 2";
-        let started = std::time::SystemTime::now();
-        while !render().contains(counted) {
-            assert!(started.elapsed().unwrap_or_default().as_secs() < 60, "{}", render());
-            tokio::task::yield_now().await;
-        }
+        let until_counted = async |result: &str, count: u32| {
+            let line = format!("overlay_key_reloads_total{{result=\"{result}\",amnesia=\"on\"}} {count}\n");
+            let started = std::time::SystemTime::now();
+            while !render().contains(&line) {
+                assert!(started.elapsed().unwrap_or_default().as_secs() < 60, "{}", render());
+                tokio::task::yield_now().await;
+            }
+        };
+        until_counted("ok", 2).await;
         let text = render();
         assert!(text.contains("overlay_certificate_expiry_timestamp_seconds{amnesia=\"on\"} 13569465600"), "{text}");
+
+        // Only a request reports the same broken file again.
+        std::fs::remove_file(&token.keys).unwrap();
+        until_counted("failed", 1).await;
+        requests.send_replace(2);
+        until_counted("failed", 2).await;
     }
 }

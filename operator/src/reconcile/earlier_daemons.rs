@@ -24,13 +24,14 @@ pub(super) fn oldest(node: &OverlayNode, existing: &Existing) -> Release {
     }
 }
 
-/// They cannot read the compact peers files of a large mesh. The StatefulSet has so many `pods` now.
+/// Refuses a large mesh while daemons of version 0.1 run: they cannot read its compact peers files. `pods` is the
+/// StatefulSet's current number of replicas.
 ///
 /// # Errors
 /// The mesh is large, and such daemons run.
 pub(super) fn check_size(oldest: Release, node: &OverlayNode, pods: u32) -> Result<(), Problem> {
-    // Until a daemon has answered, a new mesh with clients looks like one of the second release. But that has pods,
-    // and is small.
+    // Until a daemon has answered, a new mesh with clients looks like one of the second release. A real one of that
+    // release already has 1 to 100 pods.
     let has_answered = node.status.as_ref().is_some_and(|status| status.oldest_daemon.is_some());
     let is_earlier =
         oldest == Release::First || oldest == Release::Second && (has_answered || (1..=MAX_SMALL_MESH).contains(&pods));

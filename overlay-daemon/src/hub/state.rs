@@ -77,7 +77,7 @@ impl HubState {
         self.node.poll_object_events()
     }
 
-    /// Begins a turn, while read buffers take so many bytes.
+    /// Begins a turn. `read_bytes` is the memory of all read buffers.
     pub(super) fn begin_turn(&mut self, read_bytes: u64) {
         self.time = self.clock.time();
         self.node.handle_reader_memory(read_bytes);
@@ -190,7 +190,7 @@ impl HubState {
     }
 
     fn next_heartbeat(&self) -> Millis {
-        // These two end without any input.
+        // Starting and shedding can end without any input.
         let may_change = self.last_heartbeat.is_starting || self.node.is_shedding();
         Heartbeat::due_after(self.last_heartbeat.at, self.has_news || may_change)
     }

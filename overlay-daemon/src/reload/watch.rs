@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 /// After so long, files are read whatever their metadata says: some file systems have no true times.
 const REREAD_INTERVAL: Duration = Duration::from_secs(20);
-/// For so many looks a change is reported. A second change within the resolution of the file system's clock, which may be
+/// How many times one change is reported. A second change within the resolution of the file system's clock, which may be
 /// a second, leaves the metadata as it is.
 const REPORTS: u8 = 4;
 

@@ -54,7 +54,7 @@ impl Engine {
                 self.announcements.handle_disturbance(now);
             }
         }
-        // With more links than that, some get a new origin's messages only by asking for what is announced.
+        // With more links than `fanout`, some get a new origin's messages only by asking for what is announced.
         if links.len() > self.config.fanout as usize {
             self.announcements.handle_disturbance(now);
         }

@@ -5185,7 +5185,7 @@ metadata:
     app.kubernetes.io/instance: overlay-operator
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/part-of: overlay
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
   name: overlay-system-overlay-operator
 rules:
   # To sign pod certificates, under its own name only.
@@ -5299,7 +5299,7 @@ metadata:
     app.kubernetes.io/instance: overlay-operator
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/part-of: overlay
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
   name: overlay-system-overlay-operator
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -5318,7 +5318,7 @@ metadata:
     app.kubernetes.io/instance: overlay-operator
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/part-of: overlay
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
   name: overlay-operator
   namespace: overlay-system
 rules:
@@ -5352,7 +5352,7 @@ metadata:
     app.kubernetes.io/instance: overlay-operator
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/part-of: overlay
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
   name: overlay-operator
   namespace: overlay-system
 roleRef:
@@ -5433,13 +5433,13 @@ spec:
           type: RuntimeDefault
       containers:
         - name: overlay-operator
-          image: "ghcr.io/rustyonions/overlay-operator:0.2.0"
+          image: "ghcr.io/rustyonions/overlay-operator:0.3.0"
           imagePullPolicy: IfNotPresent
           command: [overlay-operator]
           args:
             - run
             - "--admin-addr=[::]:8080"
-            - "--daemon-image=ghcr.io/rustyonions/overlay-daemon:0.2.0"
+            - "--daemon-image=ghcr.io/rustyonions/overlay-daemon:0.3.0"
             - "--trust-domain=overlay.local"
             - "--log-level=info"
             - "--log-format=json"

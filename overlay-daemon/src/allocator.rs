@@ -17,8 +17,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 ///
 /// # Errors
 /// The system cannot start a thread.
-pub(crate) fn start_background_thread() -> tikv_jemalloc_ctl::Result<()> {
+pub(crate) fn start_background_thread() -> Result<(), String> {
     #[cfg(not(tsan))]
-    tikv_jemalloc_ctl::background_thread::write(true)?;
+    tikv_jemalloc_ctl::background_thread::write(true).map_err(|error| error.to_string())?;
     Ok(())
 }

@@ -13,7 +13,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
 spec:
@@ -32,7 +32,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
 automountServiceAccountToken: false
@@ -5258,7 +5258,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
     rbac.authorization.k8s.io/aggregate-to-view: "true"
@@ -5277,7 +5277,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
@@ -5372,7 +5372,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
 spec:
@@ -5395,7 +5395,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
 spec:
@@ -5415,7 +5415,7 @@ spec:
       labels:
         app.kubernetes.io/name: overlay-operator
         app.kubernetes.io/instance: overlay-operator
-        app.kubernetes.io/version: "0.2.0"
+        app.kubernetes.io/version: "0.3.0"
         app.kubernetes.io/component: operator
         app.kubernetes.io/part-of: overlay
       annotations:
@@ -5506,7 +5506,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
 spec:
@@ -5607,7 +5607,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
 spec:
@@ -5625,7 +5625,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
 spec:
@@ -5686,7 +5686,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
 spec:
@@ -5724,7 +5724,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
     overlay.rustyonions.io/restricts: operator
@@ -5739,7 +5739,7 @@ metadata:
   labels:
     app.kubernetes.io/name: overlay-operator
     app.kubernetes.io/instance: overlay-operator
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: overlay
 spec:

@@ -1,0 +1,108 @@
+# shellcheck shell=bash disable=SC2154
+# Finds, installs or builds the programs that the tiers of tests/run need. Each function reports a failure of the current
+# tier if it can't.
+
+# need COMMAND[:PACKAGE]...: installs the Debian package of each missing command.
+need() {
+    local each command package status=0
+    for each in "$@"; do
+        command=${each%:*} package=${each#*:}
+        is_installed "$command" && continue
+        if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
+            say "installing $package"
+            [ -n "${apt_updated:-}" ] || apt-get update -qq
+            apt_updated=1
+            # shellcheck disable=SC2086 # It may name several packages.
+            without_services apt-get install -y -qq --no-install-recommends $package >/dev/null
+            is_installed "$command" && continue
+        fi
+        missing+=("$package") status=1
+        fail "$tier: $command is missing: install it (Debian: apt-get install $package)"
+    done
+    return "$status"
+}
+
+is_installed() { PATH=$PATH:/usr/lib/cni command -v "$1" >/dev/null; }
+
+# Debian's packages start no service while policy-rc.d forbids it.
+without_services() {
+    local policy=/usr/sbin/policy-rc.d status
+    [ ! -e "$policy" ] || { DEBIAN_FRONTEND=noninteractive "$@"; return; }
+    printf '#!/bin/sh\nexit 101\n' >"$policy" && chmod +x "$policy"
+    DEBIAN_FRONTEND=noninteractive "$@"
+    status=$?
+    rm -f "$policy"
+    return "$status"
+}
+
+need_rust() {
+    if ! command -v cargo >/dev/null; then
+        fail "$tier: cargo is missing: install Rust (https://rustup.rs)"
+        return 1
+    fi
+    need "cc:gcc libc6-dev" make
+}
+
+# Each version of Rust has new lints, and lints are errors here. So they run with the version in .rust-version, which
+# `lint_toolchain` names unless it is the default one.
+need_linters() {
+    local pinned
+    pinned=$(<"$root/.rust-version")
+    need_rust || return
+    [[ $(rustc --version) == "rustc $pinned "* ]] || lint_toolchain=$pinned
+    has_linters && return 0
+    if command -v rustup >/dev/null; then
+        if [ -n "${lint_toolchain:-}" ]; then
+            rustup toolchain install "$pinned" --profile minimal --component rustfmt,clippy --no-self-update
+        else
+            rustup component add rustfmt clippy
+        fi
+    fi
+    has_linters && return 0
+    fail "$tier: the lints need Rust $pinned: rustup toolchain install $pinned --component rustfmt,clippy"
+    return 1
+}
+
+has_linters() { lint fmt --version >/dev/null 2>&1 && lint clippy --version >/dev/null 2>&1; }
+
+# lint ARGUMENTS...: runs cargo of the version for lints.
+lint() { cargo ${lint_toolchain:+"+$lint_toolchain"} "$@"; }
+
+need_cargo_program() { # NAME VERSION
+    local folder=$cache/$1-$2
+    command -v "$1" >/dev/null && return 0
+    PATH=$folder/bin:$PATH
+    [ -x "$folder/bin/$1" ] && return 0
+    say "building $1 $2 (kept in $folder)"
+    CARGO_TARGET_DIR=$work/$1 cargo install --quiet --locked --debug --config profile.dev.debug=false \
+        --root "$folder" "$1@$2" && return 0
+    fail "$tier: $1 could not be built: install it"
+    return 1
+}
+
+need_kubernetes() { # control-plane, oldest or cluster
+    "$root/tests/kubernetes/build" "$1" >/dev/null && return 0
+    fail "$tier: Kubernetes could not be built: see the message above"
+    return 1
+}
+
+# Every cargo command selects the whole workspace: then all of them compile dependencies with the same features, and
+# share them. The tests start programs through setpriv, so that these end with the test.
+need_programs() {
+    need_rust && need setpriv:util-linux || return
+    say "-- cargo build"
+    cargo build --workspace && return 0
+    fail "$tier: the programs cannot be built"
+    return 1
+}
+
+need_node() {
+    if [ "$(id -u)" != 0 ]; then
+        fail "$tier: needs root, for namespaces and cgroups"
+        return 1
+    fi
+    need containerd runc iptables conntrack ip:iproute2 strip:binutils curl host-local:containernetworking-plugins &&
+        need_programs && need_kubernetes cluster || return
+    # shellcheck disable=SC2034 # tests/run stops the cluster when it ends.
+    cluster=$builds/debug/cluster
+}

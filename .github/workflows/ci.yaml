@@ -11,29 +11,22 @@ permissions:
 jobs:
   tests:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v6
-      - uses: actions/setup-go@v6
+      - uses: ./.github/actions/tests
         with:
-          go-version-file: tests/kubernetes/go.mod
-          cache: false
-      # Kubernetes programs, cargo's downloads and its builds
-      - uses: actions/cache@v4
-        with:
-          path: |
-            ~/.cache/overlay-tests/programs
-            ~/.cargo/registry
-            target
-          key: tests-${{ hashFiles('Cargo.lock', 'tests/kubernetes/**/go.sum') }}
-          restore-keys: tests-
-      # As root, for the tests on a Kubernetes node and for missing packages
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/run
+          command: .ci/run
+          cache: ${{ github.ref == 'refs/heads/main' }}
 
   dependencies:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v6
+      - id: rust
+        run: echo "version=$(<.rust-version)" >>"$GITHUB_OUTPUT"
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
-          command: check bans licenses sources advisories
+          rust-version: ${{ steps.rust.outputs.version }}
+          command: check
+          command-arguments: bans licenses sources advisories

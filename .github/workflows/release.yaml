@@ -6,10 +6,6 @@ on:
 permissions:
   contents: read
 
-env:
-  # The chart's values name it too.
-  REGISTRY: ghcr.io/rustyonions
-
 defaults:
   run:
     shell: bash
@@ -19,18 +15,26 @@ jobs:
     runs-on: ubuntu-24.04
     outputs:
       version: ${{ steps.version.outputs.version }}
+      registry: ${{ steps.version.outputs.registry }}
     steps:
       - uses: actions/checkout@v6
       - id: version
-        run: deploy/package version "$GITHUB_REF_NAME" | sed 's/^/version=/' >>"$GITHUB_OUTPUT"
+        run: |
+          deploy/package version "$GITHUB_REF_NAME" | sed 's/^/version=/' >>"$GITHUB_OUTPUT"
+          # A fork publishes under its own name. Names of images have no capitals.
+          echo "registry=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >>"$GITHUB_OUTPUT"
 
   tests:
     needs: version
     uses: ./.github/workflows/ci.yaml
 
+  tiers-on-demand:
+    needs: version
+    uses: ./.github/workflows/on-demand.yaml
+
   # On a machine of each architecture. The published programs are those of the images.
   build:
-    needs: [version, tests]
+    needs: [version, tests, tiers-on-demand]
     strategy:
       matrix:
         include:
@@ -42,6 +46,7 @@ jobs:
       packages: write
     env:
       VERSION: ${{ needs.version.outputs.version }}
+      REGISTRY: ${{ needs.version.outputs.registry }}
       ARCH: ${{ matrix.arch }}
     steps:
       - uses: actions/checkout@v6
@@ -84,6 +89,7 @@ jobs:
       id-token: write
     env:
       VERSION: ${{ needs.version.outputs.version }}
+      REGISTRY: ${{ needs.version.outputs.registry }}
       GH_TOKEN: ${{ github.token }}
     steps:
       - uses: actions/checkout@v6
@@ -97,7 +103,7 @@ jobs:
           merge-multiple: true
       - name: Package the chart, and sign the checksums
         run: |
-          deploy/package chart target/dist
+          deploy/package chart target/dist "$REGISTRY"
           deploy/package checksums target/dist
           cosign sign-blob --yes --bundle target/dist/SHA256SUMS.sigstore.json target/dist/SHA256SUMS
       - name: Log in

@@ -69,8 +69,44 @@ impl TokenBucket {
 }
 
 pub(crate) const RETRY_SOON_MS: u64 = 50;
-const TOO_MANY_IN_FLIGHT: Rejection =
-    Rejection::retry_after(Status::QuotaExhausted, "too many requests in flight", RETRY_SOON_MS);
+
+/// Whose requests a [`Quota`] limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Those of one session.
+    Session,
+    /// Those of all sessions together.
+    Daemon,
+}
+
+impl Scope {
+    const fn too_many_in_flight(self) -> Rejection {
+        let message = match self {
+            Self::Session => {
+                "the session has too many requests in flight: raise the quota overlay.per_peer_inflight \
+                 (spec.limits.perPeerInflight)"
+            }
+            Self::Daemon => {
+                "the daemon has too many requests in flight: raise the quota overlay.inflight (spec.limits.inflight)"
+            }
+        };
+        Rejection::retry_after(Status::QuotaExhausted, message, RETRY_SOON_MS)
+    }
+
+    const fn too_many_a_second(self, wait_ms: u64) -> Rejection {
+        let message = match self {
+            Self::Session => {
+                "the session makes too many requests a second: raise the quota overlay.per_peer_rps \
+                 (spec.limits.perPeerRequestsPerSecond)"
+            }
+            Self::Daemon => {
+                "the daemon gets too many requests a second: raise the quota overlay.rps \
+                 (spec.limits.requestsPerSecond)"
+            }
+        };
+        Rejection::retry_after(Status::QuotaExhausted, message, wait_ms)
+    }
+}
 
 /// Limits the requests of a session, or of the whole daemon: so many a second, and so many in flight.
 ///
@@ -78,6 +114,7 @@ const TOO_MANY_IN_FLIGHT: Rejection =
 /// when the answer is sent.
 #[derive(Clone, Debug)]
 pub struct Quota {
+    scope: Scope,
     bucket: TokenBucket,
     inflight: u32,
     max_inflight: u32,
@@ -86,8 +123,8 @@ pub struct Quota {
 impl Quota {
     /// Creates a quota of `rps` requests a second, as many at once, and `max_inflight` in flight.
     #[must_use]
-    pub fn new(rps: u32, max_inflight: u32, now: Millis) -> Self {
-        Self { bucket: TokenBucket::new(rps, rps, now), inflight: 0, max_inflight }
+    pub fn new(scope: Scope, rps: u32, max_inflight: u32, now: Millis) -> Self {
+        Self { scope, bucket: TokenBucket::new(rps, rps, now), inflight: 0, max_inflight }
     }
 
     /// Changes the limits. Requests in flight stay counted.
@@ -102,11 +139,10 @@ impl Quota {
     /// 429, with the time to wait.
     pub fn admit(&mut self, now: Millis) -> Result<(), Rejection> {
         if self.inflight >= self.max_inflight {
-            return Err(TOO_MANY_IN_FLIGHT);
+            return Err(self.scope.too_many_in_flight());
         }
         if !self.bucket.take(now) {
-            let wait = self.bucket.wait_ms(now);
-            return Err(Rejection::retry_after(Status::QuotaExhausted, "too many requests a second", wait));
+            return Err(self.scope.too_many_a_second(self.bucket.wait_ms(now)));
         }
         Ok(())
     }
@@ -117,7 +153,7 @@ impl Quota {
     /// # Errors
     /// 429, with the time to wait.
     pub fn admit_long(&self) -> Result<(), Rejection> {
-        if self.inflight >= self.max_inflight.div_ceil(2) { Err(TOO_MANY_IN_FLIGHT) } else { Ok(()) }
+        if self.inflight >= self.max_inflight.div_ceil(2) { Err(self.scope.too_many_in_flight()) } else { Ok(()) }
     }
 
     /// Whether at most half of a burst is used up.
@@ -180,8 +216,21 @@ mod tests {
     }
 
     #[test]
+    fn a_rejection_names_the_field_to_raise() {
+        for (scope, rps, inflight, field) in [
+            (Scope::Session, 0, 1, "overlay.per_peer_rps"),
+            (Scope::Session, 1, 0, "overlay.per_peer_inflight"),
+            (Scope::Daemon, 0, 1, "overlay.rps"),
+            (Scope::Daemon, 1, 0, "overlay.inflight"),
+        ] {
+            let rejection = Quota::new(scope, rps, inflight, Millis(0)).admit(Millis(0)).unwrap_err();
+            assert!(rejection.message.contains(field), "{rejection:?}");
+        }
+    }
+
+    #[test]
     fn requests_in_flight_are_limited() {
-        let mut quota = Quota::new(100, 2, Millis(0));
+        let mut quota = Quota::new(Scope::Session, 100, 2, Millis(0));
         for _ in 0..2 {
             assert!(quota.admit(Millis(0)).is_ok());
             quota.enter();

@@ -18,6 +18,8 @@ pub const HEADER: &str = "overlay-application";
 pub const NAMED: u8 = 1 << 1;
 /// Bytes of a name, at most: two DNS labels and a slash.
 const MAX_NAME_BYTES: usize = 127;
+/// Bytes that the name adds to the headers of a message, at most: with four quotes, a colon and a comma.
+pub const MAX_HEADER_BYTES: usize = HEADER.len() + MAX_NAME_BYTES + 6;
 
 /// A text is not the name of an application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

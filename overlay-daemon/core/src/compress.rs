@@ -30,7 +30,10 @@ const BUFFER_TOO_SMALL: &str = "Destination buffer is too small";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InflateError {
     /// It inflates to more than its limit, or declares a window that is too large.
-    #[error("the payload inflates to more than its limit")]
+    #[error(
+        "the payload inflates to more than a frame may have, or by more than overlay.decompression_ratio \
+                 (spec.limits.decompressionRatio)"
+    )]
     TooLarge,
     /// It is not exactly one valid zstd frame without a dictionary.
     #[error("the payload is not one zstd frame")]

@@ -285,7 +285,7 @@ impl<K> Session<K> {
         }
         self.last_remote_id = frame.corr_id;
         if self.streams.values().filter(|stream| !stream.opened_here).count() >= MAX_STREAMS {
-            return Err(Rejection::retry_after(Status::QuotaExhausted, "too many streams", 1_000));
+            return Err(Rejection::retry_after(Status::QuotaExhausted, "a session has at most 256 streams", 1_000));
         }
         Ok(Event::Start(frame))
     }

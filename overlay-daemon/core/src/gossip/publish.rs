@@ -17,6 +17,17 @@ use crate::time::{Millis, Time};
 
 const STALE: Rejection =
     Rejection::new(Status::BadRequest, "later messages of this publisher were delivered before this one");
+const LOG_FULL: Rejection = Rejection::retry_after(
+    Status::Unavailable,
+    "more was published within two seconds than the daemon keeps: raise gossip.store_bytes (up to half of \
+     spec.limits.memory)",
+    500,
+);
+const TOO_MANY_WAIT: Rejection = Rejection::retry_after(
+    Status::Unavailable,
+    "too many messages wait for earlier ones: they may take a quarter of gossip.store_bytes",
+    500,
+);
 
 impl Engine {
     /// Publishes a message. It is accepted once it is confirmed: at once if this returns true, else
@@ -41,7 +52,7 @@ impl Engine {
             return Err(Rejection::retry_after(Status::Unavailable, "no peer is connected that could confirm it", 500));
         }
         if self.log.is_full(envelope.size.into(), time.now) {
-            return Err(Rejection::retry_after(Status::Unavailable, "too much was published within two seconds", 500));
+            return Err(LOG_FULL);
         }
         let id = envelope.id(tenant);
         if self.log.seen(&id).is_some() {
@@ -58,7 +69,7 @@ impl Engine {
         };
         let message = Message { id, tenant, origin, source: Source::Local, envelope, published_at: time.now, frames };
         self.accept(message, LinkSet::default(), None, time.now, out).map_err(|reason| match reason {
-            Reason::Overflow => Rejection::retry_after(Status::Unavailable, "too many messages wait for others", 500),
+            Reason::Overflow => TOO_MANY_WAIT,
             _ => STALE,
         })?;
         if self.has_peers {

@@ -12,15 +12,31 @@ use crate::transport::Transport;
 /// without an answer.
 pub(super) const MAX_REJECTED_SESSIONS: usize = 256;
 
-const TOO_MANY_SESSIONS: Rejection =
-    Rejection::retry_after(Status::QuotaExhausted, "the daemon has too many sessions", 1_000);
-pub(super) const OUT_OF_MEMORY: Rejection =
-    Rejection::retry_after(Status::Unavailable, "the daemon's memory is used up", 1_000);
+const TOO_MANY_SESSIONS: Rejection = Rejection::retry_after(
+    Status::QuotaExhausted,
+    "the daemon has too many sessions: raise overlay.max_sessions (spec.limits.maxSessions)",
+    1_000,
+);
+pub(super) const OUT_OF_MEMORY: Rejection = Rejection::retry_after(
+    Status::Unavailable,
+    "the daemon's memory is used up: raise overlay.memory_bytes (spec.limits.memory)",
+    1_000,
+);
 const UNKNOWN_CLIENT: Rejection = Rejection::new(
     Status::Forbidden,
     "the daemon does not accept this client: list it in auth.clients, or in overlay.clients",
 );
-const SHEDDING: Rejection = Rejection::retry_after(Status::Unavailable, "the daemon sheds writes under pressure", 500);
+const SHEDDING: Rejection = Rejection::retry_after(
+    Status::Unavailable,
+    "the daemon sheds writes: its queues, memory or file descriptors have reached readiness.shed_at_percent \
+     (spec.readiness.shedAtPercent)",
+    500,
+);
+const SHORT_OF_MEMORY: Rejection = Rejection::retry_after(
+    Status::Unavailable,
+    "the daemon sheds writes, because memory is short: raise overlay.memory_bytes (spec.limits.memory)",
+    500,
+);
 pub(super) const STOPPING: Rejection = Rejection::retry_after(Status::Unavailable, "the daemon is stopping", 1_000);
 
 impl Node {
@@ -122,8 +138,10 @@ impl Node {
         if self.load.draining {
             return Err(STOPPING);
         }
-        let has_memory = self.sessions.has_memory_for(bytes, self.config.readiness.shed_at_percent);
-        if self.load.shedding || !has_memory { Err(SHEDDING) } else { Ok(()) }
+        if !self.sessions.has_memory_for(bytes, self.config.readiness.shed_at_percent) {
+            return Err(SHORT_OF_MEMORY);
+        }
+        if self.load.shedding { Err(SHEDDING) } else { Ok(()) }
     }
 
     /// Admits a stream if there is memory for it. Hundreds of streams take more than their session.

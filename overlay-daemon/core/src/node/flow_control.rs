@@ -48,7 +48,8 @@ impl Node {
             Some(FloodVerdict::Pause(until)) => self.sessions.output(Output::PauseReading(id, until)),
             Some(FloodVerdict::Close) => {
                 self.sessions.output(Output::PauseReading(id, Millis::NEVER));
-                let rejection = Rejection::retry_after(Status::QuotaExhausted, "too many useless frames", 1_000);
+                let message = "a session may send at most 1,000 useless frames a second";
+                let rejection = Rejection::retry_after(Status::QuotaExhausted, message, 1_000);
                 self.sessions.reject_session(id, &rejection);
             }
         }

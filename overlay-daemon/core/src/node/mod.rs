@@ -345,6 +345,7 @@ impl Node {
     pub fn handle_framing_error(&mut self, id: SessionId, status: Status) {
         let rejection = match status {
             Status::Unavailable => OUT_OF_MEMORY,
+            Status::PayloadTooLarge => Rejection::new(status, "a frame has at most 1 MiB"),
             _ => Rejection::new(status, "the bytes are not an OAP/1 frame"),
         };
         self.sessions.reject_session(id, &rejection);

@@ -17,6 +17,12 @@ use crate::time::{Millis, Time};
 
 const TOO_LARGE: Rejection =
     Rejection::new(Status::PayloadTooLarge, "a published message is at most 1 MiB; larger objects are for put");
+const NO_RECORD: Rejection =
+    Rejection::new(Status::BadRequest, "not a publish record with at most 1,024 bytes of headers");
+const STALLED: Rejection = Rejection::new(
+    Status::BadRequest,
+    "the next chunk did not come within overlay.read_timeout_ms (spec.limits.timeouts.read), or that of Tor",
+);
 
 impl Node {
     pub(super) fn handle_publish(&mut self, id: SessionId, frame: Frame, time: Time) {
@@ -42,7 +48,7 @@ impl Node {
         let is_version1 = self.sessions.get(id).is_some_and(|state| state.version1().is_some());
         let decode = if is_version1 { version1::decode_publish } else { Publish::decode };
         let record = decode(frame.payload.clone());
-        match record.ok_or(Rejection::new(Status::BadRequest, "not a publish record"))? {
+        match record.ok_or(NO_RECORD)? {
             Publish::Message { number, headers, payload } => {
                 self.admit_message(id, frame.corr_id, number, payload.len() as u64, time)?;
                 if payload.len() > CHUNK_BYTES {
@@ -191,8 +197,7 @@ impl Node {
         }
         for (id, corr_id) in stalled {
             self.reject_upload(id, corr_id);
-            let late = Rejection::new(Status::BadRequest, "the next chunk did not come in time");
-            self.reject_message(id, corr_id, late);
+            self.reject_message(id, corr_id, STALLED);
         }
     }
 

@@ -8,7 +8,7 @@ use super::NewSession;
 use super::publisher::Publisher;
 use super::session_limits::SessionLimits;
 use super::shares::ShareIndex;
-use crate::admission::Quota;
+use crate::admission::{Quota, Scope};
 use crate::config::{DaemonConfig, PeerIndex};
 use crate::control::DaemonHello;
 use crate::gossip::LinkId;
@@ -198,7 +198,7 @@ impl SessionState {
             kind: if new.is_for_transfers { SessionKind::Transfers } else { SessionKind::Client },
             unknown_daemon: None,
             records: None,
-            quota: Quota::new(config.overlay.per_peer_rps, config.overlay.per_peer_inflight, now),
+            quota: Quota::new(Scope::Session, config.overlay.per_peer_rps, config.overlay.per_peer_inflight, now),
             share: ShareIndex::default(),
             limits: SessionLimits::new(now),
             rejection: None,

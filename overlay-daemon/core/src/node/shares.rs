@@ -3,7 +3,7 @@
 //! Each application has a share, and all clients without a name have one together. Beyond its share, an application
 //! may borrow while the daemon is less than half busy. So the other half is always there for requests within a share.
 
-use crate::admission::{Quota, RETRY_SOON_MS, TokenBucket};
+use crate::admission::{Quota, RETRY_SOON_MS, Scope, TokenBucket};
 use crate::application::ApplicationName;
 use crate::config::{Application, DaemonConfig};
 use crate::grant::Principal;
@@ -13,6 +13,13 @@ use crate::time::Millis;
 
 /// From this utilization of the daemon's queues on, nobody borrows.
 const BORROW_BELOW_PERCENT: u8 = 50;
+
+const SHARE_IN_FLIGHT: &str = "the application has too many requests in flight: raise the quota overlay.inflight \
+                               (spec.limits.inflight), of which it has a share";
+const SHARE_OF_RATE: &str = "the application makes too many requests a second: raise the quota overlay.rps \
+                             (spec.limits.requestsPerSecond), of which it has a share";
+const OWN_RATE: &str = "the application makes too many requests a second: raise its quota application.rps \
+                        (requestsPerSecond in spec.sidecar.applications)";
 
 /// What an application has done since it was configured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,7 +60,7 @@ pub(super) struct SharedQuota {
 
 impl SharedQuota {
     pub(super) fn new(config: &DaemonConfig, now: Millis) -> Self {
-        let total = Quota::new(config.overlay.rps, config.overlay.inflight, now);
+        let total = Quota::new(Scope::Daemon, config.overlay.rps, config.overlay.inflight, now);
         let mut quota = Self { total, shares: Vec::new(), reserved_inflight: 0 };
         quota.handle_config(config, now);
         quota
@@ -121,10 +128,10 @@ impl SharedQuota {
             let no = |message, wait_ms| Err(Rejection::retry_after(Status::QuotaExhausted, message, wait_ms));
             let is_busy = utilization >= BORROW_BELOW_PERCENT;
             if is_busy && share.inflight >= self.reserved_inflight {
-                return no("the application has too many requests in flight", RETRY_SOON_MS);
+                return no(SHARE_IN_FLIGHT, RETRY_SOON_MS);
             }
             if wait_ms > 0 && (share.is_limited || is_busy || !self.total.has_spare_rate(now)) {
-                return no("the application makes too many requests a second", wait_ms);
+                return no(if share.is_limited { OWN_RATE } else { SHARE_OF_RATE }, wait_ms);
             }
         }
         self.total.admit(now)?;

@@ -23,6 +23,10 @@ pub(super) type VerifiedToken = Option<Result<Grant, Rejection>>;
 
 pub(super) const NO_SUCH_OPERATION: Rejection =
     Rejection::new(Status::BadRequest, "this app_proto_id has no such operation");
+const NO_OPERATION: Rejection = Rejection::new(
+    Status::BadRequest,
+    "the START's payload is not an operation within the limits: 16 KiB, 256 members, and 64 topics of a subscription",
+);
 
 impl Node {
     pub(super) fn handle_start(&mut self, id: SessionId, start: &Frame, token: VerifiedToken, time: Time) {
@@ -68,9 +72,7 @@ impl Node {
             return Err(Rejection::new(Status::Forbidden, "this daemon does not carry the tenant"));
         }
         self.sessions.admit_for_daemon(id, 1, time.now)?;
-        let operation = parse(&start.payload);
-        let operation =
-            operation.ok_or(Rejection::new(Status::BadRequest, "the START's payload is not an operation"))?;
+        let operation = parse(&start.payload).ok_or(NO_OPERATION)?;
         match (start.app, operation) {
             (AppProto::PUBSUB, Operation::Publish { topic, nonce, after }) => {
                 grant.permit(Action::Publish(&TopicFilter::from(&topic)), start.tenant)?;

@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use overlay_core::config::{KeyExchange, Tls};
-use overlay_core::identity::TenantId;
+use overlay_core::identity::{TenantId, Topic};
 use overlay_core::message::{MessageId, PublisherNonce};
 use overlay_transport::credentials::KmsError;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
+use super::backlog::{Backlog, Ticket, WhenThrottled};
 use super::endpoint::{AnySession, ConnectError, Connector, Endpoint, MeshEndpoint};
 use super::error::PublishError;
-use super::message::OutgoingMessage;
+use super::message::{Content, OutgoingMessage};
 use super::objects::Objects;
 use super::publisher::{Command, Publisher};
 use super::subscription::{SubscribeError, SubscribeOptions, Subscription};
@@ -25,10 +26,6 @@ use super::timeouts;
 use super::token::{Token, TokenFile, UnverifiedClaims};
 use super::topic_queue::Pending;
 
-/// What the messages that wait to be accepted may take, in KiB. Further ones wait in [`Client::send`].
-const MAX_WAITING_KIB: u32 = 8_192;
-/// What a small message counts for: 256 of them may wait.
-const MIN_MESSAGE_KIB: u32 = 32;
 /// Commands that wait for the publishing task. Messages are limited before.
 const MAX_COMMANDS: usize = 16;
 
@@ -48,7 +45,7 @@ pub struct Client {
 #[derive(Debug)]
 struct Shared {
     connector: Arc<Connector>,
-    waiting: Arc<Semaphore>,
+    backlog: Arc<Backlog>,
     publisher: OnceLock<PublisherTask>,
 }
 
@@ -64,9 +61,8 @@ impl Client {
     #[must_use]
     pub fn new(endpoint: Endpoint, token: impl Into<Token>) -> Self {
         let connector = Arc::new(Connector::new(endpoint));
-        let waiting = Arc::new(Semaphore::new(MAX_WAITING_KIB as usize));
         Self {
-            shared: Arc::new(Shared { connector, waiting, publisher: OnceLock::new() }),
+            shared: Arc::new(Shared { connector, backlog: Arc::default(), publisher: OnceLock::new() }),
             token: token.into(),
             tenant: TenantId(0),
             publish_timeout: timeouts::PUBLISH,
@@ -148,18 +144,35 @@ impl Client {
     }
 
     /// Hands over a message without waiting for its acceptance. The messages of a topic are published in the order of
-    /// these calls. Waits while too many messages have no answer: 256, or fewer if they are larger than 32 KiB.
+    /// these calls. Waits while too many messages have no answer: 256, or fewer if they are larger than 64 KiB.
+    /// Topics take turns, so a burst on one doesn't delay the others.
     ///
     /// # Errors
     /// The message is too large, there was no room for it in time, or the client is closed.
     pub async fn send(&self, message: OutgoingMessage) -> Result<Receipt, PublishError> {
         let content = message.content()?;
-        let kib = u32::try_from(content.payload.len() / 1_024).unwrap_or(u32::MAX);
-        let deadline = Instant::now() + self.publish_timeout;
-        let waiting = Arc::clone(&self.shared.waiting);
-        let permit =
-            timeout_at(deadline, waiting.acquire_many_owned(kib.clamp(MIN_MESSAGE_KIB, MAX_WAITING_KIB))).await;
-        let permit = permit.map_err(|_| PublishError::Unavailable("too many earlier messages wait".to_owned()))?;
+        let (key, timeout) = ((self.tenant, message.topic), self.publish_timeout);
+        let deadline = Instant::now() + timeout;
+        let ticket = self.shared.backlog.enter(key, content.payload.len(), timeout, WhenThrottled::Wait).await?;
+        self.hand_over(content, ticket, deadline).await
+    }
+
+    /// Waits for room for a message on `topic` with a payload of at most `bytes`, like [`Self::send`]. This is for
+    /// servers that publish for others: they need not read a payload before it has room, and overload is no outage.
+    ///
+    /// As soon as it is clear that the daemon's quota won't admit the message in time, this call or the receipt fails
+    /// with [`PublishError::Rejected`] and the code 429. The rejection names the quota, and says when to return.
+    ///
+    /// # Errors
+    /// The quota doesn't suffice, there was no room in time, or the client is closed.
+    pub async fn reserve(&self, topic: Topic, bytes: usize) -> Result<Reservation, PublishError> {
+        let (began, timeout) = (Instant::now(), self.publish_timeout);
+        let ticket = self.shared.backlog.enter((self.tenant, topic), bytes, timeout, WhenThrottled::Refuse).await?;
+        let granted = Instant::now();
+        Ok(Reservation { client: self.clone(), ticket, granted, time_left: timeout.saturating_sub(granted - began) })
+    }
+
+    async fn hand_over(&self, content: Content, ticket: Ticket, deadline: Instant) -> Result<Receipt, PublishError> {
         let (answer, receipt) = oneshot::channel();
         let pending = Pending {
             content,
@@ -168,10 +181,9 @@ impl Client {
             deadline,
             answer: Some(answer),
             may_be_accepted: false,
-            _permit: permit.map_err(|_| PublishError::Closed)?,
+            ticket,
         };
-        let command = Command::Publish((self.tenant, message.topic), pending);
-        self.publisher().send(command).await.map_err(|_| PublishError::Closed)?;
+        self.publisher().send(Command::Publish(pending)).await.map_err(|_| PublishError::Closed)?;
         Ok(Receipt(receipt))
     }
 
@@ -191,6 +203,7 @@ impl Client {
     }
 
     /// Closes the session for publishing. Messages without an answer are given up: await their receipts first.
+    /// Otherwise, those that a daemon may have get [`PublishError::Unknown`], and the others [`PublishError::Closed`].
     pub async fn close(self) {
         if let Some(publisher) = self.shared.publisher.get() {
             let (done, closed) = oneshot::channel();
@@ -203,10 +216,46 @@ impl Client {
         let start = || {
             let (commands, received) = mpsc::channel(MAX_COMMANDS);
             let mut task = JoinSet::new();
-            task.spawn(Publisher::new(Arc::clone(&self.shared.connector), received).run());
+            let Shared { connector, backlog, .. } = &*self.shared;
+            task.spawn(Publisher::new(Arc::clone(connector), Arc::clone(backlog), received).run());
             PublisherTask { commands, _task: task }
         };
         &self.shared.publisher.get_or_init(start).commands
+    }
+}
+
+/// Room for one message, from [`Client::reserve`]. The time until it is used doesn't count for the publish timeout.
+#[derive(Debug)]
+#[must_use = "the room is freed when this is dropped"]
+#[non_exhaustive]
+pub struct Reservation {
+    client: Client,
+    ticket: Ticket,
+    granted: Instant,
+    time_left: Duration,
+}
+
+impl Reservation {
+    /// The same reservation with another time from sending its message to giving up, at most a day. The quota must
+    /// still admit the message within the client's timeout.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { time_left: timeout.min(timeouts::MAX_PUBLISH), ..self }
+    }
+
+    /// Hands over a message without waiting for its acceptance. One with another topic or a larger payload than was
+    /// reserved waits for room again.
+    ///
+    /// # Errors
+    /// As [`Client::reserve`], or the message is too large.
+    pub async fn send(mut self, message: OutgoingMessage) -> Result<Receipt, PublishError> {
+        let content = message.content()?;
+        if self.ticket.key().1 != message.topic || !self.ticket.shrink(content.payload.len()) {
+            drop(self.ticket);
+            self = self.client.reserve(message.topic, content.payload.len()).await?;
+        }
+        let now = Instant::now();
+        self.ticket.postpone(now - self.granted);
+        self.client.hand_over(content, self.ticket, now + self.time_left).await
     }
 }
 

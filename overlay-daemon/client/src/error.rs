@@ -42,7 +42,7 @@ impl From<io::Error> for SessionError {
 /// Why a message was not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
-    /// The daemon rejected it for good.
+    /// The daemon rejected it for good. A message with a [`Reservation`](crate::Reservation) can also get 429.
     #[error("{0}")]
     Rejected(Rejection),
     /// No daemon accepted it in time. Subscribers don't get it.

@@ -41,6 +41,8 @@ mod session;
 mod endpoint;
 
 mod message;
+mod throttle;
+mod backlog;
 mod topic_queue;
 mod publisher;
 
@@ -58,7 +60,7 @@ mod protocol_examples;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
-pub use client::{Client, Receipt};
+pub use client::{Client, Receipt, Reservation};
 pub use endpoint::{AnySession, ByteStream, ConnectError, Endpoint, MeshEndpoint};
 pub use error::{PublishError, Rejection, SessionError, printable};
 pub use message::{Headers, OutgoingMessage};

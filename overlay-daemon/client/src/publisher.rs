@@ -10,10 +10,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use lru::LruCache;
 use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::{TenantId, Topic};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
+use super::backlog::{Backlog, Key};
 use super::endpoint::{AnySession, ConnectError, Connector};
 use super::error::{Rejection, SessionError};
 use super::timeouts;
@@ -32,15 +32,12 @@ const MAX_REFUSED: Duration = Duration::from_secs(1);
 /// What a client asks the task to do.
 pub(super) enum Command {
     /// Publish a message.
-    Publish(Key, Pending),
+    Publish(Pending),
     /// Connect, and say whether it worked.
     Connect(oneshot::Sender<Result<(), ConnectError>>),
     /// Close the session, and end.
     Close(oneshot::Sender<()>),
 }
-
-/// Publishers are separate for each topic.
-pub(super) type Key = (TenantId, Topic);
 
 enum Connection {
     Closed,
@@ -100,6 +97,7 @@ impl Window {
 
 pub(super) struct Publisher {
     connector: Arc<Connector>,
+    backlog: Arc<Backlog>,
     commands: mpsc::Receiver<Command>,
     connection: Connection,
     /// Clients that wait for the session.
@@ -121,9 +119,10 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    pub(super) fn new(connector: Arc<Connector>, commands: mpsc::Receiver<Command>) -> Self {
+    pub(super) fn new(connector: Arc<Connector>, backlog: Arc<Backlog>, commands: mpsc::Receiver<Command>) -> Self {
         Self {
             connector,
+            backlog,
             commands,
             connection: Connection::Closed,
             connecting: VecDeque::new(),
@@ -149,9 +148,10 @@ impl Publisher {
             let timeout = self.poll_timeout(now);
             tokio::select! {
                 command = self.commands.recv() => match command {
-                    Some(Command::Publish(key, message)) => self.push(key, message),
+                    Some(Command::Publish(message)) => self.push(message),
                     Some(Command::Connect(answer)) => self.handle_connect(answer),
                     Some(Command::Close(done)) => {
+                        self.handle_close();
                         self.close().await;
                         let _ = done.send(());
                         return;
@@ -164,7 +164,16 @@ impl Publisher {
         }
     }
 
-    fn push(&mut self, key: Key, message: Pending) {
+    /// Answers all callers at once: closing the session takes time.
+    fn handle_close(&mut self) {
+        self.backlog.close();
+        self.commands.close();
+        while self.commands.try_recv().is_ok() {}
+        self.topics.iter_mut().for_each(|(_, queue)| queue.handle_close());
+    }
+
+    fn push(&mut self, message: Pending) {
+        let key = message.ticket.key().clone();
         if !self.active.contains(&key) {
             self.active.push_back(key.clone());
         }
@@ -205,6 +214,9 @@ impl Publisher {
                 self.connecting.drain(..).for_each(|answer| drop(answer.send(Ok(()))));
             }
             Event::ConnectFailed(error) => {
+                if let ConnectError::Hello { source: SessionError::Rejected(rejection), .. } = &error {
+                    self.handle_rejection(rejection.clone(), now);
+                }
                 self.handle_disconnect(&error.to_string(), now);
                 self.connecting.retain(|answer| !answer.is_closed());
                 if let Some(answer) = self.connecting.pop_front() {
@@ -235,8 +247,12 @@ impl Publisher {
         let load = queue.handle_frame(frame, now)?;
         self.window.handle_load(load);
         match load {
-            Load::Accepted => (self.backoff, self.refused_since) = (timeouts::reconnect_backoff(), None),
-            Load::Busy | Load::Unknown => {}
+            Load::Accepted => {
+                (self.backoff, self.refused_since) = (timeouts::reconnect_backoff(), None);
+                self.backlog.handle_accepted();
+            }
+            Load::Busy => self.handle_rejection(Rejection::from_frame(frame), now),
+            Load::Unknown => {}
         }
         let has_ended = frame.flags.has(Flags::END);
         if has_ended {
@@ -251,6 +267,17 @@ impl Publisher {
         Ok(())
     }
 
+    /// If the daemon throttles, refuses the messages that would wait too long.
+    fn handle_rejection(&mut self, rejection: Rejection, now: Instant) {
+        if rejection.code == 429 && self.backlog.handle_throttled(rejection, now) {
+            for key in &self.active {
+                if let Some(queue) = self.topics.peek_mut(key) {
+                    queue.handle_throttled(now);
+                }
+            }
+        }
+    }
+
     /// Prefers other daemons for the next session.
     fn leave_daemon(&self) {
         if let Connection::Open(session) = &self.connection {
@@ -260,6 +287,7 @@ impl Publisher {
 
     fn handle_disconnect(&mut self, reason: &str, now: Instant) {
         self.connection = Connection::Closed;
+        self.backlog.handle_disconnect();
         (self.waiting_since, self.refused_since) = (None, None);
         let wait = self.backoff.next().unwrap_or(timeouts::RECONNECT_MAX);
         self.retry = Some((now + wait, reason.to_owned()));

@@ -32,7 +32,8 @@ pub(super) struct SendQueue {
 
 impl SendQueue {
     pub(super) fn push(&mut self, frame: &Frame) -> Result<(), SessionError> {
-        let header = codec::header(frame).map_err(|_| SessionError::Protocol("a frame to send is too large"))?;
+        let header =
+            codec::header(frame).map_err(|_| SessionError::Protocol("a frame to send exceeds the limit of 1 MiB"))?;
         if self.bytes + frame.wire_len() > MAX_BYTES {
             return Err(SessionError::Protocol("the daemon does not read what is sent to it"));
         }

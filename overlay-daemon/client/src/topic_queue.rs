@@ -11,9 +11,10 @@ use overlay_core::control::{LastMessage, Operation};
 use overlay_core::frame::{Flags, Frame};
 use overlay_core::identity::Topic;
 use overlay_core::message::{MessageId, PublisherNonce};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::backlog::Ticket;
 use super::error::{PublishError, Rejection, SessionError};
 use super::message::Content;
 use super::session::StreamId;
@@ -37,7 +38,7 @@ pub(super) struct Pending {
     /// A daemon may have accepted it, and its answer was lost.
     pub(super) may_be_accepted: bool,
     /// Its share of what may wait.
-    pub(super) _permit: OwnedSemaphorePermit,
+    pub(super) ticket: Ticket,
 }
 
 impl Pending {
@@ -137,6 +138,12 @@ impl TopicQueue {
     pub(super) fn poll_transmit(&mut self, topic: &Topic, has_room: bool, now: Instant) -> Option<Transmit> {
         if let Some(id) = self.abandoned.take() {
             return Some(Transmit::Close(id));
+        }
+        while let Some(next) = self.queued.front_mut().filter(|next| !next.may_be_accepted)
+            && let Some(refusal) = next.ticket.overdue(self.last_rejection.as_ref(), now)
+        {
+            next.finish(Err(refusal));
+            self.queued.pop_front();
         }
         let next = self.queued.front()?;
         if self.is_interrupted || self.resume_at.is_some_and(|at| now < at) {
@@ -313,16 +320,9 @@ impl TopicQueue {
         let rejection = self.last_rejection.as_ref().map(ToString::to_string);
         let reason = reason.map(ToOwned::to_owned).or(rejection);
         let reason = reason.unwrap_or_else(|| "the daemon did not answer".to_owned());
-        // A message that no daemon has can go. Others keep their number while callers wait for messages behind them.
-        let is_kept = |message: &mut Pending| {
-            let is_over = message.is_due(now) && !message.may_be_accepted;
-            if is_over {
-                message.finish(Err(PublishError::Unavailable(reason.clone())));
-            }
-            !is_over
-        };
-        self.queued.retain_mut(is_kept);
-        self.retries.retain_mut(is_kept);
+        // Messages that a daemon may have keep their number while callers wait for messages behind them.
+        let last = self.last_rejection.clone();
+        self.fail_unsent(|message| message.is_due(now).then(|| message.ticket.timed_out(&reason, last.as_ref(), now)));
         for message in self.inflight.iter_mut().chain(&mut self.retries).chain(&mut self.queued) {
             if message.is_due(now) {
                 message.finish_unknown(&reason);
@@ -333,6 +333,27 @@ impl TopicQueue {
         if sent.peek().is_some() && sent.all(|message| message.answer.is_none()) {
             self.forget_publisher(&reason);
         }
+    }
+
+    /// Answers the callers whose messages the quota won't admit in time.
+    pub(super) fn handle_throttled(&mut self, now: Instant) {
+        self.fail_unsent(|message| message.ticket.refusal(now));
+    }
+
+    /// Answers all callers, because the client is closed.
+    pub(super) fn handle_close(&mut self) {
+        self.handle_disconnect();
+        self.fail_unsent(|_| Some(PublishError::Closed));
+        self.queued.drain(..).for_each(|mut message| message.finish_unknown(&PublishError::Closed.to_string()));
+    }
+
+    /// Removes the messages that no daemon has, and for which there is an error.
+    fn fail_unsent(&mut self, error: impl Fn(&Pending) -> Option<PublishError>) {
+        let is_kept = |message: &mut Pending| {
+            message.may_be_accepted || error(message).map(|error| message.finish(Err(error))).is_none()
+        };
+        self.queued.retain_mut(is_kept);
+        self.retries.retain_mut(is_kept);
     }
 
     fn abandon_stream(&mut self) {

@@ -123,15 +123,18 @@ async fn a_daemon_that_accepts_nothing_is_left() {
     assert_eq!(id, Ok(MessageId([7; 32])));
 }
 
+/// The burst is larger than the room for messages that wait.
 #[tokio::test]
 async fn topics_take_turns() {
     let test = Test::new();
-    let mut receipts = Vec::new();
-    for _ in 0..100 {
-        receipts.push(test.client.send(hello()).await.unwrap());
+    let mut burst = JoinSet::new();
+    let client = test.client.with_publish_timeout(timeouts::MAX_PUBLISH);
+    for _ in 0..1_000 {
+        let (client, (began, has_begun)) = (client.clone(), oneshot::channel());
+        burst.spawn(async move { tokio::join!(client.publish(hello()), async { began.send(()) }) });
+        has_begun.await.unwrap();
     }
-    let order = OutgoingMessage::new("orders".parse().unwrap(), "order");
-    let order = test.client.send(order).await.unwrap();
+    let order = client.publish(OutgoingMessage::new("orders".parse().unwrap(), "order"));
     let mut daemon = test.accept().await;
     let answered = async {
         let mut count = 0;
@@ -146,7 +149,7 @@ async fn topics_take_turns() {
         }
     };
     let (id, count) = tokio::join!(order, answered);
-    assert!(id.is_ok() && count < 20, "{count}");
+    assert!(id.is_ok() && count < 50, "{count}");
 }
 
 #[tokio::test(start_paused = true)]

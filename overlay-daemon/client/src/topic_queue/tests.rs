@@ -3,9 +3,9 @@ use std::sync::Arc;
 use overlay_core::frame::AppProto;
 use overlay_core::identity::TenantId;
 use overlay_core::status::{self, Status};
-use tokio::sync::Semaphore;
 
 use super::*;
+use crate::backlog::Backlog;
 use crate::message::OutgoingMessage;
 use crate::token::FixedToken;
 
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 struct Test {
     queue: TopicQueue,
     topic: Topic,
-    permits: Arc<Semaphore>,
+    backlog: Arc<Backlog>,
     nonces: u128,
     streams: u64,
     now: Instant,
@@ -25,8 +25,8 @@ struct Test {
 
 impl Test {
     fn new() -> Self {
-        let (topic, permits) = ("news".parse().unwrap(), Arc::new(Semaphore::new(100)));
-        Self { queue: TopicQueue::default(), topic, permits, nonces: 0, streams: 1, now: Instant::now() }
+        let (topic, backlog) = ("news".parse().unwrap(), Arc::default());
+        Self { queue: TopicQueue::default(), topic, backlog, nonces: 0, streams: 1, now: Instant::now() }
     }
 
     fn publish(&mut self, payload: &'static str, token: &'static str) -> Answer {
@@ -39,7 +39,7 @@ impl Test {
             deadline: self.now + TIMEOUT,
             answer: Some(answer),
             may_be_accepted: false,
-            _permit: Arc::clone(&self.permits).try_acquire_owned().unwrap(),
+            ticket: self.backlog.test_ticket((TenantId(0), self.topic.clone()), TIMEOUT, self.now),
         });
         answered
     }
@@ -114,7 +114,7 @@ fn messages_are_numbered_and_answered_in_order() {
     test.accept(8);
     assert_eq!(result(&mut b), Some(Ok(MessageId([8; 32]))));
     assert!(test.queue.is_empty());
-    assert_eq!(test.permits.available_permits(), 100);
+    assert!(test.backlog.is_empty());
 }
 
 #[test]
@@ -285,6 +285,19 @@ fn a_message_that_was_not_sent_is_given_up_with_the_reason() {
     assert!(reason.contains("503"), "{reason}");
     let _next = test.publish("b", "t");
     assert_eq!(test.open(), (1, 0));
+}
+
+#[test]
+fn closing_tells_which_messages_a_daemon_may_have() {
+    let mut test = Test::new();
+    let mut sent = test.publish("a", "t");
+    test.open();
+    test.opened();
+    test.sent();
+    let mut unsent = test.publish("b", "t");
+    test.queue.handle_close();
+    assert!(matches!(result(&mut sent), Some(Err(PublishError::Unknown(_)))));
+    assert_eq!(result(&mut unsent), Some(Err(PublishError::Closed)));
 }
 
 #[test]

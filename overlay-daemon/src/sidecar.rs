@@ -14,11 +14,15 @@
 //! | `GET /metrics`, on another port | `metrics` |
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use axum::extract::{Request, State};
 use axum::http::header::CONTENT_TYPE;
+use axum::middleware::Next;
+use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Router, middleware};
 use futures::future::{OptionFuture, join};
@@ -27,6 +31,7 @@ use overlay_service::http::{self, Limits, WhenFull};
 use overlay_service::listen;
 use overlay_service::signals::{Signals, TERMINATION};
 use overlay_transport::DescriptorLimit;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 mod problem;
@@ -42,14 +47,20 @@ mod subscribe;
 mod objects;
 mod metrics;
 
-use bodies::Bodies;
+pub use event::OctetStream;
 use feed::Feeds;
 use idempotency::Idempotency;
 use metrics::Metrics;
+use problem::Problem;
 use subscribe::Subscriptions;
 
 /// Describes the requests and their answers. `tests/processes` checks it against a running sidecar.
 const OPENAPI: &str = include_str!("sidecar/openapi.json");
+
+/// How long requests that have begun go on after SIGTERM. Supervisors allow 5 s or more for the whole stop.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long it may then take to close the session, and again to send the last answers.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What HTTP clients may do. The application is on the same machine, and may keep its connections.
 const LIMITS: Limits = Limits {
@@ -63,13 +74,27 @@ const LIMITS: Limits = Limits {
     max_head_bytes: 64 * 1_024,
     max_body_bytes: overlay_core::frame::MAX_MESSAGE_BYTES,
     linger: Some(bodies::BODY_TIMEOUT),
+    drain: DRAIN_TIMEOUT.saturating_add(CLOSE_TIMEOUT.saturating_mul(2)),
 };
+
+/// What an administrator chooses.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// The address for applications.
+    pub listen: SocketAddr,
+    /// The address for Prometheus.
+    pub metrics_listen: Option<SocketAddr>,
+    /// The form in which subscribers get messages.
+    pub octet_stream: OctetStream,
+    /// Idempotency keys that are remembered at once.
+    pub max_idempotency_keys: NonZeroUsize,
+}
 
 /// What all requests share.
 #[derive(Debug)]
 struct Sidecar {
     client: Client,
-    bodies: Bodies,
+    octet_stream: OctetStream,
     idempotency: Idempotency,
     feeds: Arc<Feeds>,
     subscriptions: Subscriptions,
@@ -77,11 +102,12 @@ struct Sidecar {
     metrics: Arc<Metrics>,
 }
 
-/// Serves applications on `listen`, and Prometheus on `metrics_listen`, until SIGTERM or SIGINT.
+/// Serves applications and Prometheus until SIGTERM or SIGINT, and then answers the requests that have begun.
 ///
 /// # Errors
 /// An address cannot be used, or signals cannot be caught.
-pub async fn run(listen: SocketAddr, metrics_listen: Option<SocketAddr>, endpoint: Endpoint) -> anyhow::Result<()> {
+pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
+    let Options { listen, metrics_listen, octet_stream, max_idempotency_keys } = options;
     let mut signals = Signals::catch(&TERMINATION).context("cannot catch signals")?;
     // Raises the limit on open files, which is often 1,024.
     let _ = DescriptorLimit::from_system();
@@ -94,39 +120,56 @@ pub async fn run(listen: SocketAddr, metrics_listen: Option<SocketAddr>, endpoin
     crate::stderr::print_line(format_args!("listening on http://{}", listener.local_addr()?));
     // Every request brings its own token.
     let client = Client::new(endpoint, Token::Fixed(FixedToken::default()));
+    let (cancel, drained) = (CancellationToken::new(), CancellationToken::new());
     let sidecar = Arc::new(Sidecar {
         client: client.clone(),
-        bodies: Bodies::default(),
-        idempotency: Idempotency::default(),
-        feeds: Arc::new(Feeds::new(client.clone())),
-        subscriptions: Subscriptions::default(),
+        octet_stream,
+        idempotency: Idempotency::new(max_idempotency_keys),
+        feeds: Arc::new(Feeds::new(client.clone(), octet_stream)),
+        subscriptions: Subscriptions::new(cancel.clone()),
         object_requests: objects::ObjectRequests::default(),
         metrics: Arc::new(Metrics::new()?),
     });
-    let cancel = CancellationToken::new();
-    let serving = http::serve(listener, router(Arc::clone(&sidecar)), LIMITS, |_| {}, cancel.clone());
+    let serving = http::serve(listener, router(Arc::clone(&sidecar), drained.clone()), LIMITS, |_| {}, cancel.clone());
     let metrics = metrics_listener
         .map(|listener| http::serve(listener, sidecar.metrics.router(), Limits::default(), |_| {}, cancel.clone()));
     let serving = join(serving, OptionFuture::from(metrics));
     tokio::pin!(serving);
     tokio::select! {
-        _ = &mut serving => {}
-        () = signals.next() => {
-            sidecar.subscriptions.stop().await;
-            cancel.cancel();
-            serving.await;
-        }
+        _ = &mut serving => return Ok(()),
+        () = signals.next() => cancel.cancel(),
     }
-    client.close().await;
+    let is_idle = timeout(DRAIN_TIMEOUT, &mut serving).await.is_ok();
+    // This answers the requests whose messages wait, with 504 if the mesh may have them. All others published nothing.
+    let _ = timeout(CLOSE_TIMEOUT, client.close()).await;
+    drained.cancel();
+    if !is_idle {
+        serving.await;
+    }
     Ok(())
 }
 
-fn router(sidecar: Arc<Sidecar>) -> Router {
+/// Answers a request with 503 if it has no other answer when the drain ends.
+async fn answer_at_stop(
+    State(drained): State<CancellationToken>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    tokio::select! {
+        biased;
+        response = next.run(request) => Ok(response),
+        () = drained.cancelled() => Err(Problem::stopping()),
+    }
+}
+
+fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
     Router::new()
         .route("/topics/{*topic}", post(publish::publish))
-        .route("/messages", get(subscribe::subscribe).post(subscribe::subscribe))
         .route("/objects", post(objects::put).put(objects::put))
         .route("/objects/{name}", get(objects::get).delete(objects::remove))
+        // Not for subscriptions: EventSource tries again after a lost connection, but not after an error status.
+        .route_layer(middleware::from_fn_with_state(drained, answer_at_stop))
+        .route("/messages", get(subscribe::subscribe).post(subscribe::subscribe))
         .route("/healthz", get(async || "ok\n"))
         .route("/openapi.json", get(async || ([(CONTENT_TYPE, "application/json")], OPENAPI)))
         .fallback(problem::not_found)

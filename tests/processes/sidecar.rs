@@ -1,8 +1,8 @@
 //! `overlay-daemon sidecar`, with an ordinary HTTP client.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
@@ -18,7 +18,10 @@ use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 
 mod metrics;
 mod objects;
+mod proxies;
+mod publishing;
 mod requests;
+mod stopping;
 mod subscriptions;
 
 on_both_profiles!(
@@ -79,10 +82,14 @@ impl Sidecar {
     }
 
     fn at(socket: &Path, log: &Path) -> Result<Self> {
+        Self::with_variables(socket, log, &[])
+    }
+
+    fn with_variables(socket: &Path, log: &Path, variables: &[(&str, &str)]) -> Result<Self> {
         let program = programs::built("overlay-daemon")?;
         let mut process = Process::start("overlay-daemon sidecar", &program, log, |command| {
             command.args(["sidecar", "--listen", "127.0.0.1:0", "--socket"]).arg(socket);
-            command.env("OVERLAY_METRICS_LISTEN", "127.0.0.1:0");
+            command.env("OVERLAY_METRICS_LISTEN", "127.0.0.1:0").envs(variables.iter().copied());
         })?;
         let address = wait::until("the sidecar to listen", || {
             process.check()?;
@@ -106,6 +113,35 @@ impl Sidecar {
         } else {
             self.agent.run(request.body(body)?)?
         })
+    }
+}
+
+/// A connection on which a test writes a request itself.
+struct RawRequest(TcpStream);
+
+impl RawRequest {
+    fn connect(sidecar: &Sidecar) -> Result<Self> {
+        let stream = TcpStream::connect(sidecar.address)?;
+        stream.set_read_timeout(Some(wait::DEADLINE))?;
+        Ok(Self(stream))
+    }
+
+    /// Sends the head of a request to publish one byte. Each of `headers` ends with a line break.
+    fn begin(&mut self, topic: &str, token: &str, headers: &str) -> Result<()> {
+        let fixed = "host: a\r\nconnection: close\r\ncontent-length: 1";
+        let head = format!("POST /topics/{topic} HTTP/1.1\r\nauthorization: {token}\r\n{headers}{fixed}\r\n\r\n");
+        Ok(self.0.write_all(head.as_bytes())?)
+    }
+
+    fn send_body(&mut self) -> Result<()> {
+        Ok(self.0.write_all(b"x")?)
+    }
+
+    /// The status and the whole text of the answer.
+    fn answer(mut self) -> Result<(u16, String)> {
+        let mut answer = String::new();
+        self.0.read_to_string(&mut answer)?;
+        Ok((answer.get(9..12).context("no answer")?.parse()?, answer))
     }
 }
 

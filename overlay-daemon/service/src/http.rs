@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::extract::DefaultBodyLimit;
@@ -22,6 +23,9 @@ use invalid_head::Socket;
 /// The pause after a failed accept. The usual cause is a lack of file descriptors, and an
 /// immediate retry would fail too.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// How long a client may go on sending after its last answer while the server stops.
+const LAST_LINGER: Duration = Duration::from_millis(200);
 
 /// The smallest read buffer that hyper accepts.
 const MIN_HEAD_BYTES: usize = 8 * 1_024;
@@ -57,6 +61,8 @@ pub struct Limits {
     pub max_body_bytes: usize,
     /// How long a client may go on sending after its last answer. Without that time, it may see a reset instead.
     pub linger: Option<Duration>,
+    /// How long requests that have begun may take to be answered when the server stops.
+    pub drain: Duration,
 }
 
 impl Default for Limits {
@@ -71,11 +77,13 @@ impl Default for Limits {
             max_head_bytes: 16 * 1_024,
             max_body_bytes: 64 * 1_024,
             linger: None,
+            drain: Duration::ZERO,
         }
     }
 }
 
-/// Serves `router` until `cancel` is triggered, and then closes every connection. `on_accept_error` is called for each failed accept.
+/// Serves `router` until `cancel` is triggered, and then closes every connection: idle ones at once, and the others after
+/// their answer or [`Limits::drain`]. `on_accept_error` is called for each failed accept.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
@@ -107,36 +115,58 @@ pub async fn serve(
         while oldest_first.len() >= limits.max_connections.max(1) {
             oldest_first.pop_front().inspect(AbortHandle::abort);
         }
-        oldest_first.push_back(connections.spawn(serve_connection(stream, router.clone(), limits)));
+        oldest_first.push_back(connections.spawn(serve_connection(
+            stream,
+            router.clone(),
+            limits,
+            cancel.child_token(),
+        )));
     }
+    drop(listener);
+    let _ = tokio::time::timeout(limits.drain, async { while connections.join_next().await.is_some() {} }).await;
     connections.shutdown().await;
 }
 
-async fn serve_connection(mut stream: TcpStream, router: Router, limits: Limits) {
+async fn serve_connection(mut stream: TcpStream, router: Router, limits: Limits, cancel: CancellationToken) {
     // The parts of a streamed response must not wait for each other.
     let _ = stream.set_nodelay(true);
-    let answering = answer_requests(&mut stream, router, limits);
+    let answering = answer_requests(&mut stream, router, limits, &cancel);
     match limits.total_timeout {
         Some(total) => tokio::time::timeout(total, answering).await.unwrap_or(()),
         None => answering.await,
     }
     if let Some(linger) = limits.linger {
-        let _ = tokio::time::timeout(linger, unread_body::linger(&mut stream)).await;
+        let mut lingering = pin!(tokio::time::timeout(linger, unread_body::linger(&mut stream)));
+        if cancel.run_until_cancelled(&mut lingering).await.is_none() {
+            let _ = tokio::time::timeout(LAST_LINGER, lingering).await;
+        }
     }
 }
 
 /// Answers the requests of a connection. Errors are the client's, and it is told: they are not logged.
-async fn answer_requests(stream: &mut TcpStream, router: Router, limits: Limits) {
+async fn answer_requests(stream: &mut TcpStream, router: Router, limits: Limits, cancel: &CancellationToken) {
     let (max_headers, max_bytes) = (limits.max_headers, limits.max_head_bytes.max(MIN_HEAD_BYTES));
     let mut socket = Socket::new(stream);
-    let served = http1::Builder::new()
+    let mut builder = http1::Builder::new();
+    builder
         .timer(TokioTimer::new())
         .header_read_timeout(limits.head_timeout)
         .keep_alive(limits.keep_alive)
         .max_headers(max_headers)
-        .max_buf_size(max_bytes)
-        .serve_connection(TokioIo::new(&mut socket), TowerToHyperService::new(router))
-        .await;
+        .max_buf_size(max_bytes);
+    let served = {
+        let mut connection =
+            pin!(builder.serve_connection(TokioIo::new(&mut socket), TowerToHyperService::new(router)));
+        tokio::select! {
+            // A request that has arrived is begun first.
+            biased;
+            served = &mut connection => served,
+            () = cancel.cancelled() => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        }
+    };
     let detail = match served {
         Err(error) if error.is_parse_too_large() => format!(
             "a request has at most {max_headers} headers, and {max_bytes} bytes of URL and headers: send what is \

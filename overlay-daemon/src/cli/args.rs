@@ -1,6 +1,7 @@
 //! Arguments of `pub`, `sub` and `status`, with their help texts.
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use overlay_core::config::KeyExchange;
 use overlay_core::identity::{SpiffeId, TenantId, Topic, TopicFilter};
 
 use crate::content_type::Form;
+use crate::sidecar::OctetStream;
 use crate::time_format::parse_duration;
 
 const PUBLISH_HELP: &str = "\
@@ -175,6 +177,12 @@ pub struct SidecarArgs {
     /// Serve /metrics here, and nothing else
     #[arg(long, value_name = "ADDRESS:PORT", env = "OVERLAY_METRICS_LISTEN")]
     pub metrics_listen: Option<SocketAddr>,
+    /// How subscribers get text that was published as application/octet-stream
+    #[arg(long, value_name = "FORM", env = "OVERLAY_OCTET_STREAM", default_value = "base64")]
+    pub octet_stream: OctetStream,
+    /// How many Idempotency-Keys it remembers at once, each for 5 minutes. A further one gets 429
+    #[arg(long, value_name = "N", env = "OVERLAY_MAX_IDEMPOTENCY_KEYS", default_value = "1000000")]
+    pub max_idempotency_keys: NonZeroUsize,
     /// Only check that a sidecar answers at --listen: exit with 0 if it does, with 1 if not
     #[arg(long, group = "target")]
     pub probe: bool,

@@ -33,9 +33,11 @@ pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
         }
         None => Endpoint::Mesh(mesh(&args.remote, None)?),
     };
+    let SidecarArgs { listen, metrics_listen, octet_stream, max_idempotency_keys, .. } = args;
+    let options = sidecar::Options { listen, metrics_listen, octet_stream, max_idempotency_keys };
     tokio::select! {
         biased;
-        result = sidecar::run(args.listen, args.metrics_listen, endpoint.clone()) => {
+        result = sidecar::run(options, endpoint.clone()) => {
             result.map_err(|error| CliError::Failed(format!("{error:#}")))
         }
         never = report_missing_files(&endpoint) => match never {},

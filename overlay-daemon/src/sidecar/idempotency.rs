@@ -1,62 +1,181 @@
 //! `Idempotency-Key`: a request that is repeated gets the answer of the first one.
 
+use std::collections::HashMap;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use axum::http::StatusCode;
 use futures::FutureExt;
 use futures::future::Shared;
 use lru::LruCache;
-use overlay_client::{PublishError, Receipt};
-use overlay_core::message::MessageId;
+use overlay_client::{PublishError, Receipt, Topic};
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
-/// Keys that are remembered. When one more is used, the least recently used one is forgotten.
-const MAX_KEYS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(4_095);
+use super::problem::Problem;
 
-type Hash = [u8; 32];
+/// How long a key is remembered after its last use, at least.
+const RETENTION: Duration = Duration::from_secs(300);
+/// So many keys are remembered however old they are, as released versions do.
+const MIN_KEYS: usize = 4_096;
+/// With so many attempts, those that have ended are removed. The client lets half as many messages wait.
+const MAX_ATTEMPTS: usize = 512;
 
-/// What was published under which key.
-#[derive(Debug)]
-pub(super) struct Idempotency(Mutex<LruCache<Hash, Arc<Attempt>>>);
+/// The beginning of a hash. There can be a million of them.
+type Key = [u8; 16];
 
-impl Default for Idempotency {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::sparse(MAX_KEYS)))
+/// A request with an `Idempotency-Key`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyedRequest {
+    key: Key,
+    fingerprint: Fingerprint,
+    event_id: blake3::Hash,
+}
+
+/// Tells requests with the same key apart.
+#[derive(Clone, Copy, Debug)]
+struct Fingerprint {
+    /// Of topic and body.
+    content: [u8; 12],
+    /// Of the source and id of a CloudEvent. It only decides on a warning.
+    event: [u8; 4],
+}
+
+impl KeyedRequest {
+    pub(super) fn new(key: &str, topic: &Topic, payload: &[u8]) -> Self {
+        let key = blake3::hash(key.as_bytes());
+        let content = blake3::Hasher::new().update(topic.as_str().as_bytes()).update(&[0]).update(payload).finalize();
+        let event_id = blake3::Hasher::new().update(key.as_bytes()).update(content.as_bytes()).finalize();
+        Self { key: prefix(key), fingerprint: Fingerprint { content: prefix(content), event: [0; 4] }, event_id }
+    }
+
+    pub(super) fn with_event(mut self, source: &str, id: &str) -> Self {
+        self.fingerprint.event = prefix(blake3::hash(format!("{source}\0{id}").as_bytes()));
+        self
+    }
+
+    /// The id that its event has, whichever sidecar publishes it.
+    pub(super) fn event_id(&self) -> String {
+        self.event_id.to_string()
     }
 }
 
-/// The key was used for another request.
+fn prefix<const N: usize>(hash: blake3::Hash) -> [u8; N] {
+    hash.as_bytes().first_chunk().copied().unwrap_or([0; N])
+}
+
+/// What was published under which key.
+///
+/// Only messages that the mesh has, or may have, are remembered: so the quota decides how much memory this takes. With
+/// `max_keys` keys that are younger than [`RETENTION`], a new one gets 429, and none is forgotten.
 #[derive(Debug)]
-pub(super) struct OtherRequest;
+pub(super) struct Idempotency {
+    max_keys: usize,
+    keys: Mutex<Keys>,
+}
+
+/// A key is in one of the two maps.
+#[derive(Debug)]
+struct Keys {
+    attempts: HashMap<Key, Arc<Attempt>>,
+    /// Ordered by `used_at`.
+    ended: LruCache<Key, Ended>,
+}
+
+/// What remains of an attempt whose message the mesh has, or may have.
+#[derive(Debug)]
+struct Ended {
+    fingerprint: Fingerprint,
+    is_accepted: bool,
+    used_at: Instant,
+}
 
 impl Idempotency {
-    /// The attempt to publish `content` under `key`: the last one, unless nothing came of it.
-    pub(super) fn attempt(&self, key: Hash, content: Hash) -> Result<Arc<Attempt>, OtherRequest> {
-        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // If no request holds an attempt without a receipt, its message was never sent.
-        let was_sent = |last: &&Arc<Attempt>| last.receipt.initialized() || Arc::strong_count(last) > 1;
-        if let Some(last) = attempts.get(&key).filter(was_sent) {
-            let error = last.error();
-            // Without an answer, the message may have been accepted.
-            let may_be_accepted = matches!(error, None | Some(PublishError::Unknown(_)));
-            if may_be_accepted && last.content != content {
-                return Err(OtherRequest);
-            }
-            if error.is_none() {
-                return Ok(Arc::clone(last));
-            }
+    pub(super) fn new(max_keys: NonZeroUsize) -> Self {
+        let keys = Keys { attempts: HashMap::new(), ended: LruCache::unbounded() };
+        Self { max_keys: max_keys.get(), keys: Mutex::new(keys) }
+    }
+
+    /// The attempt to publish a request: the last one with its key, unless nothing came of it.
+    pub(super) fn attempt(&self, request: KeyedRequest, now: Instant) -> Result<Arc<Attempt>, Problem> {
+        let KeyedRequest { key, fingerprint, .. } = request;
+        let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_crowded = keys.attempts.len() >= MAX_ATTEMPTS || keys.len() >= self.max_keys;
+        if is_crowded || keys.attempts.contains_key(&key) {
+            keys.collect_ended(now);
         }
-        let attempt = Arc::new(Attempt { content, receipt: OnceCell::new() });
-        attempts.put(key, Arc::clone(&attempt));
+        keys.forget_old(MIN_KEYS.min(self.max_keys - 1), &key, now);
+        if let Some(attempt) = keys.attempts.get(&key) {
+            return attempt.fingerprint.check(fingerprint).map(|()| Arc::clone(attempt));
+        }
+        if let Some(ended) = keys.ended.get_mut(&key) {
+            ended.used_at = now;
+            ended.fingerprint.check(fingerprint)?;
+            if ended.is_accepted {
+                return Ok(Arc::new(Attempt { fingerprint: ended.fingerprint, receipt: None }));
+            }
+            keys.ended.pop(&key);
+        } else if keys.len() >= self.max_keys {
+            let oldest = keys.ended.peek_lru().map_or(now, |(_, ended)| ended.used_at);
+            let detail = format!(
+                "the sidecar remembers {} Idempotency-Keys, each for 5 minutes: raise its --max-idempotency-keys",
+                self.max_keys
+            );
+            return Err(Problem::throttled(detail, (oldest + RETENTION).saturating_duration_since(now)));
+        }
+        let attempt = Arc::new(Attempt { fingerprint, receipt: Some(OnceCell::new()) });
+        keys.attempts.insert(key, Arc::clone(&attempt));
         Ok(attempt)
+    }
+}
+
+impl Keys {
+    fn len(&self) -> usize {
+        self.attempts.len() + self.ended.len()
+    }
+
+    fn collect_ended(&mut self, now: Instant) {
+        self.attempts.retain(|key, attempt| {
+            let Some(receipt) = attempt.receipt.as_ref().and_then(OnceCell::get) else {
+                // If no request holds an attempt without a receipt, its message was never sent.
+                return Arc::strong_count(attempt) > 1;
+            };
+            let Some(answer) = receipt.clone().now_or_never() else { return true };
+            if matches!(answer, Ok(_) | Err(PublishError::Unknown(_))) {
+                self.ended
+                    .put(*key, Ended { fingerprint: attempt.fingerprint, is_accepted: answer.is_ok(), used_at: now });
+            }
+            false
+        });
+    }
+
+    /// Forgets the keys whose time is over, but for the newest `kept`, and stops at the key `in_use`.
+    fn forget_old(&mut self, kept: usize, in_use: &Key, now: Instant) {
+        let is_old = |(key, ended): (&Key, &Ended)| key != in_use && ended.used_at + RETENTION <= now;
+        while self.len() > kept && self.ended.peek_lru().is_some_and(is_old) {
+            self.ended.pop_lru();
+        }
+    }
+}
+
+impl Fingerprint {
+    fn check(self, repeated: Self) -> Result<(), Problem> {
+        let detail = "this Idempotency-Key was used for another message: take a new key for each";
+        if self.content == repeated.content {
+            Ok(())
+        } else {
+            Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail))
+        }
     }
 }
 
 /// An attempt to publish a message. It goes on when no request waits for it.
 #[derive(Debug)]
 pub(super) struct Attempt {
-    content: Hash,
-    receipt: OnceCell<Shared<Receipt>>,
+    fingerprint: Fingerprint,
+    /// `None` if the message was accepted before.
+    receipt: Option<OnceCell<Shared<Receipt>>>,
 }
 
 impl Attempt {
@@ -64,37 +183,17 @@ impl Attempt {
     pub(super) async fn answer(
         &self,
         send: impl Future<Output = Result<Receipt, PublishError>>,
-    ) -> Result<MessageId, PublishError> {
-        let receipt = self.receipt.get_or_try_init(async || Ok(send.await?.shared())).await?;
-        receipt.clone().await
+    ) -> Result<(), PublishError> {
+        let Some(receipt) = &self.receipt else { return Ok(()) };
+        let receipt = receipt.get_or_try_init(async || Ok(send.await?.shared())).await?;
+        receipt.clone().await.map(drop)
     }
 
-    fn error(&self) -> Option<PublishError> {
-        self.receipt.get()?.clone().now_or_never()?.err()
+    /// Whether its CloudEvent has another source or id than that of `request`.
+    pub(super) fn is_other_event(&self, request: KeyedRequest) -> bool {
+        self.fingerprint.event != request.fingerprint.event
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use overlay_client::{Client, FixedToken, OutgoingMessage, Token};
-    use tokio::time::{sleep, timeout};
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_key_belongs_to_its_message_unless_that_has_failed() {
-        let client = Client::local("/nonexistent").with_token(Token::Fixed(FixedToken::parse(b"a.b.c").unwrap()));
-        let send = || client.send(OutgoingMessage::new("news".parse().unwrap(), "hello"));
-        let idempotency = Idempotency::default();
-        let attempt = |content| idempotency.attempt([1; 32], [content; 32]);
-        let first = attempt(1).unwrap();
-        assert!(timeout(Duration::from_secs(1), first.answer(send())).await.is_err());
-        assert!(Arc::ptr_eq(&attempt(1).unwrap(), &first) && attempt(2).is_err());
-        // No request waits for it, and still it comes to an end.
-        sleep(Duration::from_secs(10)).await;
-        assert!(attempt(2).is_ok());
-        assert!(attempt(3).is_ok(), "nobody has sent it");
-    }
-}
+mod tests;

@@ -9,6 +9,9 @@ use super::problem::Problem;
 use crate::time_format::parse_duration;
 
 const MAX_TOPICS: usize = 65_536;
+/// Libraries add these by themselves: `padding` for old browsers, the others against caches. Any other unknown
+/// parameter is refused, since a misspelt `since` or `after` would lose messages silently.
+const IGNORED: [&str; 3] = ["padding", "_", "r"];
 
 /// The parameters of a subscription.
 #[derive(Debug)]
@@ -17,14 +20,15 @@ pub(super) struct Parameters {
     pub(super) start: Start,
     /// Whether to send events that only have a position. The default depends on the format.
     pub(super) positions: Option<bool>,
+    /// If not, a topic has U+FFFD in it. That is no error, since version 0.1 served the other topics.
+    pub(super) is_utf8: bool,
 }
 
 impl Parameters {
-    /// Reads `topic=…&topic=…&since=…`. `Last-Event-ID` overrides the start: libraries add it to their first URL.
+    /// Reads `topic=…&topic=…&since=…`. Libraries add `Last-Event-ID` or `lastEventId` to their first request when
+    /// they connect again, so these override the start.
     pub(super) fn parse(form: &[u8], headers: &HeaderMap) -> Result<Self, Problem> {
-        if percent_decode(form).decode_utf8().is_err() {
-            return Err(Problem::bad_request("a topic or another parameter is not percent-encoded UTF-8"));
-        }
+        let mut last_event = None;
         let (mut topics, mut start, mut after, mut positions) = (Vec::new(), Start::Now, None, None);
         for (name, value) in form_urlencoded::parse(form) {
             match &*name {
@@ -38,6 +42,7 @@ impl Parameters {
                     start = Start::Since(since);
                 }
                 "after" => after = position("after", &value)?,
+                "lastEventId" => last_event = position("lastEventId", &value)?,
                 "positions" => {
                     positions = Some(
                         value
@@ -46,21 +51,26 @@ impl Parameters {
                             .map_err(|_| Problem::bad_request("positions is true or false"))?,
                     );
                 }
+                other if IGNORED.contains(&other) => {}
                 other => {
-                    let detail =
-                        format!("there is no parameter {other:?}: topic, since, after and positions are possible");
+                    let detail = format!(
+                        "there is no parameter {other:?}: topic, since, after, lastEventId and positions are possible"
+                    );
                     return Err(Problem::bad_request(detail));
                 }
             }
         }
         if topics.is_empty() || topics.len() > MAX_TOPICS {
-            let detail = format!("name 1 to {MAX_TOPICS} topics, such as ?topic=news&topic=orders.*");
+            let detail =
+                format!("name 1 to {MAX_TOPICS} topics, not {}, such as ?topic=news&topic=orders.*", topics.len());
             return Err(Problem::bad_request(detail));
         }
         if let Some(id) = headers.get("last-event-id") {
-            after = position("Last-Event-ID", &String::from_utf8_lossy(id.as_bytes()))?.or(after);
+            last_event = position("Last-Event-ID", &String::from_utf8_lossy(id.as_bytes()))?.or(last_event);
         }
-        Ok(Self { topics: topics.into_iter().collect(), start: after.map_or(start, Start::After), positions })
+        let (start, is_utf8) =
+            (last_event.or(after).map_or(start, Start::After), percent_decode(form).decode_utf8().is_ok());
+        Ok(Self { topics: topics.into_iter().collect(), start, positions, is_utf8 })
     }
 }
 
@@ -84,6 +94,9 @@ mod tests {
             ("topic=a&since=10m", "", Start::Since(Duration::from_secs(600))),
             ("topic=a&after=1&since=10m", "", after(1)),
             ("topic=a&after=1", "2", after(2)),
+            ("topic=a&lastEventId=3&after=1&padding=true&_=17", "", after(3)),
+            ("topic=a&lastEventId=3", "2", after(2)),
+            ("topic=a&topic=%ff&lastEventId=", "", Start::Now),
         ] {
             let headers = HeaderMap::from_iter([("last-event-id".parse().unwrap(), id.parse().unwrap())]);
             assert_eq!(Parameters::parse(query.as_bytes(), &headers).unwrap().start, want, "{query}");
@@ -96,7 +109,6 @@ mod tests {
             ("", "?topic=news"),
             ("topics=news", "\"topics\""),
             ("topic=w/%23", "news.*"),
-            ("topic=%ff", "UTF-8"),
             ("topic=news&since=10", "500ms"),
             ("topic=news&after=v2.1", "version 2"),
         ] {

@@ -58,6 +58,19 @@ impl Problem {
         Self { retry_after: self.retry_after.or(is_unknown.then_some(Duration::from_secs(1))), ..self }
     }
 
+    /// A limit is reached, and has room again after `wait`.
+    pub(super) fn throttled(detail: String, wait: Duration) -> Self {
+        Self { retry_after: Some(wait), ..Self::new(StatusCode::TOO_MANY_REQUESTS, detail) }
+    }
+
+    pub(super) fn stopping() -> Self {
+        Self::unavailable("the sidecar is stopping: repeat the request")
+    }
+
+    pub(super) fn status(&self) -> StatusCode {
+        self.status
+    }
+
     pub(super) fn bad_request(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, detail)
     }
@@ -80,10 +93,8 @@ impl From<PublishError> for Problem {
     fn from(error: PublishError) -> Self {
         match error {
             PublishError::Rejected(rejection) => rejection.into(),
-            PublishError::TooLarge(limit) => Self::new(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                format!("{limit}. A CloudEvent in structured mode has its attributes in the body"),
-            ),
+            PublishError::TooLarge(limit) => Self::new(StatusCode::PAYLOAD_TOO_LARGE, limit),
+            PublishError::Closed => Self::stopping(),
             PublishError::Unknown(_) => Self::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 format!("{error}. If the request has an Idempotency-Key, repeat it with that"),

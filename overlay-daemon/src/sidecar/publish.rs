@@ -6,27 +6,34 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, StatusCode};
-use overlay_client::{Client, OutgoingMessage, PublishError};
+use overlay_client::{PublishError, Reservation};
 use overlay_core::identity::Topic;
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::Sidecar;
 use super::authorization::BearerToken;
-use super::event::{EVENT_ID, EventName, Publication};
+use super::event::{MAX_HEADERS_BYTES, MAX_NAMED_HEADERS_BYTES, OctetStream, Publication};
+use super::idempotency::KeyedRequest;
 use super::problem::Problem;
+use super::{Sidecar, bodies};
 
 /// How long a request waits for its message to be accepted: long enough to try another daemon if one has failed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a message with an idempotency key is repeated. Requests with the same key wait for its answer meanwhile.
 const KEYED_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_KEY_BYTES: usize = 255;
+const TOO_LARGE: &str = "a message has at most 1 MiB: PUT what is larger to /objects, and publish its name";
+const OTHER_EVENT: &str = "this Idempotency-Key and body were published before with another source or id, and \
+                           subscribers get only that event";
 
 /// The answer to an accepted message.
 #[derive(Serialize)]
 pub(super) struct Accepted {
     /// The id of the CloudEvent that subscribers get.
     id: String,
+    /// How the message differs from what the request seems to mean.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 pub(super) async fn publish(
@@ -37,50 +44,52 @@ pub(super) async fn publish(
     request: Request,
 ) -> Result<Json<Accepted>, Problem> {
     let topic: Topic = topic.parse().map_err(|error| Problem::bad_request(format!("the topic {topic:?}: {error}")))?;
-    let key = text(&headers, "idempotency-key")?;
-    let (_permit, payload) = sidecar.bodies.read(request).await?;
-    let Publication { message, event } = Publication::of(topic, &headers, payload)?;
-    let client = sidecar.client.with_token(token.token());
-    let id = match key {
-        None => client.with_publish_timeout(ANSWER_TIMEOUT).publish(message).await?.to_string(),
-        Some(key) => publish_once(&sidecar, client, key, message, event.as_ref()).await?,
-    };
-    Ok(Json(Accepted { id: event.map_or(id, |event| event.id) }))
+    let key = idempotency_key(&headers)?;
+    let client = sidecar.client.with_token(token.token()).with_publish_timeout(ANSWER_TIMEOUT);
+    // The body is read only once it has room, and a burst beyond the quota is refused before that.
+    let room = client.reserve(topic.clone(), bodies::max_bytes(&request)).await?;
+    let payload = bodies::read(request, TOO_LARGE).await?;
+    let keyed = key.map(|key| KeyedRequest::new(key, &topic, &payload));
+    let event_id = keyed.as_ref().map(KeyedRequest::event_id);
+    let within = |bytes| Publication::of(topic.clone(), &headers, payload.clone(), event_id.as_deref(), bytes);
+    match send(&sidecar, room, within(MAX_HEADERS_BYTES), keyed).await {
+        // Only the daemon knows whether it adds the name of an application to the headers.
+        Err(problem) if problem.status() == StatusCode::PAYLOAD_TOO_LARGE => {
+            let room = client.reserve(topic.clone(), payload.len()).await?;
+            send(&sidecar, room, within(MAX_NAMED_HEADERS_BYTES), keyed).await.map(Json)
+        }
+        answer => answer.map(Json),
+    }
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
-    let value = headers.get(name).map(|value| value.to_str()).transpose();
-    value.map_err(|_| Problem::bad_request(format!("the header {name} is not text")))
+fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
+    let Some(key) = headers.get("idempotency-key") else { return Ok(None) };
+    let key = key.to_str().ok().filter(|key| (1..=MAX_KEY_BYTES).contains(&key.len()));
+    key.map(Some)
+        .ok_or_else(|| Problem::bad_request(format!("an Idempotency-Key has 1 to {MAX_KEY_BYTES} bytes of ASCII")))
 }
 
-/// Publishes a message unless this sidecar has done it under the same key before. If another one has done it, or this one
+/// Publishes a message, unless this sidecar has done it under the same key. If another one has done it, or this one
 /// before it restarted, or the mesh didn't answer for a minute, subscribers may get it again, as the same event.
-async fn publish_once(
+async fn send(
     sidecar: &Sidecar,
-    client: Client,
-    key: &str,
-    message: OutgoingMessage,
-    event: Option<&EventName>,
-) -> Result<String, Problem> {
-    if key.is_empty() || key.len() > MAX_KEY_BYTES {
-        return Err(Problem::bad_request(format!("an Idempotency-Key has 1 to {MAX_KEY_BYTES} bytes")));
-    }
-    let key = *blake3::hash(key.as_bytes()).as_bytes();
-    let mut content = blake3::Hasher::new();
-    content.update(message.topic.as_str().as_bytes()).update(&[0]).update(&message.payload);
-    if let Some(EventName { source, id }) = event {
-        content.update(&[0]).update(source.as_bytes()).update(&[0]).update(id.as_bytes());
-    }
-    let content = *content.finalize().as_bytes();
-    let event_id = blake3::hash(&[key, content].concat()).to_string();
-    let message = message.with_header(EVENT_ID, &*event_id);
-    let attempt = sidecar.idempotency.attempt(key, content).map_err(|_| {
-        let detail = "this Idempotency-Key was used for another message: take a new key for each";
-        Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail)
-    })?;
-    let client = client.with_publish_timeout(KEYED_TIMEOUT);
-    let answer = timeout(ANSWER_TIMEOUT, attempt.answer(client.send(message))).await;
-    let answer = answer.unwrap_or_else(|_| Err(PublishError::Unknown("the mesh has not accepted it yet".to_owned())));
-    answer.map_err(|error| Problem::from(error).or_repeat())?;
-    Ok(event_id)
+    room: Reservation,
+    Publication { message, event, mut warnings }: Publication,
+    keyed: Option<KeyedRequest>,
+) -> Result<Accepted, Problem> {
+    let id = match keyed {
+        None => room.send(message).await?.await?.to_string(),
+        Some(keyed) => {
+            let keyed = event.as_ref().map_or(keyed, |event| keyed.with_event(&event.source, &event.id));
+            let attempt = sidecar.idempotency.attempt(keyed, Instant::now())?;
+            let answer = timeout(ANSWER_TIMEOUT, attempt.answer(room.with_timeout(KEYED_TIMEOUT).send(message))).await;
+            let answer =
+                answer.unwrap_or_else(|_| Err(PublishError::Unknown("the mesh has not accepted it yet".into())));
+            answer.map_err(|error| Problem::from(error).or_repeat())?;
+            warnings.extend(attempt.is_other_event(keyed).then(|| OTHER_EVENT.to_owned()));
+            keyed.event_id()
+        }
+    };
+    let event = event.filter(|_| sidecar.octet_stream == OctetStream::Base64);
+    Ok(Accepted { id: event.map_or(id, |event| event.id), warnings })
 }

@@ -1,22 +1,23 @@
 //! `GET /messages?topic=TOPIC`: messages as they arrive. `POST /messages` takes more topics than fit into a URL.
 
-use std::convert::Infallible;
-use std::future::pending;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::header::ACCEPT;
-use axum::http::{HeaderMap, Method};
+use axum::http::{HeaderMap, HeaderValue, Method};
 use axum::response::{IntoResponse, Response};
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::yield_now;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::Sidecar;
 use super::authorization::BearerToken;
+use super::bodies;
 use super::feed::{Interest, Reader};
 use super::framing::Framing;
 use super::metrics::OpenSubscription;
@@ -30,40 +31,41 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 pub(super) const MAX_SUBSCRIPTIONS: u32 = 4_096;
 /// A subscription counts once for each so many topics.
 const TOPICS_PER_PERMIT: usize = 64;
-/// How long subscriptions may take to send their last event when the sidecar stops.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bytes of all forms that are being read. Further requests wait before theirs is read.
+const MAX_FORM_BYTES: usize = 16 << 20;
+const FORM_TOO_LARGE: &str = "the parameters of a subscription have at most 1 MiB: name prefixes such as orders.*, or open several subscriptions";
+const NOT_UTF8: HeaderValue = HeaderValue::from_static("a topic is not percent-encoded UTF-8, and gets no messages");
 
 /// Bounds the open subscriptions. One more gets 503.
 #[derive(Debug)]
 pub(super) struct Subscriptions {
     permits: Arc<Semaphore>,
+    form_bytes: Semaphore,
     stopping: CancellationToken,
 }
 
-impl Default for Subscriptions {
-    fn default() -> Self {
-        Self { permits: Arc::new(Semaphore::new(MAX_SUBSCRIPTIONS as usize)), stopping: CancellationToken::new() }
-    }
-}
-
 impl Subscriptions {
-    async fn admit(&self, topics: usize) -> Result<OwnedSemaphorePermit, Problem> {
-        if self.stopping.is_cancelled() {
-            // EventSource tries again after a lost connection, but not after an error status.
-            return pending().await;
-        }
+    /// With `stopping`, every client gets its position and loses its connection.
+    pub(super) fn new(stopping: CancellationToken) -> Self {
+        let permits = Arc::new(Semaphore::new(MAX_SUBSCRIPTIONS as usize));
+        Self { permits, form_bytes: Semaphore::new(MAX_FORM_BYTES), stopping }
+    }
+
+    async fn read_form(&self, request: Request) -> Result<Bytes, Problem> {
+        let bytes = u32::try_from(bodies::max_bytes(&request)).unwrap_or(u32::MAX);
+        let Ok(Ok(_permit)) = timeout(bodies::BODY_TIMEOUT, self.form_bytes.acquire_many(bytes)).await else {
+            return Err(Problem::unavailable("the sidecar reads at most 16 MiB of subscriptions' parameters at once"));
+        };
+        bodies::read(request, FORM_TOO_LARGE).await
+    }
+
+    fn admit(&self, topics: usize) -> Result<OwnedSemaphorePermit, Problem> {
         let permits = u32::try_from(topics.div_ceil(TOPICS_PER_PERMIT)).unwrap_or(u32::MAX);
         Arc::clone(&self.permits).try_acquire_many_owned(permits).map_err(|_| {
             Problem::unavailable(format!(
                 "at most {MAX_SUBSCRIPTIONS} subscriptions can be open, and {TOPICS_PER_PERMIT} topics count as one"
             ))
         })
-    }
-
-    /// Tells every client its position.
-    pub(super) async fn stop(&self) {
-        self.stopping.cancel();
-        let _ = timeout(STOP_TIMEOUT, self.permits.acquire_many(MAX_SUBSCRIPTIONS)).await;
     }
 }
 
@@ -75,26 +77,33 @@ pub(super) async fn subscribe(
 ) -> Result<Response, Problem> {
     let mut form = Vec::from(request.uri().query().unwrap_or_default());
     if request.method() == Method::POST {
-        let (_permit, body) = sidecar.bodies.read(request).await?;
+        let body = sidecar.subscriptions.read_form(request).await?;
         form = [&form[..], b"&", body.trim_ascii_end()].concat();
     }
-    let Parameters { topics, start, positions } = Parameters::parse(&form, &headers)?;
+    let Parameters { topics, start, positions, is_utf8 } = Parameters::parse(&form, &headers)?;
     drop(form);
-    let permit = sidecar.subscriptions.admit(topics.len()).await?;
+    let permit = sidecar.subscriptions.admit(topics.len())?;
     let reader = Reader::open(Arc::clone(&sidecar.feeds), Interest::new(token, topics)?, start).await?;
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let (mut framing, position) = (Framing::new(accept, positions), reader.position());
     let headers = [
         ("content-type", framing.content_type()),
-        ("cache-control", "no-store"),
+        // Proxies that compress or buffer would hold events back. nginx buffers unless it is told not to.
+        ("cache-control", "no-store, no-transform"),
+        ("x-accel-buffering", "no"),
         ("overlay-position", &position.to_string()),
     ];
-    let first = stream::iter([framing.start(position)]);
+    let first = stream::iter([Ok(framing.start(position))]);
     let stopping = sidecar.subscriptions.stopping.clone();
     let metrics = OpenSubscription::new(Arc::clone(&sidecar.metrics));
     let events = Events { metrics, reader, framing, stopping, stage: Stage::Open, _permit: permit };
-    let parts = first.chain(stream::unfold(events, Events::next)).flat_map(stream::iter);
-    Ok((headers, Body::from_stream(parts.map(Ok::<_, Infallible>))).into_response())
+    let parts =
+        first.chain(stream::unfold(events, Events::next)).map_ok(|parts| stream::iter(parts).map(Ok::<_, io::Error>));
+    let mut response = (headers, Body::from_stream(parts.try_flatten())).into_response();
+    if !is_utf8 {
+        response.headers_mut().insert("overlay-warning", NOT_UTF8);
+    }
+    Ok(response)
 }
 
 enum Stage {
@@ -114,14 +123,15 @@ struct Events {
 }
 
 impl Events {
-    async fn next(mut self) -> Option<(Vec<Bytes>, Self)> {
+    async fn next(mut self) -> Option<(io::Result<Vec<Bytes>>, Self)> {
         match self.stage {
             Stage::Open => {}
             Stage::Failed => return None,
             Stage::Stopped => {
-                // The connection is cut instead: some libraries don't reconnect after a complete response.
-                drop(self);
-                return pending().await;
+                // The server writes the last event while the body has nothing more.
+                yield_now().await;
+                // An error cuts the connection: some libraries don't reconnect after a complete response.
+                return Some((Err(io::ErrorKind::ConnectionAborted.into()), Self { stage: Stage::Failed, ..self }));
             }
         }
         let next = self.stopping.run_until_cancelled(timeout(HEARTBEAT, self.reader.next())).await;
@@ -135,6 +145,6 @@ impl Events {
             Some(Err(_)) => (self.framing.heartbeat(position), Stage::Open),
             None => (self.framing.stop(position), Stage::Stopped),
         };
-        Some((parts, Self { stage, ..self }))
+        Some((Ok(parts), Self { stage, ..self }))
     }
 }

@@ -1,7 +1,5 @@
 //! Requests that the sidecar refuses, and what it says about them.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::Command;
 
 use overlay_tests::http;
@@ -26,6 +24,7 @@ fn an_early_answer_arrives_with_its_reason_and_closes_the_connection() -> Result
     let token = format!("HTTP/1.1\r\nauthorization: {}", target.token()?);
     for (request, status, reason) in [
         (format!("POST /topics/a {token}"), 413, "1 MiB"),
+        (format!("POST /messages {token}"), 413, "subscription have at most 1 MiB"),
         (format!("POST /topics/%ff {token}"), 400, "UTF-8"),
         (format!("POST /other {token}"), 404, "/topics/"),
         (format!("PUT /topics/a {token}"), 405, "POST"),

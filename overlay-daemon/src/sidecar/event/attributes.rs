@@ -10,7 +10,7 @@ use time::format_description::well_known::Rfc3339;
 
 /// The header of a message that names its event, if the publisher may send it twice: 64 hexadecimal digits. Publishers
 /// choose it, so another one who may publish on the topic can choose the same.
-pub(in crate::sidecar) const EVENT_ID: &str = "event-id";
+pub(super) const EVENT_ID: &str = "event-id";
 /// The attribute that says where a subscription goes on after an event.
 pub(in crate::sidecar) const POSITION: &str = "overlayposition";
 /// Precedes the name of an attribute in the headers of requests and messages.
@@ -68,6 +68,12 @@ pub(super) enum InvalidEvent {
     Missing(&'static str),
     #[error("{0:?} of the CloudEvent {1}")]
     Member(String, &'static str),
+    #[error("a batch of CloudEvents arrives as one message: send each event in its own request")]
+    Batch,
+    #[error("a CloudEvent in structured mode must have no Content-Encoding")]
+    Encoded,
+    #[error("the headers of a message have at most 1,024 bytes: send the CloudEvent in structured mode")]
+    TooLarge,
 }
 
 /// The attributes of an event in binary mode. `None` if the headers have none.

@@ -12,6 +12,16 @@ use crate::content_type::{Form, essence};
 
 pub(super) const CONTENT_TYPE: &str = "datacontenttype";
 
+/// How subscribers get text that was published under a binary content type, and with that, the form of all messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum OctetStream {
+    /// As version 0.1: whatever is UTF-8 arrives in data, and a CloudEvent is the data of another event
+    Text,
+    /// The content type decides between data and data_base64, and a CloudEvent arrives as itself
+    #[value(alias = "")]
+    Base64,
+}
+
 /// The member of an event that has its data.
 #[derive(Debug, Serialize)]
 pub(super) enum Data {
@@ -48,6 +58,19 @@ impl Data {
             None => None,
         };
         data.unwrap_or_else(|| Self::opaque(payload, attributes))
+    }
+
+    /// A payload as [`OctetStream::Text`] has it: the bytes decide, and the content type only tells JSON from text.
+    pub(super) fn by_content(payload: &[u8], content_type: Option<&str>) -> Self {
+        let is_json = content_type.map(essence).is_some_and(|essence| {
+            essence.split_once('/').is_some_and(|(_, subtype)| subtype == "json" || subtype.ends_with("+json"))
+        });
+        let data = match str::from_utf8(payload) {
+            Ok(text) if is_json => RawValue::from_string(text.replace(['\n', '\r'], " ")).ok().map(Self::Json),
+            Ok(text) => Some(Self::Text(text.to_owned())),
+            Err(_) => None,
+        };
+        data.unwrap_or_else(|| Self::base64(payload))
     }
 
     /// A payload that can't be read as its content type says.

@@ -7,12 +7,15 @@ mod attributes;
 mod portable_json;
 mod data;
 mod structured;
+mod headers;
 mod request;
 mod render;
 
-pub(super) use attributes::{EVENT_ID, Notice, POSITION};
+pub(super) use attributes::{Notice, POSITION};
+pub use data::OctetStream;
+pub(super) use headers::{MAX_HEADERS_BYTES, MAX_NAMED_HEADERS_BYTES};
 pub(super) use render::{message, notice};
-pub(super) use request::{EventName, Publication};
+pub(super) use request::Publication;
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::attributes::{self, Attributes, CARRIED, EVENT_ID, Notice, POSITION};
-use super::data::{CONTENT_TYPE, Data, content_type};
+use super::data::{CONTENT_TYPE, Data, OctetStream, content_type};
 use super::{portable_json, structured};
 use crate::content_type::{Form, essence};
 use crate::json_line;
@@ -28,11 +28,14 @@ struct CloudEvent<T> {
 }
 
 /// A message as one line of JSON. Its id is the same wherever it is received, and whenever it is repeated.
-pub(in crate::sidecar) fn message(message: &ReceivedMessage) -> String {
+pub(in crate::sidecar) fn message(message: &ReceivedMessage, octet_stream: OctetStream) -> String {
     let ReceivedMessage { origin, envelope, payload } = message;
     let headers = Headers::decode(&envelope.headers);
-    let (mut others, data) = published(&headers, payload);
     let (topic, time) = (envelope.topic.as_str(), rfc3339(origin.time_ms));
+    let (mut others, data) = match octet_stream {
+        OctetStream::Base64 => published(&headers, payload),
+        OctetStream::Text => wrapped(&headers, payload, topic),
+    };
     let defaults = [("subject", Some(topic).filter(|topic| !topic.trim().is_empty())), ("time", time.as_deref())];
     for (name, value) in defaults.into_iter().filter_map(|(name, value)| Some((name, value?))) {
         others.entry(name.to_owned()).or_insert_with(|| value.into());
@@ -44,7 +47,9 @@ pub(in crate::sidecar) fn message(message: &ReceivedMessage) -> String {
             others.insert(name.to_owned(), attribute(value));
         }
     }
-    if let Some(Value::String(content_type)) = others.get_mut(CONTENT_TYPE) {
+    if let Some(Value::String(content_type)) = others.get_mut(CONTENT_TYPE)
+        && octet_stream == OctetStream::Base64
+    {
         // The Go SDK recognises JSON only in lower case, and without spaces before a semicolon.
         let parameters = content_type.find(';').unwrap_or(content_type.len());
         *content_type = format!("{}{}", essence(content_type), &content_type[parameters..]);
@@ -73,10 +78,19 @@ pub(in crate::sidecar) fn notice(notice: Notice, id: String, others: Value) -> S
     json_line::to_string(&CloudEvent { specversion: "1.0".into(), id: id.into(), source, r#type, others, data: None })
 }
 
+/// The attributes and data of [`OctetStream::Text`], where every message is the data of an event of the sidecar.
+fn wrapped(headers: &Headers, payload: &[u8], topic: &str) -> (Attributes, Option<Data>) {
+    let declared = headers.get("content-type");
+    let attributes = [("subject", Some(topic)), (CONTENT_TYPE, declared)].into_iter();
+    let attributes = attributes.filter_map(|(name, value)| Some((name.to_owned(), value?.into())));
+    (attributes.collect(), Some(Data::by_content(payload, declared)))
+}
+
 /// The publisher's attributes and data. An event that is not valid counts as a message like any other.
 fn published(headers: &Headers, payload: &[u8]) -> (Attributes, Option<Data>) {
     let declared = headers.get("content-type");
     if declared.is_some_and(|declared| essence(declared) == structured::MEDIA_TYPE)
+        && headers.get("content-encoding").is_none()
         && let Ok(event) = structured::parse(payload)
     {
         return event;

@@ -1,17 +1,23 @@
 //! Turns the headers and the body of a request into a message.
+//!
+//! Version 0.1 looked neither at `ce-` headers nor into bodies. So what is no valid CloudEvent is an ordinary message,
+//! and headers that don't fit are left out. The publisher gets a warning, not an error.
 
 use axum::body::Bytes;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use overlay_client::{Headers, OutgoingMessage, Topic};
 use percent_encoding::percent_decode_str;
 
-use super::attributes::{self, CARRIED, PREFIX, broken_rule};
+use super::attributes::{self, Attributes, CARRIED, EVENT_ID, InvalidEvent, PREFIX, broken_rule};
+use super::headers::BoundedHeaders;
 use super::structured;
 use crate::content_type::essence;
-use crate::sidecar::problem::Problem;
 
 /// `curl -d` and Python's `urllib` say so whatever they send.
 const DEFAULT_OF_CURL: &str = "application/x-www-form-urlencoded";
+const BATCH: &str = "application/cloudevents-batch+json";
+/// A warning can quote a name from the body.
+const MAX_REASON_CHARS: usize = 200;
 
 /// What a request publishes.
 #[derive(Debug)]
@@ -19,6 +25,8 @@ pub(in crate::sidecar) struct Publication {
     pub(in crate::sidecar) message: OutgoingMessage,
     /// Set if the request is a CloudEvent.
     pub(in crate::sidecar) event: Option<EventName>,
+    /// How the message differs from what the request seems to mean.
+    pub(in crate::sidecar) warnings: Vec<String>,
 }
 
 /// What tells a CloudEvent from all others.
@@ -29,64 +37,89 @@ pub(in crate::sidecar) struct EventName {
 }
 
 impl Publication {
-    pub(in crate::sidecar) fn of(topic: Topic, request: &HeaderMap, payload: Bytes) -> Result<Self, Problem> {
-        let unsupported = |detail| Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
-        if text(request, "transfer-encoding").is_some_and(|codings| !codings.eq_ignore_ascii_case("chunked")) {
-            return unsupported("the only Transfer-Encoding is chunked: name a compression in Content-Encoding");
-        }
-        let mut headers = carried_headers(request);
-        let attributes = match headers.get("content-type").map(essence).as_deref() {
-            Some("application/cloudevents-batch+json") => {
-                return unsupported("a message is one CloudEvent: send each event of the batch in its own request");
-            }
-            Some(structured::MEDIA_TYPE) if headers.get("content-encoding").is_some() => {
-                return unsupported("send a CloudEvent without Content-Encoding, or in binary mode");
-            }
+    /// The headers take at most `max_bytes`, unless those without which the message would change its meaning take more.
+    pub(in crate::sidecar) fn of(
+        topic: Topic,
+        request: &HeaderMap,
+        payload: Bytes,
+        event_id: Option<&str>,
+        max_bytes: usize,
+    ) -> Self {
+        let content_type = values(request, "content-type").next();
+        let content_type = content_type.filter(|value| !value.is_empty() && value != DEFAULT_OF_CURL);
+        let encoding = encoding(request);
+        let required = [
+            ("content-type", content_type.as_deref()),
+            ("content-encoding", encoding.as_deref()),
+            (EVENT_ID, event_id),
+        ];
+        let mut headers = BoundedHeaders::new(required, max_bytes);
+        let attributes = match content_type.as_deref().map(essence).as_deref() {
+            Some(BATCH) => Err(InvalidEvent::Batch),
+            Some(structured::MEDIA_TYPE) if encoding.is_some() => Err(InvalidEvent::Encoded),
             Some(structured::MEDIA_TYPE) => structured::parse(&payload).map(|(attributes, _)| Some(attributes)),
-            _ => {
-                add_attributes(request, &mut headers)?;
-                attributes::from_headers(&headers)
-            }
+            _ => add_attributes(request, &mut headers),
         };
-        let event = attributes.map_err(|error| Problem::bad_request(error.to_string()))?.map(|attributes| {
+        let mut warnings = Vec::new();
+        let attributes = attributes.unwrap_or_else(|error| {
+            warnings.push(format!("it is published as an ordinary message: {:.MAX_REASON_CHARS$}", error.to_string()));
+            None
+        });
+        let left_out = add_carried(request, &mut headers).join(", ");
+        if !left_out.is_empty() {
+            warnings
+                .push(format!("a message has at most 1,024 bytes of headers, so it lacks all or some of {left_out}"));
+        }
+        let event = attributes.map(|attributes| {
             let text = |name| attributes.get(name).and_then(|value| value.as_str()).unwrap_or_default().to_owned();
             EventName { source: text("source"), id: text("id") }
         });
-        Ok(Self { message: OutgoingMessage { topic, payload, headers }, event })
+        Self { message: OutgoingMessage { topic, payload, headers: headers.into() }, event, warnings }
     }
 }
 
-fn carried_headers(request: &HeaderMap) -> Headers {
-    let mut headers = Headers::default();
-    if let Some(content_type) =
-        values(request, "content-type").next().filter(|value| !value.is_empty() && value != DEFAULT_OF_CURL)
-    {
-        headers.insert("content-type", content_type);
+/// The codings that the payload still has, in the order in which they were applied. The server only removes `chunked`.
+fn encoding(request: &HeaderMap) -> Option<String> {
+    let without = |name, none: &str| {
+        let list = text(request, name)?;
+        let codings = list.split(',').filter(|coding| !coding.is_empty() && !coding.trim().eq_ignore_ascii_case(none));
+        codings.map(ToOwned::to_owned).reduce(|list, coding| format!("{list},{coding}"))
+    };
+    let lists = [without("content-encoding", "identity"), without("transfer-encoding", "chunked")];
+    lists.into_iter().flatten().reduce(|content, transfer| format!("{content},{transfer}"))
+}
+
+/// Adds the other headers that travel with a message, the trace context last: libraries add that unasked. Returns the
+/// names of those that don't fit.
+fn add_carried(request: &HeaderMap, headers: &mut BoundedHeaders) -> Vec<&'static str> {
+    let mut carried = CARRIED;
+    carried.sort_by_key(|(name, ..)| name.starts_with("trace"));
+    let mut left_out = Vec::new();
+    for (name, header, _) in carried.into_iter().filter(|(name, ..)| *name != "content-encoding") {
+        let Some(value) = text(request, name).filter(|value| !value.is_empty()) else { continue };
+        let fits = match name {
+            "tracestate" => !left_out.contains(&"traceparent") && headers.add_trace_state(&value),
+            _ => headers.add([(header, value.as_str())]),
+        };
+        left_out.extend((!fits).then_some(name));
     }
-    for (name, header, _) in CARRIED {
-        let says_nothing =
-            |value: &str| value.is_empty() || (name == "content-encoding" && value.eq_ignore_ascii_case("identity"));
-        if let Some(value) = text(request, name).filter(|value| !says_nothing(value)) {
-            headers.insert(header, value);
-        }
-    }
-    headers
+    left_out
 }
 
 /// Adds the attributes of an event in binary mode (HTTP binding of CloudEvents, 3.1.3).
-fn add_attributes(request: &HeaderMap, headers: &mut Headers) -> Result<(), Problem> {
+fn add_attributes(request: &HeaderMap, message: &mut BoundedHeaders) -> Result<Option<Attributes>, InvalidEvent> {
+    let mut headers = Headers::default();
     for header in request.keys().map(|name| name.as_str()) {
         let Some(name) = header.strip_prefix(PREFIX) else { continue };
         let sent = unquote(text(request, header).unwrap_or_default());
         let decoded = percent_decode_str(&sent).decode_utf8();
-        let decoded = decoded.map_err(|_| {
-            Problem::bad_request(format!("the header {header} is not percent-encoded UTF-8: write % as %25"))
-        })?;
+        let decoded = decoded.map_err(|_| InvalidEvent::Member(name.to_owned(), "must be percent-encoded UTF-8"))?;
         // The SDKs for Go and JavaScript encode nothing. If decoding breaks a URI, its escapes were its own.
         let is_valid = broken_rule(name, &decoded.as_ref().into()).is_none();
         headers.insert(header, if is_valid { &*decoded } else { &*sent });
     }
-    Ok(())
+    let attributes = attributes::from_headers(&headers)?;
+    if attributes.is_none() || message.add(headers.iter()) { Ok(attributes) } else { Err(InvalidEvent::TooLarge) }
 }
 
 /// The content of a quoted string (RFC 9110, 5.6.4). Any other text stays as it is.

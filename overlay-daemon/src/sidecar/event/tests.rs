@@ -17,18 +17,30 @@ const BINARY: [(&str, &str); 4] =
 
 /// The line for a message that any client has published.
 fn line<'a>(headers: impl IntoIterator<Item = (&'a str, &'a str)>, payload: &[u8]) -> String {
-    let mut envelope = envelope(1, payload.len(), blake3::hash(payload).into());
-    Arc::make_mut(&mut envelope).headers = Value::from_iter(headers).to_string().into();
-    message(&ReceivedMessage { origin: ORIGIN, envelope, payload: Bytes::copy_from_slice(payload) })
+    line_as(OctetStream::Base64, headers, payload)
 }
 
-/// The event for a request, or the problem.
+fn line_as<'a>(form: OctetStream, headers: impl IntoIterator<Item = (&'a str, &'a str)>, payload: &[u8]) -> String {
+    let mut envelope = envelope(1, payload.len(), blake3::hash(payload).into());
+    Arc::make_mut(&mut envelope).headers = Value::from_iter(headers).to_string().into();
+    message(&ReceivedMessage { origin: ORIGIN, envelope, payload: Bytes::copy_from_slice(payload) }, form)
+}
+
+/// The event for a request, and the `warnings` that its publisher gets.
 fn event(headers: &[(&str, &str)], payload: &[u8]) -> Value {
     let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_str(value).unwrap()));
-    match Publication::of("news".parse().unwrap(), &headers.collect(), Bytes::copy_from_slice(payload)) {
-        Ok(Publication { message, .. }) => serde_json::from_str(&line(message.headers.iter(), payload)).unwrap(),
-        Err(problem) => json!(problem),
-    }
+    let (topic, body) = ("news".parse().unwrap(), Bytes::copy_from_slice(payload));
+    let Publication { message, warnings, .. } =
+        Publication::of(topic, &headers.collect(), body, None, MAX_HEADERS_BYTES);
+    assert!(Value::from_iter(message.headers.iter()).to_string().len() <= MAX_HEADERS_BYTES);
+    let mut event: Value = serde_json::from_str(&line(message.headers.iter(), payload)).unwrap();
+    event["warnings"] = warnings.concat().into();
+    event
+}
+
+#[track_caller]
+fn assert_ordinary(event: &Value, reason: &str) {
+    assert!(event["source"] == "/messages" && event["warnings"].as_str().unwrap().contains(reason), "{event}");
 }
 
 fn structured(members: &Value) -> Vec<u8> {
@@ -98,6 +110,7 @@ fn headers_about_the_body_arrive() {
         json!({"data_base64": "MQ==", "contentencoding": "gzip", "contentlanguage": "de", "tracestate": "a=1,b=2"});
     assert_has(&event(&headers, b"1"), &want);
     assert_eq!(event(&[JSON, ("content-encoding", "identity")], b"1")["data"], 1);
+    assert_eq!(event(&[("transfer-encoding", "gzip, chunked")], b"1")["contentencoding"], "gzip");
 }
 
 #[test]
@@ -123,9 +136,8 @@ fn an_event_in_structured_mode_arrives_as_itself() {
     assert_has(&event(&[STRUCTURED], &forwarded), &json!({"overlaytopic": "news", "overlayposition": null}));
 }
 
-/// From another client of the mesh, it arrives as the data of a valid one.
 #[test]
-fn an_invalid_event_is_refused() {
+fn an_invalid_event_is_an_ordinary_message() {
     for (name, value) in [
         ("id", json!(null)),
         ("id", json!(1)),
@@ -139,17 +151,57 @@ fn an_invalid_event_is_refused() {
         ("data_base64", json!("?")),
     ] {
         let sent = structured(&json!({name: value}));
-        let problem = event(&[STRUCTURED], &sent);
-        assert!(problem["status"] == 400 && problem["detail"].as_str().unwrap().contains(name), "{problem}");
-        assert_eq!(line([STRUCTURED], &sent).parse::<Value>().unwrap()["source"], "/messages");
+        let event = event(&[STRUCTURED], &sent);
+        assert_ordinary(&event, name);
+        assert_eq!(event["data"], serde_json::from_slice::<Value>(&sent).unwrap());
     }
-    for (headers, status) in [
-        (&BINARY[..3], 400),
-        (&[("content-type", "application/cloudevents-batch+json")], 415),
-        (&[STRUCTURED, ("content-encoding", "gzip")], 415),
-        (&[("transfer-encoding", "gzip, chunked")], 415),
+    let long = "x".repeat(1_024);
+    for (headers, reason) in [
+        (&BINARY[3..], "specversion"),
+        (&[&BINARY[..], &[("ce-subject", "%ff")]].concat(), "percent-encoded"),
+        (&[&BINARY[..], &[("ce-subject", &long)]].concat(), "1,024 bytes"),
+        (&[("content-type", "application/cloudevents-batch+json")], "batch"),
+        (&[STRUCTURED, ("content-encoding", "gzip")], "Content-Encoding"),
     ] {
-        assert_eq!(event(headers, b"[]")["status"], status);
+        assert_ordinary(&event(headers, &structured(&json!({}))), reason);
+    }
+}
+
+#[test]
+fn headers_that_do_not_fit_are_left_out() {
+    let (long, parent) = ("x".repeat(1_024), "00-1-2-01");
+    let event = event(&[("content-disposition", &long), ("overlay-sender", "me"), ("traceparent", parent)], b"");
+    assert_has(&event, &json!({"contentdisposition": null, "overlaysender": "me", "traceparent": parent}));
+    assert_ordinary(&event, "content-disposition");
+}
+
+#[test]
+fn a_trace_state_loses_its_long_entries_and_then_its_last_ones() {
+    let entry = |name: &str, length| format!("{name}={}", "x".repeat(length));
+    let state = [entry("a", 100), entry("b", 200), entry("c", 100), entry("d", 100)];
+    let (subject, list) = ("x".repeat(650), state.join(", "));
+    let headers = [&BINARY[..], &[("ce-subject", &subject), ("tracestate", &list)]].concat();
+    let want = json!({"id": "7", "subject": subject, "tracestate": format!("{},{}", state[0], state[2])});
+    assert_has(&event(&headers, b""), &want);
+}
+
+#[test]
+fn the_form_text_is_that_of_version_0_1() {
+    let (own, cloud_event) = ("io.rustyonions.overlay.message", structured(&json!({"subject": "other"})));
+    for (content_type, payload, member, data) in [
+        (None, &b"12"[..], "data", json!("12")),
+        (Some("application/octet-stream"), b"hello", "data", json!("hello")),
+        (Some("application/octet-stream"), b"\xff", "data_base64", json!("/w==")),
+        (Some("nonsense"), b"", "data", json!("")),
+        (Some("Text/JSON ; a"), b"[\n1]", "data", json!([1])),
+        (Some(JSON.1), b"no", "data_base64", json!("bm8=")),
+        (Some("text/csv; charset=ISO-8859-1"), b"\xe9", "data_base64", json!("6Q==")),
+        (Some(STRUCTURED.1), &cloud_event, "data", serde_json::from_slice(&cloud_event).unwrap()),
+    ] {
+        let headers = BINARY.into_iter().chain(content_type.map(|value| ("content-type", value)));
+        let event: Value = line_as(OctetStream::Text, headers, payload).parse().unwrap();
+        assert_has(&event, &json!({member: data, "datacontenttype": content_type, "declaredcontenttype": null}));
+        assert_has(&event, &json!({"type": own, "source": "/messages", "subject": "news"}));
     }
 }
 
@@ -163,6 +215,6 @@ fn a_publisher_cannot_name_its_application() {
     let named = Arc::make_mut(&mut envelope);
     named.attributes = overlay_core::application::NAMED;
     named.headers = Value::from_iter([STRUCTURED, ("overlay-application", "cart")]).to_string().into();
-    let line = message(&ReceivedMessage { origin: ORIGIN, envelope, payload: forged.into() });
+    let line = message(&ReceivedMessage { origin: ORIGIN, envelope, payload: forged.into() }, OctetStream::Base64);
     assert!(line.contains(r#""overlayapplication":"cart""#), "{line}");
 }

@@ -14,6 +14,7 @@ use super::buffer::Cursor;
 use super::topics::Topics;
 use super::upstream::{Feed, Sessions, Start};
 use crate::sidecar::authorization::BearerToken;
+use crate::sidecar::event::OctetStream;
 use crate::sidecar::problem::Problem;
 
 /// Once a token has so many live feeds, the next one asks for prefixes: more topics are likely to follow.
@@ -79,8 +80,9 @@ pub(in crate::sidecar) struct Feeds {
 }
 
 impl Feeds {
-    pub(in crate::sidecar) fn new(client: Client) -> Self {
-        Self { client, sessions: Arc::default(), by_token: Mutex::default(), readers: AtomicU64::new(0) }
+    pub(in crate::sidecar) fn new(client: Client, octet_stream: OctetStream) -> Self {
+        let sessions = Arc::new(Sessions::new(octet_stream));
+        Self { client, sessions, by_token: Mutex::default(), readers: AtomicU64::new(0) }
     }
 
     pub(super) fn unix_ms(&self) -> u64 {

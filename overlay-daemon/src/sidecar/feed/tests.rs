@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::sidecar::authorization::BearerToken;
+use crate::sidecar::event::OctetStream;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const CLAIMS: &str =
@@ -42,7 +43,12 @@ impl Test {
             }
         });
         let listener = UnixListener::bind(&socket).unwrap();
-        Self { feeds: Arc::new(Feeds::new(Client::local(socket))), listener, tasks, _folder: folder }
+        Self {
+            feeds: Arc::new(Feeds::new(Client::local(socket), OctetStream::Base64)),
+            listener,
+            tasks,
+            _folder: folder,
+        }
     }
 
     /// Opens a reader that needs a new feed. Its daemon only answers pings.

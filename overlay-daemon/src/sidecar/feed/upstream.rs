@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::buffer::{Buffer, Cursor, End, Item};
 use super::topics::Topics;
-use crate::sidecar::event;
+use crate::sidecar::event::{self, OctetStream};
 use crate::sidecar::problem::Problem;
 
 /// Sessions with the mesh for each kind of feed. One more live feed is refused; one more replay waits.
@@ -57,20 +57,19 @@ impl Start {
 #[derive(Debug)]
 pub(super) struct Sessions {
     pub(super) clock: Clock,
+    octet_stream: OctetStream,
     live: Arc<Semaphore>,
     replays: Arc<Semaphore>,
     /// When the log last said that the mesh is away.
     logged_at: AtomicU64,
 }
 
-impl Default for Sessions {
-    fn default() -> Self {
-        let [live, replays] = [MAX_SESSIONS; 2].map(|permits| Arc::new(Semaphore::new(permits)));
-        Self { clock: Clock::start(), live, replays, logged_at: AtomicU64::new(0) }
-    }
-}
-
 impl Sessions {
+    pub(super) fn new(octet_stream: OctetStream) -> Self {
+        let [live, replays] = [MAX_SESSIONS; 2].map(|permits| Arc::new(Semaphore::new(permits)));
+        Self { clock: Clock::start(), octet_stream, live, replays, logged_at: AtomicU64::new(0) }
+    }
+
     fn log_delay(&self, error: &dyn std::fmt::Display) {
         let now = self.clock.now().0;
         if now >= self.logged_at.load(Ordering::Relaxed) + LOG_INTERVAL_MS {
@@ -270,8 +269,8 @@ impl Receiver {
         match event {
             Event::Message(message) => {
                 // Without spare capacity, which the buffer would not count.
-                let (json, envelope) =
-                    (event::message(&message).into_bytes().into_boxed_slice().into(), &message.envelope);
+                let json = event::message(&message, self.sessions.octet_stream).into_bytes().into_boxed_slice().into();
+                let envelope = &message.envelope;
                 Some(Item::Message {
                     publisher: envelope.publisher,
                     topic: envelope.topic.clone(),

@@ -2,6 +2,7 @@
 #
 # Each alert has one timeline with a sample each minute: all is well, something is wrong, and then its metric is gone.
 # An alert whose metric is gone ends, because OverlayOperatorDown or OverlayDaemonMetricsMissing fires instead.
+# Only an alert with the label namespace counts: a default AlertmanagerConfig routes no other.
 rule_files: [../charts/overlay-operator/files/alerts.yaml]
 tests:
   - name: OverlayOperatorDown
@@ -10,7 +11,7 @@ tests:
       - series: overlay_operator_leader
         values: 1+0x15 0+0x15 stale
     promql_expr_test:
-      - expr: &OperatorDown count(ALERTS{alertname="OverlayOperatorDown",alertstate="firing"})
+      - expr: &OperatorDown count(ALERTS{alertname="OverlayOperatorDown",alertstate="firing",namespace!=""})
         eval_time: 15m
         exp_samples: [] # well
       - { expr: *OperatorDown, eval_time: 19m, exp_samples: [] } # not for long enough
@@ -22,7 +23,7 @@ tests:
       - series: overlay_operator_watch_errors_total
         values: 0+0x25 0+1x25 stale
     promql_expr_test:
-      - expr: &OperatorFailing count(ALERTS{alertname="OverlayOperatorFailing",alertstate="firing"})
+      - expr: &OperatorFailing count(ALERTS{alertname="OverlayOperatorFailing",alertstate="firing",namespace!=""})
         eval_time: 25m
         exp_samples: [] # well
       - { expr: *OperatorFailing, eval_time: 39m, exp_samples: [] } # not for long enough
@@ -34,7 +35,7 @@ tests:
       - series: overlay_operator_overlaynode_ready{namespace="shop",name="mesh"}
         values: 1+0x25 0+0x25 stale
     promql_expr_test:
-      - expr: &MeshNotReady count(ALERTS{alertname="OverlayMeshNotReady",alertstate="firing"})
+      - expr: &MeshNotReady count(ALERTS{alertname="OverlayMeshNotReady",alertstate="firing",namespace!=""})
         eval_time: 25m
         exp_samples: [] # well
       - { expr: *MeshNotReady, eval_time: 39m, exp_samples: [] } # not for long enough
@@ -48,7 +49,7 @@ tests:
       - series: overlay_operator_overlaynode_ready{namespace="shop",name="mesh"}
         values: 0+0x50
     promql_expr_test:
-      - expr: &MeshDown count(ALERTS{alertname="OverlayMeshDown",alertstate="firing"})
+      - expr: &MeshDown count(ALERTS{alertname="OverlayMeshDown",alertstate="firing",namespace!=""})
         eval_time: 15m
         exp_samples: [] # well
       - { expr: *MeshDown, eval_time: 19m, exp_samples: [] } # not for long enough
@@ -64,7 +65,7 @@ tests:
       - series: overlay_operator_overlaynode_ready{namespace="shop",name="mesh"}
         values: 1+0x60
     promql_expr_test:
-      - expr: &MeshPartitioned count(ALERTS{alertname="OverlayMeshPartitioned",alertstate="firing"})
+      - expr: &MeshPartitioned count(ALERTS{alertname="OverlayMeshPartitioned",alertstate="firing",namespace!=""})
         eval_time: 20m
         exp_samples: [] # well
       - { expr: *MeshPartitioned, eval_time: 29m, exp_samples: [] } # not for long enough
@@ -78,7 +79,7 @@ tests:
       - series: overlay_operator_overlaynode_ready_replicas{namespace="shop",name="mesh"}
         values: 3+0x70
     promql_expr_test:
-      - expr: &DaemonMetricsMissing count(ALERTS{alertname="OverlayDaemonMetricsMissing",alertstate="firing"})
+      - expr: &DaemonMetricsMissing count(ALERTS{alertname="OverlayDaemonMetricsMissing",alertstate="firing",namespace!=""})
         eval_time: 25m
         exp_samples: [] # well
       - { expr: *DaemonMetricsMissing, eval_time: 39m, exp_samples: [] } # not for long enough
@@ -91,7 +92,7 @@ tests:
       - series: overlay_operator_overlaynode_ready_replicas{namespace="shop",name="mesh"}
         values: 3+0x70
     promql_expr_test:
-      - expr: &RenewalFailing count(ALERTS{alertname="OverlayRenewalFailing",alertstate="firing"})
+      - expr: &RenewalFailing count(ALERTS{alertname="OverlayRenewalFailing",alertstate="firing",namespace!=""})
         eval_time: 25m
         exp_samples: [] # well
       - { expr: *RenewalFailing, eval_time: 39m, exp_samples: [] } # not for long enough
@@ -103,7 +104,7 @@ tests:
       - series: overlay_certificate_expiry_timestamp_seconds{namespace="shop",overlay_rustyonions_io_name="mesh"}
         values: 86400+0x20 3600+0x20 stale
     promql_expr_test:
-      - expr: &CertificateExpiring count(ALERTS{alertname="OverlayCertificateExpiring",alertstate="firing"})
+      - expr: &CertificateExpiring count(ALERTS{alertname="OverlayCertificateExpiring",alertstate="firing",namespace!=""})
         eval_time: 20m
         exp_samples: [] # well
       - { expr: *CertificateExpiring, eval_time: 29m, exp_samples: [] } # not for long enough
@@ -115,7 +116,7 @@ tests:
       - series: overlay_token_expiry_timestamp_seconds{namespace="shop",overlay_rustyonions_io_name="mesh"}
         values: 86400+0x20 3600+0x20 stale
     promql_expr_test:
-      - expr: &TokenExpiring count(ALERTS{alertname="OverlayTokenExpiring",alertstate="firing"})
+      - expr: &TokenExpiring count(ALERTS{alertname="OverlayTokenExpiring",alertstate="firing",namespace!=""})
         eval_time: 20m
         exp_samples: [] # well
       - { expr: *TokenExpiring, eval_time: 29m, exp_samples: [] } # not for long enough
@@ -129,7 +130,7 @@ tests:
       - series: overlay_rejected_total{namespace="shop",overlay_rustyonions_io_name="mesh",reason="quota"}
         values: 0+1x60
     promql_expr_test:
-      - expr: &WritesShed count(ALERTS{alertname="OverlayWritesShed",alertstate="firing"})
+      - expr: &WritesShed count(ALERTS{alertname="OverlayWritesShed",alertstate="firing",namespace!=""})
         eval_time: 20m
         exp_samples: [] # well
       - { expr: *WritesShed, eval_time: 29m, exp_samples: [] } # not for long enough
@@ -141,7 +142,7 @@ tests:
       - series: overlay_gossip_lost_total{namespace="shop",overlay_rustyonions_io_name="mesh"}
         values: 0+0x10 0+1x10 stale
     promql_expr_test:
-      - expr: &MessagesLost count(ALERTS{alertname="OverlayMessagesLost",alertstate="firing"})
+      - expr: &MessagesLost count(ALERTS{alertname="OverlayMessagesLost",alertstate="firing",namespace!=""})
         eval_time: 10m
         exp_samples: [] # well
       - { expr: *MessagesLost, eval_time: 20m, exp_samples: [{ value: 1 }] } # wrong
@@ -152,7 +153,7 @@ tests:
       - series: overlay_objects_unpaired{namespace="shop",overlay_rustyonions_io_name="mesh"}
         values: 0+0x10 1+0x15 stale
     promql_expr_test:
-      - expr: &ObjectsAtRisk count(ALERTS{alertname="OverlayObjectsAtRisk",alertstate="firing"})
+      - expr: &ObjectsAtRisk count(ALERTS{alertname="OverlayObjectsAtRisk",alertstate="firing",namespace!=""})
         eval_time: 15m
         exp_samples: [] # well
       - { expr: *ObjectsAtRisk, eval_time: 25m, exp_samples: [{ value: 1 }] } # wrong
@@ -163,7 +164,7 @@ tests:
       - series: overlay_sidecar_gaps_total{namespace="shop",overlay_rustyonions_io_name="mesh",pod="app"}
         values: 0+0x10 0+1x10 stale
     promql_expr_test:
-      - expr: &SubscriberGaps count(ALERTS{alertname="OverlaySubscriberGaps",alertstate="firing"})
+      - expr: &SubscriberGaps count(ALERTS{alertname="OverlaySubscriberGaps",alertstate="firing",namespace!=""})
         eval_time: 10m
         exp_samples: [] # well
       - { expr: *SubscriberGaps, eval_time: 20m, exp_samples: [{ value: 1 }] } # wrong
@@ -174,7 +175,7 @@ tests:
       - series: overlay_operator_overlaynode_sidecars_missing{namespace="shop",name="mesh"}
         values: 0+0x25 2+0x25 stale
     promql_expr_test:
-      - expr: &SidecarsMissing count(ALERTS{alertname="OverlaySidecarsMissing",alertstate="firing"})
+      - expr: &SidecarsMissing count(ALERTS{alertname="OverlaySidecarsMissing",alertstate="firing",namespace!=""})
         eval_time: 25m
         exp_samples: [] # well
       - { expr: *SidecarsMissing, eval_time: 39m, exp_samples: [] } # not for long enough
@@ -186,7 +187,7 @@ tests:
       - series: overlay_operator_overlaynode_sidecars_outdated{namespace="shop",name="mesh"}
         values: 0+0x1450 2+0x1450 stale
     promql_expr_test:
-      - expr: &SidecarsOutdated count(ALERTS{alertname="OverlaySidecarsOutdated",alertstate="firing"})
+      - expr: &SidecarsOutdated count(ALERTS{alertname="OverlaySidecarsOutdated",alertstate="firing",namespace!=""})
         eval_time: 1450m
         exp_samples: [] # well
       - { expr: *SidecarsOutdated, eval_time: 2889m, exp_samples: [] } # not for long enough
@@ -198,7 +199,7 @@ tests:
       - series: overlay_operator_overlaynode_upgrade_rolling{namespace="shop",name="mesh"}
         values: 0+0x70 1+0x70 stale
     promql_expr_test:
-      - expr: &UpgradeStuck count(ALERTS{alertname="OverlayUpgradeStuck",alertstate="firing"})
+      - expr: &UpgradeStuck count(ALERTS{alertname="OverlayUpgradeStuck",alertstate="firing",namespace!=""})
         eval_time: 70m
         exp_samples: [] # well
       - { expr: *UpgradeStuck, eval_time: 129m, exp_samples: [] } # not for long enough
@@ -214,7 +215,7 @@ tests:
       - series: overlay_operator_overlaynode_upgrade_queued{namespace="shop",name="paused"}
         values: 0+0x220
     promql_expr_test:
-      - expr: &UpgradeQueueStuck count(ALERTS{alertname="OverlayUpgradeQueueStuck",alertstate="firing"})
+      - expr: &UpgradeQueueStuck count(ALERTS{alertname="OverlayUpgradeQueueStuck",alertstate="firing",namespace!=""})
         eval_time: 70m
         exp_samples: [] # well
       - { expr: *UpgradeQueueStuck, eval_time: 129m, exp_samples: [] } # not for long enough
@@ -261,3 +262,39 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 16m
         exp_samples: [{ labels: '{alertname="OverlayMeshNotReady"}', value: 1 }]
+  - name: a loss is reported once, also without a sample just before it
+    interval: 1m
+    input_series:
+      - series: overlay_sidecar_gaps_total{namespace="new",pod="a"}
+        values: _x30 1+0x30 # counted before the first scrape
+      - series: overlay_sidecar_gaps_total{namespace="brief",pod="a"}
+        values: _x30 1 stale # scraped only once
+      - series: overlay_sidecar_gaps_total{namespace="unseen",pod="a"}
+        values: 1+0x10 stale _x18 2+0x30 # counted while scrapes failed
+      - series: overlay_sidecar_gaps_total{namespace="restarted",pod="a"}
+        values: 3+0x29 1+0x30 # counted again after a restart
+      - series: overlay_sidecar_gaps_total{namespace="old",pod="a"}
+        values: 1+0x10 stale _x18 1+0x30 # nothing new while scrapes failed
+      - series: overlay_sidecar_gaps_total{namespace="reset",pod="a"}
+        values: 3+0x29 0+0x30 # nothing new after a restart
+      - series: overlay_gossip_lost_total{namespace="new",overlay_rustyonions_io_name="a"}
+        values: _x30 1+0x30 # counted before the first scrape
+      - series: overlay_gossip_lost_total{namespace="brief",overlay_rustyonions_io_name="a"}
+        values: _x30 1 stale # scraped only once
+      - series: overlay_gossip_lost_total{namespace="unseen",overlay_rustyonions_io_name="a"}
+        values: 1+0x10 stale _x18 2+0x30 # counted while scrapes failed
+      - series: overlay_gossip_lost_total{namespace="restarted",overlay_rustyonions_io_name="a"}
+        values: 3+0x29 1+0x30 # counted again after a restart
+      - series: overlay_gossip_lost_total{namespace="old",overlay_rustyonions_io_name="a"}
+        values: 1+0x10 stale _x18 1+0x30 # nothing new while scrapes failed
+      - series: overlay_gossip_lost_total{namespace="reset",overlay_rustyonions_io_name="a"}
+        values: 3+0x29 0+0x30 # nothing new after a restart
+    promql_expr_test:
+      - expr: &Losses count by (namespace) (ALERTS{alertname=~"OverlaySubscriberGaps|OverlayMessagesLost",alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{namespace="new"}', value: 2 }
+          - { labels: '{namespace="brief"}', value: 2 }
+          - { labels: '{namespace="unseen"}', value: 2 }
+          - { labels: '{namespace="restarted"}', value: 2 }
+      - { expr: *Losses, eval_time: 45m, exp_samples: [] }

@@ -1,12 +1,14 @@
 # Prometheus rules. RUNBOOK.md has a section for each alert, and tests/alerts.yaml its tests.
 # Only the leading operator serves metrics of OverlayNodes: max_over_time bridges a change of leader.
+# Alertmanager routes by the label namespace. Alerts about the operator have a fixed one, which the chart sets to its own.
+# increase() needs two samples, so alerts about single events also compare a counter with its last value before the range.
 groups:
   - name: overlay
     rules:
       - alert: OverlayOperatorDown
         expr: absent(overlay_operator_leader == 1)
         for: 5m
-        labels: { severity: critical }
+        labels: { severity: critical, namespace: overlay-system }
         annotations:
           summary: No overlay-operator is the leader.
           description: Meshes go on, but new daemons may not start, and certificates expire within a day. Run overlay-operator check.
@@ -15,7 +17,7 @@ groups:
           sum(rate(overlay_operator_reconciles_total{result="failed"}[5m])) > 0
           or sum(rate(overlay_operator_watch_errors_total[5m])) > 0
         for: 15m
-        labels: { severity: warning }
+        labels: { severity: warning, namespace: overlay-system }
         annotations:
           summary: Requests of overlay-operator to the API server keep failing.
           description: It may lack a permission, or its CRD. Run overlay-operator check.
@@ -87,7 +89,12 @@ groups:
           summary: Mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} is overloaded, and rejects publishing.
           description: Publish less, or raise spec.limits. More replicas do not help.
       - alert: OverlayMessagesLost
-        expr: sum by (namespace, overlay_rustyonions_io_name) (increase(overlay_gossip_lost_total[10m])) > 0
+        expr: |
+          sum by (namespace, overlay_rustyonions_io_name) (
+            increase(overlay_gossip_lost_total[10m]) > 0
+            or last_over_time(overlay_gossip_lost_total[10m]) > 0
+            unless last_over_time(overlay_gossip_lost_total[10m]) == last_over_time(overlay_gossip_lost_total[1h] offset 10m)
+          )
         labels: { severity: warning }
         annotations:
           summary: Daemons of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} have lost messages.
@@ -100,7 +107,12 @@ groups:
           summary: Objects of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} have only one keeper.
           description: They are lost if that daemon stops.
       - alert: OverlaySubscriberGaps
-        expr: sum by (namespace, pod) (increase(overlay_sidecar_gaps_total[10m])) > 0
+        expr: |
+          sum by (namespace, pod) (
+            increase(overlay_sidecar_gaps_total[10m]) > 0
+            or last_over_time(overlay_sidecar_gaps_total[10m]) > 0
+            unless last_over_time(overlay_sidecar_gaps_total[10m]) == last_over_time(overlay_sidecar_gaps_total[1h] offset 10m)
+          )
         labels: { severity: warning }
         annotations:
           summary: A subscriber in pod {{ $labels.namespace }}/{{ $labels.pod }} has missed messages.
@@ -131,7 +143,7 @@ groups:
           max(max_over_time(overlay_operator_overlaynode_upgrade_queued[2m])) == 1
           unless max(max_over_time(overlay_operator_overlaynode_upgrade_rolling[2m])) == 1
         for: 1h
-        labels: { severity: warning }
+        labels: { severity: warning, namespace: overlay-system }
         annotations:
           summary: Meshes have waited for a new image for an hour, and none is changing to it.
           description: They keep their old image. overlay-operator check names them.

@@ -7,8 +7,8 @@ replicas: 2
 # others. Recommended for production. If the list is empty, it manages all namespaces, with a ClusterRole.
 namespaces: []
 
-# The operator's image. Without tag and digest, the tag is the chart's appVersion. A digest overrides the
-# tag.
+# The operator's image. Without tag and digest, the tag is the chart's appVersion. A tag may end with
+# `@sha256:…`, as Renovate pins it. A digest overrides the tag.
 image:
   repository: ghcr.io/rustyonions/overlay-operator
   tag: ""
@@ -28,8 +28,8 @@ upgrades:
   # How many meshes change to a new daemonImage at the same time. The next one begins when one is ready again.
   maxConcurrent: 1
 
-# Secrets with credentials for the registry of the operator's image. Daemons use spec.imagePullSecrets of
-# their OverlayNode.
+# Secrets with credentials for the registry of the operator's image, each as NAME or `{name: NAME}`. Daemons use
+# spec.imagePullSecrets of their OverlayNode.
 imagePullSecrets: []
 
 # The SPIFFE trust domain of all certificates. Choose it before the first installation: daemons with
@@ -130,7 +130,8 @@ resources:
 nameOverride: ""
 fullnameOverride: ""
 
-# Settings of the operator's pods.
+# Settings of the operator's pods. The labels name, instance, component and part-of of app.kubernetes.io keep the
+# chart's values, since the pods are found by them.
 podAnnotations: {}
 podLabels: {}
 priorityClassName: ""

@@ -50,6 +50,8 @@ pub(crate) fn invalid_values_are_rejected(world: &World) -> Result<()> {
         ("imagge.tag=1", "imagge"),
         ("image.tga=1", "tga"),
         ("image.repository=", "repository"),
+        ("image.repository=r/o:v9", "image.tag"),
+        ("image.tag=0.1.0@sha256:0000000000000000000000000000000000000000000000000000000000000000", "version 0.1"),
         ("image.digest=sha256:12", "digest"),
         ("image.pullPolicy=Sometimes", "pullPolicy"),
         ("daemonImage.pullPolicy=Sometimes", "pullPolicy"),
@@ -323,7 +325,7 @@ pub(crate) fn it_can_be_installed_again(world: &World) -> Result<()> {
         let arguments = ["label", "deployment", "overlay-operator", "-n", NAMESPACE, "--overwrite", label];
         world.admin().run(&arguments)
     };
-    label("app.kubernetes.io/name=overlooked")?;
+    label("app.kubernetes.io/part-of=overlooked")?;
     refused("first", "helm-first", "was not installed by helm")?;
     install("first", "helm-first")?;
     for release in ["first", "second"] {
@@ -337,7 +339,7 @@ pub(crate) fn it_can_be_installed_again(world: &World) -> Result<()> {
         install(release, &namespace)?;
         helm(&world.plane, &["uninstall", release, "-n", &namespace, "--wait"])?;
     }
-    label("app.kubernetes.io/name=overlay-operator")?;
+    label("app.kubernetes.io/part-of=overlay")?;
     Ok(())
 }
 

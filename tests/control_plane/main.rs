@@ -3,6 +3,7 @@
 
 mod applications;
 mod chart;
+mod chart_values;
 mod check;
 mod faults;
 mod installation;
@@ -32,6 +33,12 @@ const CASES: &[Case<World>] = &[
     ("mesh_the_crd_is_established", mesh::the_crd_is_established),
     ("chart_helm_lint_passes", chart::helm_lint_passes),
     ("chart_the_api_server_accepts_it", chart::the_api_server_accepts_it),
+    ("chart_a_second_apply_changes_nothing", chart_values::a_second_apply_changes_nothing),
+    ("chart_unusual_names_and_values_are_valid", chart_values::unusual_names_and_values_are_valid),
+    (
+        "chart_an_alias_a_revision_and_a_pinned_tag_are_valid",
+        chart_values::an_alias_a_revision_and_a_pinned_tag_are_valid,
+    ),
     ("chart_invalid_values_are_rejected", chart::invalid_values_are_rejected),
     ("chart_the_crd_is_up_to_date_and_survives_uninstall", chart::the_crd_is_up_to_date_and_survives_uninstall),
     ("chart_images_have_a_tag_or_a_digest", chart::images_have_a_tag_or_a_digest),

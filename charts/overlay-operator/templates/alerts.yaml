@@ -4,7 +4,8 @@
 {{- $disabled := $settings.disabled | default list }}
 {{- $rules := list }}
 {{- range $rule := $group.rules }}
-  {{- $_ := mergeOverwrite $rule.labels ($settings.labels | default dict) }}
+  {{- if $rule.labels.namespace }}{{ $_ := set $rule.labels "namespace" $.Release.Namespace }}{{ end }}
+  {{- $_ := set $rule "labels" (include "overlay-operator.textMap" (list $rule.labels $settings.labels) | fromYaml) }}
   {{- /* The leader of another installation must not stand in for this one's. */}}
   {{- $_ := set $rule "expr" (replace "overlay_operator_leader" (printf "overlay_operator_leader{namespace=%q}" $.Release.Namespace) $rule.expr) }}
   {{- with $settings.runbookUrl }}
@@ -21,14 +22,7 @@
 {{- end }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata:
-  name: {{ include "overlay-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+{{ include "overlay-operator.metadata" (list . (include "overlay-operator.fullname" .) .Values.monitoring.labels) }}
 spec:
   groups:
     - name: {{ $group.name }}

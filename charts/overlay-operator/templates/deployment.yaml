@@ -1,23 +1,22 @@
-{{- if and (not .Values.image.digest) (regexMatch "^v?0[.]1[.]0$" (toString .Values.image.tag)) }}
+{{- $image := include "overlay-operator.image" (list . "image") }}
+{{- if regexMatch ":v?0[.]1[.]0(@|$)" $image }}
 {{- fail "image.tag names an operator of version 0.1, which cannot renew certificates with this chart: remove the value, for instance with --set image.tag=" }}
 {{- end }}
-{{- /* Two operators with different CAs would overwrite each other's objects. */ -}}
+{{- /* Two operators with different CAs would overwrite each other's objects. Their names may be overridden, or aliases. */ -}}
+{{- if .Release.IsInstall }}
 {{- range (lookup "apps/v1" "Deployment" "" "").items }}
 {{- $labels := .metadata.labels | default dict }}
-{{- if eq (get $labels "app.kubernetes.io/name") "overlay-operator" }}
+{{- if and (eq (get $labels "app.kubernetes.io/part-of") "overlay") (eq (get $labels "app.kubernetes.io/component") "operator") }}
 {{- $release := get $labels "app.kubernetes.io/instance" }}
 {{- if not (and (eq .metadata.namespace $.Release.Namespace) (eq $release $.Release.Name)) }}
 {{- fail (printf "overlay-operator is installed already, as release %s in namespace %s. A cluster has one installation: upgrade or uninstall it" $release .metadata.namespace) }}
 {{- end }}
 {{- end }}
+{{- end }}
 {{- end -}}
 apiVersion: apps/v1
 kind: Deployment
-metadata:
-  name: {{ include "overlay-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
+{{ include "overlay-operator.metadata" (list . (include "overlay-operator.fullname" .)) }}
 spec:
   # One replica is the leader. The others take over if it stops.
   replicas: {{ .Values.replicas }}
@@ -32,24 +31,15 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "overlay-operator.labels" . | nindent 8 }}
-        {{- with .Values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- $labels := list (include "overlay-operator.labels" . | fromYaml) (include "overlay-operator.podLabels" . | fromYaml) }}
+        {{- include "overlay-operator.textMap" $labels | nindent 8 }}
       annotations:
-        kubectl.kubernetes.io/default-container: overlay-operator
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- $annotations := list (dict "kubectl.kubernetes.io/default-container" "overlay-operator") .Values.podAnnotations }}
+        {{- include "overlay-operator.textMap" $annotations | nindent 8 }}
     spec:
-      serviceAccountName: {{ include "overlay-operator.serviceAccountName" . }}
-      automountServiceAccountToken: true
+      {{- include "overlay-operator.podSettings" . | nindent 6 }}
       enableServiceLinks: false
       terminationGracePeriodSeconds: 15
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
       securityContext:
         runAsNonRoot: true
         {{- /* OpenShift assigns them, and rejects other ones. */}}
@@ -61,22 +51,25 @@ spec:
           type: RuntimeDefault
       containers:
         - name: overlay-operator
-          image: {{ include "overlay-operator.image" (dict "image" .Values.image "root" .) | quote }}
+          image: {{ quote $image }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [overlay-operator]
           args:
             - run
             - {{ printf "--admin-addr=[::]:%d" (int .Values.port) | quote }}
-            - {{ printf "--daemon-image=%s" (include "overlay-operator.image" (dict "image" .Values.daemonImage "root" .)) | quote }}
+            - {{ printf "--daemon-image=%s" (include "overlay-operator.image" (list . "daemonImage")) | quote }}
             {{- with .Values.daemonImage.pullPolicy }}
             - {{ printf "--daemon-image-pull-policy=%s" . | quote }}
             {{- end }}
             - {{ printf "--trust-domain=%s" .Values.trustDomain | quote }}
-            {{- with .Values.namespaces }}
+            {{- with include "overlay-operator.namespaces" . | fromJsonArray }}
             - {{ printf "--watch-namespaces=%s" (join "," .) | quote }}
             {{- end }}
-            - {{ printf "--log-level=%s" .Values.logging.level | quote }}
-            - {{ printf "--log-format=%s" (lower .Values.logging.format) | quote }}
+            {{- range $setting := list "level" "format" }}
+            {{- with get $.Values.logging $setting }}
+            - {{ printf "--log-%s=%s" $setting (lower .) | quote }}
+            {{- end }}
+            {{- end }}
           env:
             - name: OVERLAY_MAX_CONCURRENT_UPGRADES
               value: {{ include "overlay-operator.maxConcurrentUpgrades" . | quote }}
@@ -108,25 +101,15 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 2
             failureThreshold: 2
-          {{- with .Values.resources }}
           resources:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
+            {{- include "overlay-operator.resources" . | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
+      {{- with include "overlay-operator.text" .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
       {{- end }}
       affinity:
         {{- if .Values.affinity }}

@@ -2,18 +2,11 @@
 # The daemons of all OverlayNodes, in all namespaces.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-metadata:
-  name: {{ printf "%s-daemons" (include "overlay-operator.fullname" . | trunc 55 | trimSuffix "-") }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+{{ include "overlay-operator.metadata" (list . (include "overlay-operator.suffixedName" (list . "daemons")) .Values.monitoring.labels) }}
 spec:
   namespaceSelector:
-    {{- with $.Values.namespaces }}
-    matchNames: {{ toJson . }}
+    {{- if .Values.namespaces }}
+    matchNames: {{ include "overlay-operator.namespaces" . }}
     {{- else }}
     any: true
     {{- end }}
@@ -33,18 +26,11 @@ spec:
 # The sidecars of OverlayNodes with spec.sidecar.metricsPort.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-metadata:
-  name: {{ printf "%s-sidecars" (include "overlay-operator.fullname" . | trunc 54 | trimSuffix "-") }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+{{ include "overlay-operator.metadata" (list . (include "overlay-operator.suffixedName" (list . "sidecars")) .Values.monitoring.labels) }}
 spec:
   namespaceSelector:
-    {{- with $.Values.namespaces }}
-    matchNames: {{ toJson . }}
+    {{- if .Values.namespaces }}
+    matchNames: {{ include "overlay-operator.namespaces" . }}
     {{- else }}
     any: true
     {{- end }}
@@ -63,14 +49,7 @@ spec:
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
-metadata:
-  name: {{ include "overlay-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+{{ include "overlay-operator.metadata" (list . (include "overlay-operator.fullname" .) .Values.monitoring.labels) }}
 spec:
   selector:
     matchLabels:

@@ -2,11 +2,7 @@
 # Only Prometheus may connect to the operator. The kubelet always can. Meshes have their own: spec.networkPolicy.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  name: {{ include "overlay-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
+{{ include "overlay-operator.metadata" (list . (include "overlay-operator.fullname" .)) }}
 spec:
   podSelector:
     matchLabels:

@@ -8,12 +8,17 @@ metadata:
     {{- include "overlay-operator.labels" . | nindent 4 }}
 spec:
   failurePolicy: Fail
+  # With the API server's defaults, or every `kubectl apply` would see a difference.
   matchConstraints:
+    matchPolicy: Equivalent
+    namespaceSelector: {}
+    objectSelector: {}
     resourceRules:
       - apiGroups: ["", apps, policy, networking.k8s.io]
         apiVersions: ["*"]
         operations: [CREATE, UPDATE, DELETE]
         resources: [secrets, configmaps, services, serviceaccounts, pods, statefulsets, poddisruptionbudgets, networkpolicies]
+        scope: "*"
   matchConditions:
     - name: is-operator
       expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:{{ include "overlay-operator.serviceAccountName" . }}'

@@ -1,11 +1,7 @@
 {{- if gt (int .Values.replicas) 1 }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ include "overlay-operator.fullname" . }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
+{{ include "overlay-operator.metadata" (list . (include "overlay-operator.fullname" .)) }}
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow

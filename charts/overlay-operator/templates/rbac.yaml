@@ -55,7 +55,7 @@
 {{- end }}
 
 {{- if .Values.rbac.create }}
-{{- range .Values.namespaces }}
+{{- range include "overlay-operator.namespaces" . | fromJsonArray }}
 ---
 # In a namespace with meshes or applications.
 {{ include "overlay-operator.boundRole" (list $ "Role" (printf "%s-meshes" (include "overlay-operator.clusterName" $)) .) }}

@@ -1,11 +1,7 @@
-{{- if or .Values.metrics.service.create .Values.monitoring.enabled }}
+{{- if or (.Values.metrics.service | default dict).create .Values.monitoring.enabled }}
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ printf "%s-metrics" (include "overlay-operator.fullname" . | trunc 55 | trimSuffix "-") }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
+{{ include "overlay-operator.metadata" (list . (include "overlay-operator.serviceName" .)) }}
 spec:
   type: ClusterIP
   ipFamilyPolicy: PreferDualStack

@@ -1,14 +1,10 @@
 {{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount
-metadata:
-  name: {{ include "overlay-operator.serviceAccountName" . }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "overlay-operator.labels" . | nindent 4 }}
-  {{- with .Values.serviceAccount.annotations }}
+{{ include "overlay-operator.metadata" (list . (include "overlay-operator.serviceAccountName" .)) }}
+  {{- with include "overlay-operator.textMap" (list .Values.serviceAccount.annotations) }}
   annotations:
-    {{- toYaml . | nindent 4 }}
+    {{- . | nindent 4 }}
   {{- end }}
 automountServiceAccountToken: false
 {{- end }}

@@ -5,25 +5,16 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: {{ include "overlay-operator.fullname" . }}-test
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     # Not those by which the operator's Service and budget select pods.
-    app.kubernetes.io/component: test
-    app.kubernetes.io/part-of: overlay
-    {{- with .Values.podLabels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- $labels := dict "app.kubernetes.io/component" "test" "app.kubernetes.io/part-of" "overlay" }}
+    {{- include "overlay-operator.textMap" (list $labels (include "overlay-operator.podLabels" . | fromYaml)) | nindent 4 }}
   annotations:
     helm.sh/hook: test
 spec:
   restartPolicy: Never
-  serviceAccountName: {{ include "overlay-operator.serviceAccountName" . }}
-  automountServiceAccountToken: true
-  {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
-  {{- with get $.Values $field }}
-  {{ $field }}: {{ toJson . }}
-  {{- end }}
-  {{- end }}
+  {{- include "overlay-operator.podSettings" . | nindent 2 }}
   securityContext:
     runAsNonRoot: true
     {{- if not (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
@@ -33,14 +24,15 @@ spec:
       type: RuntimeDefault
   containers:
     - name: check
-      image: {{ include "overlay-operator.image" (dict "image" .Values.image "root" .) | quote }}
+      image: {{ include "overlay-operator.image" (list . "image") | quote }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
       command: [overlay-operator]
       args:
         - check
         - --operator-namespace={{ .Release.Namespace }}
-        - --as-operator{{ with .Values.namespaces }}={{ join "," . }}{{ end }}
-      resources: {{ toJson (.Values.resources | default dict) }}
+        - --as-operator{{ with include "overlay-operator.namespaces" . | fromJsonArray }}={{ join "," . }}{{ end }}
+      resources:
+        {{- include "overlay-operator.resources" . | nindent 8 }}
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true

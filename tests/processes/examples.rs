@@ -137,6 +137,9 @@ fn start(role: &str, command: &[PathBuf], mesh: &Mesh, daemons: &[Daemon]) -> Re
         process.args(arguments).envs([("TOPIC", "news"), ("INTERVAL", "0.05"), ("COUNT", "0"), ("OVERLAY_URL", url)]);
         process.env("OVERLAY_TOKEN_FILE", token).env("OVERLAY_ADDRESS", addresses.join(","));
         process.env("OVERLAY_CREDENTIALS", token.parent().unwrap_or(token));
+        // The token must not go to a proxy. This one speaks no HTTP, so an application that uses it gets nowhere.
+        process.envs(["HTTP_PROXY", "http_proxy"].map(|name| (name, format!("http://{}", addresses[0]))));
+        process.env("NODE_USE_ENV_PROXY", "1").env_remove("NO_PROXY").env_remove("no_proxy");
     })
 }
 

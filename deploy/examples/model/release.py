@@ -7,13 +7,16 @@ import sys
 import time
 from pathlib import Path
 from urllib.error import HTTPError
-from urllib.request import Request, urlopen
+from urllib.request import ProxyHandler, Request, build_opener
+
+# The default opener would send the token to the proxy in HTTP_PROXY, even for 127.0.0.1.
+SIDECAR = build_opener(ProxyHandler({}))
 
 
 def send(method: str, path: str, body: bytes | None = None, content_type: str = "text/plain") -> bytes:
     token = Path(os.environ["OVERLAY_TOKEN_FILE"]).read_text().strip()  # it is replaced before it expires
     headers = {"Authorization": f"Bearer {token}", "Content-Type": content_type}
-    with urlopen(Request(os.environ["OVERLAY_URL"] + path, body, headers, method=method)) as response:
+    with SIDECAR.open(Request(os.environ["OVERLAY_URL"] + path, body, headers, method=method)) as response:
         return bytes(response.read())
 
 

@@ -10,15 +10,17 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.parse import quote
-from urllib.request import Request, urlopen
+from urllib.request import ProxyHandler, Request, build_opener
 
 SAMPLE = "fast delivery but the box was broken"
+# The default opener would send the token to the proxy in HTTP_PROXY, even for 127.0.0.1.
+SIDECAR = build_opener(ProxyHandler({}))
 
 
 def get(path: str, accept: str = "*/*") -> http.client.HTTPResponse:
     token = Path(os.environ["OVERLAY_TOKEN_FILE"]).read_text().strip()  # it is replaced before it expires
     headers = {"Authorization": f"Bearer {token}", "Accept": accept}
-    response: http.client.HTTPResponse = urlopen(Request(os.environ["OVERLAY_URL"] + path, headers=headers))
+    response: http.client.HTTPResponse = SIDECAR.open(Request(os.environ["OVERLAY_URL"] + path, headers=headers))
     return response
 
 

@@ -91,7 +91,8 @@ pub(super) fn example_commands(program: &Path, subscribe_at: &Path, publish_at: 
 
 /// Returns commands for an application on this machine: its environment, subscribe, and publish.
 pub(super) fn application_commands(listen: SocketAddr, token: &Path) -> [String; 3] {
-    let curl = "curl -H \"Authorization: Bearer $(cat $OVERLAY_TOKEN_FILE)\"";
+    // With http_proxy set, curl would send the token there.
+    let curl = "curl --noproxy '*' -H \"Authorization: Bearer $(cat $OVERLAY_TOKEN_FILE)\"";
     [
         format!("export OVERLAY_URL=http://{listen} OVERLAY_TOKEN_FILE={}", shell_quote(token)),
         format!("{curl} -N \"$OVERLAY_URL/messages?topic=news\""),

@@ -8,6 +8,9 @@ const { OVERLAY_URL, OVERLAY_TOKEN_FILE, TOPIC = "news" } = process.env;
 const INTERVAL = Number(process.env.INTERVAL ?? 1); // seconds
 const COUNT = Number(process.env.COUNT ?? 0); // 0: no end
 
+// With NODE_USE_ENV_PROXY, fetch would send the token to the proxy in HTTP_PROXY, even for 127.0.0.1.
+process.env.no_proxy = `${process.env.no_proxy ?? process.env.NO_PROXY ?? ""},${new URL(OVERLAY_URL).hostname}`;
+
 // Repeats the request until the mesh has accepted the message.
 async function publish(message) {
   // With the same key, a repeated request publishes the message only once.

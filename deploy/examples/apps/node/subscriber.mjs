@@ -6,6 +6,9 @@ import { setTimeout as sleep } from "node:timers/promises";
 const { OVERLAY_URL, OVERLAY_TOKEN_FILE, TOPIC = "news" } = process.env;
 const MAX_SEEN = 10_000;
 
+// With NODE_USE_ENV_PROXY, fetch would send the token to the proxy in HTTP_PROXY, even for 127.0.0.1.
+process.env.no_proxy = `${process.env.no_proxy ?? process.env.NO_PROXY ?? ""},${new URL(OVERLAY_URL).hostname}`;
+
 let lastId;
 const seen = new Set(); // topic, source and id of the last messages, oldest first
 

@@ -9,13 +9,15 @@ import uuid
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.parse import quote
-from urllib.request import Request, urlopen
+from urllib.request import ProxyHandler, Request, build_opener
 
 URL = os.environ["OVERLAY_URL"]
 TOKEN_FILE = Path(os.environ["OVERLAY_TOKEN_FILE"])
 TOPIC = os.environ.get("TOPIC", "news")
 INTERVAL = float(os.environ.get("INTERVAL", "1"))  # seconds
 COUNT = int(os.environ.get("COUNT", "0"))  # 0: no end
+# The default opener would send the token to the proxy in HTTP_PROXY, even for 127.0.0.1.
+SIDECAR = build_opener(ProxyHandler({}))
 
 
 def publish(message: str) -> None:
@@ -31,7 +33,7 @@ def publish(message: str) -> None:
         }
         request = Request(f"{URL}/topics/{quote(TOPIC)}", message.encode(), headers)
         try:
-            with urlopen(request, timeout=30):
+            with SIDECAR.open(request, timeout=30):
                 return
         except HTTPError as error:
             problem = f"{error.code} {error.read().decode()}"

@@ -10,12 +10,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.parse import urlencode
-from urllib.request import Request, urlopen
+from urllib.request import ProxyHandler, Request, build_opener
 
 URL = os.environ["OVERLAY_URL"]
 TOKEN_FILE = Path(os.environ["OVERLAY_TOKEN_FILE"])
 TOPIC = os.environ.get("TOPIC", "news")
 MAX_SEEN = 10_000
+# The default opener would send the token to the proxy in HTTP_PROXY, even for 127.0.0.1.
+SIDECAR = build_opener(ProxyHandler({}))
 
 
 def subscribe(last_id: str | None) -> Iterator[dict[str, str]]:
@@ -24,7 +26,7 @@ def subscribe(last_id: str | None) -> Iterator[dict[str, str]]:
     headers = {"Authorization": f"Bearer {TOKEN_FILE.read_text().strip()}", "Accept": "text/event-stream"}
     if last_id:
         headers["Last-Event-ID"] = last_id
-    with urlopen(Request(f"{URL}/messages?{urlencode({'topic': TOPIC})}", headers=headers)) as response:
+    with SIDECAR.open(Request(f"{URL}/messages?{urlencode({'topic': TOPIC})}", headers=headers)) as response:
         print("subscribed", file=sys.stderr, flush=True)
         event = {}
         for line in response:

@@ -14,6 +14,7 @@ use crate::identity::{SpiffeId, TenantId};
 mod applications;
 mod objects;
 mod peers;
+mod syntax;
 mod table;
 mod transports;
 

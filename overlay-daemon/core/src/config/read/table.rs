@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use toml::de::{DeTable, DeValue};
 
+use super::syntax::name_invisible_characters;
+
 /// Fields that had a meaning once.
 pub(super) const IGNORED: [&str; 1] = ["gossip.max_hops"];
 
@@ -24,7 +26,8 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "line {}: ", self.line)?;
         if !self.field.is_empty() {
-            write!(f, "{}: ", self.field)?;
+            // A quoted key may have any character.
+            write!(f, "{}: ", self.field.escape_debug())?;
         }
         f.write_str(&self.message)
     }
@@ -51,6 +54,9 @@ impl<'t> Errors<'t> {
                 let message = error.message().replace('\n', ", ");
                 errors.found.push(ConfigError { line, field: String::new(), message });
             }
+        }
+        if !errors.found.is_empty() {
+            name_invisible_characters(text, errors.found.iter_mut().map(|error| (error.line, &mut error.message)));
         }
         (errors, table.into_inner())
     }

@@ -37,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 mod problem;
 mod authorization;
 mod bodies;
+mod digest;
 mod event;
 mod idempotency;
 mod publish;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::{Body, HttpBody};
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{Path, RawQuery, Request, State};
 use axum::http::header::{self, HeaderName};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -20,6 +20,7 @@ use tokio_util::io::StreamReader;
 
 use super::Sidecar;
 use super::authorization::BearerToken;
+use super::digest::{self, DigestError};
 use super::problem::Problem;
 use crate::content_type::Form;
 use crate::object_json::ObjectJson;
@@ -63,13 +64,24 @@ pub(super) async fn put(
     State(sidecar): State<Arc<Sidecar>>,
     RawQuery(query): RawQuery,
     token: BearerToken,
-    headers: HeaderMap,
-    body: Body,
+    request: Request,
 ) -> Result<Response, Problem> {
-    let options = put_options(&query.unwrap_or_default(), &headers)?.with_size(HttpBody::size_hint(&body).exact());
+    let options = put_options(&query.unwrap_or_default(), request.headers())?;
+    let body = digest::verified(request)?.into_body();
+    let options = options.with_size(HttpBody::size_hint(&body).exact());
     let (objects, _permit) = admit(&sidecar, &token).await?;
-    let info = objects.put(StreamReader::new(body.into_data_stream().map_err(io::Error::other)), options).await?;
-    let headers = [(header::LOCATION, format!("/objects/{}", info.name)), (header::ETAG, etag(info.name))];
+    let source = StreamReader::new(body.into_data_stream().map_err(|error| io::Error::other(error.into_inner())));
+    let info = objects.put(source, options).await.map_err(|error| match error {
+        ObjectError::Source(error) if error.get_ref().is_some_and(|cause| cause.is::<DigestError>()) => {
+            Problem::bad_request(error.to_string())
+        }
+        error => error.into(),
+    })?;
+    let headers = [
+        (header::LOCATION, format!("/objects/{}", info.name)),
+        (header::ETAG, etag(info.name)),
+        (HeaderName::from_static("want-content-digest"), digest::WANTED.to_owned()),
+    ];
     Ok((StatusCode::CREATED, headers, Json(ObjectJson::from(info))).into_response())
 }
 

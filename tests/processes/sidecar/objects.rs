@@ -1,8 +1,15 @@
 //! `/objects`.
 
+use std::io::{self, Write};
+use std::net::TcpStream;
+
 use anyhow::{Result, ensure};
+use aws_lc_rs::digest::{self, SHA256, SHA512};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use overlay_client::ObjectName;
 use overlay_core::config::Profile;
+use overlay_tests::status;
 use serde_json::Value;
 
 use super::{Target, validate};
@@ -46,5 +53,47 @@ fn objects_are_answered_as_documented() -> Result<()> {
     for (method, status) in [("PUT", 405), ("DELETE", 204), ("DELETE", 404), ("HEAD", 404), ("GET", 404)] {
         ensure!(send(method, path, "", &[])?.status() == status, "{method}");
     }
+    Ok(())
+}
+
+/// RFC 9530.
+#[test]
+fn a_body_that_does_not_match_its_digest_is_not_stored() -> Result<()> {
+    let target = Target::start(Profile::Micronode)?;
+    let token = target.token()?;
+    let digest = |algorithm, body: &str| STANDARD.encode(digest::digest(algorithm, body.as_bytes()));
+    let (sha256, sha512) = (digest(&SHA256, "meant"), digest(&SHA512, "meant"));
+    let put = |fields: &str, body: &str, trailers: &str| -> Result<String> {
+        let mut stream = TcpStream::connect(target.sidecar.address)?;
+        let head =
+            format!("PUT /objects HTTP/1.1\r\nHost: a\r\nConnection: close\r\nAuthorization: {token}\r\n{fields}");
+        let request = match trailers {
+            "" => format!("{head}\r\nContent-Length: 5\r\n\r\n{body}"),
+            _ => format!("{head}\r\nTransfer-Encoding: chunked\r\n\r\n5\r\n{body}\r\n0\r\n{trailers}\r\n\r\n"),
+        };
+        stream.write_all(request.as_bytes())?;
+        Ok(io::read_to_string(stream)?)
+    };
+    for (fields, trailers) in [
+        (format!("Content-Digest: sha-256=:{sha256}:"), String::new()),
+        (format!("Repr-Digest: md5=:AA==:, sha-512=:{sha512}:;a=b"), String::new()),
+        (
+            format!("Content-Digest: other=1\r\nContent-Digest: sha-256=:{}:", sha256.trim_end_matches('=')),
+            String::new(),
+        ),
+        ("Trailer: content-digest".to_owned(), format!("Content-Digest: sha-512=:{sha512}:")),
+    ] {
+        let (meant, mixed) = (put(&fields, "meant", &trailers)?, put(&fields, "mixed", &trailers)?);
+        ensure!(meant.starts_with("HTTP/1.1 201"), "{fields}: {meant}");
+        ensure!(mixed.starts_with("HTTP/1.1 400") && mixed.contains(r#""the body doesn't match"#), "{fields}: {mixed}");
+    }
+    for value in [sha256, format!(":{}:", "ab".repeat(32))] {
+        let answer = put(&format!("Content-Digest: sha-256={value}"), "mixed", "")?;
+        ensure!(answer.starts_with("HTTP/1.1 400") && answer.contains("sha-256=:BASE64:"), "{answer}");
+    }
+    let unknown = put("Content-Digest: md5=:AA==:", "meant", "")?;
+    ensure!(unknown.starts_with("HTTP/1.1 201") && unknown.contains("want-content-digest: sha-256"), "{unknown}");
+    let stored = status::report(&target.daemon.socket, None)?["objects"].take();
+    ensure!(stored["kept"] == 1, "{stored}");
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! Objects between real daemons: the commands, the library, and who may use them.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -81,6 +83,33 @@ fn the_commands_deal_with_several_objects_and_explain_failures() -> Result<()> {
     for file in [folder.path().join("a"), out.join(&a.to_string()[3..])] {
         ensure!(ObjectName::of(&fs::read(file)?) == a);
     }
+    Ok(())
+}
+
+/// The file is rewritten for as long as `put` runs.
+#[test]
+fn a_file_that_changes_while_it_is_put_is_not_stored() -> Result<()> {
+    let mesh = Mesh::start(&one_mesh("one", Profile::Micronode, "replicas: 1"))?;
+    let (socket, path) = (mesh.ready()?.remove(0).socket, mesh.folder().join("checkpoint"));
+    fs::write(&path, vec![0; 8 << 20])?;
+    let file = fs::File::options().write(true).open(&path)?;
+    let mut put = command(&socket, &["put"])?.arg(&path).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut version = 0_u64;
+    while put.try_wait()?.is_none() {
+        version += 1;
+        [0, (8 << 20) - 8].into_iter().try_for_each(|offset| file.write_all_at(&version.to_be_bytes(), offset))?;
+    }
+    let ended = put.wait_with_output()?;
+    if ended.status.success() {
+        // This thread did not run while the file was read.
+        let bytes = command(&socket, &["get", String::from_utf8(ended.stdout)?.trim()])?.output()?.stdout;
+        let [first, last] = [bytes.first_chunk(), bytes.last_chunk()].map(|end| end.copied().map(u64::from_be_bytes));
+        ensure!(first.zip(last).is_some_and(|(first, last)| first.wrapping_sub(last) <= 1), "{first:?} to {last:?}");
+        return Ok(());
+    }
+    let error = String::from_utf8_lossy(&ended.stderr);
+    ensure!(ended.status.code() == Some(1) && error.contains("changed while it was read"), "{ended:?}");
+    ensure!(status::report(&socket, None)?["objects"]["kept"] == 0);
     Ok(())
 }
 

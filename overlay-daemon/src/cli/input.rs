@@ -8,6 +8,7 @@ use overlay_core::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, BufReader};
 
 use super::error::CliError;
+use super::stable_file::StableFile;
 
 /// A message to publish.
 #[derive(Debug, PartialEq, Eq)]
@@ -78,13 +79,16 @@ impl Input {
         Self { may_be_empty: false, ..input }
     }
 
-    /// Publishes a file.
+    /// Publishes a file. As one message it must not change while it is read. Lines may be added, as to a log.
     pub(super) async fn file(path: &Path, split: Split) -> Result<Self, CliError> {
         let name = path.display().to_string();
-        match tokio::fs::File::open(path).await {
-            Ok(file) => Ok(Self::new(name, BufReader::with_capacity(CHUNK_BYTES, file), split)),
-            Err(source) => Err(CliError::Input { name, source }),
+        let failed = |source| CliError::Input { name: name.clone(), source };
+        let file = tokio::fs::File::open(path).await.map_err(failed)?;
+        if split == Split::Lines {
+            return Ok(Self::new(name, BufReader::with_capacity(CHUNK_BYTES, file), split));
         }
+        let file = StableFile::new(file.into_std().await).await.map_err(failed)?;
+        Ok(Self::new(name, BufReader::with_capacity(CHUNK_BYTES, file), split))
     }
 
     fn new(name: String, reader: impl AsyncBufRead + Unpin + 'static, split: Split) -> Self {

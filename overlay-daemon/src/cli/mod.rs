@@ -16,6 +16,7 @@ mod locate;
 mod error;
 mod connect;
 
+mod stable_file;
 mod input;
 mod publish;
 

@@ -5,13 +5,14 @@ use std::{fmt, io};
 
 use overlay_client::{ObjectError, ObjectName, PutOptions, printable};
 use tokio::fs::File;
-use tokio::io::{AsyncRead, BufReader};
+use tokio::io::BufReader;
 use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 
 use super::Target;
 use super::args::PutArgs;
 use crate::cli::error::CliError;
+use crate::cli::stable_file::StableFile;
 
 /// Bytes that are read at a time. Each read costs a turn of another thread.
 const READ_BYTES: usize = 1 << 20;
@@ -27,15 +28,16 @@ impl fmt::Display for Source<'_> {
 
 impl Source<'_> {
     /// Also returns the size of a file that can be read again.
-    async fn open(&self) -> io::Result<(Box<dyn AsyncRead + Unpin>, Option<u64>)> {
-        let Some(path) = self.0 else { return Ok((Box::new(tokio::io::stdin()), None)) };
-        let file = File::open(path).await?;
-        let metadata = file.metadata().await?;
+    async fn open(&self) -> io::Result<(StableFile, Option<u64>)> {
+        let Some(path) = self.0 else { return Ok((StableFile::stdin().await?, None)) };
+        let file = StableFile::new(File::open(path).await?.into_std().await).await?;
+        let metadata = file.metadata();
         if metadata.is_dir() {
             return Err(io::Error::other("it is a folder. Put an archive of it: tar c FOLDER | overlay-daemon put -"));
         }
         // Files of /proc say that they are empty.
-        Ok((Box::new(file), Some(metadata.len()).filter(|size| metadata.is_file() && *size > 0)))
+        let size = Some(metadata.len()).filter(|size| metadata.is_file() && *size > 0);
+        Ok((file, size))
     }
 }
 

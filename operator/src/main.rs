@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use overlay_operator::{api, check, inject, local, reconcile, rotate, token};
-use overlay_service::completion;
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
+use overlay_service::{completion, terminal};
 
 /// Run meshes of overlay daemons, in a Kubernetes cluster or on this machine
 #[derive(Debug, Parser)]
@@ -32,7 +32,7 @@ enum Command {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    match Cli::parse().command {
+    match terminal::parse_arguments::<Cli>().command {
         Command::Run(args) => match reconcile::run(args).await {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => fail(&error),

@@ -39,7 +39,7 @@ impl LevelHandle {
 pub fn start(config: &Observability, clock: Clock, suppressed: IntCounter) -> Result<LevelHandle, TryInitError> {
     let (level, handle) = reload::Layer::new(EnvFilter::new(filter(config.log_level)));
     let limit = RateLimit { clock, rates: Mutex::default(), suppressed };
-    let lines = fmt::layer().with_writer(std::io::stderr);
+    let lines = fmt::layer().with_writer(|| crate::stderr::Escaped);
     let lines = match config.log_format {
         LogFormat::Json => {
             lines.json().flatten_event(true).with_current_span(true).with_span_list(false).with_filter(limit).boxed()

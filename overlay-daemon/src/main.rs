@@ -9,7 +9,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use overlay_daemon::cli;
 use overlay_daemon::run::{Prepared, RunArgs, run};
 use overlay_daemon::runtime::Runtimes;
-use overlay_service::completion;
+use overlay_service::{completion, terminal};
 
 /// Daemon of an overlay mesh, and client for publishing and subscribing
 #[derive(Debug, Parser)]
@@ -33,7 +33,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    match Cli::parse().command {
+    match terminal::parse_arguments::<Cli>().command {
         Command::Run(args) => daemon(&args),
         Command::Other(command) => cli::execute(command),
         Command::Completion(args) => completion::run(args, Cli::command()),

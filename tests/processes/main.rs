@@ -19,3 +19,4 @@ mod completion;
 mod examples;
 mod by_hand;
 mod closed_output;
+mod terminal;

@@ -3,6 +3,8 @@
 
 use std::io::{self, Write};
 
+use overlay_service::terminal::escape;
+
 use super::events::Event;
 use super::{log, table};
 
@@ -80,7 +82,7 @@ impl<O: Write, E: Write> Output<O, E> {
         }
         self.wrote_ready |= matches!(event, Some(Event::Ready { .. }));
         match event.filter(|_| self.wrote_ready).map(Event::to_line) {
-            Some(Ok(line)) => self.print(&format!("{line}\n")),
+            Some(Ok(line)) => self.print(&format!("{}\n", escape(&line))),
             _ => self.warn(text),
         }
     }
@@ -88,7 +90,7 @@ impl<O: Write, E: Write> Output<O, E> {
     /// Prints more lines in plain output. A table shows the same already.
     pub(super) fn print_details(&mut self, lines: &[String]) {
         if self.format == OutputFormat::Plain {
-            self.print(&format!("{}\n", lines.join("\n")));
+            self.print(&format!("{}\n", escape(&lines.join("\n"))));
         }
     }
 
@@ -109,7 +111,7 @@ impl<O: Write, E: Write> Output<O, E> {
         if self.format == OutputFormat::Table {
             self.print_above_table(text);
         } else {
-            let _ = writeln!(self.err, "{text}").and_then(|()| self.err.flush());
+            let _ = writeln!(self.err, "{}", escape(text)).and_then(|()| self.err.flush());
         }
     }
 
@@ -120,7 +122,7 @@ impl<O: Write, E: Write> Output<O, E> {
         }
         // If the terminal was resized, it has wrapped the lines on the screen differently.
         self.size = size;
-        let lines = crop(lines, size);
+        let lines = crop(lines.iter().map(|line| escape(line).into_owned()).collect(), size);
         if lines != self.drawn {
             let text =
                 format!("{}{}", self.erase_table(), lines.iter().map(|line| format!("{line}\n")).collect::<String>());
@@ -131,7 +133,7 @@ impl<O: Write, E: Write> Output<O, E> {
 
     fn print_above_table(&mut self, text: &str) {
         let table: String = self.drawn.iter().map(|line| format!("{line}\n")).collect();
-        let output = format!("{}{text}\n{table}", self.erase_table());
+        let output = format!("{}{}\n{table}", self.erase_table(), escape(text));
         self.print(&output);
     }
 

@@ -1,6 +1,7 @@
 //! What `overlay-daemon` and `overlay-operator` both need as long-running services: an HTTP server
 //! with limits on connections, time and sizes ([`http`]), sockets for IPv4 and IPv6 ([`listen`]), and signal
-//! handling ([`signals`]). Their commands write with [`stdout`] and [`stderr`], and shells get [`completion`].
+//! handling ([`signals`]). Their commands write with [`stdout`] and [`stderr`], which protect the
+//! [`terminal`], and shells get [`completion`].
 
 pub mod completion;
 pub mod http;
@@ -8,3 +9,4 @@ pub mod listen;
 pub mod signals;
 pub mod stderr;
 pub mod stdout;
+pub mod terminal;

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use crate::config_file;
+use overlay_client::printable;
 use overlay_core::config::Peer;
 use overlay_service::stdout::write_text;
 use overlay_transport::credentials::{Keys, KmsError};
@@ -69,7 +70,8 @@ pub(super) fn check(args: &CheckArgs, unix_ms: u64, out: &mut impl Write, err: &
     let text = match peers {
         Some((path, Ok(peers))) => {
             let peers = peers.to_toml().map_err(io::Error::other)?;
-            format!("# {}\n{daemon}\n# {}\n{peers}", args.config.display(), path.display())
+            let [first, second] = [&args.config, path].map(|path| printable(&path.to_string_lossy()));
+            format!("# {first}\n{daemon}\n# {second}\n{peers}")
         }
         _ => daemon,
     };

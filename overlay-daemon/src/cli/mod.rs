@@ -98,7 +98,7 @@ pub fn execute(command: Command) -> ExitCode {
         }
         Command::Check(args) => {
             let unix_ms = Clock::start().unix_ms();
-            let checked = check::check(&args, unix_ms, &mut io::stdout().lock(), &mut io::stderr().lock());
+            let checked = check::check(&args, unix_ms, &mut io::stdout().lock(), &mut stderr::Escaped);
             exit_code(checked.map_err(|error| format!("cannot write: {error}")))
         }
     }

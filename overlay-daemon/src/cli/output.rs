@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
 use overlay_core::identity::{Incarnation, SpiffeId, TenantId, Topic};
 use overlay_core::record::version1;
+use overlay_service::terminal::escape;
 use serde::Serialize;
 
 use super::args::OutputFormat;
@@ -22,6 +23,8 @@ pub(super) enum Format {
     Exact,
     /// The payload, followed by a newline if it does not end in one.
     Lines,
+    /// Like `Lines`, with control characters escaped.
+    Terminal,
     /// A JSON object on a line of its own.
     Json,
 }
@@ -33,7 +36,8 @@ impl Format {
         match (format, count, is_terminal) {
             (OutputFormat::Json, _, _) => Self::Json,
             (OutputFormat::Raw, Some(1), false) => Self::Exact,
-            (OutputFormat::Raw, _, _) => Self::Lines,
+            (OutputFormat::Raw, _, false) => Self::Lines,
+            (OutputFormat::Raw, _, true) => Self::Terminal,
         }
     }
 
@@ -48,6 +52,10 @@ impl Format {
                 out.freeze()
             }
             Self::Exact | Self::Lines => message.payload,
+            Self::Terminal => {
+                let text = String::from_utf8_lossy(payload);
+                format!("{}{}", escape(&text), if text.ends_with('\n') { "" } else { "\n" }).into()
+            }
             Self::Json => json_line(&Message::new(tenant, origin, &message)),
         }
     }
@@ -73,7 +81,7 @@ struct Line<T> {
 }
 
 fn json_line(value: &impl Serialize) -> Bytes {
-    (json_line::to_string(&Line { value, format: 1 }) + "\n").into()
+    format!("{}\n", escape(&json_line::to_string(&Line { value, format: 1 }))).into()
 }
 
 /// A message as JSON. Scripts depend on the member names.
@@ -144,7 +152,7 @@ mod tests {
         use OutputFormat::{Json, Raw};
         for (format, count, terminal, want) in [
             (Raw, Some(1), false, Format::Exact),
-            (Raw, Some(1), true, Format::Lines),
+            (Raw, Some(1), true, Format::Terminal),
             (Raw, Some(2), false, Format::Lines),
             (Raw, None, false, Format::Lines),
             (Json, Some(1), false, Format::Json),

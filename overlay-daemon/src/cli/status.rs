@@ -8,7 +8,7 @@ use overlay_core::control::Operation;
 use overlay_core::frame::{AppProto, Flags, Frame};
 use overlay_core::identity::TenantId;
 use serde::Deserialize;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::args::{StatusArgs, StatusFormat};
@@ -17,6 +17,7 @@ use super::error::CliError;
 use super::locate::read_token;
 use crate::time_format::{duration, rfc3339};
 use overlay_client::{Rejection, Session, SessionError, printable};
+use overlay_service::stdout::write_text;
 use overlay_transport::clock::Clock;
 
 /// How long to wait for each part of a report.
@@ -120,15 +121,10 @@ pub(super) async fn run(args: StatusArgs) -> Result<(), CliError> {
         request_report(&mut session, &token).await.map_err(|error| error.with_token_file(&token_file))?;
     session.close().await;
     let text = match args.output {
-        StatusFormat::Table => table(&report, Clock::start().unix_ms()).into(),
-        StatusFormat::Json => json,
+        StatusFormat::Table => table(&report, Clock::start().unix_ms()),
+        StatusFormat::Json => format!("{}\n", String::from_utf8_lossy(&json).trim_end()),
     };
-    let mut out = tokio::io::stdout();
-    out.write_all(&text).await.map_err(CliError::output)?;
-    if text.last() != Some(&b'\n') {
-        out.write_all(b"\n").await.map_err(CliError::output)?;
-    }
-    out.flush().await.map_err(CliError::output)
+    write_text(&mut std::io::stdout(), &text).map_err(CliError::Output)
 }
 
 /// Requests the daemon's report. Returns its JSON text too.

@@ -1,0 +1,57 @@
+//! Keeps text from files, names and peers from controlling the user's terminal.
+
+use std::borrow::Cow;
+use std::{io, process};
+
+use clap::Parser;
+use clap::builder::Styles;
+
+/// Writes control characters, and those that reorder text, in JSON's notation: `\u001b`. So JSON keeps its meaning.
+/// Tabs and line ends stay.
+#[must_use]
+pub fn escape(text: &str) -> Cow<'_, str> {
+    let (mut escaped, mut copied) = (String::new(), 0);
+    for (at, found) in text.char_indices().filter(|(_, found)| controls_terminal(*found)) {
+        if !text[at..].starts_with("\r\n") {
+            escaped += &text[copied..at];
+            escaped += &format!("\\u{:04x}", u32::from(found));
+            copied = at + found.len_utf8();
+        }
+    }
+    if copied == 0 { text.into() } else { (escaped + &text[copied..]).into() }
+}
+
+fn controls_terminal(character: char) -> bool {
+    match character {
+        '\t' | '\n' => false,
+        '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => true,
+        _ => character.is_control(),
+    }
+}
+
+/// Like [`Parser::parse`], but escapes the arguments and variables that clap quotes in errors and in the help.
+#[must_use]
+pub fn parse_arguments<P: Parser>() -> P {
+    P::try_parse().unwrap_or_else(|error| {
+        // Without colours, every control character in the message is the user's.
+        let plain = P::command().styles(Styles::plain()).try_get_matches().err();
+        let plain = plain.map(|error| error.render().ansi().to_string()).unwrap_or_default();
+        let Cow::Owned(escaped) = escape(&plain) else { error.exit() };
+        let output: &mut dyn io::Write = if error.use_stderr() { &mut io::stderr() } else { &mut io::stdout() };
+        let _closed = output.write_all(escaped.as_bytes()).and_then(|()| output.flush());
+        process::exit(error.exit_code())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_controls_a_terminal_is_escaped() {
+        assert_eq!(escape("\x1b[2Ja\rb\u{9b}\u{202e}é\x7f"), r"\u001b[2Ja\u000db\u009b\u202eé\u007f");
+        assert_eq!(escape("a\tb\r\né\n"), "a\tb\r\né\n");
+        let json = serde_json::json!("\\\u{9b}\x1b");
+        assert_eq!(escape(&json.to_string()).parse::<serde_json::Value>().unwrap(), json);
+    }
+}

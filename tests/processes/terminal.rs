@@ -1,0 +1,55 @@
+//! Control characters from files, names and messages never reach a terminal.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Result, ensure};
+use overlay_core::config::Profile;
+use overlay_tests::local_mesh::{Mesh, one_mesh};
+use overlay_tests::{objects, programs};
+
+/// It would set the window's title, and return to the beginning of the line.
+const HOSTILE: &str = "a\x1b]0;title\x07\u{9b}\rb";
+const ESCAPED: &str = r"a\u001b]0;title\u0007\u009b\u000db";
+
+/// Runs a program on a pseudo-terminal, and returns what it shows.
+fn on_terminal(folder: &Path, program: &str, arguments: &[&str]) -> Result<String> {
+    let mut command = Command::new("python3");
+    command.args(["-c", "import pty, sys; pty.spawn(sys.argv[1:])"]).arg(programs::built(program)?).args(arguments);
+    command.env("KUBECONFIG", folder.join("none")).env_remove("KUBERNETES_SERVICE_HOST");
+    Ok(String::from_utf8(command.current_dir(folder).stdin(Stdio::null()).output()?.stdout)?)
+}
+
+#[test]
+fn names_and_contents_are_escaped() -> Result<()> {
+    let mesh = Mesh::start(&one_mesh("one", Profile::Micronode, "replicas: 1"))?;
+    let socket = mesh.ready()?.remove(0).socket;
+    objects::output(&mut objects::command(&socket, &["pub", "news", HOSTILE])?)?;
+    let socket = &*socket.to_string_lossy();
+    fs::write(mesh.folder().join("key.toml"), format!("\"{ESCAPED}\" = 1"))?;
+    fs::write(mesh.folder().join("key.yaml"), one_mesh("one", Profile::Micronode, &format!("\"{ESCAPED}\": 1")))?;
+    let subscribe = ["sub", "news", "--since", "1h", "--count", "1", "--socket", socket];
+    for (program, arguments) in [
+        ("overlay-daemon", &[HOSTILE][..]),
+        ("overlay-daemon", &["put", "-", "--ttl", HOSTILE]),
+        ("overlay-daemon", &["run", "--config", HOSTILE, "--peers", HOSTILE]),
+        ("overlay-daemon", &["check", "--config", HOSTILE]),
+        ("overlay-daemon", &["check", "--config", "key.toml"]),
+        ("overlay-daemon", &["token", "inspect", HOSTILE]),
+        ("overlay-daemon", &["pub", "news", "--file", HOSTILE]),
+        ("overlay-daemon", &subscribe),
+        ("overlay-daemon", &[&subscribe[..], &["--output", "json"]].concat()),
+        ("overlay-operator", &["check", "--output", HOSTILE]),
+        ("overlay-operator", &["inject", HOSTILE]),
+        ("overlay-operator", &["local", HOSTILE]),
+        ("overlay-operator", &["local", "key.yaml"]),
+    ] {
+        let shown = on_terminal(mesh.folder(), program, arguments)?;
+        let has_control = shown.replace("\r\n", "").contains(char::is_control);
+        ensure!(shown.contains("]0;title") && !has_control, "{program} {arguments:?}: {shown:?}");
+    }
+    let piped = objects::output(Command::new(programs::built("overlay-daemon")?).args(subscribe))?;
+    ensure!(piped == HOSTILE, "a pipe gets the exact bytes: {piped:?}");
+    Ok(())
+}

@@ -49,6 +49,10 @@ fn names_and_contents_are_escaped() -> Result<()> {
         let has_control = shown.replace("\r\n", "").contains(char::is_control);
         ensure!(shown.contains("]0;title") && !has_control, "{program} {arguments:?}: {shown:?}");
     }
+    fs::write(mesh.folder().join("object"), "\u{9b}2J")?;
+    let name = objects::output(objects::command(socket.as_ref(), &["put", "object"])?.current_dir(mesh.folder()))?;
+    let shown = on_terminal(mesh.folder(), "overlay-daemon", &["get", name.trim(), "--socket", socket])?;
+    ensure!(shown.contains("would garble the terminal"), "{shown:?}");
     let piped = objects::output(Command::new(programs::built("overlay-daemon")?).args(subscribe))?;
     ensure!(piped == HOSTILE, "a pipe gets the exact bytes: {piped:?}");
     Ok(())

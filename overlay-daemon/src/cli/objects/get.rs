@@ -83,8 +83,14 @@ async fn copy(
 ) -> Result<(), CliError> {
     let mut reader = target.objects.get(name).await?;
     let (bar, is_terminal) = (target.progress.bar(name.to_string(), Some(reader.info().size)), to.is_terminal());
+    let mut previous = 0;
+    let mut is_control = |byte: &u8| {
+        // U+0080 to U+009F in UTF-8, which may lie across two pieces.
+        let is_c1 = matches!((std::mem::replace(&mut previous, *byte), *byte), (0xc2, 0x80..=0x9f));
+        is_c1 || byte.is_ascii_control() && !byte.is_ascii_whitespace()
+    };
     while let Some(bytes) = reader.next_bytes().await? {
-        if is_terminal && bytes.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace()) {
+        if is_terminal && bytes.iter().any(&mut is_control) {
             return Err(CliError::Failed("it is no text, and would garble the terminal: use --output FILE".to_owned()));
         }
         to.write_all(&bytes).map_err(&failed)?;

@@ -73,10 +73,16 @@ impl Input {
         Self::new("the argument".into(), io::Cursor::new(text.into_bytes()), Split::None)
     }
 
-    /// Publishes standard input.
-    pub(super) fn stdin(split: Split) -> Self {
-        let input = Self::new("standard input".into(), BufReader::new(tokio::io::stdin()), split);
-        Self { may_be_empty: false, ..input }
+    /// Publishes standard input. If a shell has connected it to a file, the rule of [`Self::file`] holds.
+    pub(super) async fn stdin(split: Split) -> Result<Self, CliError> {
+        let name = "standard input".to_owned();
+        let input = if split == Split::Lines {
+            Self::new(name, BufReader::new(tokio::io::stdin()), split)
+        } else {
+            let file = StableFile::stdin().await.map_err(|source| CliError::Input { name: name.clone(), source })?;
+            Self::new(name, BufReader::with_capacity(CHUNK_BYTES, file), split)
+        };
+        Ok(Self { may_be_empty: false, ..input })
     }
 
     /// Publishes a file. As one message it must not change while it is read. Lines may be added, as to a log.

@@ -39,13 +39,13 @@ async fn open_input(message: Option<String>, file: Option<&Path>, lines: bool) -
     let split = if lines { Split::Lines } else { Split::None };
     match (message.as_deref(), file) {
         (_, Some(path)) => Input::file(path, split).await,
-        (Some("-"), None) => Ok(Input::stdin(split)),
+        (Some("-"), None) => Input::stdin(split).await,
         (Some(_), None) if lines => usage("--lines reads standard input or --file PATH, not an argument"),
         (Some(text), None) => Ok(Input::argument(text.to_owned())),
         (None, None) if std::io::stdin().is_terminal() => {
             usage("nothing to publish: pass the message as an argument, --file PATH, or '-' to type it")
         }
-        (None, None) => Ok(Input::stdin(split)),
+        (None, None) => Input::stdin(split).await,
     }
 }
 

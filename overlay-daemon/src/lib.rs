@@ -1,6 +1,8 @@
 //! The shell around `overlay-core`: sockets, TLS, keys, tasks and the admin server. The core decides, and
 //! this crate moves bytes and tells the time.
 //!
+//! **This crate is internal:** any version may change it. Programs use `overlay-client`.
+//!
 //! # The path of a frame
 //!
 //! [`accept`] and [`dial`] get an authenticated connection from [`overlay_transport`], which uses the TLS

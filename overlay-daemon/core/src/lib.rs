@@ -1,5 +1,7 @@
 //! The state machines of overlay-daemon, without sockets, clocks and randomness.
 //!
+//! **This crate is internal:** any version may change it. Programs use `overlay-client`.
+//!
 //! Time is a parameter of every method that needs it, and what has to be done is returned as data. The shell in
 //! `overlay-daemon/src` owns the sockets and the clock, and drives [`node::Node`], which uses everything else here.
 //! So tests run whole meshes in virtual time.

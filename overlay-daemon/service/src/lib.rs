@@ -2,6 +2,8 @@
 //! with limits on connections, time and sizes ([`http`]), sockets for IPv4 and IPv6 ([`listen`]), and signal
 //! handling ([`signals`]). Their commands write with [`stdout`] and [`stderr`], which protect the
 //! [`terminal`], and shells get [`completion`].
+//!
+//! **This crate is internal:** any version may change it. Programs use `overlay-client`.
 
 pub mod completion;
 pub mod http;

@@ -1,5 +1,7 @@
 //! The state that tasks of a daemon share without a channel: four small types with a lock or an atomic. None has a
 //! task, a socket or a clock, so [loom](https://docs.rs/loom) can check every interleaving of their users.
+//!
+//! **This crate is internal:** any version may change it. Programs use `overlay-client`.
 
 mod sync;
 mod read_gate;

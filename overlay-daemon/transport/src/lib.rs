@@ -1,6 +1,8 @@
 //! Transports (the seam `ron-transport`): from an address or a listening socket to an authenticated byte
 //! stream, within one timeout.
 //!
+//! **This crate is internal:** any version may change it. Programs use `overlay-client`.
+//!
 //! | | accepts | dials |
 //! | --- | --- | --- |
 //! | TCP | [`TlsListener`] | [`dial`] |

@@ -4,7 +4,7 @@
 //! | Module | What it does |
 //! | --- | --- |
 //! | [`api`] | the `OverlayNode` resource and its CustomResourceDefinition |
-//! | [`manifest`] | reads and validates manifests where there is no API server |
+//! | [`manifest`] | reads, validates and writes manifests where there is no API server |
 //! | [`trust`] | issues certificates and signs tokens |
 //! | [`build`] | builds configuration files and Kubernetes objects from an `OverlayNode` |
 //! | [`reconcile`] | `overlay-operator run`: applies them to a cluster |

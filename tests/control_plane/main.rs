@@ -46,6 +46,7 @@ const CASES: &[Case<World>] = &[
     ("chart_roles_grant_only_what_is_needed", chart::roles_grant_only_what_is_needed),
     ("chart_users_get_access_through_their_roles", chart::users_get_access_through_their_roles),
     ("manifests_local_and_api_server_agree", manifests::local_and_api_server_agree),
+    ("manifests_inject_keeps_what_kubectl_reads", manifests::inject_keeps_what_kubectl_reads),
     ("manifests_rules_have_their_own_messages", manifests::rules_have_their_own_messages),
     ("mesh_an_overlay_node_owns_its_objects", mesh::an_overlay_node_owns_its_objects),
     ("mesh_conditions_report_progress", mesh::conditions_report_progress),

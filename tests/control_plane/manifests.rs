@@ -6,7 +6,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use overlay_tests::programs;
+use serde_json::{Value, json};
 
+use crate::sidecars::inject;
 use crate::world::World;
 
 /// Fewer files than this mean that the folder is wrong.
@@ -62,6 +64,35 @@ pub(crate) fn rules_have_their_own_messages(world: &World) -> Result<()> {
         let file = programs::repository().join(format!("tests/manifests/bad/{name}.yaml"));
         let (accepted, message) = server(world, &file)?;
         ensure!(!accepted && message.contains(part), "{name}: {message}");
+    }
+    Ok(())
+}
+
+/// kubectl reads the same from the output of `inject` as from its input.
+pub(crate) fn inject_keeps_what_kubectl_reads(world: &World) -> Result<()> {
+    // Each text of up to three parts, as a value, as an element and as a key.
+    let parts =
+        ["", " ", "\t", "\n", "\r", "a", "1", "e", "_", ":", "#", "-", "---", "\"", "\u{85}", "\u{2028}", "\u{7f}"];
+    let mut texts: Vec<String> =
+        parts.iter().flat_map(|a| parts.iter().flat_map(move |b| parts.map(|c| [a, b, c].concat()))).collect();
+    texts.extend(
+        ["no", "null", "0o7", "0x1F", "1e3", "<<", "\\", "\u{feff}", "\u{ffff}", "😀", &"k".repeat(1_100)]
+            .map(str::to_owned),
+    );
+    let fields: Value = texts.iter().map(|text| (text.clone(), json!([text, { "value": text }]))).collect();
+    let strings =
+        json!({ "apiVersion": "example.org/v1", "kind": "Text", "metadata": { "name": "a" }, "fields": fields });
+    let syntax = fs::read_to_string(programs::repository().join("tests/manifests/syntax.yaml"))?;
+    let by_kubectl =
+        |text: &str| world.admin().run_with(&["label", "--local", "-f", "-", "-o", "json", "a=b"], Some(text));
+    for input in
+        [syntax, format!("{strings}{}", json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "a" } }))]
+    {
+        let output = inject(world, "default", &input)?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let (before, after) = (by_kubectl(&input)?, by_kubectl(&String::from_utf8(output.stdout)?)?);
+        let difference = before.lines().zip(after.lines()).find(|(before, after)| before != after);
+        ensure!(before == after && before.contains("apiVersion"), "{difference:?}");
     }
     Ok(())
 }

@@ -64,8 +64,6 @@ enum InjectError {
     NotListed { mesh: String, application: String },
     #[error("cannot write a manifest: {0}")]
     Json(#[from] serde_json::Error),
-    #[error("cannot write a manifest: {0}")]
-    Yaml(#[from] serde_yaml::ser::Error),
     #[error("cannot write to standard output: {0}")]
     Output(#[source] io::Error),
 }
@@ -86,15 +84,14 @@ async fn inject(args: &Args) -> Result<String, InjectError> {
         InjectError::Manifests(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
     })?;
     let mut pods = Vec::new();
-    objects.iter_mut().for_each(|object| pod::pods(object, None, &mut pods));
+    objects.iter_mut().for_each(|object| pod::pods(&mut object.value, None, &mut pods));
     pods.retain(|(_, pod)| pod::mesh(pod).is_some());
     if !pods.is_empty() {
         let client = cluster::client().await.map_err(InjectError::Client)?;
         let default = args.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
         inject_all(&client, &default, pods).await?;
     }
-    let documents = objects.iter().map(serde_yaml::to_string).collect::<Result<Vec<_>, _>>()?;
-    Ok(documents.join("---\n"))
+    Ok(manifest::to_yaml(objects.iter().map(|object| &object.value)))
 }
 
 async fn inject_all(

@@ -1,10 +1,11 @@
-//! Parses YAML text into `OverlayNode`s.
+//! Parses files into `OverlayNode`s, or into objects of any kind.
 
 use serde_json::Value;
 
 use super::error::{ManifestError, Violation};
-use super::schema;
-use super::yaml::{self, RawDocument};
+use super::node::{Child, Content};
+use super::yaml::Parser;
+use super::{schema, text};
 use crate::api::{API_VERSION, GROUP, KIND, OverlayNode, TlsSource};
 use crate::build::names::DEFAULT_NAMESPACE;
 use crate::build::{self, BuildError, Layout};
@@ -20,67 +21,114 @@ pub struct Manifest {
     pub line: usize,
 }
 
+/// An object of any kind, which is not validated.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Object {
+    /// Its file and first line, for messages.
+    pub location: String,
+    /// Its fields.
+    pub value: Value,
+}
+
 /// Parses and validates every document of `text`. Errors call the text `source`.
 ///
 /// # Errors
 /// Returns all errors of all documents.
 pub fn parse(text: &str, source: &str) -> Result<Vec<Manifest>, Vec<ManifestError>> {
-    let documents = yaml::split(text.strip_prefix('\u{feff}').unwrap_or(text));
-    if documents.is_empty() {
-        let message = format!("there is no document; expected at least one {KIND} of {API_VERSION}");
-        return Err(vec![ManifestError::file(source, message)]);
-    }
-    let (mut manifests, mut errors) = (Vec::new(), Vec::new());
-    for (index, document) in documents.iter().enumerate() {
-        match parse_document(document, source, index + 1) {
-            Ok(manifest) => manifests.push(manifest),
-            Err(more) => errors.extend(more),
-        }
-    }
-    if errors.is_empty() { Ok(manifests) } else { Err(errors) }
+    Reader::default().manifests(text.as_bytes(), source)
 }
 
-/// Parses every document of `text` as an object of any kind.
-pub(super) fn objects(text: &str, source: &str) -> Result<Vec<Value>, ManifestError> {
-    let documents = yaml::split(text.strip_prefix('\u{feff}').unwrap_or(text));
-    let parse = |(index, document): (usize, &RawDocument<'_>)| {
-        let parsed = document.parse().map_err(|error| ManifestError {
-            document: index + 1,
-            line: error.line,
-            ..ManifestError::file(source, error.message)
+/// Reads the files of one command, and collects warnings about them.
+#[derive(Debug, Default)]
+pub(super) struct Reader {
+    parser: Parser,
+    warnings: Vec<ManifestError>,
+}
+
+impl Reader {
+    /// The OverlayNodes in a file, or all errors of all its documents.
+    pub(super) fn manifests(&mut self, bytes: &[u8], source: &str) -> Result<Vec<Manifest>, Vec<ManifestError>> {
+        let (mut manifests, mut errors) = (Vec::new(), Vec::new());
+        self.for_each_document(bytes, source, |number, document| match document {
+            Ok(root) => {
+                for item in items(&root) {
+                    match validate(item, source, number) {
+                        Ok(manifest) => manifests.push(manifest),
+                        Err(more) => errors.extend(more),
+                    }
+                }
+            }
+            Err(error) => errors.push(error),
         });
-        parsed.map(|parsed| parsed.value)
-    };
-    documents.iter().enumerate().map(parse).collect()
+        if manifests.is_empty() && errors.is_empty() {
+            let message = format!("there is no document; expected at least one {KIND} of {API_VERSION}");
+            errors.push(ManifestError::file(source, message));
+        }
+        if errors.is_empty() { Ok(manifests) } else { Err(errors) }
+    }
+
+    /// Each document of a file as an object of any kind.
+    pub(super) fn objects(&mut self, bytes: &[u8], source: &str) -> Vec<Result<Object, ManifestError>> {
+        let object =
+            |root: Child| Object { location: format!("{source}, line {}", root.line), value: root.node.to_value() };
+        let mut objects = Vec::new();
+        self.for_each_document(bytes, source, |_, document| objects.push(document.map(object)));
+        objects
+    }
+
+    pub(super) fn warnings(&self) -> &[ManifestError] {
+        &self.warnings
+    }
+
+    /// Calls `visit` with the number and content of each document that is not null.
+    fn for_each_document(
+        &mut self,
+        bytes: &[u8],
+        source: &str,
+        mut visit: impl FnMut(usize, Result<Child, ManifestError>),
+    ) {
+        let mut warnings = Vec::new();
+        let text = text::decode(bytes, &mut warnings);
+        self.warnings.extend(warnings.drain(..).map(|warning| warning.locate(source, 0)));
+        for (number, raw) in (1..).zip(text::split(&text)) {
+            match self.parser.parse(raw, &mut warnings) {
+                Ok(node) if matches!(node.content(), Content::Leaf(Value::Null)) => {}
+                Ok(node) => visit(number, Ok(Child { line: raw.first_line, node })),
+                Err(error) => visit(number, Err(error.locate(source, number))),
+            }
+            self.warnings.extend(warnings.drain(..).map(|warning| warning.locate(source, number)));
+        }
+    }
+}
+
+/// The items of a list, as `kubectl get -o yaml` prints it, or else the document itself.
+fn items(root: &Child) -> &[Child] {
+    let field = |key| root.node.field(key).map(|field| field.node.content());
+    match (field("kind"), field("items")) {
+        (Some(Content::Leaf(Value::String(kind))), Some(Content::List(items))) if kind.ends_with("List") => items,
+        _ => std::slice::from_ref(root),
+    }
 }
 
 /// Errors are in the order of their lines.
-fn parse_document(raw: &RawDocument<'_>, source: &str, number: usize) -> Result<Manifest, Vec<ManifestError>> {
-    let error = |line, violation: Violation| ManifestError {
-        source: source.to_owned(),
-        document: number,
-        line,
-        field: violation.field,
-        message: violation.message,
-    };
-    let parsed = raw.parse().map_err(|e| vec![error(e.line, Violation::new("", e.message))])?;
+fn validate(root: &Child, source: &str, number: usize) -> Result<Manifest, Vec<ManifestError>> {
     let locate = |violations: Vec<Violation>| {
-        let with_line = violations.into_iter().map(|violation| {
-            let line = nearest_line(&violation.field, |path| parsed.lines.get(path).copied());
-            error(line.or(Some(raw.first_line)), violation)
+        let with_line = violations.into_iter().map(|Violation { field, message }| {
+            let line = root.node.line_of(&field).or(Some(root.line));
+            ManifestError { source: source.to_owned(), document: number, line, field, message }
         });
         let mut errors: Vec<_> = with_line.collect();
         errors.sort_by_key(|error| error.line);
         errors
     };
-    let object = check_kind(parsed.value.clone()).map_err(|violation| locate(vec![violation]))?;
+    let object = check_kind(root.node.to_value()).map_err(|violation| locate(vec![violation]))?;
     let object = schema::validate(object).map_err(locate)?;
     let mut node: OverlayNode =
         serde_json::from_value(object).map_err(|e| locate(vec![Violation::new("", e.to_string())]))?;
     check_pod_overrides(&node).map_err(|violation| locate(vec![violation]))?;
     let namespace = node.metadata.namespace.take().filter(|ns| !ns.is_empty());
     node.metadata.namespace = Some(namespace.unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned()));
-    Ok(Manifest { node, document: number, line: raw.first_line })
+    Ok(Manifest { node, document: number, line: root.line })
 }
 
 /// Checks `spec.podOverrides` as the operator does: the schema can't tell what they must not change.
@@ -115,15 +163,4 @@ fn check_kind(mut value: Value) -> Result<Value, Violation> {
     }
     object.remove("status");
     Ok(value)
-}
-
-/// The line of a field, or of the nearest field that contains it.
-fn nearest_line(field: &str, line: impl Fn(&str) -> Option<usize>) -> Option<usize> {
-    let mut path = field;
-    loop {
-        if let Some(found) = line(path) {
-            return Some(found);
-        }
-        path = &path[..path.rfind(['.', '['])?];
-    }
 }

@@ -42,6 +42,24 @@ impl fmt::Display for ManifestError {
 
 impl std::error::Error for ManifestError {}
 
+/// An error or a warning about the text of a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Remark {
+    line: usize,
+    message: String,
+}
+
+impl Remark {
+    pub(super) fn new(line: usize, message: impl Into<String>) -> Self {
+        Self { line, message: message.into() }
+    }
+
+    /// Adds the file, and the number of the document or 0.
+    pub(super) fn locate(self, source: &str, document: usize) -> ManifestError {
+        ManifestError { document, line: Some(self.line), ..ManifestError::file(source, self.message) }
+    }
+}
+
 /// A field that breaks the schema or a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Violation {

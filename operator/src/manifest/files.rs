@@ -5,31 +5,31 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use overlay_service::stderr::print_line;
 
-use super::document::{self, Manifest};
+use super::document::{Manifest, Object, Reader};
 use super::error::ManifestError;
 use crate::api::KIND;
 use crate::build::names;
 
-/// Size of one file. An API server accepts less in one request.
-const MAX_FILE_BYTES: u64 = 3 << 20;
+/// Size of all files together. The size of one object is left to the API server: a document can be a list of many.
+const MAX_BYTES: u64 = 128 << 20;
 /// Files in one directory.
-const MAX_FILES: usize = 1_000;
+const MAX_FILES: usize = 100_000;
 /// The path that stands for standard input.
 const STANDARD_INPUT: &str = "-";
 
-/// The text of a manifest file, and its name in errors.
+/// The content of a manifest file, and its name in errors.
 #[derive(Debug, PartialEq, Eq)]
 struct Source {
     name: String,
-    text: String,
+    bytes: Vec<u8>,
 }
 
 /// Reads and validates the manifests in `inputs`: files, directories, or `-` for standard input.
 ///
 /// Of a directory it reads the `.yaml`, `.yml` and `.json` files, in the order of their names, but no
-/// subdirectories.
+/// subdirectories. Prints warnings to standard error.
 ///
 /// # Errors
 /// Returns all errors of all manifests. If a file cannot be read, returns the errors of reading only.
@@ -37,8 +37,9 @@ pub fn load(inputs: &[PathBuf]) -> Result<Vec<Manifest>, Vec<ManifestError>> {
     let sources = read_all(inputs, io::stdin().lock())?;
     let (mut manifests, mut errors) = (Vec::new(), Vec::new());
     let mut names = BTreeMap::new();
+    let mut reader = Reader::default();
     for source in &sources {
-        match document::parse(&source.text, &source.name) {
+        match reader.manifests(&source.bytes, &source.name) {
             Ok(parsed) => {
                 for manifest in parsed {
                     match check_unique(&mut names, &manifest, &source.name) {
@@ -50,18 +51,26 @@ pub fn load(inputs: &[PathBuf]) -> Result<Vec<Manifest>, Vec<ManifestError>> {
             Err(more) => errors.extend(more),
         }
     }
+    print_warnings(&reader);
     if errors.is_empty() { Ok(manifests) } else { Err(errors) }
 }
 
 /// Reads the objects of any kind in `inputs`, as [`load`] does, without validating them.
 ///
 /// # Errors
-/// All files that cannot be read or parsed.
-pub fn load_objects(inputs: &[PathBuf]) -> Result<Vec<Value>, Vec<ManifestError>> {
+/// All files that cannot be read, or else all documents that cannot be parsed.
+pub fn load_objects(inputs: &[PathBuf]) -> Result<Vec<Object>, Vec<ManifestError>> {
     let sources = read_all(inputs, io::stdin().lock())?;
-    let objects: Result<Vec<_>, _> =
-        sources.iter().map(|source| document::objects(&source.text, &source.name)).collect();
-    objects.map(|objects| objects.concat()).map_err(|error| vec![error])
+    let mut reader = Reader::default();
+    let mut errors = Vec::new();
+    let documents = sources.iter().flat_map(|source| reader.objects(&source.bytes, &source.name));
+    let objects = documents.filter_map(|document| document.map_err(|error| errors.push(error)).ok()).collect();
+    print_warnings(&reader);
+    if errors.is_empty() { Ok(objects) } else { Err(errors) }
+}
+
+fn print_warnings(reader: &Reader) {
+    reader.warnings().iter().for_each(|warning| print_line(format_args!("warning: {warning}")));
 }
 
 /// Rejects a second OverlayNode with the same namespace and name. `names` maps those seen to their file.
@@ -90,18 +99,18 @@ fn read_all(inputs: &[PathBuf], mut standard_input: impl Read) -> Result<Vec<Sou
         Ok(source) => sources.push(source),
         Err(error) => errors.push(error),
     };
-    let mut standard_input_read = false;
+    let (mut standard_input_read, mut left) = (false, MAX_BYTES);
     for input in inputs {
         if input.as_os_str() == STANDARD_INPUT {
             add(match standard_input_read {
                 true => Err(ManifestError::file(STANDARD_INPUT, "standard input can be given only once")),
-                false => read("standard input".to_owned(), &mut standard_input),
+                false => read("standard input".to_owned(), &mut standard_input, &mut left),
             });
             standard_input_read = true;
             continue;
         }
         match list_files(input) {
-            Ok(files) => files.iter().for_each(|file| add(read_file(file))),
+            Ok(files) => files.iter().for_each(|file| add(read_file(file, &mut left))),
             Err(error) => add(Err(error)),
         }
     }
@@ -123,7 +132,10 @@ fn list_files(input: &Path) -> Result<Vec<PathBuf>, ManifestError> {
             files.push(path);
         }
         if files.len() > MAX_FILES {
-            return Err(ManifestError::file(&name, format!("the directory has more than {MAX_FILES} manifests")));
+            return Err(ManifestError::file(
+                &name,
+                format!("the directory has more than {MAX_FILES} manifests: pass fewer at a time"),
+            ));
         }
     }
     if files.is_empty() {
@@ -133,22 +145,23 @@ fn list_files(input: &Path) -> Result<Vec<PathBuf>, ManifestError> {
     Ok(files)
 }
 
-fn read_file(path: &Path) -> Result<Source, ManifestError> {
+fn read_file(path: &Path, left: &mut u64) -> Result<Source, ManifestError> {
     let name = path.display().to_string();
     let mut file = File::open(path).map_err(|error| cannot_read(&name, &error))?;
-    read(name, &mut file)
+    read(name, &mut file, left)
 }
 
-fn read(name: String, from: &mut impl Read) -> Result<Source, ManifestError> {
+/// Reads at most `left` bytes, and subtracts them.
+fn read(name: String, from: &mut impl Read, left: &mut u64) -> Result<Source, ManifestError> {
     let mut bytes = Vec::new();
-    from.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| cannot_read(&name, &error))?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(ManifestError::file(&name, format!("the file is larger than {MAX_FILE_BYTES} bytes")));
+    from.take(*left + 1).read_to_end(&mut bytes).map_err(|error| cannot_read(&name, &error))?;
+    let fits = bytes.len() as u64 <= *left;
+    *left = left.saturating_sub(bytes.len() as u64);
+    if !fits {
+        let message = format!("the manifests are larger than {} MiB in all: pass fewer at a time", MAX_BYTES >> 20);
+        return Err(ManifestError::file(&name, message));
     }
-    match String::from_utf8(bytes) {
-        Ok(text) => Ok(Source { name, text }),
-        Err(_) => Err(ManifestError::file(&name, "the file is not UTF-8 text")),
-    }
+    Ok(Source { name, bytes })
 }
 
 fn cannot_read(name: &str, error: &io::Error) -> ManifestError {
@@ -169,7 +182,7 @@ mod tests {
     fn texts(inputs: &[PathBuf], input: &str) -> Result<Vec<String>, Vec<String>> {
         let sources = read_all(inputs, input.as_bytes());
         let sources = sources.map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>())?;
-        Ok(sources.into_iter().map(|source| source.text).collect())
+        Ok(sources.into_iter().map(|source| String::from_utf8(source.bytes).unwrap()).collect())
     }
 
     #[test]
@@ -190,15 +203,13 @@ mod tests {
     fn unreadable_files_are_errors_with_a_reason() {
         let directory = tempfile::tempdir().unwrap();
         let at = directory.path();
-        write(at, "latin1.yaml", &[b'a', 0xe9]);
-        write(at, "large.yaml", &vec![b'#'; usize::try_from(MAX_FILE_BYTES).unwrap() + 1]);
+        File::create(at.join("large.yaml")).unwrap().set_len(MAX_BYTES / 2 + 1).unwrap();
         fs::create_dir(at.join("empty")).unwrap();
-        let table: [(&[&str], &[&str]); 5] = [
+        let table: [(&[&str], &[&str]); 4] = [
             (&["missing.yaml"], &["no such file or directory"]),
             (&["empty"], &["no .yaml, .yml or .json file"]),
-            (&["latin1.yaml"], &["not UTF-8"]),
-            (&["large.yaml"], &["larger than 3145728 bytes"]),
-            (&["missing.yaml", "latin1.yaml"], &["no such file", "not UTF-8"]),
+            (&["large.yaml", "large.yaml"], &["larger than 128 MiB in all"]),
+            (&["missing.yaml", "empty"], &["no such file", "no .yaml"]),
         ];
         for (inputs, want) in table {
             let inputs: Vec<_> = inputs.iter().map(|i| at.join(i)).collect();

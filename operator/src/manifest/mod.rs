@@ -1,20 +1,28 @@
 //! Reads `OverlayNode` manifests without an API server.
 //!
 //! The CRD's schema, defaults and rules apply here too, so a manifest that works with
-//! `overlay-operator local` also works with `kubectl apply`, and the other way round. There are three
-//! differences: documents of another kind are errors here, and so are duplicate keys, of which kubectl
-//! uses the last. Errors in `spec.podOverrides` are found here, and in a cluster by the operator.
+//! `overlay-operator local` also works with `kubectl apply`, and the other way round. There are two
+//! differences: documents of another kind are errors here, and errors in `spec.podOverrides` are found here, but in a
+//! cluster by the operator. What kubectl reads with a silent loss, such as a key that is used twice, gets a warning.
 
 mod error;
+mod text;
+mod scalar;
+mod node;
+mod dialect;
 mod yaml;
 mod message;
 mod schema;
 mod document;
 mod files;
+mod write;
 
-pub use document::{Manifest, parse};
+pub use document::{Manifest, Object, parse};
 pub use error::ManifestError;
 pub use files::{load, load_objects};
+pub use write::to_yaml;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod syntax_tests;

@@ -126,10 +126,6 @@ fn messages_name_source_document_line_field_and_bound() {
             "mesh.yaml, document 1, line 6: a tab: YAML does not allow tabs for indentation, use spaces",
         ),
         (
-            "metadata: {name: m}\nspec:\n  replicas: 3\n  replicas: 4\n",
-            "mesh.yaml, document 1, line 6: the key replicas is used twice",
-        ),
-        (
             "metadata: {name: m}\nspec:\n  drain: {delay: soon}\n",
             "mesh.yaml, document 1, line 5: spec.drain.delay: must be a duration from 0s to 10m, such as 500ms, 10s or 1m30s",
         ),

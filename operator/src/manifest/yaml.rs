@@ -1,210 +1,226 @@
-//! Splits YAML text into documents and parses them. Remembers the line of every field, for errors.
+//! Parses a document as kubectl does. The library checks the syntax; values, merges and limits are decided here.
 
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
-use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Number, Value};
-use serde_yaml::Spanned;
+use serde_json::Value;
+use serde_yaml::granit_parser::{self, ErrorKind, Event, ScalarStyle, ScanError, StrInput, Tag};
 
-/// The text of one document.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RawDocument<'a> {
-    pub(super) text: &'a str,
-    /// The number of its first line in the file, from 1.
-    pub(super) first_line: usize,
+use super::dialect;
+use super::error::Remark;
+use super::node::{Child, Content, Node};
+use super::scalar::Scalar;
+use super::text::{RawDocument, false_space, is_false_space};
+
+/// Levels of lists and maps. The largest CRDs have about 40.
+const MAX_DEPTH: usize = 250;
+/// What the aliases of all documents may stand for, in [`Node::bytes`]: two million values, or as much text.
+const MAX_ALIAS_BYTES: usize = 64 << 20;
+/// What may be read again to rewrite kubectl's dialect, in all documents. Beyond it, the syntax error is reported.
+const MAX_REREAD_BYTES: usize = 64 << 20;
+
+/// Parses documents. They share its limits.
+#[derive(Debug)]
+pub(super) struct Parser {
+    alias_bytes: usize,
+    reread_budget: usize,
 }
 
-/// A document as JSON.
-#[derive(Debug, Default, PartialEq)]
-pub(super) struct ParsedDocument {
-    pub(super) value: Value,
-    /// The line of each field, by its path, such as `spec.limits.inflight`.
-    pub(super) lines: BTreeMap<String, usize>,
-}
-
-/// The document is not valid YAML.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct SyntaxError {
-    pub(super) line: Option<usize>,
-    pub(super) message: String,
-}
-
-/// Splits `text` into its documents. Skips documents without content.
-pub(super) fn split(text: &str) -> Vec<RawDocument<'_>> {
-    let mut documents = Vec::new();
-    let (mut start, mut first_line, mut at) = (0, 1, 0);
-    for (index, line) in text.split_inclusive('\n').enumerate() {
-        let end = at + line.len();
-        if is_separator(line) {
-            documents.push(RawDocument { text: &text[start..at], first_line });
-            (start, first_line) = (end, index + 2);
-        }
-        at = end;
+impl Default for Parser {
+    fn default() -> Self {
+        Self { alias_bytes: 0, reread_budget: MAX_REREAD_BYTES }
     }
-    documents.push(RawDocument { text: &text[start..], first_line });
-    documents.retain(|document| document.text.lines().any(has_content));
-    documents
 }
 
-fn is_separator(line: &str) -> bool {
-    line.strip_prefix("---").is_some_and(|rest| {
-        let rest = rest.trim();
-        rest.is_empty() || rest.starts_with('#')
-    })
-}
-
-fn has_content(line: &str) -> bool {
-    let line = line.trim();
-    !line.is_empty() && !line.starts_with('#') && line != "..."
-}
-
-impl RawDocument<'_> {
-    /// Parses the document.
-    pub(super) fn parse(&self) -> Result<ParsedDocument, SyntaxError> {
-        // kubectl's parser also accepts octal numbers such as 010.
-        let options = serde_yaml::options! { legacy_octal_numbers: true };
-        let root: Spanned<Node> =
-            serde_yaml::from_str_with_options(self.text, options).map_err(|e| self.syntax_error(&e))?;
-        let mut parsed = ParsedDocument::default();
-        parsed.value = self.convert(root.value, "", &mut parsed.lines);
-        Ok(parsed)
-    }
-
-    fn syntax_error(&self, error: &serde_yaml::Error) -> SyntaxError {
-        let line = error.location().and_then(|at| usize::try_from(at.line()).ok()).filter(|line| *line > 0);
-        let line = line.map(|line| line + self.first_line - 1);
-        match self.find_tab(line) {
-            Some(tab) => SyntaxError {
-                line: Some(tab),
-                message: "a tab: YAML does not allow tabs for indentation, use spaces".into(),
-            },
-            None => SyntaxError { line, message: describe(error) },
-        }
-    }
-
-    /// The line of the first tab in an indentation, if it is not after the line where the parser stopped.
-    fn find_tab(&self, stopped: Option<usize>) -> Option<usize> {
-        let indented = |line: &str| line.trim_start_matches(' ').starts_with('\t');
-        let index = self.text.lines().position(indented)?;
-        // The parser can stop one line early, at a value that could have continued.
-        Some(self.first_line + index).filter(|line| stopped.is_none_or(|stop| *line <= stop + 1))
-    }
-
-    fn convert(&self, node: Node, path: &str, lines: &mut BTreeMap<String, usize>) -> Value {
-        match node {
-            Node::Scalar(value) => value,
-            Node::List(items) => {
-                let values = items.into_iter().enumerate().map(|(index, item)| {
-                    let path = format!("{path}[{index}]");
-                    self.record_line(&item, &path, lines);
-                    self.convert(item.value, &path, lines)
-                });
-                Value::Array(values.collect())
+impl Parser {
+    /// Parses one document. Adds its first warning of each kind to `warnings`.
+    pub(super) fn parse(&mut self, raw: RawDocument<'_>, warnings: &mut Vec<Remark>) -> Result<Rc<Node>, Remark> {
+        self.parse_standard(raw, warnings).or_else(|error| {
+            // Some JSON is not YAML, such as a key of more than 1,024 characters.
+            if let Ok(value) = serde_json::from_str(raw.text) {
+                return Ok(Node::new(Content::Leaf(value)));
             }
-            Node::Map(entries) => {
-                let mut map = Map::new();
-                for (key, value) in entries {
-                    let path = if path.is_empty() { key.value.clone() } else { format!("{path}.{}", key.value) };
-                    self.record_line(&key, &path, lines);
-                    map.insert(key.value, self.convert(value, &path, lines));
+            let text = dialect::standardize(raw.text, &mut self.reread_budget).ok_or(error)?;
+            self.parse_standard(RawDocument { text: &text, first_line: raw.first_line }, warnings)
+        })
+    }
+
+    fn parse_standard(&mut self, raw: RawDocument<'_>, warnings: &mut Vec<Remark>) -> Result<Rc<Node>, Remark> {
+        let mut document = Document {
+            raw,
+            events: dialect::events(raw.text),
+            anchors: BTreeMap::new(),
+            alias_bytes: &mut self.alias_bytes,
+            repeated_key: None,
+            false_space: None,
+        };
+        let root = document.root()?;
+        warnings.extend(document.false_space.into_iter().chain(document.repeated_key));
+        Ok(root)
+    }
+}
+
+/// A document that is being parsed.
+struct Document<'a> {
+    raw: RawDocument<'a>,
+    events: granit_parser::Parser<'a, StrInput<'a>>,
+    /// The finished nodes that have an anchor, by the library's number for it.
+    anchors: BTreeMap<usize, Rc<Node>>,
+    alias_bytes: &'a mut usize,
+    repeated_key: Option<Remark>,
+    false_space: Option<Remark>,
+}
+
+impl<'a> Document<'a> {
+    fn root(&mut self) -> Result<Rc<Node>, Remark> {
+        let mut root = None;
+        loop {
+            match self.next()? {
+                (Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd, _) => {}
+                (Event::StreamEnd, _) => return Ok(root.unwrap_or_else(|| Node::new(Content::Leaf(Value::Null)))),
+                (event, line) if root.is_none() => root = Some(self.node(event, line, 0)?),
+                (_, line) => {
+                    return Err(Remark::new(line, "another document begins: put a line with only --- before it"));
                 }
-                Value::Object(map)
             }
         }
     }
 
-    fn record_line<T>(&self, at: &Spanned<T>, path: &str, lines: &mut BTreeMap<String, usize>) {
-        if let Some(line) = usize::try_from(at.referenced.line()).ok().filter(|line| *line > 0) {
-            lines.insert(path.to_owned(), line + self.first_line - 1);
+    /// The next event, and its line in the file.
+    fn next(&mut self) -> Result<(Event<'a>, usize), Remark> {
+        match self.events.next() {
+            Some(Ok((event, span))) => Ok((event, self.line(span.start.line()))),
+            Some(Err(error)) => Err(self.syntax_error(&error)),
+            None => Ok((Event::StreamEnd, self.raw.first_line)),
         }
     }
-}
 
-/// The parser's message, without the line number and excerpt that it contains.
-fn describe(error: &serde_yaml::Error) -> String {
-    let text = error.without_snippet().to_string();
-    let line = text.lines().next().unwrap_or_default();
-    let line = line.split_once(" at line ").map_or(line, |(message, _)| message);
-    match line.strip_prefix("duplicate mapping key: ") {
-        Some(key) => format!("the key {} is used twice", key.split(',').next().unwrap_or(key)),
-        None => format!("invalid YAML: {}", line.trim_end_matches(':')),
-    }
-}
-
-/// A YAML value whose parts know their lines.
-enum Node {
-    Scalar(Value),
-    List(Vec<Spanned<Node>>),
-    Map(Vec<(Spanned<String>, Node)>),
-}
-
-impl<'de> Deserialize<'de> for Node {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(NodeVisitor)
-    }
-}
-
-struct NodeVisitor;
-
-impl<'de> Visitor<'de> for NodeVisitor {
-    type Value = Node;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a YAML value")
+    fn line(&self, in_document: usize) -> usize {
+        self.raw.first_line + in_document.saturating_sub(1)
     }
 
-    fn visit_unit<E>(self) -> Result<Node, E> {
-        Ok(Node::Scalar(Value::Null))
-    }
-
-    fn visit_none<E>(self) -> Result<Node, E> {
-        Ok(Node::Scalar(Value::Null))
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Node, D::Error> {
-        Node::deserialize(from)
-    }
-
-    fn visit_bool<E>(self, v: bool) -> Result<Node, E> {
-        Ok(Node::Scalar(v.into()))
-    }
-
-    fn visit_i64<E>(self, v: i64) -> Result<Node, E> {
-        Ok(Node::Scalar(v.into()))
-    }
-
-    fn visit_u64<E>(self, v: u64) -> Result<Node, E> {
-        Ok(Node::Scalar(v.into()))
-    }
-
-    fn visit_f64<E: Error>(self, v: f64) -> Result<Node, E> {
-        /// 2^53: a float represents every whole number up to it exactly.
-        const MAX_EXACT: f64 = 9_007_199_254_740_992.0;
-        if v.fract() == 0.0 && v.abs() <= MAX_EXACT {
-            // kubectl sends `3.0` and `1e1` as 3 and 10.
-            return Ok(Node::Scalar((v as i64).into()));
+    fn syntax_error(&self, error: &ScanError) -> Remark {
+        let line = self.line(error.marker().line());
+        if matches!(error.kind(), ErrorKind::RecursionLimitExceeded) {
+            return too_deep(line);
         }
-        Number::from_f64(v).map(|n| Node::Scalar(n.into())).ok_or_else(|| E::custom("not a finite number"))
+        self.raw.invisible_cause(line).unwrap_or_else(|| Remark::new(line, format!("invalid YAML: {}", error.info())))
     }
 
-    fn visit_str<E>(self, v: &str) -> Result<Node, E> {
-        Ok(Node::Scalar(v.into()))
+    /// The node that begins with `event`, inside `depth` lists and maps.
+    fn node(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<Rc<Node>, Remark> {
+        let (content, anchor) = match event {
+            Event::Alias(anchor) => return self.alias(anchor, line, depth),
+            Event::Scalar(text, style, anchor, tag) => {
+                let value = self.scalar(&text, style, tag.as_deref(), line).and_then(Scalar::into_value);
+                (Content::Leaf(value.map_err(|message| Remark::new(line, message))?), anchor)
+            }
+            _ if depth >= MAX_DEPTH => return Err(too_deep(line)),
+            Event::SequenceStart(_, anchor, _) => (self.list(depth + 1)?, anchor),
+            Event::MappingStart(_, anchor, _) => (self.map(depth + 1)?, anchor),
+            _ => return Err(Remark::new(line, "invalid YAML: a value is missing")),
+        };
+        let node = Node::new(content);
+        if anchor != 0 {
+            self.anchors.insert(anchor, Rc::clone(&node));
+        }
+        Ok(node)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Node, A::Error> {
+    fn alias(&mut self, anchor: usize, line: usize, depth: usize) -> Result<Rc<Node>, Remark> {
+        let Some(node) = self.anchors.get(&anchor) else {
+            return Err(Remark::new(line, "the alias is inside the value of its own anchor: move or remove it"));
+        };
+        *self.alias_bytes = self.alias_bytes.saturating_add(node.bytes());
+        if *self.alias_bytes > MAX_ALIAS_BYTES {
+            let limit = MAX_ALIAS_BYTES >> 20;
+            return Err(Remark::new(line, format!("the aliases (*name) stand for more than {limit} MiB: use fewer")));
+        }
+        if depth + node.depth() > MAX_DEPTH { Err(too_deep(line)) } else { Ok(Rc::clone(node)) }
+    }
+
+    fn scalar(&mut self, text: &str, style: ScalarStyle, tag: Option<&Tag>, line: usize) -> Result<Scalar, String> {
+        match (tag, style) {
+            (Some(tag), _) => Scalar::tagged(&tag.suffix_in_namespace("tag:yaml.org,2002:").unwrap_or_default(), text),
+            (None, ScalarStyle::Plain) => {
+                if self.false_space.is_none() && !text.is_ascii() {
+                    self.false_space = false_space(text).map(|message| Remark::new(line, message));
+                }
+                Ok(Scalar::plain(text))
+            }
+            (None, _) => Ok(Scalar::Text(text.to_owned())),
+        }
+    }
+
+    fn list(&mut self, depth: usize) -> Result<Content, Remark> {
         let mut items = Vec::new();
-        while let Some(item) = seq.next_element()? {
-            items.push(item);
+        loop {
+            match self.next()? {
+                (Event::SequenceEnd, _) => return Ok(Content::List(items)),
+                (event, line) => items.push(Child { line, node: self.node(event, line, depth)? }),
+            }
         }
-        Ok(Node::List(items))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Node, A::Error> {
-        let mut entries = Vec::new();
-        while let Some(entry) = map.next_entry()? {
-            entries.push(entry);
+    /// Later fields replace earlier ones, also those that `<<` merges.
+    fn map(&mut self, depth: usize) -> Result<Content, Remark> {
+        let (mut fields, mut written) = (BTreeMap::new(), BTreeSet::new());
+        loop {
+            let (key, line) = match self.next()? {
+                (Event::MappingEnd, _) => return Ok(Content::Map(fields)),
+                (event, line) => (self.key(event, line, depth)?, line),
+            };
+            let (event, value_line) = self.next()?;
+            let node = self.node(event, value_line, depth)?;
+            let Some(key) = key else {
+                merge(&mut fields, &node).ok_or_else(|| Remark::new(line, "<< needs a map, or a list of maps"))?;
+                continue;
+            };
+            if !written.insert(key.clone()) && self.repeated_key.is_none() {
+                let message = format!("the key {key} is used twice, and only its last value counts: remove one");
+                self.repeated_key = Some(Remark::new(line, message));
+            }
+            fields.insert(key, Child { line, node });
         }
-        Ok(Node::Map(entries))
     }
+
+    /// The key that begins with `event`. None for the merge key `<<`.
+    fn key(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<Option<String>, Remark> {
+        let key = match event {
+            Event::Scalar(text, ScalarStyle::Plain, ..) if text == "<<" => return Ok(None),
+            // It was meant as indentation, so the field is in the wrong map.
+            Event::Scalar(text, ScalarStyle::Plain, ..) if text.starts_with(is_false_space) => {
+                Err(false_space(&text).unwrap_or_default())
+            }
+            Event::Scalar(text, style, 0, tag) => {
+                self.scalar(&text, style, tag.as_deref(), line).and_then(Scalar::into_key)
+            }
+            other => match self.node(other, line, depth)?.content() {
+                Content::Leaf(Value::String(text)) => Ok(text.clone()),
+                Content::Leaf(value) => Scalar::plain(&value.to_string()).into_key(),
+                _ => Err("a key is a list or a map, as in {{ name }}: render the template, or use quotes".to_owned()),
+            },
+        };
+        key.map(Some).map_err(|message| Remark::new(line, message))
+    }
+}
+
+/// Adds the fields of a map, or of a list of maps, of which the first wins. None if `from` is neither.
+fn merge(fields: &mut BTreeMap<String, Child>, from: &Node) -> Option<()> {
+    let mut add = |node: &Node| {
+        let Content::Map(more) = node.content() else { return None };
+        fields.extend(more.clone());
+        Some(())
+    };
+    match from.content() {
+        Content::List(maps) => maps.iter().rev().try_for_each(|map| add(&map.node)),
+        _ => add(from),
+    }
+}
+
+fn too_deep(line: usize) -> Remark {
+    Remark::new(
+        line,
+        format!("lists and maps are nested more than {MAX_DEPTH} levels deep: look for unclosed brackets"),
+    )
 }

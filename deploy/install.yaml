@@ -4274,8 +4274,8 @@ spec:
                     description: >-
                       Applications with a name, credentials and a quota of their own. Other pods of
                       this namespace share what publish and subscribe allow, and get no sidecar without
-                      these. At most 100. Pods that ran before their entry was added need a restart;
-                      other changes don't.
+                      these. At most 100. Pods that ran before their entry was added need a restart,
+                      and so does a change of octetStream; other changes don't.
                     items:
                       description: The pods with a sidecar that run as one ServiceAccount.
                       properties:
@@ -4299,6 +4299,12 @@ spec:
                             type: string
                           maxItems: 2
                           type: array
+                        octetStream:
+                          description: "How these pods get text that was published as application/octet-stream: Base64 or Text. Without it, sidecar.octetStream applies. A change applies to new pods, and does not restart others."
+                          enum:
+                          - Base64
+                          - Text
+                          type: string
                         publish:
                           description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change issues new tokens, which reach running pods without a restart."
                           items:
@@ -4374,6 +4380,12 @@ spec:
                       type: string
                     maxItems: 2
                     type: array
+                  octetStream:
+                    description: "How subscribers get text that was published as application/octet-stream. Base64: in data_base64, like other bytes, which also applies without this field. Text: in data, and all events have the form of version 0.1. A change applies to new pods, and does not restart others."
+                    enum:
+                    - Base64
+                    - Text
+                    type: string
                   port:
                     default: 9580
                     description: "The port on 127.0.0.1 at which the applications reach their sidecar. Default: 9580. Range: 1024 to 65535. `overlay-operator local` ignores it and picks a free port. A change applies to new pods, and does not restart others."
@@ -4398,7 +4410,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   resources:
-                    description: "Compute resources of the sidecar's container. Autoscalers need requests of every container, so cpu and memory are requested if they are not set here: 10m and 32Mi. A change applies to new pods, and does not restart others."
+                    description: "Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a Guaranteed pod it requests its limits, and in a pod with pod-level resources it shares these instead. Values outside a LimitRange are moved into it. A change applies to new pods, and does not restart others."
                     properties:
                       limits:
                         additionalProperties:
@@ -4962,7 +4974,7 @@ spec:
                       description: An application, and how its sidecar differs from that of others.
                       properties:
                         hash:
-                          description: Identifies that version.
+                          description: Identifies that version, unless the application has a `sidecar` of its own.
                           type: string
                         name:
                           description: Its name in messages and metrics.
@@ -4971,6 +4983,22 @@ spec:
                           description: Running pods with the latest version of its sidecar.
                           format: int32
                           type: integer
+                        sidecar:
+                          description: Present if its sidecar has other settings than that of other pods.
+                          properties:
+                            env:
+                              description: Replaces the environment of the sidecar's container.
+                              items:
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              type: array
+                            hash:
+                              description: Identifies the version of the sidecar with these settings.
+                              type: string
+                          required:
+                          - env
+                          - hash
+                          type: object
                         volumes:
                           description: Added to the volumes of its pods.
                           items:
@@ -5498,11 +5526,11 @@ spec:
 ---
 # Adds the sidecar to new pods with the label overlay.rustyonions.io/sidecar: NAME. The operator keeps what to add in
 # the status of the OverlayNode NAME, so pods get it also while no operator runs.
-# operator/src/inject/pod.rs does the same: change both.
+# operator/src/inject does the same: change both.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
 metadata:
-  name: overlay-system-overlay-operator-injection
+  name: "overlay-system-overlay-operator-injection"
   labels:
     app.kubernetes.io/name: "overlay-operator"
     app.kubernetes.io/instance: "overlay-operator"
@@ -5543,7 +5571,7 @@ spec:
             (params.metadata.namespace == request.namespace ? '' : request.namespace + '/') + object.spec.serviceAccountName))
     - name: pod-has-no-sidecar
       expression: >-
-        !has(object.spec.initContainers) || !object.spec.initContainers.exists(c, c.name == 'overlay-sidecar')
+        !(object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'overlay-sidecar')
   variables:
     - name: sidecar
       expression: params.status.sidecar
@@ -5556,56 +5584,109 @@ spec:
       expression: "size(variables.applications) > 0 ? variables.applications[0] : variables.sidecar"
     - name: hostNetwork
       expression: has(object.spec.hostNetwork) && object.spec.hostNetwork
-    - name: initContainers
-      expression: "has(object.spec.initContainers) ? object.spec.initContainers : []"
+    - name: containers
+      expression: object.spec.containers + object.spec.?initContainers.orValue([])
     - name: pullSecrets
-      expression: "has(variables.sidecar.imagePullSecrets) ? variables.sidecar.imagePullSecrets : []"
+      expression: >-
+        variables.sidecar.?imagePullSecrets.orValue([])
+          .filter(s, !object.spec.?imagePullSecrets.orValue([]).exists(own, own.?name.orValue('') == s.name))
+    # The resources that decide a pod's class, each with the sidecar's limit if it needs one and has none.
+    - name: defaultLimits
+      expression: "{'cpu': '200m', 'memory': '128Mi'}"
+    # The sidecar adds nothing to pod-level resources, nor to a BestEffort pod unless its resources were chosen.
+    - name: isNeutral
+      expression: >-
+        ['requests', 'limits'].exists(kind, size(object.spec.?resources[?kind].orValue({})) > 0) ||
+        ['requests', 'limits'].all(kind, variables.defaultLimits.all(r,
+          !params.spec.?sidecar.?resources[?kind][?r].hasValue() &&
+          variables.containers.all(c, !quantity(c.?resources[?kind][?r].orValue('0')).isGreaterThan(quantity('0')))))
+    - name: isGuaranteed
+      expression: >-
+        variables.containers.all(c, variables.defaultLimits.all(r,
+          quantity(c.?resources.?limits[?r].orValue('0')).isGreaterThan(quantity('0')) &&
+          quantity(c.resources.limits[r]).compareTo(quantity(c.resources.requests[r])) == 0))
+    # The sidecar states whatever all other containers state, since a ResourceQuota may demand it of each. Unlike a
+    # missing amount, a zero gets no default from a LimitRange, and keeps the pod-level defaults. '' is no amount.
+    - name: limits
+      expression: >-
+        variables.defaultLimits.transformMap(r, fallback,
+          !variables.isNeutral && variables.sidecar.container.?resources.?limits[?r].hasValue()
+          ? string(variables.sidecar.container.resources.limits[r])
+          : !variables.containers.all(c, c.?resources.?limits[?r].hasValue()) ? ''
+          : variables.isNeutral ? '0'
+          : quantity(variables.sidecar.container.?resources.?requests[?r].orValue('0')).isGreaterThan(quantity(fallback))
+          ? string(variables.sidecar.container.resources.requests[r]) : fallback)
+    - name: requests
+      expression: >-
+        variables.limits.transformMap(r, limit,
+          variables.isNeutral ? (variables.containers.all(c, c.?resources.?requests[?r].hasValue()) ? '0' : '')
+          : variables.isGuaranteed ? limit : string(variables.sidecar.container.?resources.?requests[?r].orValue('')))
+  # An ApplyConfiguration could neither put variables first, nor change atomic lists.
   mutations:
-    - patchType: ApplyConfiguration
-      applyConfiguration:
-        expression: >-
-          variables.hostNetwork ? Object{metadata: Object.metadata{
-            annotations: {"overlay.rustyonions.io/sidecar-status": "none, because the pod uses hostNetwork"}
-          }} : Object{
-            metadata: Object.metadata{
-              annotations: {"overlay.rustyonions.io/sidecar-status": string(variables.credentials.hash)}
-            },
-            spec: Object.spec{
-              containers: object.spec.containers.map(c, Object.spec.containers{
-                name: c.name,
-                env: variables.sidecar.env.map(e, Object.spec.containers.env{name: e.name, value: e.value}),
-                volumeMounts: variables.sidecar.volumeMounts.map(m, Object.spec.containers.volumeMounts{
-                  name: m.name, mountPath: m.mountPath, readOnly: m.readOnly
-                })
-              }),
-              initContainers: variables.initContainers.map(c, Object.spec.initContainers{
-                name: c.name,
-                env: variables.sidecar.env.map(e, Object.spec.initContainers.env{name: e.name, value: e.value}),
-                volumeMounts: variables.sidecar.volumeMounts.map(m, Object.spec.initContainers.volumeMounts{
-                  name: m.name, mountPath: m.mountPath, readOnly: m.readOnly
-                })
-              })
-            }
-          }
-    # These are or contain atomic lists, which a configuration cannot change.
     - patchType: JSONPatch
       jsonPatch:
         expression: >-
-          variables.hostNetwork ? [] : (size(variables.initContainers) > 0 ? [] : [
-            JSONPatch{op: "add", path: "/spec/initContainers", value: []}
-          ]) + (has(object.spec.volumes) && size(object.spec.volumes) > 0 ? [] : [
-            JSONPatch{op: "add", path: "/spec/volumes", value: []}
-          ]) + (has(object.spec.imagePullSecrets) && size(object.spec.imagePullSecrets) > 0 ? [] : [
-            JSONPatch{op: "add", path: "/spec/imagePullSecrets", value: []}
-          ]) + [
-            JSONPatch{op: "add", path: "/spec/initContainers/0", value: variables.sidecar.container}
-          ] + variables.credentials.volumes.map(v, JSONPatch{op: "add", path: "/spec/volumes/-", value: v})
-          + variables.pullSecrets.map(s, JSONPatch{op: "add", path: "/spec/imagePullSecrets/-", value: s})
+          (size(object.metadata.?annotations.orValue({})) > 0 ? [] : [
+            JSONPatch{op: 'add', path: '/metadata/annotations', value: {}}
+          ]) + [JSONPatch{
+            op: 'add', path: '/metadata/annotations/overlay.rustyonions.io~1sidecar-status',
+            value: variables.hostNetwork ? 'none, because the pod uses hostNetwork'
+              : string(variables.credentials.?sidecar.orValue(variables.credentials).hash)
+          }]
+    # Kubernetes expands $(OVERLAY_URL) only in later variables.
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: >-
+          variables.hostNetwork ? [] : ['containers', 'initContainers'].map(kind,
+            object.spec[?kind].orValue([]).transformList(i, c,
+              (size(c.?env.orValue([])) > 0 ? [] : [JSONPatch{op: 'add', path: '/spec/' + kind + '/' + string(i) + '/env', value: []}]) +
+              c.?env.orValue([]).transformList(n, old, variables.sidecar.env.exists(item, item.name == old.?name.orValue('')),
+                JSONPatch{op: 'remove', path: '/spec/' + kind + '/' + string(i) + '/env/' + string(n)}).reverse() +
+              variables.sidecar.env.transformList(n, item,
+                JSONPatch{op: 'add', path: '/spec/' + kind + '/' + string(i) + '/env/' + string(n), value: item}) +
+              (size(c.?volumeMounts.orValue([])) > 0 ? [] : [JSONPatch{op: 'add', path: '/spec/' + kind + '/' + string(i) + '/volumeMounts', value: []}]) +
+              c.?volumeMounts.orValue([]).transformList(n, old, variables.sidecar.volumeMounts.exists(item, item.mountPath == old.?mountPath.orValue('')),
+                JSONPatch{op: 'remove', path: '/spec/' + kind + '/' + string(i) + '/volumeMounts/' + string(n)}).reverse() +
+              variables.sidecar.volumeMounts.transformList(n, item,
+                JSONPatch{op: 'add', path: '/spec/' + kind + '/' + string(i) + '/volumeMounts/' + '-', value: item})
+            ).flatten()
+          ).flatten()
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: >-
+          variables.hostNetwork ? [] :
+          (size(object.spec.?volumes.orValue([])) > 0 ? [] : [JSONPatch{op: 'add', path: '/spec' + '/volumes', value: []}]) +
+          object.spec.?volumes.orValue([]).transformList(n, old, variables.credentials.volumes.exists(item, item.name == old.?name.orValue('')),
+            JSONPatch{op: 'remove', path: '/spec' + '/volumes/' + string(n)}).reverse() +
+          variables.credentials.volumes.transformList(n, item,
+            JSONPatch{op: 'add', path: '/spec' + '/volumes/' + '-', value: item}) +
+          (size(object.spec.?imagePullSecrets.orValue([])) > 0 ? [] : [JSONPatch{op: 'add', path: '/spec' + '/imagePullSecrets', value: []}]) +
+          object.spec.?imagePullSecrets.orValue([]).transformList(n, old, variables.pullSecrets.exists(item, item.name == old.?name.orValue('')),
+            JSONPatch{op: 'remove', path: '/spec' + '/imagePullSecrets/' + string(n)}).reverse() +
+          variables.pullSecrets.transformList(n, item,
+            JSONPatch{op: 'add', path: '/spec' + '/imagePullSecrets/' + '-', value: item}) +
+          (size(object.spec.?initContainers.orValue([])) > 0 ? [] : [JSONPatch{op: 'add', path: '/spec' + '/initContainers', value: []}]) +
+          object.spec.?initContainers.orValue([]).transformList(n, old, [variables.sidecar.container].exists(item, item.name == old.?name.orValue('')),
+            JSONPatch{op: 'remove', path: '/spec' + '/initContainers/' + string(n)}).reverse() +
+          [variables.sidecar.container].transformList(n, item,
+            JSONPatch{op: 'add', path: '/spec' + '/initContainers/' + '0', value: item}) +
+          variables.applications.filter(a, has(a.sidecar)).map(a,
+            JSONPatch{op: 'add', path: '/spec/initContainers/0/env', value: a.sidecar.env}) +
+          ['requests', 'limits'].map(kind,
+            [JSONPatch{
+              op: 'add', path: '/spec/initContainers/0/resources/' + kind,
+              value: variables.sidecar.container.?resources[?kind].orValue({})
+                .transformMap(r, amount, !(r in variables.defaultLimits), amount)
+            }] + (kind == 'limits' ? variables.limits : variables.requests).transformList(r, amount, amount != '',
+              JSONPatch{op: 'add', path: '/spec/initContainers/0/resources/' + kind + '/' + r, value: amount})
+          ).flatten()
 ---
+# Moves the cpu and memory of an injected sidecar to the nearest amounts that a LimitRange allows. A policy has one kind
+# of parameter, so this is a second one. operator/src/inject/resources.rs does the same: change both.
 apiVersion: admissionregistration.k8s.io/v1
-kind: MutatingAdmissionPolicyBinding
+kind: MutatingAdmissionPolicy
 metadata:
-  name: overlay-system-overlay-operator-injection
+  name: "overlay-system-overlay-operator-injection-limits"
   labels:
     app.kubernetes.io/name: "overlay-operator"
     app.kubernetes.io/instance: "overlay-operator"
@@ -5613,8 +5694,104 @@ metadata:
     app.kubernetes.io/part-of: overlay
     app.kubernetes.io/version: "0.3.0"
 spec:
-  policyName: overlay-system-overlay-operator-injection
+  failurePolicy: Fail
+  # Policies run in any order. One whose matchConditions have failed does not run again, so this one has none.
+  reinvocationPolicy: IfNeeded
+  paramKind:
+    apiVersion: v1
+    kind: LimitRange
+  matchConstraints:
+    matchPolicy: Equivalent
+    objectSelector:
+      matchExpressions:
+        - { key: overlay.rustyonions.io/sidecar, operator: Exists }
+    namespaceSelector:
+      matchExpressions:
+        - { key: overlay.rustyonions.io/injection, operator: NotIn, values: [disabled] }
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [pods]
+        scope: "*"
+  variables:
+    # The index of the sidecar, or nothing.
+    - name: at
+      expression: >-
+        !object.metadata.?annotations[?'overlay.rustyonions.io/sidecar-status'].hasValue() ? [] :
+        object.spec.?initContainers.orValue([]).transformList(i, c, c.name == 'overlay-sidecar', i)
+    - name: sidecar
+      expression: object.spec.initContainers[variables.at[0]]
+    # A LimitRange has at most one of each type.
+    - name: ranges
+      expression: params.spec.?limits.orValue([]).filter(range, range.type == 'Container')
+    - name: range
+      expression: variables.ranges[0]
+    - name: stated
+      expression: >-
+        {
+          'requests': {'cpu': '200m', 'memory': '128Mi'}.transformMap(r, fallback,
+            variables.sidecar.?resources.?requests[?r].hasValue(), string(variables.sidecar.resources.requests[r])),
+          'limits': {'cpu': '200m', 'memory': '128Mi'}.transformMap(r, fallback,
+            variables.sidecar.?resources.?limits[?r].hasValue(),
+            !quantity(variables.sidecar.resources.limits[r]).isGreaterThan(quantity('0')) &&
+            ['min', 'maxLimitRequestRatio'].exists(rule, variables.range[?rule][?r].hasValue())
+            ? fallback : string(variables.sidecar.resources.limits[r]))
+        }
+    - name: clamped
+      expression: >-
+        variables.stated.transformMap(kind, amounts, amounts.transformMap(r, amount,
+          quantity(amount).isLessThan(quantity(variables.range.?min[?r].orValue(amount))) ? string(variables.range.min[r])
+          : quantity(amount).isGreaterThan(quantity(variables.range.?max[?r].orValue(amount))) ? string(variables.range.max[r])
+          : amount))
+    # The resources whose limit is too far above their request. The request is then raised to the limit.
+    - name: tooFar
+      expression: >-
+        variables.clamped['limits'].filter(r, variables.range.?maxLimitRequestRatio[?r].hasValue() &&
+          quantity(variables.clamped['limits'][r]).asApproximateFloat() >
+          quantity(variables.clamped['requests'][r]).asApproximateFloat() *
+          quantity(variables.range.maxLimitRequestRatio[r]).asApproximateFloat())
+  mutations:
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: >-
+          size(variables.at) == 0 || size(variables.ranges) == 0 ? [] : ['requests', 'limits'].map(kind,
+            variables.clamped[kind].transformList(r, amount, JSONPatch{
+              op: 'add', path: '/spec/initContainers/' + string(variables.at[0]) + '/resources/' + kind + '/' + r,
+              value: r in variables.tooFar ? variables.clamped['limits'][r] : amount
+            })
+          ).flatten()
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicyBinding
+metadata:
+  name: "overlay-system-overlay-operator-injection"
+  labels:
+    app.kubernetes.io/name: "overlay-operator"
+    app.kubernetes.io/instance: "overlay-operator"
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/part-of: overlay
+    app.kubernetes.io/version: "0.3.0"
+spec:
+  policyName: "overlay-system-overlay-operator-injection"
   # The policy is evaluated once for each OverlayNode in the namespace of the pod.
+  paramRef:
+    selector: {}
+    parameterNotFoundAction: Allow
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicyBinding
+metadata:
+  name: "overlay-system-overlay-operator-injection-limits"
+  labels:
+    app.kubernetes.io/name: "overlay-operator"
+    app.kubernetes.io/instance: "overlay-operator"
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/part-of: overlay
+    app.kubernetes.io/version: "0.3.0"
+spec:
+  policyName: "overlay-system-overlay-operator-injection-limits"
+  # The policy is evaluated once for each LimitRange in the namespace of the pod.
   paramRef:
     selector: {}
     parameterNotFoundAction: Allow
@@ -5689,7 +5866,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: overlay-system-overlay-operator-sidecar-required
+  name: "overlay-system-overlay-operator-sidecar-required"
   labels:
     app.kubernetes.io/name: "overlay-operator"
     app.kubernetes.io/instance: "overlay-operator"
@@ -5715,7 +5892,7 @@ spec:
   validations:
     - expression: >-
         has(object.spec.hostNetwork) && object.spec.hostNetwork ||
-        has(object.spec.initContainers) && object.spec.initContainers.exists(c, c.name == 'overlay-sidecar')
+        (object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'overlay-sidecar')
       reason: Forbidden
       messageExpression: >-
         'the pod asks for the sidecar of OverlayNode "' + object.metadata.labels['overlay.rustyonions.io/sidecar'] +
@@ -5744,7 +5921,7 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: overlay-system-overlay-operator-sidecar-required
+  name: "overlay-system-overlay-operator-sidecar-required"
   labels:
     app.kubernetes.io/name: "overlay-operator"
     app.kubernetes.io/instance: "overlay-operator"
@@ -5752,5 +5929,5 @@ metadata:
     app.kubernetes.io/part-of: overlay
     app.kubernetes.io/version: "0.3.0"
 spec:
-  policyName: overlay-system-overlay-operator-sidecar-required
+  policyName: "overlay-system-overlay-operator-sidecar-required"
   validationActions: [Deny]

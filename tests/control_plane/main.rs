@@ -6,6 +6,7 @@ mod chart;
 mod chart_values;
 mod check;
 mod faults;
+mod injection;
 mod installation;
 mod leader;
 mod manifests;
@@ -60,6 +61,12 @@ const CASES: &[Case<World>] = &[
     ("pods_overrides_that_break_the_daemon_are_refused", pods::overrides_that_break_the_daemon_are_refused),
     ("sidecars_pods_with_the_label_get_one", sidecars::pods_with_the_label_get_one),
     ("sidecars_inject_adds_the_same", sidecars::inject_adds_the_same),
+    ("sidecars_pods_stay_in_their_class", injection::pods_stay_in_their_class),
+    ("sidecars_pods_stay_within_limit_ranges_and_quotas", injection::pods_stay_within_limit_ranges_and_quotas),
+    ("sidecars_pods_may_have_what_the_sidecar_brings", injection::pods_may_have_what_the_sidecar_brings),
+    ("sidecars_pods_get_the_chosen_form_of_octet_streams", injection::pods_get_the_chosen_form_of_octet_streams),
+    ("sidecars_edited_output_is_injected_again", injection::inject_follows_changes_of_its_output),
+    ("sidecars_pods_policies_are_applied_unchanged", injection::policies_are_applied_unchanged),
     ("sidecars_pods_without_one_are_reported", sidecars::pods_without_one_are_reported),
     ("sidecars_credentials_come_and_go_with_the_field", sidecars::credentials_come_and_go_with_the_field),
     ("sidecars_clients_come_and_go_with_their_entry", sidecars::clients_come_and_go_with_their_entry),

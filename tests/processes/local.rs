@@ -110,6 +110,26 @@ fn applications_publish_over_http() -> Result<()> {
 }
 
 #[test]
+fn sidecars_are_started_with_the_chosen_form_of_octet_streams() -> Result<()> {
+    let entries = "[{serviceAccount: old, subscribe: [a], octetStream: Text}]";
+    let spec = format!("replicas: 1, sidecar: {{publish: [a], applications: {entries}}}");
+    let mesh = Mesh::start(&one_mesh("mesh", Profile::Micronode, &spec))?;
+    let mut forms = Vec::new();
+    for sidecar in mesh.event("ready")?["sidecars"].as_array().context("no sidecars")? {
+        let address = sidecar["url"].as_str().context("no URL")?.trim_start_matches("http://");
+        let process = fs::read_dir("/proc")?.filter_map(|entry| Some(entry.ok()?.path())).find(|process| {
+            fs::read_to_string(process.join("cmdline"))
+                .is_ok_and(|line| line.contains(&format!("--listen\0{address}\0")))
+        });
+        let environment = fs::read(process.context("no process")?.join("environ"))?;
+        let form = environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(b"OVERLAY_OCTET_STREAM="));
+        forms.push(form.map(<[u8]>::to_vec));
+    }
+    assert_eq!(forms, [None, Some(b"text".to_vec())]);
+    Ok(())
+}
+
+#[test]
 fn a_second_ctrl_c_ends_the_drain() -> Result<()> {
     let patient = "{delay: 10m, timeout: 10m}\n  limits: {timeouts: {write: 10m, idle: 10m}}";
     let mut mesh = Mesh::start(&single("slow", patient))?;

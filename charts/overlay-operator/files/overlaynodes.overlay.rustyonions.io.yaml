@@ -4233,8 +4233,8 @@ spec:
                     description: >-
                       Applications with a name, credentials and a quota of their own. Other pods of
                       this namespace share what publish and subscribe allow, and get no sidecar without
-                      these. At most 100. Pods that ran before their entry was added need a restart;
-                      other changes don't.
+                      these. At most 100. Pods that ran before their entry was added need a restart,
+                      and so does a change of octetStream; other changes don't.
                     items:
                       description: The pods with a sidecar that run as one ServiceAccount.
                       properties:
@@ -4258,6 +4258,12 @@ spec:
                             type: string
                           maxItems: 2
                           type: array
+                        octetStream:
+                          description: "How these pods get text that was published as application/octet-stream: Base64 or Text. Without it, sidecar.octetStream applies. A change applies to new pods, and does not restart others."
+                          enum:
+                          - Base64
+                          - Text
+                          type: string
                         publish:
                           description: "Topics on which publishing is allowed: exact, or the beginning of topics and `*`, such as orders.*. At most 64. A change issues new tokens, which reach running pods without a restart."
                           items:
@@ -4333,6 +4339,12 @@ spec:
                       type: string
                     maxItems: 2
                     type: array
+                  octetStream:
+                    description: "How subscribers get text that was published as application/octet-stream. Base64: in data_base64, like other bytes, which also applies without this field. Text: in data, and all events have the form of version 0.1. A change applies to new pods, and does not restart others."
+                    enum:
+                    - Base64
+                    - Text
+                    type: string
                   port:
                     default: 9580
                     description: "The port on 127.0.0.1 at which the applications reach their sidecar. Default: 9580. Range: 1024 to 65535. `overlay-operator local` ignores it and picks a free port. A change applies to new pods, and does not restart others."
@@ -4357,7 +4369,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   resources:
-                    description: "Compute resources of the sidecar's container. Autoscalers need requests of every container, so cpu and memory are requested if they are not set here: 10m and 32Mi. A change applies to new pods, and does not restart others."
+                    description: "Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a Guaranteed pod it requests its limits, and in a pod with pod-level resources it shares these instead. Values outside a LimitRange are moved into it. A change applies to new pods, and does not restart others."
                     properties:
                       limits:
                         additionalProperties:
@@ -4921,7 +4933,7 @@ spec:
                       description: An application, and how its sidecar differs from that of others.
                       properties:
                         hash:
-                          description: Identifies that version.
+                          description: Identifies that version, unless the application has a `sidecar` of its own.
                           type: string
                         name:
                           description: Its name in messages and metrics.
@@ -4930,6 +4942,22 @@ spec:
                           description: Running pods with the latest version of its sidecar.
                           format: int32
                           type: integer
+                        sidecar:
+                          description: Present if its sidecar has other settings than that of other pods.
+                          properties:
+                            env:
+                              description: Replaces the environment of the sidecar's container.
+                              items:
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              type: array
+                            hash:
+                              description: Identifies the version of the sidecar with these settings.
+                              type: string
+                          required:
+                          - env
+                          - hash
+                          type: object
                         volumes:
                           description: Added to the volumes of its pods.
                           items:

@@ -1,9 +1,10 @@
 {{- if include "overlay-operator.requiresSidecars" . }}
+{{- $name := printf "%s-sidecar-required" (include "overlay-operator.clusterName" .) }}
 # Refuses a new pod that asks for a sidecar and got none: it would run without one for good. Its controller tries again.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: {{ include "overlay-operator.clusterName" . }}-sidecar-required
+  name: {{ quote $name }}
   labels:
     {{- include "overlay-operator.labels" . | nindent 4 }}
 spec:
@@ -13,7 +14,7 @@ spec:
   validations:
     - expression: >-
         has(object.spec.hostNetwork) && object.spec.hostNetwork ||
-        has(object.spec.initContainers) && object.spec.initContainers.exists(c, c.name == 'overlay-sidecar')
+        (object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'overlay-sidecar')
       reason: Forbidden
       messageExpression: >-
         'the pod asks for the sidecar of OverlayNode "' + object.metadata.labels['overlay.rustyonions.io/sidecar'] +
@@ -27,10 +28,10 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: {{ include "overlay-operator.clusterName" . }}-sidecar-required
+  name: {{ quote $name }}
   labels:
     {{- include "overlay-operator.labels" . | nindent 4 }}
 spec:
-  policyName: {{ include "overlay-operator.clusterName" . }}-sidecar-required
+  policyName: {{ quote $name }}
   validationActions: [Deny]
 {{- end }}

@@ -19,7 +19,7 @@ pub struct Sidecar {
     pub permissions: Permissions,
     /// Applications with a name, credentials and a quota of their own. Other pods of this namespace share what publish
     /// and subscribe allow, and get no sidecar without these. At most 100. Pods that ran before their entry was added
-    /// need a restart; other changes don't.
+    /// need a restart, and so does a change of octetStream; other changes don't.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "applications")]
     pub applications: Vec<Application>,
@@ -35,9 +35,15 @@ pub struct Sidecar {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_024, max = 65_535))]
     pub metrics_port: Option<i32>,
-    /// Compute resources of the sidecar's container. Autoscalers need requests of every container, so cpu and
-    /// memory are requested if they are not set here: 10m and 32Mi. A change applies to new pods, and does not
-    /// restart others.
+    /// How subscribers get text that was published as application/octet-stream. Base64: in data_base64, like other
+    /// bytes, which also applies without this field. Text: in data, and all events have the form of version 0.1. A
+    /// change applies to new pods, and does not restart others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub octet_stream: Option<OctetStream>,
+    /// Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing
+    /// in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a
+    /// Guaranteed pod it requests its limits, and in a pod with pod-level resources it shares these instead. Values
+    /// outside a LimitRange are moved into it. A change applies to new pods, and does not restart others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "resources")]
     pub resources: Option<Resources>,
@@ -77,6 +83,18 @@ pub struct Application {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::RATE.min, max = bounds::RATE.max))]
     pub requests_per_second: Option<u32>,
+    /// How these pods get text that was published as application/octet-stream: Base64 or Text. Without it,
+    /// sidecar.octetStream applies. A change applies to new pods, and does not restart others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub octet_stream: Option<OctetStream>,
+}
+
+/// How subscribers get text that was published as `application/octet-stream`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[allow(missing_docs)] // they would become alternatives in the schema
+pub enum OctetStream {
+    Base64,
+    Text,
 }
 
 /// What a client or an application may do.

@@ -29,7 +29,7 @@ mod trust;
 mod status;
 mod crd;
 
-pub use clients::{Application, Client, ObjectAction, Permissions, Sidecar};
+pub use clients::{Application, Client, ObjectAction, OctetStream, Permissions, Sidecar};
 pub use crd::{CrdError, crd, crd_json, crd_yaml};
 pub use duration::{Duration, DurationError};
 pub use gossip::{Dedupe, Gossip};
@@ -39,15 +39,15 @@ pub use network_policy::{NetworkPeer, NetworkPolicy};
 pub use objects::{Cache, Storage};
 pub use peers::{MAX_PEERS, PeerTransport, Peers, StaticPeer};
 pub use pod::{Image, PodMetadata, PodOverrides, PullPolicy, QUANTITY_PATTERN, Resources, SecretName};
-pub(crate) use quantity::{equal as equal_quantities, units as quantity_units};
+pub(crate) use quantity::{equal as equal_quantities, nanos as quantity_nanos, units as quantity_units};
 pub use readiness::{Drain, Readiness};
 pub use security::{Auth, CertificateSource, KeyExchange, Tls};
 pub use service::{ClientService, ServiceType};
 pub use size::Size;
 pub use spec::{MAX_SMALL_MESH, OverlayNode, OverlayNodeSpec, Profile};
 pub use status::{
-    ApplicationStatus, Effective, EffectiveLimits, OverlayNodeStatus, Release, SidecarStatus, TlsSource, TlsStatus,
-    Upgrade, UpgradePhase, Versions,
+    ApplicationSidecar, ApplicationStatus, Effective, EffectiveLimits, OverlayNodeStatus, Release, SidecarStatus,
+    TlsSource, TlsStatus, Upgrade, UpgradePhase, Versions,
 };
 pub use transports::{Quic, Tcp, Tor, TorTimeouts, Transports};
 pub use trust::{KeyStatus, RotationPhase, TrustStatus};

@@ -13,7 +13,7 @@ pub(crate) fn units(text: &str) -> Option<u64> {
 }
 
 /// The amount in billionths, rounded up. This is the precision of the API server.
-fn nanos(text: &str) -> Option<i128> {
+pub(crate) fn nanos(text: &str) -> Option<i128> {
     let digits = text.find(|c: char| !(c.is_ascii_digit() || matches!(c, '.' | '+' | '-'))).unwrap_or(text.len());
     let (number, suffix) = text.split_at(digits);
     let (base, power) = scale(suffix)?;

@@ -257,11 +257,33 @@ pub struct ApplicationStatus {
     pub name: String,
     /// Running pods with the latest version of its sidecar.
     pub pods: i32,
-    /// Identifies that version.
+    /// Identifies that version, unless the application has a `sidecar` of its own.
     pub hash: String,
     /// Added to the volumes of its pods.
     #[schemars(schema_with = "kubernetes_objects")]
     pub volumes: Vec<Volume>,
+    /// Present if its sidecar has other settings than that of other pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sidecar: Option<ApplicationSidecar>,
+}
+
+/// The settings of an application's sidecar. They have their own hash, so that a pod counts as outdated if a policy or
+/// `overlay-operator inject` of an earlier version has left them out.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ApplicationSidecar {
+    /// Identifies the version of the sidecar with these settings.
+    pub hash: String,
+    /// Replaces the environment of the sidecar's container.
+    #[schemars(schema_with = "kubernetes_objects")]
+    pub env: Vec<EnvVar>,
+}
+
+impl ApplicationStatus {
+    /// The annotation of pods that have the latest version of its sidecar.
+    #[must_use]
+    pub fn latest_hash(&self) -> &str {
+        self.sidecar.as_ref().map_or(&self.hash, |own| &own.hash)
+    }
 }
 
 /// An object of Kubernetes that the operator writes, so that its schema need not be repeated.

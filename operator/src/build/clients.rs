@@ -7,7 +7,7 @@ use overlay_core::identity::{NameError, SpiffeId};
 use super::inputs::Credentials;
 use super::objects::secret;
 use super::{layout, names};
-use crate::api::{Application, OverlayNode, Permissions};
+use crate::api::{Application, OctetStream, OverlayNode, Permissions};
 use crate::trust::Client;
 
 /// A client, and the name of its Secret.
@@ -53,6 +53,12 @@ impl<'a> SidecarUser<'a> {
     #[must_use]
     pub fn name(self) -> Option<String> {
         Some(names::application(names::namespace(self.node), self.namespace(), &self.application?.service_account))
+    }
+
+    /// The form that was chosen for these pods, if any.
+    #[must_use]
+    pub fn octet_stream(self) -> Option<OctetStream> {
+        self.application.and_then(|entry| entry.octet_stream).or(self.node.spec.sidecar.as_ref()?.octet_stream)
     }
 
     /// The name of the Secret. Its dot keeps it apart from those of every other mesh.

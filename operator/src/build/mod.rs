@@ -29,6 +29,8 @@ pub use inputs::{Credentials, Inputs, TlsSecret};
 pub use layout::*;
 pub use objects::{BuildError, MAX_CONFIG, Objects, objects, pod_template, secrets};
 pub use overrides::OverrideError;
-pub use sidecar::{sidecar, sidecar_arguments, sidecar_with_users_of};
+pub use sidecar::{
+    APPLICATION_VARIABLES, SIDECAR_VOLUMES, sidecar, sidecar_arguments, sidecar_variables, sidecar_with_users_of,
+};
 pub use stateful_set::tls_source_of;
 pub use warnings::warnings;

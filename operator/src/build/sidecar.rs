@@ -14,7 +14,10 @@ use overlay_core::identity::SpiffeId;
 use super::clients::{SidecarUser, sidecar_users};
 use super::stateful_set::{UID, mount, security_context};
 use super::{layout, names};
-use crate::api::{ApplicationStatus, KeyExchange, OverlayNode, PullPolicy, Resources, Sidecar, SidecarStatus};
+use crate::api::{
+    ApplicationSidecar, ApplicationStatus, KeyExchange, OctetStream, OverlayNode, PullPolicy, Resources, Sidecar,
+    SidecarStatus,
+};
 
 /// The name by which the chart's PodMonitor finds the port.
 const METRICS_PORT: &str = "overlay-metrics";
@@ -22,6 +25,12 @@ const METRICS_PORT: &str = "overlay-metrics";
 const TLS_VOLUME: &str = "overlay-sidecar-tls";
 /// Volume with the application's token.
 const TOKEN_VOLUME: &str = "overlay-sidecar-token";
+/// The volumes that a pod gets.
+pub const SIDECAR_VOLUMES: [&str; 2] = [TLS_VOLUME, TOKEN_VOLUME];
+/// The variables that the application's containers get.
+pub const APPLICATION_VARIABLES: [&str; 2] = ["OVERLAY_URL", "OVERLAY_TOKEN_FILE"];
+/// The sidecar's variable for `octetStream`.
+const OCTET_STREAM: &str = "OVERLAY_OCTET_STREAM";
 /// Where the application's containers find the token.
 const TOKEN_PATH: &str = "/var/run/secrets/overlay.rustyonions.io";
 /// Mode of the mounted files. Each volume is mounted only by containers that may read it, and these run as any user.
@@ -44,60 +53,89 @@ pub fn sidecar(
     cluster_assigns_user: bool,
 ) -> Result<SidecarStatus, serde_json::Error> {
     let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, sidecar.port));
-    let variable = |name: &str, value: String| EnvVar { name: name.to_owned(), value: Some(value), value_from: None };
     let pull_secrets = node.spec.image_pull_secrets.iter().map(|s| LocalObjectReference { name: s.name.clone() });
+    let container = Container {
+        // No argument: a sidecar of version 0.1 would refuse it.
+        env: sidecar.metrics_port.map(|port| vec![variable("OVERLAY_METRICS_LISTEN", format!("[::]:{port}"))]),
+        image: Some(image.to_owned()),
+        image_pull_policy: pull_policy.map(|policy| policy.as_str().to_owned()),
+        security_context: Some(SecurityContext {
+            run_as_user: (!cluster_assigns_user).then_some(UID),
+            ..restricted_container()
+        }),
+        ..container(node, sidecar, identity, listen)
+    };
+    let [url, token_file] = APPLICATION_VARIABLES;
+    let env = vec![
+        variable(url, format!("http://{listen}")),
+        variable(token_file, format!("{TOKEN_PATH}/{}", layout::SOCKET_TOKEN)),
+    ];
+    for_users(node, container, pull_secrets.collect(), env)
+}
+
+/// The sidecar `previous`, for the applications and with the credentials of `node`. No pods are counted.
+///
+/// # Errors
+/// As [`sidecar`].
+pub fn sidecar_with_users_of(previous: &SidecarStatus, node: &OverlayNode) -> Result<SidecarStatus, serde_json::Error> {
+    // The environment names the container's port.
+    let SidecarStatus { container, image_pull_secrets, env, .. } = previous.clone();
+    for_users(node, container, image_pull_secrets, env)
+}
+
+/// Adds what depends on who uses the sidecar. What is not set must not change a hash: running pods would count as
+/// outdated after an upgrade.
+fn for_users(
+    node: &OverlayNode,
+    mut container: Container,
+    image_pull_secrets: Vec<LocalObjectReference>,
+    env: Vec<EnvVar>,
+) -> Result<SidecarStatus, serde_json::Error> {
     let tls = [layout::TLS_CERTIFICATE, layout::TLS_KEY, layout::TLS_CA];
     let volumes = |user| vec![volume(user, TLS_VOLUME, &tls), volume(user, TOKEN_VOLUME, &[layout::SOCKET_TOKEN])];
+    let others = container.env.take().unwrap_or_default();
+    let settings = |form: Option<OctetStream>| -> Vec<EnvVar> {
+        let chosen = sidecar_variables(form).into_iter().map(|(name, value)| variable(name, value.to_owned()));
+        others.iter().filter(|other| other.name != OCTET_STREAM).cloned().chain(chosen).collect()
+    };
+    let shared = settings(node.spec.sidecar.as_ref().and_then(|sidecar| sidecar.octet_stream));
+    container.env = (!shared.is_empty()).then(|| shared.clone());
     let status = SidecarStatus {
         pods: 0,
         outdated_pods: 0,
         missing_pods: 0,
         message: None,
         hash: String::new(),
-        container: Container {
-            // No argument: a sidecar of version 0.1 would refuse it.
-            env: sidecar.metrics_port.map(|port| vec![variable("OVERLAY_METRICS_LISTEN", format!("[::]:{port}"))]),
-            image: Some(image.to_owned()),
-            image_pull_policy: pull_policy.map(|policy| policy.as_str().to_owned()),
-            security_context: Some(SecurityContext {
-                run_as_user: (!cluster_assigns_user).then_some(UID),
-                ..restricted_container()
-            }),
-            ..container(node, sidecar, identity, listen)
-        },
+        container,
         volumes: sidecar_users(node).find(|user| user.application.is_none()).map(volumes).unwrap_or_default(),
         applications: Vec::new(),
-        image_pull_secrets: pull_secrets.collect(),
-        env: vec![
-            variable("OVERLAY_URL", format!("http://{listen}")),
-            variable("OVERLAY_TOKEN_FILE", format!("{TOKEN_PATH}/{}", layout::SOCKET_TOKEN)),
-        ],
+        image_pull_secrets,
+        env,
         volume_mounts: vec![mount(TOKEN_VOLUME, TOKEN_PATH, true)],
     };
     let mut applications = Vec::new();
     for (user, name) in sidecar_users(node).filter_map(|user| Some((user, user.name()?))) {
-        let own = SidecarStatus { volumes: volumes(user), ..status.clone() };
-        applications.push(ApplicationStatus { hash: hash(&(&name, &own))?, name, pods: 0, volumes: own.volumes });
+        let mut own = SidecarStatus { volumes: volumes(user), ..status.clone() };
+        let (with_shared, env) = (hash(&(&name, &own))?, settings(user.octet_stream()));
+        own.container.env = Some(env.clone());
+        let sidecar = (env != shared).then_some(ApplicationSidecar { hash: hash(&(&name, &own))?, env });
+        applications.push(ApplicationStatus { name, pods: 0, hash: with_shared, volumes: own.volumes, sidecar });
     }
     Ok(SidecarStatus { hash: hash(&status)?, applications, ..status })
 }
 
-/// The sidecar `previous`, for the applications and with the credentials of `latest`. No pods are counted.
-///
-/// # Errors
-/// As [`sidecar`].
-pub fn sidecar_with_users_of(
-    previous: &SidecarStatus,
-    latest: SidecarStatus,
-) -> Result<SidecarStatus, serde_json::Error> {
-    // The environment names the container's port.
-    let SidecarStatus { container, image_pull_secrets, env, .. } = previous.clone();
-    let mut status = SidecarStatus { container, image_pull_secrets, env, hash: String::new(), ..latest };
-    let mut applications = std::mem::take(&mut status.applications);
-    for own in &mut applications {
-        own.hash = hash(&(&own.name, &SidecarStatus { volumes: own.volumes.clone(), ..status.clone() }))?;
+/// The names and values of the variables that tell a sidecar of this choice. Earlier sidecars ignore them.
+#[must_use]
+pub fn sidecar_variables(form: Option<OctetStream>) -> Vec<(&'static str, &'static str)> {
+    match form {
+        None => Vec::new(),
+        Some(OctetStream::Base64) => vec![(OCTET_STREAM, "base64")],
+        Some(OctetStream::Text) => vec![(OCTET_STREAM, "text")],
     }
-    Ok(SidecarStatus { hash: hash(&status)?, applications, ..status })
+}
+
+fn variable(name: &str, value: String) -> EnvVar {
+    EnvVar { name: name.to_owned(), value: Some(value), value_from: None }
 }
 
 fn hash(value: &impl serde::Serialize) -> Result<String, serde_json::Error> {
@@ -203,12 +241,16 @@ mod tests {
 
     use super::*;
 
-    fn build(spec: Value) -> SidecarStatus {
-        let node: OverlayNode = serde_json::from_value(json!({
+    fn node(spec: Value) -> OverlayNode {
+        serde_json::from_value(json!({
             "apiVersion": "overlay.rustyonions.io/v1alpha1", "kind": "OverlayNode",
             "metadata": { "namespace": "shop", "name": "mesh" }, "spec": { "sidecar": spec },
         }))
-        .unwrap();
+        .unwrap()
+    }
+
+    fn build(spec: Value) -> SidecarStatus {
+        let node = node(spec);
         let identity = names::identity(&node, "overlay.local").unwrap();
         sidecar(&node, node.spec.sidecar.as_ref().unwrap(), &identity, "daemon:1", None, false).unwrap()
     }
@@ -256,8 +298,23 @@ mod tests {
 
     #[test]
     fn an_earlier_container_serves_new_applications() {
-        let named = |port: u16| build(json!({ "port": port, "applications": [{ "serviceAccount": "b" }] }));
-        let previous = SidecarStatus { pods: 3, ..build(json!({ "publish": ["a"], "port": 9000 })) };
-        assert_eq!(sidecar_with_users_of(&previous, named(9001)).unwrap(), named(9000));
+        let named =
+            |port: u16| json!({ "port": port, "applications": [{ "serviceAccount": "b", "octetStream": "Text" }] });
+        let previous =
+            SidecarStatus { pods: 3, ..build(json!({ "publish": ["a"], "port": 9000, "octetStream": "Base64" })) };
+        assert_eq!(sidecar_with_users_of(&previous, &node(named(9001))).unwrap(), build(named(9000)));
+    }
+
+    #[test]
+    fn an_applications_own_settings_have_their_own_hash() {
+        let with = |shared: Value, own: Value| {
+            build(json!({ "octetStream": shared, "applications": [{ "serviceAccount": "b", "octetStream": own }] }))
+        };
+        let [unset, own, inherited] =
+            [with(Value::Null, Value::Null), with(Value::Null, "Text".into()), with("Text".into(), Value::Null)];
+        assert_eq!((&unset.container.env, &unset.applications[0].sidecar), (&None, &None));
+        assert_eq!((&own.hash, &own.applications[0].hash), (&unset.hash, &unset.applications[0].hash));
+        assert_ne!(own.applications[0].latest_hash(), unset.applications[0].latest_hash());
+        assert_eq!(own.applications[0].latest_hash(), inherited.applications[0].latest_hash(), "the pods are the same");
     }
 }

@@ -1,32 +1,31 @@
 //! `overlay-operator inject`: adds sidecars to the manifests of applications, for clusters that don't add them to pods
 //! themselves.
 
+mod workload;
+mod resources;
+mod lookup;
 mod pod;
+mod conflicts;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use kube::{Api, Client};
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 use serde_json::Value;
 
-use self::pod::Outcome;
-use crate::api::{OverlayNode, SidecarStatus};
+use self::lookup::{Lookup, LookupError};
+use self::workload::{Contents, Owner, Pod};
 use crate::build::{labels, names};
-use crate::{cluster, manifest};
-
-/// How often a mesh that starts is asked for its sidecar, once a second.
-const ATTEMPTS: u32 = 120;
+use crate::manifest;
 
 /// Add sidecars to manifests of applications
 ///
 /// Prints the manifests with the sidecar in every pod and pod template that has the label
-/// overlay.rustyonions.io/sidecar with the name of an OverlayNode. Others stay as they are. A sidecar that this
-/// command added before is replaced. Use it where the cluster does not do this itself, which needs Kubernetes 1.36.
+/// overlay.rustyonions.io/sidecar with the name of an OverlayNode. A sidecar that this command added before is
+/// replaced, or removed if the label is gone. Warnings on standard error name what is probably a mistake. Use it where
+/// the cluster does not add sidecars itself, which needs Kubernetes 1.36.
 ///
 /// The sidecar comes from the status of the OverlayNode, so your kubeconfig must allow you to get it. A new
 /// OverlayNode has one when its first daemon is ready, which this command waits for.
@@ -47,19 +46,17 @@ pub struct Args {
 enum InjectError {
     #[error("{0}")]
     Manifests(String),
-    #[error("cannot connect to a cluster: {0}")]
-    Client(#[source] kube::Error),
-    #[error("cannot read OverlayNode {mesh} in namespace {namespace}: {source}")]
-    Request { namespace: String, mesh: String, source: kube::Error },
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
     #[error(
-        "OverlayNode {mesh} does not exist in namespace {namespace}: correct the label {}, or use --namespace",
+        "{title}: the label {} is {label:?}: write NAME or NAME.NAMESPACE of an OverlayNode, or remove it",
         labels::SIDECAR
     )]
-    NoMesh { namespace: String, mesh: String },
+    Label { title: String, label: String },
     #[error(
-        "OverlayNode {mesh} in namespace {namespace} has no status.sidecar: set spec.sidecar, and look at `kubectl get overlaynode` for why no daemon is ready"
+        "OverlayNode {mesh} is in these manifests, but does not exist in namespace {namespace} yet: apply it first"
     )]
-    NoSidecar { namespace: String, mesh: String },
+    NotApplied { namespace: String, mesh: String },
     #[error("OverlayNode {mesh} does not list ServiceAccount {application}: add it to spec.sidecar.applications")]
     NotListed { mesh: String, application: String },
     #[error("cannot write a manifest: {0}")]
@@ -83,59 +80,115 @@ async fn inject(args: &Args) -> Result<String, InjectError> {
     let mut objects = manifest::load_objects(&args.inputs).map_err(|errors| {
         InjectError::Manifests(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
     })?;
-    let mut pods = Vec::new();
-    objects.iter_mut().for_each(|object| pod::pods(&mut object.value, None, &mut pods));
-    pods.retain(|(_, pod)| pod::mesh(pod).is_some());
-    if !pods.is_empty() {
-        let client = cluster::client().await.map_err(InjectError::Client)?;
-        let default = args.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
-        inject_all(&client, &default, pods).await?;
+    let Contents { pods, meshes, warnings, .. } = Contents::of(&mut objects);
+    warnings.iter().for_each(|warning| print_line(format_args!("warning: {warning}")));
+    let requests: Vec<Request<'_>> = pods.into_iter().filter_map(prepare).collect();
+    for Request { pod, label, .. } in &requests {
+        let (mesh, namespace) = names::resolve(label, names::DEFAULT_NAMESPACE);
+        if !is_name(mesh) || !is_name(namespace) {
+            return Err(InjectError::Label { title: pod.owner.title.clone(), label: label.clone() });
+        }
+    }
+    if !requests.is_empty() {
+        let mut lookup = Lookup::connect().await?;
+        let namespace = args.namespace.clone().unwrap_or_else(|| lookup.default_namespace().to_owned());
+        for request in requests {
+            serve(request, &mut lookup, &namespace).await.map_err(|error| match error {
+                InjectError::Lookup(LookupError::NoMesh { namespace, mesh }) if meshes.contains(&mesh) => {
+                    InjectError::NotApplied { namespace, mesh }
+                }
+                other => other,
+            })?;
+        }
     }
     Ok(manifest::to_yaml(objects.iter().map(|object| &object.value)))
 }
 
-async fn inject_all(
-    client: &Client,
-    default_namespace: &str,
-    pods: Vec<(Option<String>, &mut Value)>,
-) -> Result<(), InjectError> {
-    let mut sidecars: BTreeMap<(String, String), SidecarStatus> = BTreeMap::new();
-    for (namespace, pod) in pods {
-        let namespace = namespace.unwrap_or_else(|| default_namespace.to_owned());
-        let (mesh, mesh_namespace) = names::resolve(pod::mesh(pod).unwrap_or_default(), &namespace);
-        let application = names::application(mesh_namespace, &namespace, pod::service_account(pod));
-        let key = (mesh_namespace.to_owned(), mesh.to_owned());
-        if !sidecars.contains_key(&key) {
-            sidecars.insert(key.clone(), sidecar(client, &key.0, &key.1).await?);
-        }
-        let Some(sidecar) = sidecars.get(&key) else { continue };
-        let Some(sidecar) = pod::sidecar_of(sidecar, &application, key.0 == namespace) else {
-            return Err(InjectError::NotListed { mesh: key.1, application });
-        };
-        if pod::inject(pod, &sidecar)? == Outcome::HostNetwork {
-            print_line(format_args!(
-                "note: a pod for OverlayNode {} gets no sidecar, because it uses hostNetwork",
-                key.1
-            ));
-        }
-    }
-    Ok(())
+/// A pod that is to get a sidecar.
+struct Request<'a> {
+    pod: Pod<'a>,
+    label: String,
+    /// The container that was injected before, and is taken out now.
+    earlier: Option<Value>,
 }
 
-async fn sidecar(client: &Client, namespace: &str, mesh: &str) -> Result<SidecarStatus, InjectError> {
-    let (namespace, mesh) = (namespace.to_owned(), mesh.to_owned());
-    for attempt in 0..ATTEMPTS {
-        match Api::<OverlayNode>::namespaced(client.clone(), &namespace).get_opt(&mesh).await {
-            Err(source) => return Err(InjectError::Request { namespace, mesh, source }),
-            Ok(None) => return Err(InjectError::NoMesh { namespace, mesh }),
-            Ok(Some(node)) => match node.status.and_then(|status| status.sidecar) {
-                Some(sidecar) => return Ok(sidecar),
-                None if node.spec.sidecar.is_none() => break,
-                None if attempt == 0 => print_line(format_args!("waiting for a ready daemon of OverlayNode {mesh}")),
-                None => {}
-            },
+/// Takes an earlier sidecar out of `pod`, which may have changed since. Returns a request if it is to get a new one.
+fn prepare(pod: Pod<'_>) -> Option<Request<'_>> {
+    let earlier = pod::take_sidecar(pod.value);
+    let title = &pod.owner.title;
+    match workload::mesh(pod.value).map(str::to_owned) {
+        Some(_) if pod::containers(pod.value).any(pod::is_sidecar) => {
+            let name = names::SIDECAR_CONTAINER;
+            warn(
+                &pod.owner,
+                &format!(
+                    "its container {name} was not injected, and stays as it is: remove it to get the latest sidecar"
+                ),
+            );
+            return None;
         }
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        Some(label) if pod.value["spec"]["hostNetwork"] == true => {
+            print_line(format_args!(
+                "note: {title}: a pod for OverlayNode {label} gets no sidecar, because it uses hostNetwork"
+            ));
+            pod::annotate(pod.value, labels::NO_SIDECAR_ON_HOST_NETWORK);
+        }
+        Some(label) => return Some(Request { pod, label, earlier }),
+        None if earlier.is_some() => {
+            print_line(format_args!(
+                "note: {title}: its sidecar is removed, because it has no label {}",
+                labels::SIDECAR
+            ));
+        }
+        None => {}
     }
-    Err(InjectError::NoSidecar { namespace, mesh })
+    if earlier.is_some() {
+        pod::remove_traces(pod.value);
+    }
+    None
+}
+
+/// Adds the sidecar that the cluster would add.
+async fn serve(request: Request<'_>, lookup: &mut Lookup, default_namespace: &str) -> Result<(), InjectError> {
+    let Request { pod: Pod { owner, value: pod }, label, earlier } = request;
+    let namespace = owner.namespace.as_deref().unwrap_or(default_namespace);
+    let (mesh, mesh_namespace) = names::resolve(&label, namespace);
+    let account = pod::service_account(pod);
+    let application = names::application(mesh_namespace, namespace, account);
+    let offer = lookup.offer(mesh_namespace, mesh).await?;
+    let Some(mut sidecar) = pod::sidecar_of(&offer.sidecar, &application, mesh_namespace == namespace) else {
+        return Err(InjectError::NotListed { mesh: mesh.to_owned(), application });
+    };
+    let mut warnings = conflicts::conflicts(pod, &sidecar, earlier.is_some());
+    if mesh_namespace == namespace {
+        warnings.extend(conflicts::missed_application(pod, &owner.name, &sidecar));
+    }
+
+    let resources = sidecar.container.resources.get_or_insert_default();
+    resources::fit(resources, offer.has_chosen_resources, &pod["spec"], lookup.limit_ranges(namespace).await);
+    let fitted = serde_json::to_value(resources)?;
+    if earlier.is_some_and(|earlier| earlier["resources"] != fitted) {
+        warnings.push(format!("the sidecar's resources change to {fitted}: set spec.sidecar.resources to choose them"));
+    }
+    // Kubernetes adds the pull secrets of the ServiceAccount only to pods that have none.
+    if !sidecar.image_pull_secrets.is_empty() && pod::list(&pod["spec"]["imagePullSecrets"]).is_empty() {
+        match lookup.pull_secrets(namespace, account).await {
+            Some(inherited) => drop(sidecar.image_pull_secrets.splice(..0, inherited)),
+            None => warnings.push(format!(
+                "cannot read ServiceAccount {account}: if it has imagePullSecrets, add them to the pod, since the \
+                 sidecar's take their place"
+            )),
+        }
+    }
+    warnings.iter().for_each(|warning| warn(&owner, warning));
+    Ok(pod::add(pod, &sidecar)?)
+}
+
+fn warn(owner: &Owner, text: &str) {
+    print_line(format_args!("warning: {}: {text}", owner.title));
+}
+
+/// Whether `text` can be the name of an OverlayNode or a namespace.
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }

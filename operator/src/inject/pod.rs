@@ -1,44 +1,10 @@
-//! Adds a sidecar to a pod or pod template. `charts/overlay-operator/templates/injection.yaml` does the same: change
-//! both.
+//! Adds a sidecar to a pod or pod template, or removes it. `charts/overlay-operator/templates/injection.yaml` adds the
+//! same: change both.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use crate::api::SidecarStatus;
-use crate::build::{labels, names};
-
-/// What happened to a pod.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
-    /// It has the sidecar now.
-    Added,
-    /// It has the latest one already, or one that was written by hand, and is unchanged.
-    Unchanged,
-    /// It gets none, because it uses the network of its node.
-    HostNetwork,
-}
-
-/// The pods and pod templates in `object`, each with its namespace if it is known.
-pub(super) fn pods<'a>(
-    object: &'a mut Value,
-    namespace: Option<&str>,
-    found: &mut Vec<(Option<String>, &'a mut Value)>,
-) {
-    let own = object.pointer("/metadata/namespace").and_then(Value::as_str).map(str::to_owned);
-    let namespace = own.as_deref().or(namespace);
-    if object.pointer("/spec/containers").is_some_and(Value::is_array) {
-        return found.push((namespace.map(str::to_owned), object));
-    }
-    match object {
-        Value::Object(fields) => fields.values_mut().for_each(|field| pods(field, namespace, found)),
-        Value::Array(items) => items.iter_mut().for_each(|item| pods(item, namespace, found)),
-        _ => {}
-    }
-}
-
-/// The OverlayNode whose sidecar the pod asks for.
-pub(super) fn mesh(pod: &Value) -> Option<&str> {
-    pod["metadata"]["labels"][labels::SIDECAR].as_str()
-}
+use crate::build::{APPLICATION_VARIABLES, SIDECAR_VOLUMES, labels, names};
 
 /// The ServiceAccount that the pod runs as.
 pub(super) fn service_account(pod: &Value) -> &str {
@@ -48,47 +14,78 @@ pub(super) fn service_account(pod: &Value) -> &str {
 
 /// The sidecar of the application `name`, or else the one that the mesh's own namespace shares, if any.
 pub(super) fn sidecar_of(sidecar: &SidecarStatus, name: &str, is_beside_mesh: bool) -> Option<SidecarStatus> {
-    match sidecar.applications.iter().find(|application| application.name == name) {
-        Some(own) => Some(SidecarStatus { hash: own.hash.clone(), volumes: own.volumes.clone(), ..sidecar.clone() }),
-        None => (is_beside_mesh && !sidecar.volumes.is_empty()).then(|| sidecar.clone()),
+    let Some(application) = sidecar.applications.iter().find(|application| application.name == name) else {
+        return (is_beside_mesh && !sidecar.volumes.is_empty()).then(|| sidecar.clone());
+    };
+    let mut own = sidecar.clone();
+    (own.hash, own.volumes) = (application.latest_hash().to_owned(), application.volumes.clone());
+    if let Some(settings) = &application.sidecar {
+        own.container.env = Some(settings.env.clone());
     }
+    Some(own)
 }
 
-/// Adds the sidecar to `pod`, or replaces an older one.
+/// The elements of a list. A missing list has none.
+pub(super) fn list(value: &Value) -> &[Value] {
+    value.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// All containers, including init containers.
+pub(super) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    list(&pod["spec"]["containers"]).iter().chain(list(&pod["spec"]["initContainers"]))
+}
+
+pub(super) fn is_sidecar(container: &Value) -> bool {
+    container["name"] == names::SIDECAR_CONTAINER
+}
+
+/// Takes out the container that was injected before. One without the annotation was written by hand, and stays.
+pub(super) fn take_sidecar(pod: &mut Value) -> Option<Value> {
+    let annotations = pod.pointer_mut("/metadata/annotations")?.as_object_mut()?;
+    annotations.remove(labels::SIDECAR_STATUS)?;
+    if annotations.is_empty() {
+        pod["metadata"].as_object_mut()?.remove("annotations");
+    }
+    let sidecar = list(&pod["spec"]["initContainers"]).iter().find(|container| is_sidecar(container))?.clone();
+    remove(&mut pod["spec"], "initContainers", is_sidecar);
+    Some(sidecar)
+}
+
+/// Removes what came with a sidecar. Pull secrets stay, since other images may need them.
+pub(super) fn remove_traces(pod: &mut Value) {
+    let is_volume = |item: &Value| SIDECAR_VOLUMES.iter().any(|name| item["name"] == *name);
+    for_each_container(pod, |container| {
+        remove(container, "env", |variable| APPLICATION_VARIABLES.iter().any(|name| variable["name"] == *name));
+        remove(container, "volumeMounts", is_volume);
+    });
+    remove(&mut pod["spec"], "volumes", is_volume);
+}
+
+/// Adds the sidecar to a pod that has none. Its variables, mounts and volumes replace those that are in their way.
 ///
 /// # Errors
 /// None in practice: every field can be written as JSON.
-pub(super) fn inject(pod: &mut Value, sidecar: &SidecarStatus) -> Result<Outcome, serde_json::Error> {
-    let is_sidecar = |container: &Value| container["name"] == names::SIDECAR_CONTAINER;
-    let has_one = pod["spec"]["initContainers"].as_array().is_some_and(|containers| containers.iter().any(is_sidecar));
-    let version = pod["metadata"]["annotations"][labels::SIDECAR_STATUS].as_str();
-    if has_one && version.is_none_or(|version| version == sidecar.hash) {
-        return Ok(Outcome::Unchanged);
-    }
-    if pod["spec"]["hostNetwork"] == true {
-        annotate(pod, labels::NO_SIDECAR_ON_HOST_NETWORK);
-        return Ok(Outcome::HostNetwork);
-    }
+pub(super) fn add(pod: &mut Value, sidecar: &SidecarStatus) -> Result<(), serde_json::Error> {
     annotate(pod, &sidecar.hash);
     let (env, mounts) = (serde_json::to_value(&sidecar.env)?, serde_json::to_value(&sidecar.volume_mounts)?);
+    for_each_container(pod, |container| {
+        // Kubernetes expands $(OVERLAY_URL) only in later variables.
+        put(container, "env", "name", list(&env), Position::First);
+        put(container, "volumeMounts", "mountPath", list(&mounts), Position::Last);
+    });
     let spec = &mut pod["spec"];
-    for kind in ["containers", "initContainers"] {
-        for container in spec.get_mut(kind).and_then(Value::as_array_mut).into_iter().flatten() {
-            append(container, "env", &env);
-            append(container, "volumeMounts", &mounts);
+    put(spec, "volumes", "name", list(&serde_json::to_value(&sidecar.volumes)?), Position::Last);
+    for secret in list(&serde_json::to_value(&sidecar.image_pull_secrets)?) {
+        if !list(&spec["imagePullSecrets"]).contains(secret) {
+            put(spec, "imagePullSecrets", "name", std::slice::from_ref(secret), Position::Last);
         }
     }
-    append(spec, "volumes", &serde_json::to_value(&sidecar.volumes)?);
-    append(spec, "imagePullSecrets", &serde_json::to_value(&sidecar.image_pull_secrets)?);
-    let mut containers = json!([sidecar.container]);
-    if let (Some(containers), Some(others)) = (containers.as_array_mut(), spec["initContainers"].as_array_mut()) {
-        containers.extend(others.drain(..).filter(|other| !is_sidecar(other)));
-    }
-    spec["initContainers"] = containers;
-    Ok(Outcome::Added)
+    put(spec, "initContainers", "name", &[serde_json::to_value(&sidecar.container)?], Position::First);
+    Ok(())
 }
 
-fn annotate(pod: &mut Value, text: &str) {
+/// Records which sidecar a pod with the label has, or why it has none.
+pub(super) fn annotate(pod: &mut Value, text: &str) {
     let annotations = &mut pod["metadata"]["annotations"];
     if !annotations.is_object() {
         *annotations = Value::Object(Map::new());
@@ -96,23 +93,49 @@ fn annotate(pod: &mut Value, text: &str) {
     annotations[labels::SIDECAR_STATUS] = text.into();
 }
 
-/// Appends `items` to the list `field`, which is created if it is missing. An item replaces the one with its name
-/// and mount path.
-fn append(object: &mut Value, field: &str, items: &Value) {
-    let Some(items) = items.as_array().filter(|items| !items.is_empty()) else { return };
-    match object[field].as_array_mut() {
-        Some(list) => items.iter().for_each(|item| {
-            match list.iter_mut().find(|old| old["name"] == item["name"] && old["mountPath"] == item["mountPath"]) {
-                Some(old) => old.clone_from(item),
-                None => list.push(item.clone()),
-            }
-        }),
-        None => object[field] = items.clone().into(),
+fn for_each_container(pod: &mut Value, mut change: impl FnMut(&mut Value)) {
+    for kind in ["containers", "initContainers"] {
+        pod["spec"].get_mut(kind).and_then(Value::as_array_mut).into_iter().flatten().for_each(&mut change);
+    }
+}
+
+/// Where in a list new items go.
+#[derive(Clone, Copy)]
+enum Position {
+    First,
+    Last,
+}
+
+/// Adds `items` to the list `field`, and removes the earlier items with the same `key`. What is no list stays, for the
+/// API server to refuse.
+fn put(object: &mut Value, field: &str, key: &str, items: &[Value], position: Position) {
+    let Some(object) = object.as_object_mut().filter(|_| !items.is_empty()) else { return };
+    match object.entry(field).or_insert(Value::Null) {
+        missing @ Value::Null => *missing = items.into(),
+        Value::Array(list) => {
+            list.retain(|old| items.iter().all(|item| old[key] != item[key]));
+            let at = if matches!(position, Position::First) { 0 } else { list.len() };
+            list.splice(at..at, items.iter().cloned());
+        }
+        _ => {}
+    }
+}
+
+/// Removes items from the list `field`, and the list with its last item.
+fn remove(object: &mut Value, field: &str, is_unwanted: impl Fn(&Value) -> bool) {
+    let Some(object) = object.as_object_mut() else { return };
+    let Some(Value::Array(list)) = object.get_mut(field) else { return };
+    let before = list.len();
+    list.retain(|item| !is_unwanted(item));
+    if list.is_empty() && before > 0 {
+        object.remove(field);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn sidecar() -> SidecarStatus {
@@ -131,26 +154,24 @@ mod tests {
     #[test]
     fn every_container_but_the_sidecar_gets_token_and_environment() {
         let mut pod = pod(&json!({
-            "containers": [{ "name": "a" }, { "name": "b", "env": [{ "name": "X", "value": "2" }] }],
+            "containers": [{ "name": "a" }, { "name": "b", "env": [{ "name": "X", "value": "2" }] }, "no container"],
             "initContainers": [{ "name": "i" }], "volumes": [{ "name": "w" }],
         }));
-        assert_eq!(mesh(&pod), Some("mesh"));
-        assert_eq!(inject(&mut pod, &sidecar()).unwrap(), Outcome::Added);
+        add(&mut pod, &sidecar()).unwrap();
         let (env, mounts) = (json!({ "name": "E", "value": "1" }), json!([{ "name": "v", "mountPath": "/v" }]));
         assert_eq!(
             pod["spec"],
             json!({
                 "containers": [
                     { "name": "a", "env": [env], "volumeMounts": mounts },
-                    { "name": "b", "env": [{ "name": "X", "value": "2" }, env], "volumeMounts": mounts },
+                    { "name": "b", "env": [env, { "name": "X", "value": "2" }], "volumeMounts": mounts },
+                    "no container",
                 ],
                 "initContainers": [{ "name": "overlay-sidecar" }, { "name": "i", "env": [env], "volumeMounts": mounts }],
                 "volumes": [{ "name": "w" }, { "name": "v" }], "imagePullSecrets": [{ "name": "s" }],
             })
         );
         assert_eq!(pod["metadata"]["annotations"], json!({ labels::SIDECAR_STATUS: "1234" }));
-        let once = pod.clone();
-        assert_eq!((inject(&mut pod, &sidecar()).unwrap(), pod), (Outcome::Unchanged, once));
     }
 
     #[test]
@@ -159,33 +180,10 @@ mod tests {
         let mut older = sidecar();
         (older.hash, older.container.image, older.env[0].value) = ("old".into(), Some("old".into()), Some("0".into()));
         let mut replaced = fresh.clone();
-        inject(&mut replaced, &older).unwrap();
-        inject(&mut replaced, &sidecar()).unwrap();
-        inject(&mut fresh, &sidecar()).unwrap();
+        add(&mut replaced, &older).unwrap();
+        assert_eq!(take_sidecar(&mut replaced).unwrap()["image"], "old");
+        add(&mut replaced, &sidecar()).unwrap();
+        add(&mut fresh, &sidecar()).unwrap();
         assert_eq!(replaced, fresh);
-    }
-
-    #[test]
-    fn a_pod_on_the_host_network_gets_no_sidecar() {
-        let spec = json!({ "hostNetwork": true, "containers": [] });
-        let mut pod = pod(&spec);
-        assert_eq!(inject(&mut pod, &sidecar()).unwrap(), Outcome::HostNetwork);
-        assert_eq!(pod["spec"], spec);
-        assert_eq!(pod["metadata"]["annotations"][labels::SIDECAR_STATUS], labels::NO_SIDECAR_ON_HOST_NETWORK);
-    }
-
-    #[test]
-    fn pods_are_found_in_everything_that_has_a_template() {
-        let template = || pod(&json!({ "containers": [] }));
-        let mut list = json!({ "kind": "List", "items": [
-            template(),
-            { "kind": "Deployment", "metadata": { "namespace": "shop" }, "spec": { "template": template() } },
-            { "kind": "CronJob", "spec": { "jobTemplate": { "spec": { "template": template() } } } },
-            { "kind": "ConfigMap", "data": { "a": "b" } },
-        ]});
-        let mut found = Vec::new();
-        pods(&mut list, None, &mut found);
-        let namespaces: Vec<_> = found.into_iter().map(|(namespace, _)| namespace).collect();
-        assert_eq!(namespaces, [None, Some("shop".to_owned()), None]);
     }
 }

@@ -36,6 +36,8 @@ pub(super) struct ChildSpec {
     pub(super) daemon: usize,
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<OsString>,
+    /// Added to its environment.
+    pub(super) variables: Vec<(&'static str, &'static str)>,
     /// The daemon's directory, in which its process is recorded.
     pub(super) directory: PathBuf,
     /// Time from SIGTERM to SIGKILL.
@@ -68,7 +70,8 @@ pub(super) struct Exit {
 pub(super) async fn run(spec: ChildSpec, mut requests: watch::Receiver<Request>, lines: mpsc::Sender<LogLine>) -> Exit {
     let daemon = spec.daemon;
     let mut command = Command::new(&spec.program);
-    command.args(&spec.arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.args(&spec.arguments).envs(spec.variables);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     // In its own process group: Ctrl-C signals the whole group of the terminal, but we stop the daemons.
     command.process_group(0).kill_on_drop(true);
     let mut child = match command.spawn() {
@@ -218,6 +221,7 @@ mod tests {
             daemon: 7,
             program: "/bin/sh".into(),
             arguments: vec!["-c".into(), script.into()],
+            variables: Vec::new(),
             directory: directory.to_owned(),
             grace,
         }

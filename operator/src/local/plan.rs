@@ -56,6 +56,7 @@ pub(super) struct Sidecar {
     pub(super) token: PathBuf,
     pub(super) listen: SocketAddr,
     pub(super) arguments: Vec<String>,
+    pub(super) variables: Vec<(&'static str, &'static str)>,
 }
 
 /// A daemon to run, with its files.
@@ -154,6 +155,7 @@ pub(super) fn sidecars(
         let listen = loopback(*port);
         sidecars.push(Sidecar {
             arguments: build::sidecar_arguments(node, &mesh, &addresses, &directory, listen),
+            variables: build::sidecar_variables(user.octet_stream()),
             namespace: namespace.to_owned(),
             name,
             identity,

@@ -65,7 +65,15 @@ impl Program {
                 (arguments, &sidecar.directory, SIDECAR_GRACE)
             }
         };
-        ChildSpec { daemon: index, program: program.to_owned(), arguments, directory: directory.clone(), grace }
+        let variables = self.sidecar().map(|sidecar| sidecar.variables.clone()).unwrap_or_default();
+        ChildSpec {
+            daemon: index,
+            program: program.to_owned(),
+            arguments,
+            variables,
+            directory: directory.clone(),
+            grace,
+        }
     }
 
     /// Its address, and those of a daemon's admin server and socket.

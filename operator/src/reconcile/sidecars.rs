@@ -35,7 +35,7 @@ pub(super) fn handed_out(
         node.spec.image.iter().all(|i| i.repository.is_none() && i.tag.is_none() && i.digest.is_none());
     Ok(match node.status.as_ref().and_then(|status| status.sidecar.as_ref()) {
         Some(previous) if !is_proven && pull(previous) != pull(&latest) => {
-            Some(build::sidecar_with_users_of(previous, latest)?)
+            Some(build::sidecar_with_users_of(previous, node)?)
         }
         Some(_) => Some(latest),
         // No daemon will try the image of a mesh without replicas. The installation's own is taken on trust.
@@ -49,7 +49,9 @@ pub(super) fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Ite
     let running = pods.filter(|pod| pod.meta().deletion_timestamp.is_none());
     let versions: Vec<Option<&String>> = running.map(|pod| pod.annotations().get(labels::SIDECAR_STATUS)).collect();
     for application in &mut status.applications {
-        application.pods = whole(versions.iter().filter(|version| **version == Some(&application.hash)).count());
+        application.pods = whole(
+            versions.iter().filter(|version| version.is_some_and(|hash| hash == application.latest_hash())).count(),
+        );
     }
     let states: Vec<State> = versions.into_iter().map(|version| state(version, status)).collect();
     let count = |wanted: State| states.iter().filter(|state| **state == wanted).count();
@@ -79,7 +81,9 @@ pub(super) fn count_pods<'a>(status: &mut SidecarStatus, pods: impl Iterator<Ite
 fn state(annotation: Option<&String>, status: &SidecarStatus) -> State {
     match annotation {
         None => State::Missing,
-        Some(text) if *text == status.hash || status.applications.iter().any(|own| own.hash == *text) => State::Current,
+        Some(text) if *text == status.hash || status.applications.iter().any(|own| own.latest_hash() == text) => {
+            State::Current
+        }
         Some(text) if text == labels::NO_SIDECAR_ON_HOST_NETWORK => State::HostNetwork,
         Some(_) => State::Outdated,
     }

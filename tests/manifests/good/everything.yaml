@@ -29,6 +29,7 @@ spec:
     publish: ["orders.*", "é/1"]
     subscribe: ["*"]
     port: 9999
+    octetStream: Base64
     resources:
       requests: {cpu: 5m}
       limits: {memory: 32Mi}

@@ -1,0 +1,132 @@
+//! Chooses the sidecar's cpu and memory, so that its pod stays valid and in its QoS class.
+//! `charts/overlay-operator/templates/injection.yaml` does the same: change both.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{LimitRangeItem, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde_json::Value;
+
+use crate::api::{Resources, quantity_nanos};
+
+/// The resources that decide a pod's class, each with the sidecar's limit if it needs one and has none.
+const LIMITS: [(&str, &str); 2] = [("cpu", "200m"), ("memory", "128Mi")];
+const ZERO: &str = "0";
+
+/// A container's request and limit for one resource.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Amounts {
+    request: Option<String>,
+    limit: Option<String>,
+}
+
+/// How the sidecar fits into a pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Shape {
+    /// It adds nothing: the pod is BestEffort, or its containers share pod-level resources.
+    Neutral,
+    Burstable,
+    Guaranteed,
+}
+
+/// Whether an administrator has chosen the sidecar's cpu or memory. The choice holds in BestEffort pods too.
+pub(super) fn is_chosen(resources: &Resources) -> bool {
+    LIMITS.iter().any(|(name, _)| resources.requests.contains_key(*name) || resources.limits.contains_key(*name))
+}
+
+/// Adapts the sidecar's `resources` to the pod `spec`, which has no sidecar yet. `ranges` are what the LimitRanges of its
+/// namespace say about containers.
+pub(super) fn fit(resources: &mut ResourceRequirements, is_chosen: bool, spec: &Value, ranges: &[LimitRangeItem]) {
+    let containers = || ["containers", "initContainers"].into_iter().filter_map(|kind| spec[kind].as_array()).flatten();
+    let others = LIMITS.map(|(name, _)| containers().map(|other| Amounts::of(other, name, ranges)).collect::<Vec<_>>());
+    let has_pod_level = ["requests", "limits"]
+        .iter()
+        .any(|kind| spec["resources"][kind].as_object().is_some_and(|map| !map.is_empty()));
+    let shape = if has_pod_level || !is_chosen && others.iter().flatten().all(Amounts::is_best_effort) {
+        Shape::Neutral
+    } else if others.iter().flatten().all(Amounts::is_guaranteed) {
+        Shape::Guaranteed
+    } else {
+        Shape::Burstable
+    };
+    for ((name, default), others) in LIMITS.into_iter().zip(others) {
+        let own = Amounts { request: get(&resources.requests, name), limit: get(&resources.limits, name) };
+        let Amounts { request, limit } =
+            ranges.iter().fold(own.beside(&others, shape, default), |own, range| own.within(range, name, default));
+        set(&mut resources.requests, name, request);
+        set(&mut resources.limits, name, limit);
+    }
+}
+
+impl Amounts {
+    /// Those of `container`, with the defaults that the API server fills in.
+    fn of(container: &Value, name: &str, ranges: &[LimitRangeItem]) -> Self {
+        let stated = |kind: &str| match &container["resources"][kind][name] {
+            Value::Number(number) => Some(number.to_string()),
+            other => other.as_str().map(str::to_owned),
+        };
+        let default_request = || ranges.iter().find_map(|range| get(&range.default_request, name));
+        Self {
+            request: stated("requests").or_else(|| stated("limits")).or_else(default_request),
+            limit: stated("limits").or_else(|| ranges.iter().find_map(|range| get(&range.default, name))),
+        }
+    }
+
+    fn is_best_effort(&self) -> bool {
+        [&self.request, &self.limit].into_iter().flatten().all(|text| nanos(text) == 0)
+    }
+
+    fn is_guaranteed(&self) -> bool {
+        matches!((&self.request, &self.limit), (Some(request), Some(limit)) if nanos(limit) > 0 && nanos(request) == nanos(limit))
+    }
+
+    /// The sidecar states whatever all other containers state, since a ResourceQuota may demand it of each.
+    fn beside(self, others: &[Self], shape: Shape, default: &str) -> Self {
+        let all_have_limits = others.iter().all(|other| other.limit.is_some());
+        if shape == Shape::Neutral {
+            // Unlike a missing amount, a zero gets no default from a LimitRange, and keeps the pod-level defaults.
+            let all_have_requests = others.iter().all(|other| other.request.is_some());
+            return Self {
+                request: all_have_requests.then(|| ZERO.into()),
+                limit: all_have_limits.then(|| ZERO.into()),
+            };
+        }
+        let larger = self.request.as_deref().filter(|request| nanos(request) > nanos(default)).unwrap_or(default);
+        let limit = self.limit.or_else(|| all_have_limits.then(|| larger.to_owned()));
+        Self { request: if shape == Shape::Guaranteed { limit.clone() } else { self.request }, limit }
+    }
+
+    /// The nearest amounts that `range` allows. Equal amounts stay equal.
+    fn within(self, range: &LimitRangeItem, name: &str, default: &str) -> Self {
+        let [min, max, ratio] = [&range.min, &range.max, &range.max_limit_request_ratio].map(|map| get(map, name));
+        let clamp = |amount: String| match (&min, &max) {
+            (Some(min), _) if nanos(&amount) < nanos(min) => min.clone(),
+            (_, Some(max)) if nanos(&amount) > nanos(max) => max.clone(),
+            _ => amount,
+        };
+        // A limit of zero means none, which these two don't allow.
+        let needs_limit = min.is_some() || ratio.is_some();
+        let request = self.request.or_else(|| self.limit.clone()).map(clamp);
+        let limit =
+            self.limit.map(|limit| clamp(if needs_limit && nanos(&limit) == 0 { default.into() } else { limit }));
+        let is_too_far = matches!((&request, &limit, &ratio), (Some(request), Some(limit), Some(ratio))
+            if nanos(limit).saturating_mul(nanos("1")) > nanos(request).saturating_mul(nanos(ratio)));
+        Self { request: if is_too_far { limit.clone() } else { request }, limit }
+    }
+}
+
+/// Text that is no quantity counts as zero. The API server refuses it.
+fn nanos(text: &str) -> i128 {
+    quantity_nanos(text).unwrap_or_default()
+}
+
+fn get(map: &Option<BTreeMap<String, Quantity>>, name: &str) -> Option<String> {
+    Some(map.as_ref()?.get(name)?.0.clone())
+}
+
+fn set(map: &mut Option<BTreeMap<String, Quantity>>, name: &str, amount: Option<String>) {
+    let mut entries = map.take().unwrap_or_default();
+    entries.remove(name);
+    entries.extend(amount.map(|amount| (name.to_owned(), Quantity(amount))));
+    *map = (!entries.is_empty()).then_some(entries);
+}

@@ -41,7 +41,6 @@ mod problem;
 mod backoff;
 mod time_limit;
 
-use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,6 +51,7 @@ use kube::{Client, Config};
 use overlay_service::http::{self, Limits};
 use overlay_service::listen;
 use overlay_service::signals::{Signals, TERMINATION};
+use overlay_service::stderr::Escaped;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -214,9 +214,9 @@ impl Operator {
 
 /// Logs to standard error.
 fn start_logging(args: &Args) {
-    let builder = tracing_subscriber::fmt().with_env_filter(args.log_level.to_filter()).with_writer(std::io::stderr);
+    let builder = tracing_subscriber::fmt().with_env_filter(args.log_level.to_filter()).with_writer(|| Escaped);
     // Reporting a closed standard error to standard error would panic.
-    let builder = builder.log_internal_errors(false).with_ansi(std::io::stderr().is_terminal());
+    let builder = builder.log_internal_errors(false).with_ansi(false);
     let result = match args.log_format {
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
         LogFormat::Text => builder.try_init(),

@@ -1,9 +1,11 @@
 //! What people have from earlier releases works with today's programs. `README.md` describes the files.
 
-use std::collections::BTreeSet;
+mod events;
+mod object_files;
+
 use std::fs;
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -21,7 +23,7 @@ use overlay_core::time::{Millis, Time};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::local_mesh::Mesh;
 use overlay_tests::oap::{Client, LocalClient};
-use overlay_tests::programs::releases;
+use overlay_tests::programs::{ensure_same_members, recorded, releases};
 use overlay_tests::trust::NODE;
 use overlay_tests::wait::DEADLINE;
 use overlay_tests::{http, programs};
@@ -104,19 +106,6 @@ fn command_lines_succeed() -> Result<()> {
     Ok(())
 }
 
-/// The names of all members of a JSON value, and of the values in it.
-fn members(value: &Value, path: &str, found: &mut BTreeSet<String>) {
-    match value {
-        Value::Object(map) => map.iter().for_each(|(name, value)| {
-            let path = format!("{path}.{name}");
-            members(value, &path, found);
-            found.insert(path);
-        }),
-        Value::Array(values) => values.iter().for_each(|value| members(value, path, found)),
-        _ => {}
-    }
-}
-
 fn outputs_have_all_members(release: &Path, mesh: &Mesh, socket: &Path) -> Result<()> {
     let daemon = || Ok::<_, anyhow::Error>(Command::new(programs::built("overlay-daemon")?));
     run(daemon()?.args(["pub", "outputs", "hello", "--socket"]).arg(socket))?;
@@ -125,17 +114,10 @@ fn outputs_have_all_members(release: &Path, mesh: &Mesh, socket: &Path) -> Resul
     let status = run(daemon()?.args(["status", "--output", "json", "--socket"]).arg(socket))?;
     // A history that is shorter than asked for is reported first.
     let received = received.lines().last().context("nothing received")?.to_owned();
-    for (name, today) in [("sub.json", received), ("status.json", status)] {
-        let names = |text: &str| {
-            let mut found = BTreeSet::new();
-            members(&serde_json::from_str(text)?, "", &mut found);
-            Ok::<_, anyhow::Error>(found)
-        };
-        let (before, today) = (names(&fs::read_to_string(release.join(name))?)?, names(&today)?);
-        let missing: Vec<_> = before.difference(&today).collect();
-        ensure!(missing.is_empty(), "{}: {name}: {missing:?}", release.display());
-    }
-    Ok(())
+    ensure_same_members(&release.join("sub.json"), &serde_json::from_str(&received)?)?;
+    ensure_same_members(&release.join("status.json"), &serde_json::from_str(&status)?)?;
+    let local = release.join("local.json");
+    if local.exists() { ensure_same_members(&local, &mesh.event("ready")?) } else { Ok(()) }
 }
 
 /// Frames in the order in which they were recorded.
@@ -209,6 +191,9 @@ fn recorded_clients_publish_and_subscribe() -> Result<()> {
             }
             let answer = publisher.step(&daemon)?;
             ensure!(outline(&answer) == outline(expected), "{}: {answer:?}, not {expected:?}", release.display());
+            // The id of a message is that of its event too. Only the first release's clients had no publisher of their own.
+            let is_id = expected.payload.len() == 32 && !release.ends_with("6432908");
+            ensure!(!is_id || answer.payload == expected.payload, "{}: the id has changed", release.display());
         }
         let received = frames(&of("sub.received"))?;
         let expected = received.iter().find(|frame| frame.flags.has(Flags::EVENT)).context("no event")?;
@@ -226,13 +211,9 @@ fn recorded_clients_publish_and_subscribe() -> Result<()> {
     Ok(())
 }
 
-/// The first release had no positions.
 #[test]
 fn saved_positions_are_read() -> Result<()> {
-    let saved: Vec<PathBuf> =
-        releases()?.iter().map(|release| release.join("position")).filter(|f| f.exists()).collect();
-    ensure!(!saved.is_empty(), "no release has one");
-    for file in saved {
+    for file in recorded("position")? {
         let text = fs::read_to_string(&file)?;
         let position: Position = text.trim().parse().with_context(|| file.display().to_string())?;
         ensure!(position.to_string() == text.trim(), "{text}: {position}");

@@ -1,10 +1,12 @@
 //! Finds the programs under test. It never builds them.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
 
 use crate::control_plane::Reach;
 
@@ -18,8 +20,40 @@ pub fn releases() -> Result<Vec<PathBuf>> {
     let folders = std::fs::read_dir(repository().join("tests/releases"))?;
     let folders = folders.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     let releases: Vec<PathBuf> = folders.into_iter().filter(|folder| folder.is_dir()).collect();
-    ensure!(releases.len() >= 2, "{releases:?}");
+    ensure!(releases.len() >= 3, "{releases:?}");
     Ok(releases)
+}
+
+/// The file `name` of each release that has one. The first releases lack what was added later.
+pub fn recorded(name: &str) -> Result<Vec<PathBuf>> {
+    let files: Vec<PathBuf> = releases()?.iter().map(|release| release.join(name)).filter(|f| f.exists()).collect();
+    ensure!(!files.is_empty(), "no release has {name}");
+    Ok(files)
+}
+
+/// Checks that today's JSON output has every member of a recorded one, with the same type and the same `format`.
+pub fn ensure_same_members(recorded: &Path, today: &Value) -> Result<()> {
+    let before: Value = serde_json::from_slice(&std::fs::read(recorded)?)?;
+    let missing: Vec<String> = members(&before, "").difference(&members(today, "")).cloned().collect();
+    let is_same_format = before.get("format").is_none_or(|format| *format == today["format"]);
+    ensure!(missing.is_empty() && is_same_format, "{}: {missing:?}: {today}", recorded.display());
+    Ok(())
+}
+
+/// The paths of all members of a JSON value and of the values in it, such as `.peers.name: a string`.
+fn members(value: &Value, path: &str) -> BTreeSet<String> {
+    let typed = |kind| BTreeSet::from([path.to_owned(), format!("{path}: {kind}")]);
+    match value {
+        Value::Null => BTreeSet::from([path.to_owned()]),
+        Value::Bool(_) => typed("a boolean"),
+        Value::Number(_) => typed("a number"),
+        Value::String(_) => typed("a string"),
+        Value::Array(values) => values.iter().flat_map(|value| members(value, path)).chain(typed("a list")).collect(),
+        Value::Object(map) => {
+            let inner = map.iter().flat_map(|(name, value)| members(value, &format!("{path}.{name}")));
+            inner.chain(typed("an object")).collect()
+        }
+    }
 }
 
 /// Path of a program of this workspace, such as `overlay-daemon`. It is in the target folder of the running

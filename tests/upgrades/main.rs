@@ -1,15 +1,18 @@
-//! Charts and programs of the released commits, with today's, on a real node. Each case has a node of its own: both
-//! releases have the same image tag.
+//! Charts and programs of the released commits, with today's, on a real node. Each case has a node of its own: the
+//! first two releases have the same image tag.
 
 mod traffic;
 
+use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Result, ensure};
+use overlay_client::ObjectName;
 use overlay_tests::cases::{self, Case};
 use overlay_tests::cluster::applications;
 use overlay_tests::cluster::world::{APPS, SYSTEM, World};
+use overlay_tests::objects;
 use overlay_tests::wait::{self, Poll};
 
 const RELEASE: &str = "overlay-operator";
@@ -21,6 +24,9 @@ struct Release {
     tag: &'static str,
     has_sidecars: bool,
     promises_order: bool,
+    has_objects: bool,
+    /// A daemon of d5d25a3 that has just started reports gaps that aren't there.
+    has_false_gaps: bool,
 }
 
 impl Release {
@@ -29,14 +35,24 @@ impl Release {
     }
 }
 
-const FIRST: Release = Release { commit: "6432908", tag: "0.1.0", has_sidecars: false, promises_order: false };
-const SECOND: Release = Release { commit: "d5d25a3", tag: "0.1.0", has_sidecars: true, promises_order: true };
+const FIRST: Release = Release { commit: "6432908", has_sidecars: false, promises_order: false, ..SECOND };
+const SECOND: Release = Release { commit: "d5d25a3", tag: "0.1.0", has_objects: false, has_false_gaps: true, ..THIRD };
+const THIRD: Release = Release {
+    commit: "f467aff",
+    tag: "0.2.0",
+    has_sidecars: true,
+    promises_order: true,
+    has_objects: true,
+    has_false_gaps: false,
+};
 
 const CASES: &[Case<()>] = &[
     ("upgrade_and_rollback_6432908", |()| upgrade_and_rollback_lose_nothing(&FIRST)),
     ("upgrade_and_rollback_d5d25a3", |()| upgrade_and_rollback_lose_nothing(&SECOND)),
+    ("upgrade_and_rollback_f467aff", |()| upgrade_and_rollback_lose_nothing(&THIRD)),
     ("pinned_daemons_6432908", |()| pinned_daemons_work(&FIRST)),
     ("pinned_daemons_d5d25a3", |()| pinned_daemons_work(&SECOND)),
+    ("pinned_daemons_f467aff", |()| pinned_daemons_work(&THIRD)),
 ];
 
 fn main() -> ExitCode {
@@ -97,6 +113,20 @@ fn client_log_with(world: &World, part: &str) -> Result<String> {
     })
 }
 
+/// Puts an object of several pieces, which the daemons then have to hand over from one version to the other.
+fn put_object(world: &World) -> Result<ObjectName> {
+    let file = world.cluster.folder().join("object");
+    let name = objects::write_file(&file, 1_000_000)?;
+    objects::output(world.exec(APPS, "mesh-0", &["put", "-"]).stdin(File::open(file)?))?;
+    Ok(name)
+}
+
+fn check_object(world: &World, name: ObjectName) -> Result<()> {
+    let got = world.exec(APPS, "mesh-1", &["get", &name.to_string()]).stdin(Stdio::null()).output()?;
+    ensure!(ObjectName::of(&got.stdout) == name, "the object is lost: {}", String::from_utf8_lossy(&got.stderr));
+    Ok(())
+}
+
 fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
     let (world, source) = &start(release)?;
     helm(world, &["install", RELEASE, &format!("{source}/charts/overlay-operator")])?;
@@ -114,10 +144,11 @@ fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
             Ok(if is_full { Poll::Ready(()) } else { Poll::Pending(String::new()) })
         })?;
     }
+    let object = release.has_objects.then(|| put_object(world)).transpose()?;
     traffic::during(world, release.unordered_tag(), || {
         helm(world, &["upgrade", RELEASE, &World::file("charts/overlay-operator"), "--reuse-values"])?;
         wait_for_version(world, TODAY)?;
-        // Not after the rollback: a daemon of d5d25a3 that has just started reports gaps that aren't there.
+        object.map(|name| check_object(world, name)).transpose()?;
         if release.has_sidecars {
             applications::check_gaps(world)?;
             check_client(world)?;
@@ -125,6 +156,11 @@ fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
         helm(world, &["rollback", RELEASE])?;
         wait_for_version(world, release.tag)
     })?;
+    object.map(|name| check_object(world, name)).transpose()?;
+    if !release.has_false_gaps {
+        applications::check_gaps(world)?;
+        check_client(world)?;
+    }
     if release.has_sidecars { applications::check_messages(world) } else { Ok(()) }
 }
 

@@ -1,6 +1,8 @@
 //! The operator: turns `OverlayNode` resources into running daemons, in a Kubernetes cluster or on one
 //! machine.
 //!
+//! **This crate is internal:** any version may change it. Programs use `overlay-client`.
+//!
 //! | Module | What it does |
 //! | --- | --- |
 //! | [`api`] | the `OverlayNode` resource and its CustomResourceDefinition |

@@ -85,7 +85,7 @@ Examples:
   overlay-daemon sidecar --connect mesh.default.svc:9500 --certificate tls.crt --key tls.key \\
       --ca ca.crt --identity spiffe://overlay.local/ns/default/overlaynode/mesh
   curl --noproxy '*' -H \"Authorization: Bearer $(cat token)\" -d hello \\
-    http://127.0.0.1:9580/topics/news";
+      http://127.0.0.1:9580/topics/news";
 
 /// Arguments of `overlay-daemon pub`.
 #[derive(Debug, Args)]

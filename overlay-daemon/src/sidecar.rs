@@ -39,6 +39,7 @@ mod authorization;
 mod bodies;
 mod digest;
 mod event;
+mod memory_limit;
 mod idempotency;
 mod publish;
 mod feed;
@@ -87,8 +88,8 @@ pub struct Options {
     pub metrics_listen: Option<SocketAddr>,
     /// The form in which subscribers get messages.
     pub octet_stream: OctetStream,
-    /// Idempotency keys that are remembered at once.
-    pub max_idempotency_keys: NonZeroUsize,
+    /// Idempotency keys that are remembered at once. The default depends on the memory limit.
+    pub max_idempotency_keys: Option<NonZeroUsize>,
 }
 
 /// What all requests share.
@@ -96,6 +97,7 @@ pub struct Options {
 struct Sidecar {
     client: Client,
     octet_stream: OctetStream,
+    bodies: bodies::Budget,
     idempotency: Idempotency,
     feeds: Arc<Feeds>,
     subscriptions: Subscriptions,
@@ -125,7 +127,10 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
     let sidecar = Arc::new(Sidecar {
         client: client.clone(),
         octet_stream,
-        idempotency: Idempotency::new(max_idempotency_keys),
+        bodies: bodies::Budget::default(),
+        idempotency: Idempotency::new(
+            max_idempotency_keys.unwrap_or_else(|| Idempotency::room_in(memory_limit::read())),
+        ),
         feeds: Arc::new(Feeds::new(client.clone(), octet_stream)),
         subscriptions: Subscriptions::new(cancel.clone()),
         object_requests: objects::ObjectRequests::default(),

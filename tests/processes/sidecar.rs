@@ -97,10 +97,7 @@ impl Sidecar {
             let address = log.lines().find_map(|line| line.strip_prefix("listening on http://"));
             Ok(address.map_or_else(|| Poll::Pending(log.clone()), |address| Poll::Ready(address.parse())))
         })??;
-        // Errors are answers too.
-        let config = Agent::config_builder().http_status_as_error(false).timeout_global(Some(2 * wait::DEADLINE));
-        let agent = config.input_buffer_size(16_384).output_buffer_size(16_384).build().into();
-        Ok(Self { process, address, agent })
+        Ok(Self { process, address, agent: agent() })
     }
 
     fn send(&self, method: &str, path: &str, body: &str, headers: &[(&str, &str)]) -> Result<Response<Body>> {
@@ -120,6 +117,16 @@ impl Sidecar {
 struct RawRequest(TcpStream);
 
 impl RawRequest {
+    /// A request that has room, and whose body the sidecar waits for.
+    fn begun(sidecar: &Sidecar, token: &str) -> Result<Self> {
+        let mut request = Self::connect(sidecar)?;
+        request.begin("news", token, "expect: 100-continue\r\n")?;
+        let mut interim = [0; 25];
+        request.0.read_exact(&mut interim)?;
+        ensure!(interim.starts_with(b"HTTP/1.1 100 "));
+        Ok(request)
+    }
+
     fn connect(sidecar: &Sidecar) -> Result<Self> {
         let stream = TcpStream::connect(sidecar.address)?;
         stream.set_read_timeout(Some(wait::DEADLINE))?;
@@ -143,6 +150,13 @@ impl RawRequest {
         self.0.read_to_string(&mut answer)?;
         Ok((answer.get(9..12).context("no answer")?.parse()?, answer))
     }
+}
+
+/// A client that takes errors for answers, and uses no proxy.
+fn agent() -> Agent {
+    let config =
+        Agent::config_builder().proxy(None).http_status_as_error(false).timeout_global(Some(2 * wait::DEADLINE));
+    config.input_buffer_size(16_384).output_buffer_size(16_384).build().into()
 }
 
 /// Checks a JSON answer against a schema of the document.

@@ -117,7 +117,7 @@ impl Backlog {
         self.state().throttle.handle_disconnect();
     }
 
-    /// Handles a 429. Returns whether to ask [`Ticket::refusal`] again for the messages that have room.
+    /// Handles an answer that asks for a pause. Returns whether to ask [`Ticket::refusal`] again for the messages that have room.
     pub(super) fn handle_throttled(&self, rejection: Rejection, now: Instant) -> bool {
         let is_measured = self.state().throttle.handle_throttled(rejection, now);
         if is_measured {

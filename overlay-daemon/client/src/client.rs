@@ -251,7 +251,9 @@ impl Reservation {
         let content = message.content()?;
         if self.ticket.key().1 != message.topic || !self.ticket.shrink(content.payload.len()) {
             drop(self.ticket);
-            self = self.client.reserve(message.topic, content.payload.len()).await?;
+            let began = Instant::now();
+            let again = self.client.reserve(message.topic, content.payload.len()).await?;
+            self = Self { time_left: self.time_left.saturating_sub(again.granted - began), ..again };
         }
         let now = Instant::now();
         self.ticket.postpone(now - self.granted);

@@ -30,6 +30,7 @@ const MAX_WINDOW: usize = 256;
 const MAX_REFUSED: Duration = Duration::from_secs(1);
 
 /// What a client asks the task to do.
+#[allow(clippy::large_enum_variant, reason = "nearly every command is a message")]
 pub(super) enum Command {
     /// Publish a message.
     Publish(Pending),
@@ -269,7 +270,7 @@ impl Publisher {
 
     /// If the daemon throttles, refuses the messages that would wait too long.
     fn handle_rejection(&mut self, rejection: Rejection, now: Instant) {
-        if rejection.code == 429 && self.backlog.handle_throttled(rejection, now) {
+        if self.backlog.handle_throttled(rejection, now) {
             for key in &self.active {
                 if let Some(queue) = self.topics.peek_mut(key) {
                     queue.handle_throttled(now);

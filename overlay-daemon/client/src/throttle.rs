@@ -34,6 +34,8 @@ pub(super) struct Turn {
 struct Progress {
     accepted: u64,
     disconnects: u64,
+    /// Answers that asked for a pause, but were no 429.
+    pauses: u64,
 }
 
 /// A time in which the daemon answers with 429 again and again.
@@ -56,6 +58,8 @@ struct Episode {
 pub(super) struct Throttle {
     progress: Progress,
     episode: Option<Episode>,
+    /// The text of the last answer that [`Progress::pauses`] counts.
+    pause_reason: String,
 }
 
 impl Throttle {
@@ -67,8 +71,13 @@ impl Throttle {
         self.progress.disconnects += 1;
     }
 
-    /// Handles a 429. Returns whether there is a new estimate of the rate.
+    /// Handles an answer that asks for a pause. Returns whether there is a new estimate of the rate.
     pub(super) fn handle_throttled(&mut self, rejection: Rejection, now: Instant) -> bool {
+        if rejection.code != Status::QuotaExhausted.code() {
+            self.progress.pauses += 1;
+            self.pause_reason = rejection.message;
+            return false;
+        }
         let (reason, ends_at) = (rejection.message, now + rejection.retry_after.unwrap_or_default() + QUIET);
         let Some(episode) = self.episode.as_mut().filter(|episode| now < episode.ends_at) else {
             let (window_start, accepted_before_window) = (now, self.progress.accepted);
@@ -116,9 +125,10 @@ impl Throttle {
         if let Some(episode) = self.episode.as_mut().filter(|episode| now < episode.ends_at + RECENT) {
             return Some(episode.refuse(QUIET, now));
         }
-        let Progress { accepted, disconnects } = self.progress;
+        let Progress { accepted, disconnects, pauses } = self.progress;
         let limit = "a session has only overlay.per_peer_inflight (spec.limits.perPeerInflight) of them in flight";
-        let reason = last.map_or(limit, |rejection| &rejection.message);
+        let cause = if pauses > turn.began.pauses { &self.pause_reason } else { limit };
+        let reason = last.map_or(cause, |rejection| &rejection.message);
         (accepted > turn.began.accepted && disconnects == turn.began.disconnects).then(|| too_fast(reason, QUIET))
     }
 
@@ -194,6 +204,8 @@ mod tests {
         assert_eq!(throttle.refuse_late(turn, None, later), None);
         throttle.handle_accepted();
         assert!(throttle.refuse_late(turn, None, later).unwrap().message.contains("perPeerInflight"));
+        throttle.handle_throttled(Rejection { code: 503, ..too_fast("the log is full", QUIET) }, now);
+        assert!(throttle.refuse_late(turn, None, later).unwrap().message.ends_with("the log is full"));
         throttle.handle_disconnect();
         assert_eq!(throttle.refuse_late(turn, None, later), None);
     }

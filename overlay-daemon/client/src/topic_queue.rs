@@ -344,7 +344,7 @@ impl TopicQueue {
     pub(super) fn handle_close(&mut self) {
         self.handle_disconnect();
         self.fail_unsent(|_| Some(PublishError::Closed));
-        self.queued.drain(..).for_each(|mut message| message.finish_unknown(&PublishError::Closed.to_string()));
+        self.queued.drain(..).for_each(|mut message| message.finish_unknown("publishing was stopped"));
     }
 
     /// Removes the messages that no daemon has, and for which there is an error.

@@ -230,6 +230,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_request_that_has_begun_is_answered_after_the_stop() {
+        let server = Server::start(Limits { drain: Duration::from_secs(300), ..Limits::default() }).await;
+        let mut stream = TcpStream::connect(server.address).await.unwrap();
+        let head = "POST /length HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 2\r\n\r\n";
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stream.read_exact(&mut [0; "HTTP/1.1 100 Continue\r\n\r\n".len()]).await.unwrap();
+        server.cancel.cancel();
+        while TcpStream::connect(server.address).await.is_ok() {}
+        stream.write_all(b"ab").await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with('2'), "{response}");
+    }
+
+    #[tokio::test]
     async fn requests_beyond_a_limit_are_rejected() {
         let server = Server::start(Limits { max_body_bytes: 10, ..Limits::default() }).await;
         let headers = "x: y\r\n".repeat(64);

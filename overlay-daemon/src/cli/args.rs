@@ -181,9 +181,10 @@ pub struct SidecarArgs {
     /// How subscribers get text that was published as application/octet-stream
     #[arg(long, value_name = "FORM", env = "OVERLAY_OCTET_STREAM", default_value = "base64")]
     pub octet_stream: OctetStream,
-    /// How many Idempotency-Keys it remembers at once, each for 5 minutes. A further one gets 429
-    #[arg(long, value_name = "N", env = "OVERLAY_MAX_IDEMPOTENCY_KEYS", default_value = "1000000")]
-    pub max_idempotency_keys: NonZeroUsize,
+    /// How many Idempotency-Keys it remembers at once, each for 5 minutes. A further one gets 429 [default: what fits
+    /// into a quarter of its container's memory limit, at most 10000000]
+    #[arg(long, value_name = "N", env = "OVERLAY_MAX_IDEMPOTENCY_KEYS")]
+    pub max_idempotency_keys: Option<NonZeroUsize>,
     /// Only check that a sidecar answers at --listen: exit with 0 if it does, with 1 if not
     #[arg(long, group = "target")]
     pub probe: bool,

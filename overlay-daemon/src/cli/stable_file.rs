@@ -68,9 +68,10 @@ impl StableFile {
             }
         }
         let (before, now) = (&self.opened, self.file.metadata()?);
-        // Renaming another file over this one changes its ctime and its links, but not its bytes.
-        let is_touched =
-            now.nlink() == before.nlink() && (now.ctime(), now.ctime_nsec()) != (before.ctime(), before.ctime_nsec());
+        // Its ctime also changes with its owner or mode, and when another file is renamed over it. Its bytes then stay.
+        let attributes = |file: &Metadata| (file.nlink(), file.mode(), file.uid(), file.gid());
+        let changed_at = |file: &Metadata| (file.ctime(), file.ctime_nsec());
+        let is_touched = attributes(&now) == attributes(before) && changed_at(&now) != changed_at(before);
         Ok(is_touched || now.len() != before.len() || now.modified()? != before.modified()?)
     }
 }
@@ -94,7 +95,7 @@ impl AsyncRead for StableFile {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::os::unix::fs::FileExt;
+    use std::os::unix::fs::{FileExt, PermissionsExt};
     use std::path::Path;
     use std::time::SystemTime;
 
@@ -133,6 +134,10 @@ mod tests {
                 fs::rename(path.with_extension("new"), path).unwrap();
             };
             assert_eq!(read(age, replace).await.unwrap(), SIZE);
+            let chmod = |path: &Path, _: &File, _: &mut StableFile| {
+                fs::set_permissions(path, fs::Permissions::from_mode(0o400)).unwrap();
+            };
+            assert_eq!(read(age, chmod).await.unwrap(), SIZE);
         }
     }
 

@@ -6,12 +6,36 @@ use axum::body::{Bytes, HttpBody};
 use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
 use overlay_core::frame::MAX_MESSAGE_BYTES;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::problem::Problem;
 
 /// How long an application may take to send a body.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What the bodies in a [`Budget`] may take together.
+const BUDGET_BYTES: usize = 16 << 20;
+
+/// Bounds the bodies that don't become new messages: forms of subscriptions, and repeated requests. A further request
+/// waits before its body is read.
+#[derive(Debug)]
+pub(super) struct Budget(Semaphore);
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self(Semaphore::new(BUDGET_BYTES))
+    }
+}
+
+impl Budget {
+    /// Waits until a body of `bytes` fits.
+    pub(super) async fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Problem> {
+        let permit = timeout(BODY_TIMEOUT, self.0.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX))).await;
+        let detail = "the sidecar reads at most 16 MiB of subscriptions' parameters and repeated requests at once";
+        permit.ok().and_then(Result::ok).ok_or_else(|| Problem::unavailable(detail))
+    }
+}
 
 /// The memory to reserve before [`read`]. Without a `Content-Length`, that is the limit of a body.
 pub(super) fn max_bytes(request: &Request) -> usize {

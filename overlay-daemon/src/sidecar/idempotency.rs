@@ -5,7 +5,8 @@ use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, StatusCode};
 use futures::FutureExt;
 use futures::future::Shared;
 use lru::LruCache;
@@ -21,8 +22,12 @@ const RETENTION: Duration = Duration::from_secs(300);
 const MIN_KEYS: usize = 4_096;
 /// With so many attempts, those that have ended are removed. The client lets half as many messages wait.
 const MAX_ATTEMPTS: usize = 512;
+/// The memory that a remembered key takes.
+const KEY_BYTES: usize = 128;
+/// Room for 33,000 keys a second, which is more than one sidecar can publish.
+const MAX_DEFAULT_KEYS: usize = 10_000_000;
 
-/// The beginning of a hash. There can be a million of them.
+/// The beginning of a hash. There can be millions of them.
 type Key = [u8; 16];
 
 /// A request with an `Idempotency-Key`.
@@ -38,27 +43,30 @@ pub(super) struct KeyedRequest {
 struct Fingerprint {
     /// Of topic and body.
     content: [u8; 12],
-    /// Of the source and id of a CloudEvent. It only decides on a warning.
-    event: [u8; 4],
+    /// Of the content type and the `ce-` headers. It only decides on a warning.
+    attributes: [u8; 4],
 }
 
 impl KeyedRequest {
-    pub(super) fn new(key: &str, topic: &Topic, payload: &[u8]) -> Self {
-        let key = blake3::hash(key.as_bytes());
+    pub(super) fn new(key: &str, topic: &Topic, headers: &HeaderMap, payload: &[u8]) -> Self {
+        let key = hash(key);
         let content = blake3::Hasher::new().update(topic.as_str().as_bytes()).update(&[0]).update(payload).finalize();
         let event_id = blake3::Hasher::new().update(key.as_bytes()).update(content.as_bytes()).finalize();
-        Self { key: prefix(key), fingerprint: Fingerprint { content: prefix(content), event: [0; 4] }, event_id }
-    }
-
-    pub(super) fn with_event(mut self, source: &str, id: &str) -> Self {
-        self.fingerprint.event = prefix(blake3::hash(format!("{source}\0{id}").as_bytes()));
-        self
+        let headers = headers.iter().filter(|(name, _)| *name == CONTENT_TYPE || name.as_str().starts_with("ce-"));
+        let mut lines: Vec<_> = headers.map(|(name, value)| [name.as_ref(), value.as_bytes()].join(&b':')).collect();
+        lines.sort();
+        let attributes = prefix(blake3::hash(&lines.join(&b'\n')));
+        Self { key: prefix(key), fingerprint: Fingerprint { content: prefix(content), attributes }, event_id }
     }
 
     /// The id that its event has, whichever sidecar publishes it.
     pub(super) fn event_id(&self) -> String {
         self.event_id.to_string()
     }
+}
+
+fn hash(key: &str) -> blake3::Hash {
+    blake3::hash(key.as_bytes())
 }
 
 fn prefix<const N: usize>(hash: blake3::Hash) -> [u8; N] {
@@ -97,6 +105,18 @@ impl Idempotency {
         Self { max_keys: max_keys.get(), keys: Mutex::new(keys) }
     }
 
+    /// The default number of keys for a container with this memory limit. They take at most a quarter of it.
+    pub(super) fn room_in(memory_limit: Option<usize>) -> NonZeroUsize {
+        let keys = memory_limit.map_or(MAX_DEFAULT_KEYS, |bytes| bytes / 4 / KEY_BYTES);
+        NonZeroUsize::new(keys.clamp(MIN_KEYS, MAX_DEFAULT_KEYS)).unwrap_or(NonZeroUsize::MIN)
+    }
+
+    /// Whether a request with this key probably repeats a message that is accepted or under way.
+    pub(super) fn knows(&self, key: &str) -> bool {
+        let (key, keys) = (prefix(hash(key)), self.keys.lock().unwrap_or_else(PoisonError::into_inner));
+        keys.attempts.contains_key(&key) || keys.ended.peek(&key).is_some_and(|ended| ended.is_accepted)
+    }
+
     /// The attempt to publish a request: the last one with its key, unless nothing came of it.
     pub(super) fn attempt(&self, request: KeyedRequest, now: Instant) -> Result<Arc<Attempt>, Problem> {
         let KeyedRequest { key, fingerprint, .. } = request;
@@ -119,7 +139,8 @@ impl Idempotency {
         } else if keys.len() >= self.max_keys {
             let oldest = keys.ended.peek_lru().map_or(now, |(_, ended)| ended.used_at);
             let detail = format!(
-                "the sidecar remembers {} Idempotency-Keys, each for 5 minutes: raise its --max-idempotency-keys",
+                "the sidecar remembers {} Idempotency-Keys, each for 5 minutes: raise its memory limit \
+                 (spec.sidecar.resources.limits.memory), or --max-idempotency-keys",
                 self.max_keys
             );
             return Err(Problem::throttled(detail, (oldest + RETENTION).saturating_duration_since(now)));
@@ -189,9 +210,9 @@ impl Attempt {
         receipt.clone().await.map(drop)
     }
 
-    /// Whether its CloudEvent has another source or id than that of `request`.
-    pub(super) fn is_other_event(&self, request: KeyedRequest) -> bool {
-        self.fingerprint.event != request.fingerprint.event
+    /// Whether its message has another content type or other `ce-` headers than `request`.
+    pub(super) fn has_other_attributes(&self, request: KeyedRequest) -> bool {
+        self.fingerprint.attributes != request.fingerprint.attributes
     }
 }
 

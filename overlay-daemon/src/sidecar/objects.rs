@@ -20,7 +20,7 @@ use tokio_util::io::StreamReader;
 
 use super::Sidecar;
 use super::authorization::BearerToken;
-use super::digest::{self, DigestError};
+use super::digest::{self, Mismatch};
 use super::problem::Problem;
 use crate::content_type::Form;
 use crate::object_json::ObjectJson;
@@ -67,12 +67,13 @@ pub(super) async fn put(
     request: Request,
 ) -> Result<Response, Problem> {
     let options = put_options(&query.unwrap_or_default(), request.headers())?;
-    let body = digest::verified(request)?.into_body();
+    let warning = digest::warning(request.headers()).map(|warning| [("overlay-warning", warning)]);
+    let body = digest::verified(request).into_body();
     let options = options.with_size(HttpBody::size_hint(&body).exact());
     let (objects, _permit) = admit(&sidecar, &token).await?;
     let source = StreamReader::new(body.into_data_stream().map_err(|error| io::Error::other(error.into_inner())));
     let info = objects.put(source, options).await.map_err(|error| match error {
-        ObjectError::Source(error) if error.get_ref().is_some_and(|cause| cause.is::<DigestError>()) => {
+        ObjectError::Source(error) if error.get_ref().is_some_and(|cause| cause.is::<Mismatch>()) => {
             Problem::bad_request(error.to_string())
         }
         error => error.into(),
@@ -82,7 +83,7 @@ pub(super) async fn put(
         (header::ETAG, etag(info.name)),
         (HeaderName::from_static("want-content-digest"), digest::WANTED.to_owned()),
     ];
-    Ok((StatusCode::CREATED, headers, Json(ObjectJson::from(info))).into_response())
+    Ok((StatusCode::CREATED, headers, warning, Json(ObjectJson::from(info))).into_response())
 }
 
 fn put_options(query: &str, headers: &HeaderMap) -> Result<PutOptions, Problem> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, StatusCode};
-use overlay_client::{PublishError, Reservation};
+use overlay_client::{Client, PublishError, Reservation};
 use overlay_core::identity::Topic;
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
@@ -15,7 +15,7 @@ use super::authorization::BearerToken;
 use super::event::{MAX_HEADERS_BYTES, MAX_NAMED_HEADERS_BYTES, OctetStream, Publication};
 use super::idempotency::KeyedRequest;
 use super::problem::Problem;
-use super::{Sidecar, bodies};
+use super::{Sidecar, bodies, digest};
 
 /// How long a request waits for its message to be accepted: long enough to try another daemon if one has failed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,8 +23,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const KEYED_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_KEY_BYTES: usize = 255;
 const TOO_LARGE: &str = "a message has at most 1 MiB: PUT what is larger to /objects, and publish its name";
-const OTHER_EVENT: &str = "this Idempotency-Key and body were published before with another source or id, and \
-                           subscribers get only that event";
+const OTHER_ATTRIBUTES: &str = "this Idempotency-Key and body were published before with another content type or other \
+                                ce- headers, and subscribers get only that message";
 
 /// The answer to an accepted message.
 #[derive(Serialize)]
@@ -46,20 +46,28 @@ pub(super) async fn publish(
     let topic: Topic = topic.parse().map_err(|error| Problem::bad_request(format!("the topic {topic:?}: {error}")))?;
     let key = idempotency_key(&headers)?;
     let client = sidecar.client.with_token(token.token()).with_publish_timeout(ANSWER_TIMEOUT);
-    // The body is read only once it has room, and a burst beyond the quota is refused before that.
-    let room = client.reserve(topic.clone(), bodies::max_bytes(&request)).await?;
+    // The body is read only once it has room, and a burst beyond the quota is refused before that. A repeated request
+    // needs no room for another message, so it gets its answer during a burst too.
+    let bytes = bodies::max_bytes(&request);
+    let (reservation, _permit) = if key.is_some_and(|key| sidecar.idempotency.knows(key)) {
+        (None, Some(sidecar.bodies.reserve(bytes).await?))
+    } else {
+        (Some(client.reserve(topic.clone(), bytes).await?), None)
+    };
     let payload = bodies::read(request, TOO_LARGE).await?;
-    let keyed = key.map(|key| KeyedRequest::new(key, &topic, &payload));
+    let keyed = key.map(|key| KeyedRequest::new(key, &topic, &headers, &payload));
     let event_id = keyed.as_ref().map(KeyedRequest::event_id);
     let within = |bytes| Publication::of(topic.clone(), &headers, payload.clone(), event_id.as_deref(), bytes);
-    match send(&sidecar, room, within(MAX_HEADERS_BYTES), keyed).await {
+    let mut accepted = match send(&sidecar, &client, reservation, within(MAX_HEADERS_BYTES), keyed).await {
         // Only the daemon knows whether it adds the name of an application to the headers.
         Err(problem) if problem.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-            let room = client.reserve(topic.clone(), payload.len()).await?;
-            send(&sidecar, room, within(MAX_NAMED_HEADERS_BYTES), keyed).await.map(Json)
+            send(&sidecar, &client, None, within(MAX_NAMED_HEADERS_BYTES), keyed).await
         }
-        answer => answer.map(Json),
-    }
+        answer => answer,
+    }?;
+    // Released versions publish such a message, and its subscribers get the digest too.
+    accepted.warnings.extend(digest::check(&headers, &payload).err().map(|mismatch| mismatch.to_string()));
+    Ok(Json(accepted))
 }
 
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
@@ -73,23 +81,31 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
 /// before it restarted, or the mesh didn't answer for a minute, subscribers may get it again, as the same event.
 async fn send(
     sidecar: &Sidecar,
-    room: Reservation,
-    Publication { message, event, mut warnings }: Publication,
+    client: &Client,
+    reservation: Option<Reservation>,
+    Publication { message, own_id, mut warnings }: Publication,
     keyed: Option<KeyedRequest>,
 ) -> Result<Accepted, Problem> {
+    let (topic, bytes) = (message.topic.clone(), message.payload.len());
+    let room = async {
+        match reservation {
+            Some(reservation) => Ok(reservation),
+            None => client.reserve(topic, bytes).await,
+        }
+    };
     let id = match keyed {
-        None => room.send(message).await?.await?.to_string(),
+        None => room.await?.send(message).await?.await?.to_string(),
         Some(keyed) => {
-            let keyed = event.as_ref().map_or(keyed, |event| keyed.with_event(&event.source, &event.id));
             let attempt = sidecar.idempotency.attempt(keyed, Instant::now())?;
-            let answer = timeout(ANSWER_TIMEOUT, attempt.answer(room.with_timeout(KEYED_TIMEOUT).send(message))).await;
+            let sent = async { room.await?.with_timeout(KEYED_TIMEOUT).send(message).await };
+            let answer = timeout(ANSWER_TIMEOUT, attempt.answer(sent)).await;
             let answer =
                 answer.unwrap_or_else(|_| Err(PublishError::Unknown("the mesh has not accepted it yet".into())));
             answer.map_err(|error| Problem::from(error).or_repeat())?;
-            warnings.extend(attempt.is_other_event(keyed).then(|| OTHER_EVENT.to_owned()));
+            warnings.extend(attempt.has_other_attributes(keyed).then(|| OTHER_ATTRIBUTES.to_owned()));
             keyed.event_id()
         }
     };
-    let event = event.filter(|_| sidecar.octet_stream == OctetStream::Base64);
-    Ok(Accepted { id: event.map_or(id, |event| event.id), warnings })
+    let own_id = own_id.filter(|_| sidecar.octet_stream == OctetStream::Base64);
+    Ok(Accepted { id: own_id.unwrap_or(id), warnings })
 }

@@ -31,8 +31,6 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 pub(super) const MAX_SUBSCRIPTIONS: u32 = 4_096;
 /// A subscription counts once for each so many topics.
 const TOPICS_PER_PERMIT: usize = 64;
-/// Bytes of all forms that are being read. Further requests wait before theirs is read.
-const MAX_FORM_BYTES: usize = 16 << 20;
 const FORM_TOO_LARGE: &str = "the parameters of a subscription have at most 1 MiB: name prefixes such as orders.*, or open several subscriptions";
 const NOT_UTF8: HeaderValue = HeaderValue::from_static("a topic is not percent-encoded UTF-8, and gets no messages");
 
@@ -40,23 +38,13 @@ const NOT_UTF8: HeaderValue = HeaderValue::from_static("a topic is not percent-e
 #[derive(Debug)]
 pub(super) struct Subscriptions {
     permits: Arc<Semaphore>,
-    form_bytes: Semaphore,
     stopping: CancellationToken,
 }
 
 impl Subscriptions {
     /// With `stopping`, every client gets its position and loses its connection.
     pub(super) fn new(stopping: CancellationToken) -> Self {
-        let permits = Arc::new(Semaphore::new(MAX_SUBSCRIPTIONS as usize));
-        Self { permits, form_bytes: Semaphore::new(MAX_FORM_BYTES), stopping }
-    }
-
-    async fn read_form(&self, request: Request) -> Result<Bytes, Problem> {
-        let bytes = u32::try_from(bodies::max_bytes(&request)).unwrap_or(u32::MAX);
-        let Ok(Ok(_permit)) = timeout(bodies::BODY_TIMEOUT, self.form_bytes.acquire_many(bytes)).await else {
-            return Err(Problem::unavailable("the sidecar reads at most 16 MiB of subscriptions' parameters at once"));
-        };
-        bodies::read(request, FORM_TOO_LARGE).await
+        Self { permits: Arc::new(Semaphore::new(MAX_SUBSCRIPTIONS as usize)), stopping }
     }
 
     fn admit(&self, topics: usize) -> Result<OwnedSemaphorePermit, Problem> {
@@ -77,7 +65,8 @@ pub(super) async fn subscribe(
 ) -> Result<Response, Problem> {
     let mut form = Vec::from(request.uri().query().unwrap_or_default());
     if request.method() == Method::POST {
-        let body = sidecar.subscriptions.read_form(request).await?;
+        let _permit = sidecar.bodies.reserve(bodies::max_bytes(&request)).await?;
+        let body = bodies::read(request, FORM_TOO_LARGE).await?;
         form = [&form[..], b"&", body.trim_ascii_end()].concat();
     }
     let Parameters { topics, start, positions, is_utf8 } = Parameters::parse(&form, &headers)?;

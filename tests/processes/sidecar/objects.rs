@@ -63,6 +63,7 @@ fn a_body_that_does_not_match_its_digest_is_not_stored() -> Result<()> {
     let token = target.token()?;
     let digest = |algorithm, body: &str| STANDARD.encode(digest::digest(algorithm, body.as_bytes()));
     let (sha256, sha512) = (digest(&SHA256, "meant"), digest(&SHA512, "meant"));
+    let hexadecimal: String = STANDARD.decode(&sha256)?.iter().map(|byte| format!("{byte:02x}")).collect();
     let put = |fields: &str, body: &str, trailers: &str| -> Result<String> {
         let mut stream = TcpStream::connect(target.sidecar.address)?;
         let head =
@@ -81,18 +82,21 @@ fn a_body_that_does_not_match_its_digest_is_not_stored() -> Result<()> {
             format!("Content-Digest: other=1\r\nContent-Digest: sha-256=:{}:", sha256.trim_end_matches('=')),
             String::new(),
         ),
+        (format!("Content-Digest: sha-256={sha256}"), String::new()),
+        (format!("Content-Digest: sha-256={hexadecimal}"), String::new()),
         ("Trailer: content-digest".to_owned(), format!("Content-Digest: sha-512=:{sha512}:")),
     ] {
         let (meant, mixed) = (put(&fields, "meant", &trailers)?, put(&fields, "mixed", &trailers)?);
         ensure!(meant.starts_with("HTTP/1.1 201"), "{fields}: {meant}");
         ensure!(mixed.starts_with("HTTP/1.1 400") && mixed.contains(r#""the body doesn't match"#), "{fields}: {mixed}");
     }
-    for value in [sha256, format!(":{}:", "ab".repeat(32))] {
-        let answer = put(&format!("Content-Digest: sha-256={value}"), "mixed", "")?;
-        ensure!(answer.starts_with("HTTP/1.1 400") && answer.contains("sha-256=:BASE64:"), "{answer}");
+    for field in
+        ["Content-Digest: sha-256=:short:", "Content-Digest: sha256:00", "Repr-Digest: md5=:AA==:", "Digest: a"]
+    {
+        let answer = put(field, "meant", "")?;
+        let warns = answer.contains("overlay-warning: the digest") && answer.contains("want-content-digest: sha-256");
+        ensure!(answer.starts_with("HTTP/1.1 201") && warns, "{answer}");
     }
-    let unknown = put("Content-Digest: md5=:AA==:", "meant", "")?;
-    ensure!(unknown.starts_with("HTTP/1.1 201") && unknown.contains("want-content-digest: sha-256"), "{unknown}");
     let stored = status::report(&target.daemon.socket, None)?["objects"].take();
     ensure!(stored["kept"] == 1, "{stored}");
     Ok(())

@@ -34,6 +34,23 @@ fn a_burst_gets_429_and_leaves_other_topics_their_turn() -> Result<()> {
     Ok(())
 }
 
+/// The mesh is away, and other requests have all the room for messages.
+#[test]
+fn a_repeated_request_needs_no_room() -> Result<()> {
+    raise_open_files_limit()?;
+    let mut target = Target::start(Profile::Micronode)?;
+    let token = target.token()?;
+    let repeat = |sidecar: &Sidecar| {
+        let headers = [("authorization", token.as_str()), ("idempotency-key", "a")];
+        anyhow::Ok(sidecar.send("POST", "/topics/news", "hello", &headers)?.status())
+    };
+    ensure!(repeat(&target.sidecar)? == 200);
+    target.mesh.operator.stop()?;
+    let _waiting = (0..256).map(|_| RawRequest::begun(&target.sidecar, &token)).collect::<Result<Vec<_>>>()?;
+    ensure!(repeat(&target.sidecar)? == 200);
+    Ok(())
+}
+
 #[test]
 fn a_sidecar_without_room_for_a_key_forgets_none() -> Result<()> {
     let mut target = Target::start(Profile::Micronode)?;
@@ -61,8 +78,9 @@ fn what_version_0_1_accepted_is_accepted_with_a_warning() -> Result<()> {
         (&[("ce-type", "order")][..], "specversion"),
         (&[("content-type", "application/cloudevents-batch+json")], "batch"),
         (&[("content-disposition", &long)], "content-disposition"),
+        (&[("content-digest", &format!("sha-256=:{}:", "A".repeat(43)))], "doesn't match"),
         (&event("1"), "null"),
-        (&event("2"), "another source or id"),
+        (&event("2"), "other ce- headers"),
     ] {
         let answer: Value = target.publish("news", "[]", headers)?.body_mut().read_json()?;
         ensure!(answer["id"].is_string() && answer["warnings"].to_string().contains(warning), "{answer}");
@@ -78,7 +96,7 @@ fn a_trace_state_makes_room_for_the_name_of_an_application() -> Result<()> {
     let sidecar = &mesh.event("ready")?["sidecars"][0];
     let (url, file) = sidecar["url"].as_str().zip(sidecar["token_file"].as_str()).context("no sidecar")?;
     let state = format!("a={0},b={0},c={0},d={0}", "x".repeat(248));
-    let request = ureq::post(format!("{url}/topics/news")).header("tracestate", state);
+    let request = agent().post(format!("{url}/topics/news")).header("tracestate", state);
     let request = request.header("authorization", format!("Bearer {}", fs::read_to_string(file)?.trim()));
     let answer: Value = request.send("hello")?.body_mut().read_json()?;
     ensure!(answer["warnings"].to_string().contains("tracestate"), "{answer}");

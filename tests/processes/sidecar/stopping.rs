@@ -6,21 +6,11 @@ use rustix::process::Signal;
 
 use super::*;
 
-/// A request whose body the sidecar waits for.
-fn begun(sidecar: &Sidecar, token: &str) -> Result<RawRequest> {
-    let mut request = RawRequest::connect(sidecar)?;
-    request.begin("news", token, "expect: 100-continue\r\n")?;
-    let mut interim = [0; 25];
-    request.0.read_exact(&mut interim)?;
-    ensure!(interim.starts_with(b"HTTP/1.1 100 "));
-    Ok(request)
-}
-
 #[test]
 fn a_request_that_has_begun_gets_a_true_answer() -> Result<()> {
     let mut target = Target::start(Profile::Micronode)?;
     let subscriber = target.mesh.subscribe(&target.daemon, "news", 1)?;
-    let mut request = begun(&target.sidecar, &target.token()?)?;
+    let mut request = RawRequest::begun(&target.sidecar, &target.token()?)?;
     target.sidecar.process.signal(Signal::TERM);
     wait::until_true("the sidecar to stop listening", || Ok(TcpStream::connect(target.sidecar.address).is_err()))?;
     request.send_body()?;
@@ -40,7 +30,8 @@ fn requests_that_outlast_the_drain_get_503() -> Result<()> {
     let socket = folder.path().join("socket");
     let _silent = UnixListener::bind(&socket)?;
     let mut sidecar = Sidecar::at(&socket, &folder.path().join("log"))?;
-    let (mut complete, incomplete) = (begun(&sidecar, "Bearer a.b.c")?, begun(&sidecar, "Bearer a.b.c")?);
+    let (mut complete, incomplete) =
+        (RawRequest::begun(&sidecar, "Bearer a.b.c")?, RawRequest::begun(&sidecar, "Bearer a.b.c")?);
     complete.send_body()?;
     sidecar.process.signal(Signal::TERM);
     for request in [complete, incomplete] {

@@ -43,13 +43,13 @@ impl BoundedHeaders {
     }
 
     /// Adds the entries of a `tracestate` that fit. Long ones go first, then the last ones. Returns whether all fit.
-    pub(super) fn add_trace_state(&mut self, state: &str) -> bool {
-        if self.add([("tracestate", state)]) {
+    pub(super) fn add_trace_state(&mut self, header: &str, state: &str) -> bool {
+        if self.add([(header, state)]) {
             return true;
         }
         let entries = state.split(',').map(str::trim).filter(|entry| !entry.is_empty());
         let mut entries: Vec<&str> = entries.take(MAX_ENTRIES).collect();
-        while !entries.is_empty() && !self.add([("tracestate", entries.join(",").as_str())]) {
+        while !entries.is_empty() && !self.add([(header, entries.join(",").as_str())]) {
             let long = entries.iter().rposition(|entry| entry.len() > LONG_ENTRY_CHARS);
             entries.remove(long.unwrap_or(entries.len() - 1));
         }

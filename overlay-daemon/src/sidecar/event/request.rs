@@ -16,6 +16,8 @@ use crate::content_type::essence;
 /// `curl -d` and Python's `urllib` say so whatever they send.
 const DEFAULT_OF_CURL: &str = "application/x-www-form-urlencoded";
 const BATCH: &str = "application/cloudevents-batch+json";
+/// The SDKs for CloudEvents add it unasked, if tracing is on.
+const TRACE_STATE: &str = "ce-tracestate";
 /// A warning can quote a name from the body.
 const MAX_REASON_CHARS: usize = 200;
 
@@ -23,17 +25,10 @@ const MAX_REASON_CHARS: usize = 200;
 #[derive(Debug)]
 pub(in crate::sidecar) struct Publication {
     pub(in crate::sidecar) message: OutgoingMessage,
-    /// Set if the request is a CloudEvent.
-    pub(in crate::sidecar) event: Option<EventName>,
+    /// The `id` of the CloudEvent, if the request is one.
+    pub(in crate::sidecar) own_id: Option<String>,
     /// How the message differs from what the request seems to mean.
     pub(in crate::sidecar) warnings: Vec<String>,
-}
-
-/// What tells a CloudEvent from all others.
-#[derive(Debug)]
-pub(in crate::sidecar) struct EventName {
-    pub(in crate::sidecar) source: String,
-    pub(in crate::sidecar) id: String,
 }
 
 impl Publication {
@@ -54,27 +49,26 @@ impl Publication {
             (EVENT_ID, event_id),
         ];
         let mut headers = BoundedHeaders::new(required, max_bytes);
+        let mut left_out = Vec::new();
         let attributes = match content_type.as_deref().map(essence).as_deref() {
             Some(BATCH) => Err(InvalidEvent::Batch),
             Some(structured::MEDIA_TYPE) if encoding.is_some() => Err(InvalidEvent::Encoded),
             Some(structured::MEDIA_TYPE) => structured::parse(&payload).map(|(attributes, _)| Some(attributes)),
-            _ => add_attributes(request, &mut headers),
+            _ => add_attributes(request, &mut headers, &mut left_out),
         };
         let mut warnings = Vec::new();
         let attributes = attributes.unwrap_or_else(|error| {
             warnings.push(format!("it is published as an ordinary message: {:.MAX_REASON_CHARS$}", error.to_string()));
             None
         });
-        let left_out = add_carried(request, &mut headers).join(", ");
+        left_out.extend(add_carried(request, &mut headers));
         if !left_out.is_empty() {
+            let left_out = left_out.join(", ");
             warnings
                 .push(format!("a message has at most 1,024 bytes of headers, so it lacks all or some of {left_out}"));
         }
-        let event = attributes.map(|attributes| {
-            let text = |name| attributes.get(name).and_then(|value| value.as_str()).unwrap_or_default().to_owned();
-            EventName { source: text("source"), id: text("id") }
-        });
-        Self { message: OutgoingMessage { topic, payload, headers: headers.into() }, event, warnings }
+        let own_id = attributes.and_then(|attributes| Some(attributes.get("id")?.as_str()?.to_owned()));
+        Self { message: OutgoingMessage { topic, payload, headers: headers.into() }, own_id, warnings }
     }
 }
 
@@ -98,7 +92,7 @@ fn add_carried(request: &HeaderMap, headers: &mut BoundedHeaders) -> Vec<&'stati
     for (name, header, _) in carried.into_iter().filter(|(name, ..)| *name != "content-encoding") {
         let Some(value) = text(request, name).filter(|value| !value.is_empty()) else { continue };
         let fits = match name {
-            "tracestate" => !left_out.contains(&"traceparent") && headers.add_trace_state(&value),
+            "tracestate" => !left_out.contains(&"traceparent") && headers.add_trace_state(header, &value),
             _ => headers.add([(header, value.as_str())]),
         };
         left_out.extend((!fits).then_some(name));
@@ -106,8 +100,12 @@ fn add_carried(request: &HeaderMap, headers: &mut BoundedHeaders) -> Vec<&'stati
     left_out
 }
 
-/// Adds the attributes of an event in binary mode (HTTP binding of CloudEvents, 3.1.3).
-fn add_attributes(request: &HeaderMap, message: &mut BoundedHeaders) -> Result<Option<Attributes>, InvalidEvent> {
+/// Adds the attributes of an event in binary mode (HTTP binding of CloudEvents, 3.1.3). Only its trace state may be cut.
+fn add_attributes(
+    request: &HeaderMap,
+    message: &mut BoundedHeaders,
+    left_out: &mut Vec<&str>,
+) -> Result<Option<Attributes>, InvalidEvent> {
     let mut headers = Headers::default();
     for header in request.keys().map(|name| name.as_str()) {
         let Some(name) = header.strip_prefix(PREFIX) else { continue };
@@ -118,8 +116,14 @@ fn add_attributes(request: &HeaderMap, message: &mut BoundedHeaders) -> Result<O
         let is_valid = broken_rule(name, &decoded.as_ref().into()).is_none();
         headers.insert(header, if is_valid { &*decoded } else { &*sent });
     }
-    let attributes = attributes::from_headers(&headers)?;
-    if attributes.is_none() || message.add(headers.iter()) { Ok(attributes) } else { Err(InvalidEvent::TooLarge) }
+    let Some(attributes) = attributes::from_headers(&headers)? else { return Ok(None) };
+    if !message.add(headers.iter().filter(|(name, _)| *name != TRACE_STATE)) {
+        return Err(InvalidEvent::TooLarge);
+    }
+    if headers.get(TRACE_STATE).is_some_and(|state| !message.add_trace_state(TRACE_STATE, state)) {
+        left_out.push(TRACE_STATE);
+    }
+    Ok(Some(attributes))
 }
 
 /// The content of a quoted string (RFC 9110, 5.6.4). Any other text stays as it is.

@@ -180,9 +180,11 @@ fn a_trace_state_loses_its_long_entries_and_then_its_last_ones() {
     let entry = |name: &str, length| format!("{name}={}", "x".repeat(length));
     let state = [entry("a", 100), entry("b", 200), entry("c", 100), entry("d", 100)];
     let (subject, list) = ("x".repeat(650), state.join(", "));
-    let headers = [&BINARY[..], &[("ce-subject", &subject), ("tracestate", &list)]].concat();
     let want = json!({"id": "7", "subject": subject, "tracestate": format!("{},{}", state[0], state[2])});
-    assert_has(&event(&headers, b""), &want);
+    for header in ["tracestate", "ce-tracestate"] {
+        let headers = [&BINARY[..], &[("ce-subject", &subject), (header, &list)]].concat();
+        assert_has(&event(&headers, b""), &want);
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use tokio::time::{sleep, timeout};
 use super::*;
 
 fn request(key: usize, payload: &str) -> KeyedRequest {
-    KeyedRequest::new(&key.to_string(), &"news".parse().unwrap(), payload.as_bytes())
+    KeyedRequest::new(&key.to_string(), &"news".parse().unwrap(), &HeaderMap::new(), payload.as_bytes())
 }
 
 /// Remembers the keys from 0 to `count` as accepted at `now`.
@@ -58,4 +58,10 @@ fn requests_that_published_nothing_take_no_room() {
     let idempotency = Idempotency::new(NonZeroUsize::MAX);
     (0..10_000).for_each(|key| drop(idempotency.attempt(request(key, "a"), Instant::now()).unwrap()));
     assert!(idempotency.keys.lock().unwrap().len() <= MAX_ATTEMPTS);
+}
+
+#[test]
+fn keys_take_a_quarter_of_the_memory_limit() {
+    let room = [Some(0), Some(128 << 20), Some(usize::MAX), None].map(|limit| Idempotency::room_in(limit).get());
+    assert_eq!(room, [4_096, 262_144, 10_000_000, 10_000_000]);
 }

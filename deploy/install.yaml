@@ -5561,8 +5561,9 @@ spec:
   matchConditions:
     - name: is-mesh-of-pod
       expression: >-
-        object.metadata.labels['overlay.rustyonions.io/sidecar'] ==
-        params.metadata.name + (params.metadata.namespace == request.namespace ? '' : '.' + params.metadata.namespace)
+        object.metadata.labels['overlay.rustyonions.io/sidecar'] == params.metadata.name + '.' + params.metadata.namespace ||
+        object.metadata.labels['overlay.rustyonions.io/sidecar'] == params.metadata.name &&
+        params.metadata.namespace == request.namespace
     - name: mesh-has-sidecar-for-pod
       expression: >-
         has(params.status) && has(params.status.sidecar) && (
@@ -5727,16 +5728,32 @@ spec:
       expression: params.spec.?limits.orValue([]).filter(range, range.type == 'Container')
     - name: range
       expression: variables.ranges[0]
+    # The resources whose default limit a Burstable sidecar gives up, since the sum of all limits is too much for a pod.
+    - name: unlimited
+      expression: >-
+        {'cpu': '200m', 'memory': '128Mi'}.transformList(r, fallback,
+          variables.sidecar.?resources.?limits[?r].orValue('') == fallback &&
+          variables.sidecar.?resources.?requests[?r].orValue('') != fallback &&
+          params.spec.?limits.orValue([]).exists(range, range.type == 'Pod' && range.?max[?r].hasValue() &&
+            (object.spec.containers + object.spec.initContainers)
+              .map(c, quantity(c.?resources.?limits[?r].orValue('0')).asApproximateFloat()).sum() >
+            quantity(range.max[r]).asApproximateFloat()),
+          r)
+    # A zero means no amount, which a minimum or a ratio doesn't allow.
+    - name: needsAmounts
+      expression: >-
+        {'cpu': '200m', 'memory': '128Mi'}.filter(r, ['min', 'maxLimitRequestRatio'].exists(rule, variables.range[?rule][?r].hasValue()))
     - name: stated
       expression: >-
         {
-          'requests': {'cpu': '200m', 'memory': '128Mi'}.transformMap(r, fallback,
-            variables.sidecar.?resources.?requests[?r].hasValue(), string(variables.sidecar.resources.requests[r])),
+          'requests': {'cpu': '10m', 'memory': '32Mi'}.transformMap(r, fallback,
+            variables.sidecar.?resources.?requests[?r].hasValue(),
+            r in variables.needsAmounts && !quantity(variables.sidecar.resources.requests[r]).isGreaterThan(quantity('0'))
+            ? string(variables.range.?min[?r].orValue(fallback)) : string(variables.sidecar.resources.requests[r])),
           'limits': {'cpu': '200m', 'memory': '128Mi'}.transformMap(r, fallback,
-            variables.sidecar.?resources.?limits[?r].hasValue(),
-            !quantity(variables.sidecar.resources.limits[r]).isGreaterThan(quantity('0')) &&
-            ['min', 'maxLimitRequestRatio'].exists(rule, variables.range[?rule][?r].hasValue())
-            ? fallback : string(variables.sidecar.resources.limits[r]))
+            variables.sidecar.?resources.?limits[?r].hasValue() && !(r in variables.unlimited),
+            r in variables.needsAmounts && !quantity(variables.sidecar.resources.limits[r]).isGreaterThan(quantity('0'))
+            ? string(variables.range[?'default'][?r].orValue(fallback)) : string(variables.sidecar.resources.limits[r]))
         }
     - name: clamped
       expression: >-
@@ -5744,23 +5761,33 @@ spec:
           quantity(amount).isLessThan(quantity(variables.range.?min[?r].orValue(amount))) ? string(variables.range.min[r])
           : quantity(amount).isGreaterThan(quantity(variables.range.?max[?r].orValue(amount))) ? string(variables.range.max[r])
           : amount))
-    # The resources whose limit is too far above their request. The request is then raised to the limit.
-    - name: tooFar
+    # The least requests that the ratios allow, rounded up to thousandths of a cpu or to bytes.
+    - name: least
       expression: >-
-        variables.clamped['limits'].filter(r, variables.range.?maxLimitRequestRatio[?r].hasValue() &&
-          quantity(variables.clamped['limits'][r]).asApproximateFloat() >
-          quantity(variables.clamped['requests'][r]).asApproximateFloat() *
-          quantity(variables.range.maxLimitRequestRatio[r]).asApproximateFloat())
+        variables.clamped['limits'].transformMap(r, limit, variables.range.?maxLimitRequestRatio[?r].hasValue(),
+          string(int(quantity(limit).asApproximateFloat() * (r == 'cpu' ? 1000.0 : 1.0) /
+            quantity(variables.range.maxLimitRequestRatio[r]).asApproximateFloat() + 0.999999)) + (r == 'cpu' ? 'm' : ''))
+    - name: fitted
+      expression: >-
+        {
+          'limits': variables.clamped['limits'],
+          'requests': variables.clamped['requests'].transformMap(r, request,
+            quantity(request).isLessThan(quantity(variables.least[?r].orValue(request))) ? variables.least[r]
+            : quantity(request).isGreaterThan(quantity(variables.clamped['limits'][?r].orValue(request)))
+            ? variables.clamped['limits'][r] : request)
+        }
   mutations:
     - patchType: JSONPatch
       jsonPatch:
         expression: >-
-          size(variables.at) == 0 || size(variables.ranges) == 0 ? [] : ['requests', 'limits'].map(kind,
-            variables.clamped[kind].transformList(r, amount, JSONPatch{
+          size(variables.at) == 0 ? [] : variables.unlimited.map(r,
+            JSONPatch{op: 'remove', path: '/spec/initContainers/' + string(variables.at[0]) + '/resources/limits/' + r}
+          ) + (size(variables.ranges) == 0 ? [] : ['requests', 'limits'].map(kind,
+            variables.fitted[kind].transformList(r, amount, JSONPatch{
               op: 'add', path: '/spec/initContainers/' + string(variables.at[0]) + '/resources/' + kind + '/' + r,
-              value: r in variables.tooFar ? variables.clamped['limits'][r] : amount
+              value: amount
             })
-          ).flatten()
+          ).flatten())
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicyBinding
@@ -5901,7 +5928,7 @@ spec:
         : '", which is missing in namespace ' + request.namespace) +
         ', has no spec.sidecar for ServiceAccount ' + object.spec.serviceAccountName + ', or is not ready yet. ' +
         'Compare serviceAccountName with spec.sidecar.applications, try again when the mesh is ready, ' +
-        'or remove the label overlay.rustyonions.io/sidecar'
+        'or remove the label overlay.rustyonions.io/sidecar. Its value is the name of an OverlayNode'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -74,6 +74,7 @@ pub(crate) fn pods_stay_in_their_class(world: &World) -> Result<()> {
     let all_chosen = "{requests: {cpu: 300m, memory: 64Mi, ephemeral-storage: 1Mi}, limits: {cpu: 300m, memory: 64Mi}}";
     for (mesh, containers, class, sidecar) in [
         ("mesh", "{}", "BestEffort", "{}"),
+        ("mesh.classes", "{}", "BestEffort", "{}"),
         ("mesh", "{requests: {cpu: 1}}", "Burstable", "{requests: {cpu: 10m, memory: 32Mi}}"),
         ("mesh", "{limits: {memory: 1Gi}}", "Burstable", limited),
         ("mesh", guaranteed, "Guaranteed", &both("{cpu: 200m, memory: 128Mi}")),
@@ -129,8 +130,24 @@ pub(crate) fn pods_stay_within_limit_ranges_and_quotas(world: &World) -> Result<
         &format!("{{limits: [{{type: Pod, max: {{cpu: 9}}}}, {{type: Container, {bounds}}}]}}"),
     )?;
     let nearest = both("{cpu: 250m, memory: 100Mi}");
-    fits(world, "bounds", &burstable, "Burstable", &nearest)?;
+    let halved = "{requests: {cpu: 250m, memory: '52428800'}, limits: {cpu: 250m, memory: 100Mi}}";
+    fits(world, "bounds", &burstable, "Burstable", halved)?;
     fits(world, "bounds", &pod("app", "mesh"), "Guaranteed", &nearest)?;
+
+    // The containers' limits leave no memory for the sidecar's.
+    create("pods", "LimitRange", "{limits: [{type: Pod, max: {cpu: 9, memory: 200Mi}}]}")?;
+    fits(world, "pods", &burstable, "Burstable", "{requests: {cpu: 10m, memory: 32Mi}, limits: {cpu: 200m}}")?;
+
+    create(
+        "ratio",
+        "LimitRange",
+        "{limits: [{type: Container, default: {cpu: 100m}, maxLimitRequestRatio: {cpu: 10}}]}",
+    )?;
+    let small = pod_with("mesh", "{requests: {cpu: 50m}}")?;
+    fits(world, "ratio", &small, "Burstable", "{requests: {cpu: 20m, memory: 32Mi}, limits: {cpu: 200m}}")?;
+    let mut shared = pod("app", "mesh");
+    shared["spec"]["resources"] = yaml("{requests: {cpu: 250m}}")?;
+    fits(world, "ratio", &shared, "Burstable", "{requests: {cpu: 10m}, limits: {cpu: 100m}}")?;
 
     create("defaults", "LimitRange", "{limits: [{type: Container, default: {cpu: 5m, memory: 1Gi}}]}")?;
     let mut pod = pod("app", "mesh");
@@ -223,6 +240,10 @@ pub(crate) fn inject_follows_changes_of_its_output(world: &World) -> Result<()> 
     let (again, warnings) = by_command(world, namespace, &edited)?;
     assert_eq!(by_command(world, namespace, &app)?, (again.clone(), String::new()));
     ensure!(warnings.contains("the sidecar's resources change"), "{warnings}");
+
+    let mut mirrored = again.clone();
+    mirrored["spec"]["initContainers"][0]["image"] = "mirror".into();
+    assert_eq!(by_command(world, namespace, &mirrored)?, (mirrored.clone(), String::new()));
 
     // Common labels are no mistake, but another value is.
     let mut set = json!({ "apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": app["metadata"], "spec": {

@@ -23,7 +23,7 @@ spec:
         : '", which is missing in namespace ' + request.namespace) +
         ', has no spec.sidecar for ServiceAccount ' + object.spec.serviceAccountName + ', or is not ready yet. ' +
         'Compare serviceAccountName with spec.sidecar.applications, try again when the mesh is ready, ' +
-        'or remove the label overlay.rustyonions.io/sidecar'
+        'or remove the label overlay.rustyonions.io/sidecar. Its value is the name of an OverlayNode'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

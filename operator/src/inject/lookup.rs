@@ -101,7 +101,7 @@ impl Lookup {
         Err(LookupError::NoSidecar { namespace, mesh })
     }
 
-    /// What the LimitRanges of a namespace say about containers. Who may not list them gets a warning, and none.
+    /// What the LimitRanges of a namespace say about containers and pods. Who may not list them gets a warning, and none.
     pub(super) async fn limit_ranges(&mut self, namespace: &str) -> &[LimitRangeItem] {
         if !self.ranges.contains_key(namespace) {
             let listed =
@@ -113,7 +113,7 @@ impl Lookup {
                 Vec::new()
             });
             let items = ranges.into_iter().filter_map(|range| range.spec).flat_map(|spec| spec.limits);
-            self.ranges.insert(namespace.to_owned(), items.filter(|item| item.type_ == "Container").collect());
+            self.ranges.insert(namespace.to_owned(), items.collect());
         }
         self.ranges.get(namespace).map(Vec::as_slice).unwrap_or_default()
     }

@@ -24,7 +24,7 @@ use crate::manifest;
 ///
 /// Prints the manifests with the sidecar in every pod and pod template that has the label
 /// overlay.rustyonions.io/sidecar with the name of an OverlayNode. A sidecar that this command added before is
-/// replaced, or removed if the label is gone. Warnings on standard error name what is probably a mistake. Use it where
+/// replaced if it is outdated, and removed if the label is gone. Warnings on standard error name what is probably a mistake. Use it where
 /// the cluster does not add sidecars itself, which needs Kubernetes 1.36.
 ///
 /// The sidecar comes from the status of the OverlayNode, so your kubeconfig must allow you to get it. A new
@@ -110,10 +110,13 @@ struct Request<'a> {
     label: String,
     /// The container that was injected before, and is taken out now.
     earlier: Option<Value>,
+    /// The hash of what was injected before.
+    earlier_hash: Value,
 }
 
 /// Takes an earlier sidecar out of `pod`, which may have changed since. Returns a request if it is to get a new one.
 fn prepare(pod: Pod<'_>) -> Option<Request<'_>> {
+    let earlier_hash = pod.value["metadata"]["annotations"][labels::SIDECAR_STATUS].clone();
     let earlier = pod::take_sidecar(pod.value);
     let title = &pod.owner.title;
     match workload::mesh(pod.value).map(str::to_owned) {
@@ -133,7 +136,7 @@ fn prepare(pod: Pod<'_>) -> Option<Request<'_>> {
             ));
             pod::annotate(pod.value, labels::NO_SIDECAR_ON_HOST_NETWORK);
         }
-        Some(label) => return Some(Request { pod, label, earlier }),
+        Some(label) => return Some(Request { pod, label, earlier, earlier_hash }),
         None if earlier.is_some() => {
             print_line(format_args!(
                 "note: {title}: its sidecar is removed, because it has no label {}",
@@ -150,7 +153,7 @@ fn prepare(pod: Pod<'_>) -> Option<Request<'_>> {
 
 /// Adds the sidecar that the cluster would add.
 async fn serve(request: Request<'_>, lookup: &mut Lookup, default_namespace: &str) -> Result<(), InjectError> {
-    let Request { pod: Pod { owner, value: pod }, label, earlier } = request;
+    let Request { pod: Pod { owner, value: pod }, label, earlier, earlier_hash } = request;
     let namespace = owner.namespace.as_deref().unwrap_or(default_namespace);
     let (mesh, mesh_namespace) = names::resolve(&label, namespace);
     let account = pod::service_account(pod);
@@ -167,7 +170,7 @@ async fn serve(request: Request<'_>, lookup: &mut Lookup, default_namespace: &st
     let resources = sidecar.container.resources.get_or_insert_default();
     resources::fit(resources, offer.has_chosen_resources, &pod["spec"], lookup.limit_ranges(namespace).await);
     let fitted = serde_json::to_value(resources)?;
-    if earlier.is_some_and(|earlier| earlier["resources"] != fitted) {
+    if earlier.as_ref().is_some_and(|earlier| earlier["resources"] != fitted) {
         warnings.push(format!("the sidecar's resources change to {fitted}: set spec.sidecar.resources to choose them"));
     }
     // Kubernetes adds the pull secrets of the ServiceAccount only to pods that have none.
@@ -181,7 +184,15 @@ async fn serve(request: Request<'_>, lookup: &mut Lookup, default_namespace: &st
         }
     }
     warnings.iter().for_each(|warning| warn(&owner, warning));
-    Ok(pod::add(pod, &sidecar)?)
+    pod::add(pod, &sidecar)?;
+    // While the sidecar is the latest, what somebody has edited in its container stays.
+    if let Some(mut earlier) = earlier.filter(|_| earlier_hash == sidecar.hash)
+        && let Some(container) = pod.pointer_mut("/spec/initContainers/0")
+    {
+        earlier["resources"] = fitted;
+        *container = earlier;
+    }
+    Ok(())
 }
 
 fn warn(owner: &Owner, text: &str) {

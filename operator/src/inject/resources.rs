@@ -9,8 +9,18 @@ use serde_json::Value;
 
 use crate::api::{Resources, quantity_nanos};
 
-/// The resources that decide a pod's class, each with the sidecar's limit if it needs one and has none.
-const LIMITS: [(&str, &str); 2] = [("cpu", "200m"), ("memory", "128Mi")];
+/// A resource that decides a pod's class, with the sidecar's amounts if it needs them and has none.
+#[derive(Clone, Copy, Debug)]
+struct Resource {
+    name: &'static str,
+    request: &'static str,
+    limit: &'static str,
+}
+
+const RESOURCES: [Resource; 2] = [
+    Resource { name: "cpu", request: "10m", limit: "200m" },
+    Resource { name: "memory", request: "32Mi", limit: "128Mi" },
+];
 const ZERO: &str = "0";
 
 /// A container's request and limit for one resource.
@@ -31,14 +41,19 @@ enum Shape {
 
 /// Whether an administrator has chosen the sidecar's cpu or memory. The choice holds in BestEffort pods too.
 pub(super) fn is_chosen(resources: &Resources) -> bool {
-    LIMITS.iter().any(|(name, _)| resources.requests.contains_key(*name) || resources.limits.contains_key(*name))
+    RESOURCES
+        .iter()
+        .any(|Resource { name, .. }| resources.requests.contains_key(*name) || resources.limits.contains_key(*name))
 }
 
 /// Adapts the sidecar's `resources` to the pod `spec`, which has no sidecar yet. `ranges` are what the LimitRanges of its
-/// namespace say about containers.
+/// namespace say.
 pub(super) fn fit(resources: &mut ResourceRequirements, is_chosen: bool, spec: &Value, ranges: &[LimitRangeItem]) {
     let containers = || ["containers", "initContainers"].into_iter().filter_map(|kind| spec[kind].as_array()).flatten();
-    let others = LIMITS.map(|(name, _)| containers().map(|other| Amounts::of(other, name, ranges)).collect::<Vec<_>>());
+    let of_type = |kind| ranges.iter().filter(|range| range.type_ == kind).collect::<Vec<_>>();
+    let (pod_ranges, ranges) = (of_type("Pod"), of_type("Container"));
+    let others = RESOURCES
+        .map(|resource| containers().map(|other| Amounts::of(other, resource.name, &ranges)).collect::<Vec<_>>());
     let has_pod_level = ["requests", "limits"]
         .iter()
         .any(|kind| spec["resources"][kind].as_object().is_some_and(|map| !map.is_empty()));
@@ -49,10 +64,12 @@ pub(super) fn fit(resources: &mut ResourceRequirements, is_chosen: bool, spec: &
     } else {
         Shape::Burstable
     };
-    for ((name, default), others) in LIMITS.into_iter().zip(others) {
+    for (resource, others) in RESOURCES.into_iter().zip(others) {
+        let name = resource.name;
         let own = Amounts { request: get(&resources.requests, name), limit: get(&resources.limits, name) };
-        let Amounts { request, limit } =
-            ranges.iter().fold(own.beside(&others, shape, default), |own, range| own.within(range, name, default));
+        let own = own.beside(&others, shape, resource.limit);
+        let own = pod_ranges.iter().fold(own, |own, range| own.within_pod(range, &others, resource));
+        let Amounts { request, limit } = ranges.iter().fold(own, |own, range| own.within(range, resource));
         set(&mut resources.requests, name, request);
         set(&mut resources.limits, name, limit);
     }
@@ -60,7 +77,7 @@ pub(super) fn fit(resources: &mut ResourceRequirements, is_chosen: bool, spec: &
 
 impl Amounts {
     /// Those of `container`, with the defaults that the API server fills in.
-    fn of(container: &Value, name: &str, ranges: &[LimitRangeItem]) -> Self {
+    fn of(container: &Value, name: &str, ranges: &[&LimitRangeItem]) -> Self {
         let stated = |kind: &str| match &container["resources"][kind][name] {
             Value::Number(number) => Some(number.to_string()),
             other => other.as_str().map(str::to_owned),
@@ -96,22 +113,48 @@ impl Amounts {
         Self { request: if shape == Shape::Guaranteed { limit.clone() } else { self.request }, limit }
     }
 
-    /// The nearest amounts that `range` allows. Equal amounts stay equal.
-    fn within(self, range: &LimitRangeItem, name: &str, default: &str) -> Self {
+    /// Gives up the default limit of a Burstable sidecar if the sum of all limits exceeds what `range` allows a pod.
+    fn within_pod(self, range: &LimitRangeItem, others: &[Self], resource: Resource) -> Self {
+        let limits = others.iter().chain([&self]).filter_map(|amounts| amounts.limit.as_deref());
+        let sum = limits.map(nanos).fold(0, i128::saturating_add);
+        let is_default = self.limit.as_deref() == Some(resource.limit) && self.request != self.limit;
+        let is_above = get(&range.max, resource.name).is_some_and(|max| sum > nanos(&max));
+        Self { limit: self.limit.filter(|_| !(is_default && is_above)), ..self }
+    }
+
+    /// The nearest amounts that `range` allows a container. Equal amounts stay equal.
+    fn within(self, range: &LimitRangeItem, resource: Resource) -> Self {
+        let name = resource.name;
         let [min, max, ratio] = [&range.min, &range.max, &range.max_limit_request_ratio].map(|map| get(map, name));
         let clamp = |amount: String| match (&min, &max) {
             (Some(min), _) if nanos(&amount) < nanos(min) => min.clone(),
             (_, Some(max)) if nanos(&amount) > nanos(max) => max.clone(),
             _ => amount,
         };
-        // A limit of zero means none, which these two don't allow.
-        let needs_limit = min.is_some() || ratio.is_some();
-        let request = self.request.or_else(|| self.limit.clone()).map(clamp);
+        // A zero means no amount, which these two don't allow.
+        let needs_amounts = min.is_some() || ratio.is_some();
+        let or = |amount: String, other: String| if needs_amounts && nanos(&amount) == 0 { other } else { amount };
+        let request = self.request.or_else(|| self.limit.clone());
+        let request = request.map(|request| clamp(or(request, min.clone().unwrap_or(resource.request.into()))));
         let limit =
-            self.limit.map(|limit| clamp(if needs_limit && nanos(&limit) == 0 { default.into() } else { limit }));
-        let is_too_far = matches!((&request, &limit, &ratio), (Some(request), Some(limit), Some(ratio))
-            if nanos(limit).saturating_mul(nanos("1")) > nanos(request).saturating_mul(nanos(ratio)));
-        Self { request: if is_too_far { limit.clone() } else { request }, limit }
+            self.limit.map(|limit| clamp(or(limit, get(&range.default, name).unwrap_or(resource.limit.into()))));
+        let (Some(request), Some(limit)) = (request.clone(), limit.clone()) else { return Self { request, limit } };
+        let least =
+            ratio.and_then(|ratio| resource.divide(&limit, &ratio)).filter(|least| nanos(least) > nanos(&request));
+        let request = least.unwrap_or(request);
+        Self {
+            request: Some(if nanos(&request) > nanos(&limit) { limit.clone() } else { request }),
+            limit: Some(limit),
+        }
+    }
+}
+
+impl Resource {
+    /// `amount / ratio`, rounded up to thousandths of a cpu or to bytes.
+    fn divide(self, amount: &str, ratio: &str) -> Option<String> {
+        let (units, suffix) = if self.name == "cpu" { (1_000, "m") } else { (1, "") };
+        let divisor = u128::try_from(nanos(ratio)).ok().filter(|divisor| *divisor > 0)?;
+        Some(format!("{}{suffix}", nanos(amount).unsigned_abs().saturating_mul(units).div_ceil(divisor)))
     }
 }
 

@@ -146,7 +146,7 @@ pub(crate) fn pods_stay_within_limit_ranges_and_quotas(world: &World) -> Result<
     let small = pod_with("mesh", "{requests: {cpu: 50m}}")?;
     fits(world, "ratio", &small, "Burstable", "{requests: {cpu: 20m, memory: 32Mi}, limits: {cpu: 200m}}")?;
     let mut shared = pod("app", "mesh");
-    shared["spec"]["resources"] = yaml("{requests: {cpu: 250m}}")?;
+    shared["spec"]["resources"] = yaml("{requests: {cpu: 250m}, limits: {cpu: 1}}")?;
     fits(world, "ratio", &shared, "Burstable", "{requests: {cpu: 10m}, limits: {cpu: 100m}}")?;
 
     create("defaults", "LimitRange", "{limits: [{type: Container, default: {cpu: 5m, memory: 1Gi}}]}")?;

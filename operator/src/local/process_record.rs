@@ -18,8 +18,8 @@ pub(super) struct ProcessRecord {
     pid: i32,
     /// Start time in clock ticks since boot: field 22 of `/proc/PID/stat`.
     start_time: u64,
-    /// The target of `/proc/PID/exe`.
-    program: PathBuf,
+    /// The target of `/proc/PID/exe`. Once a daemon has turned off its core dumps, only root may read that.
+    program: Option<PathBuf>,
 }
 
 impl ProcessRecord {
@@ -28,7 +28,7 @@ impl ProcessRecord {
         let pid = i32::try_from(pid).map_err(io::Error::other)?;
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let start_time = start_time(&stat).ok_or_else(|| io::Error::other("/proc/PID/stat has no start time"))?;
-        Ok(Self { pid, start_time, program: fs::read_link(format!("/proc/{pid}/exe"))? })
+        Ok(Self { pid, start_time, program: fs::read_link(format!("/proc/{pid}/exe")).ok() })
     }
 
     pub(super) fn save(&self, path: &Path) -> io::Result<()> {
@@ -55,10 +55,10 @@ impl ProcessRecord {
 
     /// `/proc` shows a program that was rebuilt meanwhile as `PATH (deleted)`.
     fn matches(&self, recorded: &Self) -> bool {
-        let deleted = format!("{} (deleted)", recorded.program.display());
-        self.pid == recorded.pid
-            && self.start_time == recorded.start_time
-            && (self.program == recorded.program || self.program.as_os_str() == deleted.as_str())
+        let is_other_program = self.program.as_ref().zip(recorded.program.as_ref()).is_some_and(|(now, then)| {
+            now != then && now.as_os_str() != format!("{} (deleted)", then.display()).as_str()
+        });
+        self.pid == recorded.pid && self.start_time == recorded.start_time && !is_other_program
     }
 }
 
@@ -96,6 +96,13 @@ mod tests {
         assert!(!ProcessRecord::load(&path).unwrap().kill().unwrap(), "it is gone");
     }
 
+    #[test]
+    fn a_process_that_hides_its_program_is_recognized() {
+        let recorded = ProcessRecord { pid: 7, start_time: 8, program: Some("/usr/bin/overlay-daemon".into()) };
+        assert!(ProcessRecord { program: None, ..recorded.clone() }.matches(&recorded));
+        assert!(!ProcessRecord { program: None, start_time: 9, pid: 7 }.matches(&recorded));
+    }
+
     /// Another process can have the id of a dead daemon.
     #[test]
     fn another_process_with_the_same_id_is_spared() {
@@ -103,7 +110,7 @@ mod tests {
         let real = ProcessRecord::of(child.id()).unwrap();
         for other in [
             ProcessRecord { start_time: real.start_time + 1, ..real.clone() },
-            ProcessRecord { program: "/usr/bin/overlay-daemon".into(), ..real.clone() },
+            ProcessRecord { program: Some("/usr/bin/overlay-daemon".into()), ..real.clone() },
             ProcessRecord { pid: 0, ..real.clone() },
             ProcessRecord { pid: -1, ..real.clone() },
         ] {

@@ -96,11 +96,14 @@ need_programs() {
     return 1
 }
 
+need_root() { # REASON
+    [ "$(id -u)" != 0 ] || return 0
+    fail "$tier: needs root, $1"
+    return 1
+}
+
 need_node() {
-    if [ "$(id -u)" != 0 ]; then
-        fail "$tier: needs root, for namespaces and cgroups"
-        return 1
-    fi
+    need_root "for namespaces and cgroups" || return
     need containerd runc iptables conntrack ip:iproute2 strip:binutils curl host-local:containernetworking-plugins &&
         need_programs && need_kubernetes cluster || return
     # shellcheck disable=SC2034 # tests/run stops the cluster when it ends.

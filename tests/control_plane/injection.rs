@@ -111,13 +111,13 @@ pub(crate) fn pods_stay_within_limit_ranges_and_quotas(world: &World) -> Result<
     };
     let burstable = pod_with("mesh", "{requests: {cpu: 400m, memory: 80Mi}, limits: {cpu: 500m, memory: 100Mi}}")?;
 
-    create("quota", "ResourceQuota", "{hard: {limits.cpu: 9, limits.memory: 9Gi, requests.cpu: 9}}")?;
+    create("demands", "ResourceQuota", "{hard: {limits.cpu: 9, limits.memory: 9Gi, requests.cpu: 9}}")?;
     wait::until_true("the quota to be in force", || {
-        Ok(unlabelled(world, "quota", &pod("app", "")).is_err_and(|error| error.to_string().contains("must specify")))
+        Ok(unlabelled(world, "demands", &pod("app", "")).is_err_and(|error| error.to_string().contains("must specify")))
     })?;
     fits(
         world,
-        "quota",
+        "demands",
         &burstable,
         "Burstable",
         "{requests: {cpu: 10m, memory: 32Mi}, limits: {cpu: 200m, memory: 128Mi}}",
@@ -135,8 +135,8 @@ pub(crate) fn pods_stay_within_limit_ranges_and_quotas(world: &World) -> Result<
     fits(world, "bounds", &pod("app", "mesh"), "Guaranteed", &nearest)?;
 
     // The containers' limits leave no memory for the sidecar's.
-    create("pods", "LimitRange", "{limits: [{type: Pod, max: {cpu: 9, memory: 200Mi}}]}")?;
-    fits(world, "pods", &burstable, "Burstable", "{requests: {cpu: 10m, memory: 32Mi}, limits: {cpu: 200m}}")?;
+    create("whole-pods", "LimitRange", "{limits: [{type: Pod, max: {cpu: 9, memory: 200Mi}}]}")?;
+    fits(world, "whole-pods", &burstable, "Burstable", "{requests: {cpu: 10m, memory: 32Mi}, limits: {cpu: 200m}}")?;
 
     create(
         "ratio",

@@ -126,5 +126,21 @@ pub(crate) fn chosen_namespaces_need_only_roles(_: &World) -> Result<()> {
     assert_eq!(allowed("other")?, ["nodes", "signers"]);
     assert_eq!(allowed(NAMESPACE)?, ["leases", "nodes", "secrets", "signers"]);
     ensure!(!operator.log().contains("forbidden"), "{}", operator.log());
+    drop(operator);
+    stops_although_nothing_is_listed(&world)
+}
+
+/// The operator may list nothing in the namespace `other`, so none of its controllers ever begins.
+fn stops_although_nothing_is_listed(world: &World) -> Result<()> {
+    let mut operator = world.operator.borrow_mut();
+    operator.stop()?;
+    operator.set_option("--watch-namespaces", "other");
+    operator.spawn()?;
+    wait::until_true("the signer's watch to fail", || {
+        let log = operator.log();
+        Ok(log.contains("the watch of PodCertificateRequests failed") || log.contains("are not available"))
+    })?;
+    let exit = operator.stop()?;
+    ensure!(exit.success(), "the operator exited with {exit} after SIGTERM");
     Ok(())
 }

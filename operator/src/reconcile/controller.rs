@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use futures::channel::mpsc;
-use futures::{FutureExt, StreamExt};
 use kube::runtime::controller::{self, Action, Controller};
-use kube::runtime::reflector::{ObjectRef, Store};
+use kube::runtime::reflector::ObjectRef;
 use kube::{Client, Resource, ResourceExt};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -26,6 +26,7 @@ use super::rollout::RolloutChecks;
 use super::scope::Scope;
 use super::server::health::Health;
 use super::server::metrics::{Metrics, ReconcileResult};
+use super::shutdown::stopped_before_sync;
 use super::signer::Signer;
 use super::steps::{self, Outcome};
 use super::watch::{self, Watches};
@@ -119,15 +120,6 @@ async fn reconcile_all(watches: Watches, context: Context, stop: CancellationTok
         () = controller => {}
         () = stopped_early => {}
         never = installation.follow(keys_changed) => match never {},
-    }
-}
-
-/// Ends when `stop` is triggered before all OverlayNodes were listed. The controller would wait for the list, although
-/// nothing has begun that it could finish.
-async fn stopped_before_sync(nodes: Store<OverlayNode>, stop: CancellationToken) {
-    stop.cancelled().await;
-    if nodes.wait_until_ready().now_or_never().is_some() {
-        std::future::pending().await
     }
 }
 

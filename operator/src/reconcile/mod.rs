@@ -39,6 +39,7 @@ mod certificate_request;
 mod kind;
 mod problem;
 mod backoff;
+mod shutdown;
 mod time_limit;
 
 use std::net::SocketAddr;

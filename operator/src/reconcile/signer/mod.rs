@@ -35,6 +35,7 @@ use super::events::Notice;
 use super::installation::Installation;
 use super::problem::describe;
 use super::server::metrics::{Metrics, RequestResult};
+use super::shutdown::stopped_before_sync;
 use super::status::whole_seconds;
 use crate::api::OverlayNode;
 use crate::build::names::SIGNER;
@@ -91,7 +92,8 @@ impl Signer {
             .reflect(writer)
             .touched_objects();
         let metrics = self.metrics.clone();
-        Controller::for_stream(requests, store)
+        let stopped_early = stopped_before_sync(store.clone(), stop.clone());
+        let controller = Controller::for_stream(requests, store)
             .with_config(controller::Config::default().concurrency(CONCURRENCY))
             .graceful_shutdown_on(stop.cancelled_owned())
             .run(handle, |_, error, _| match *error {}, Arc::new(self))
@@ -101,8 +103,11 @@ impl Signer {
                     tracing::warn!(%error, "the watch of PodCertificateRequests failed, retrying");
                 }
                 std::future::ready(())
-            })
-            .await;
+            });
+        tokio::select! {
+            () = controller => {}
+            () = stopped_early => {}
+        }
     }
 
     /// Waits until the API server serves PodCertificateRequests, which an upgrade may bring.

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::counts::Counts;
 use crate::frame::MAX_FRAME_BYTES;
 use crate::identity::{Incarnation, Topic, TopicFilter};
 use crate::message::{MessageId, PublisherNonce};
@@ -175,6 +176,31 @@ impl Operation {
     pub const fn subscribe(topics: Vec<TopicFilter>) -> Self {
         Self::Subscribe { topics, since_ms: None, after: None }
     }
+}
+
+/// What a START asks for, in addition to [`Operation`]: the client library exposes that type, so it cannot grow.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "op", rename_all = "lowercase")]
+pub enum LaterOperation {
+    /// Protocol 1: receive messages, with counted positions. The payload of the answer is a Progress record.
+    Follow(Follow),
+}
+
+/// A subscription whose position is counted. Without `counts`, it begins like [`Operation::Subscribe`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Follow {
+    /// 1 to [`MAX_TOPICS`] topics.
+    pub topics: Vec<TopicFilter>,
+    /// Begin with what these counts don't cover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counts: Option<Counts>,
+    /// Where to begin without `counts`, or if the mesh does not count for now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<u64>,
+    /// The last message that this same daemon process delivered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<MessageId>,
 }
 
 /// What a client says of an object before its bytes.

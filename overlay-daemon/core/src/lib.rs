@@ -10,7 +10,7 @@
 //!
 //! | modules | what they have |
 //! | --- | --- |
-//! | [`time`], [`identity`], [`transport`], [`status`] | values that all others use |
+//! | [`time`], [`identity`], [`transport`], [`status`], [`counts`] | values that all others use |
 //! | [`frame`], [`codec`], [`message`], [`object`], [`control`], [`record`], [`compress`] | OAP/1: frames, and what is in their payloads |
 //! | [`grant`], [`application`] | what a capability token allows; the names of applications |
 //! | [`config`] | configuration files |
@@ -26,6 +26,7 @@ pub mod identity;
 pub mod transport;
 pub mod status;
 
+pub mod counts;
 pub mod frame;
 pub mod codec;
 pub mod message;

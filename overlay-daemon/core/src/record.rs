@@ -4,6 +4,9 @@
 //! A record's first byte is its kind. Events and gossip share the layouts, so that a daemon passes
 //! on the bytes that it received.
 
+mod page;
+mod table;
+mod progress;
 mod log_page;
 pub mod version1;
 
@@ -13,10 +16,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::frame::CHUNK_BYTES;
 use crate::identity::Incarnation;
-use crate::identity::{MAX_TOPIC_BYTES, Topic};
+use crate::identity::Topic;
 use crate::message::{Digest, Envelope, MAX_ENVELOPE, MAX_HEADERS_BYTES, MessageId, Origin, array, take};
 
 pub use log_page::{LogFrame, LogPage, Next};
+pub use page::{Label, MAX_RANGES, Page, PageEntry, Range, Trace};
+pub use progress::{Progress, Reached};
+pub use table::{Contact, Count, Item, Name, Retirement, Row, Stage, Table};
 
 /// The version of these records, which daemons tell each other in HELLO.
 pub const VERSION: u16 = 3;
@@ -26,6 +32,8 @@ pub const ENVELOPES_SINCE: u16 = 2;
 pub const LOG_PAGES_SINCE: u16 = 3;
 /// The first version whose daemons have objects.
 pub const OBJECTS_SINCE: u16 = 3;
+/// The first version whose daemons count their messages, and know [`crate::control::Follow`].
+pub const COUNTS_SINCE: u16 = 4;
 /// Messages that one IHAVE lists, at most.
 pub const MAX_IHAVE_IDS: usize = 1_024;
 /// Messages that one ACK lists, at most.
@@ -53,6 +61,12 @@ const READ_LOG: u8 = 10;
 const LOG_PAGE: u8 = 11;
 const ANNOUNCE_NEWEST: u8 = 12;
 const DIAL_TRANSFERS: u8 = 13;
+const NUMBERED: u8 = 14;
+const TABLE: u8 = 15;
+const SYNC: u8 = 16;
+const WANT: u8 = 17;
+const PAGE: u8 = 18;
+const PROGRESS: u8 = 19;
 
 /// One record of an EVENT or gossip frame. IHAVE, GRAFT and PRUNE are Plumtree's (Leitão, Pereira
 /// and Rodrigues, SRDS 2007).
@@ -116,6 +130,18 @@ pub enum Record {
     AnnounceNewest,
     /// Dial a session for objects.
     DialTransfers,
+    /// A Message or Begin, not yet decoded, with its number. As an event, it raises the count of its origin.
+    Numbered(Label, Bytes),
+    /// Changes of the sender's table.
+    Table(Table),
+    /// Tell all changes of your table, and then repeat this number, which is not 0.
+    Sync(u32),
+    /// Send these messages, and from now on push those of their origins.
+    Want(Vec<Range>),
+    /// A part of the answer to that.
+    Page(Page),
+    /// How far a subscription has come.
+    Progress(Progress),
 }
 
 /// One chunk of a payload over 64 KiB: 65,536 bytes, the last one fewer.
@@ -147,20 +173,15 @@ impl Record {
                 Self::Begin { origin, envelope }
             }
             CHUNK => return Chunk::decode(from).map(Self::Chunk),
-            GAP => {
-                let missed = from.try_get_u32().ok()?;
-                let topic = match usize::from(from.try_get_u8().ok()?) {
-                    0 => None,
-                    len => Some(std::str::from_utf8(&take(&mut from, len)?).ok()?.parse().ok()?),
-                };
-                Self::Gap { missed, topic }
-            }
+            GAP => Self::Gap { missed: from.try_get_u32().ok()?, topic: decode_topic(&mut from)? },
+            NUMBERED => return Some(Self::Numbered(Label::decode(&mut from)?, from)),
+            TABLE => return Table::decode(from).map(Self::Table),
+            SYNC => Self::Sync(from.try_get_u32().ok().filter(|number| *number != 0)?),
+            WANT => return decode_all(from, Range::decode).filter(|all| all.len() <= MAX_RANGES).map(Self::Want),
+            PAGE => return Page::decode(from).map(Self::Page),
+            PROGRESS => return Progress::decode(from).map(Self::Progress),
             IHAVE => {
-                let complete = match from.try_get_u8().ok()? {
-                    0 => false,
-                    1 => true,
-                    _ => return None,
-                };
+                let complete = decode_flag(&mut from)?;
                 let count = from.len() / 36;
                 if !from.len().is_multiple_of(36) || count > MAX_IHAVE_IDS {
                     return None;
@@ -201,12 +222,35 @@ impl Record {
             Self::Begin { origin, envelope } => encode_head(BEGIN, origin, envelope, &mut out),
             Self::Chunk(chunk) => chunk.encode(&mut out),
             Self::Gap { missed, topic } => {
-                let topic = topic.as_ref().map_or("", Topic::as_str);
-                debug_assert!(topic.len() <= MAX_TOPIC_BYTES);
                 out.put_u8(GAP);
                 out.put_u32(*missed);
-                out.put_u8(u8::try_from(topic.len()).unwrap_or(u8::MAX));
-                out.put_slice(topic.as_bytes());
+                encode_topic(topic.as_ref(), &mut out);
+            }
+            Self::Numbered(label, record) => {
+                out.reserve(Label::PREFIX_BYTES + record.len());
+                out.put_u8(NUMBERED);
+                label.encode(&mut out);
+                out.put_slice(record);
+            }
+            Self::Table(table) => {
+                out.put_u8(TABLE);
+                table.encode(&mut out);
+            }
+            Self::Sync(number) => {
+                out.put_u8(SYNC);
+                out.put_u32(*number);
+            }
+            Self::Want(ranges) => {
+                out.put_u8(WANT);
+                ranges.iter().for_each(|range| range.encode(&mut out));
+            }
+            Self::Page(page) => {
+                out.put_u8(PAGE);
+                page.encode(&mut out);
+            }
+            Self::Progress(progress) => {
+                out.put_u8(PROGRESS);
+                progress.encode(&mut out);
             }
             Self::IHave { complete, messages } => {
                 out.reserve(2 + 36 * messages.len());
@@ -244,6 +288,29 @@ impl Record {
             }
         }
         out.freeze()
+    }
+}
+
+fn decode_flag(from: &mut Bytes) -> Option<bool> {
+    from.try_get_u8().ok().filter(|flag| *flag <= 1).map(|flag| flag == 1)
+}
+
+/// Decodes one value after the other until no byte is left.
+fn decode_all<T>(mut from: Bytes, decode: impl Fn(&mut Bytes) -> Option<T>) -> Option<Vec<T>> {
+    std::iter::from_fn(|| from.has_remaining().then(|| decode(&mut from))).collect()
+}
+
+/// A topic after its length. The length 0 stands for no particular topic.
+fn encode_topic(topic: Option<&Topic>, out: &mut BytesMut) {
+    let topic = topic.map_or("", Topic::as_str);
+    out.put_u8(u8::try_from(topic.len()).unwrap_or(u8::MAX));
+    out.put_slice(topic.as_bytes());
+}
+
+fn decode_topic(from: &mut Bytes) -> Option<Option<Topic>> {
+    match usize::from(from.try_get_u8().ok()?) {
+        0 => Some(None),
+        len => std::str::from_utf8(&take(from, len)?).ok()?.parse().ok().map(Some),
     }
 }
 

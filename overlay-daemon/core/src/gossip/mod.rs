@@ -342,7 +342,7 @@ impl Engine {
                 Ok(())
             }
             Record::LogPage(page) => self.handle_log_page(link, page, now, out),
-            Record::Gap { .. } | Record::DialTransfers => Err(Reason::Protocol),
+            _ => Err(Reason::Protocol),
         }
     }
 

@@ -83,6 +83,7 @@ pub(crate) fn a_pod_subscribes_while_no_operator_runs(world: &World) -> Result<(
         Ok(if text.contains("an order") { Poll::Ready(()) } else { Poll::Pending(text) })
     })
     .with_context(|| world.state(APPS))?;
+    check_addresses(world, "subscriber")?;
     scale(2)?;
     world.until("the sidecar to be counted", || {
         let node = world.admin().must_get(APPS, "overlaynode", "mesh")?;
@@ -90,4 +91,22 @@ pub(crate) fn a_pod_subscribes_while_no_operator_runs(world: &World) -> Result<(
         Ok(if sidecar["pods"] == 1 { Poll::Ready(()) } else { Poll::Pending(sidecar["message"].to_string()) })
     })?;
     world.kubectl(&format!("delete pod subscriber -n {APPS}")).map(drop)
+}
+
+/// Checks that the sidecar of `pod` has the client Service, and a name that leads from that pod to every daemon.
+fn check_addresses(world: &World, pod: &str) -> Result<()> {
+    let arguments =
+        world.kubectl(&format!("get pod {pod} -n {APPS} -o jsonpath={{.spec.initContainers[0].args[*]}}"))?;
+    let daemons = format!("mesh-peers.{APPS}.svc");
+    ensure!(arguments.contains(&format!("--connect mesh.{APPS}.svc:9500 --connect {daemons}:9500 ")), "{arguments}");
+    let list = "-l overlay.rustyonions.io/name=mesh -o jsonpath={.items[*].status.podIP}";
+    let addresses = world.kubectl(&format!("get pods -n {APPS} {list}"))?;
+    ensure!(addresses.split_whitespace().count() == 3, "{addresses}");
+    // Nothing listens on port 1, so curl tries every address of the name.
+    let script = format!("curl --verbose --no-progress-meter --max-time 30 {daemons}:1 2>&1 || true");
+    world.until("the name to have the address of every daemon", || {
+        let tried = world.admin().run(&["exec", "-n", APPS, pod, "-c", "app", "--", "sh", "-c", &script])?;
+        let has_all = addresses.split_whitespace().all(|address| tried.contains(&format!("Trying {address}:1")));
+        Ok(if has_all { Poll::Ready(()) } else { Poll::Pending(tried) })
+    })
 }

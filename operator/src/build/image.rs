@@ -9,15 +9,7 @@ use crate::api::{OverlayNode, PullPolicy};
 /// image of another repository.
 #[must_use]
 pub fn image(node: &OverlayNode, default: &str) -> String {
-    let (default, default_digest) = match default.split_once('@') {
-        Some((rest, digest)) => (rest, Some(digest)),
-        None => (default, None),
-    };
-    let slash = default.rfind('/').map_or(0, |i| i + 1);
-    let (default_repository, default_tag) = match default.get(slash..).and_then(|last| last.find(':')) {
-        Some(colon) => (&default[..slash + colon], Some(&default[slash + colon + 1..])),
-        None => (default, None),
-    };
+    let (default_repository, default_tag, default_digest) = split(default);
     let spec = node.spec.image.clone().unwrap_or_default();
     let repository = spec.repository.as_deref().unwrap_or(default_repository);
     let this_version = default_digest.is_some().then_some(env!("CARGO_PKG_VERSION"));
@@ -40,6 +32,23 @@ pub fn image(node: &OverlayNode, default: &str) -> String {
         }
     }
     image
+}
+
+/// Whether the tag of `image` names a version before 0.3. Other tags and digests say nothing about the version.
+pub(super) fn is_tagged_before_0_3(image: &str) -> bool {
+    let (_, tag, _) = split(image);
+    let mut numbers = tag.unwrap_or_default().trim_start_matches('v').split(['.', '-']);
+    matches!((numbers.next(), numbers.next()), (Some("0"), Some("1" | "2")))
+}
+
+/// Splits an image's name into repository, tag and digest.
+fn split(image: &str) -> (&str, Option<&str>, Option<&str>) {
+    let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
+    // A colon before a slash belongs to the registry's port.
+    match name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')) {
+        Some((repository, tag)) => (repository, Some(tag), digest),
+        None => (name, None, digest),
+    }
 }
 
 /// When the kubelet pulls the daemon's image: `spec.image.pullPolicy`, or else the operator's `default`.

@@ -99,7 +99,7 @@ pub fn daemon(node: &OverlayNode, ordinal: u32) -> String {
     format!("{}-{ordinal}", name(node))
 }
 
-/// The headless Service whose DNS names the daemons dial.
+/// The headless Service whose DNS names the daemons and the sidecars dial.
 #[must_use]
 pub fn peers_service(node: &OverlayNode) -> String {
     format!("{}-peers", name(node))
@@ -157,6 +157,12 @@ pub fn application(mesh_namespace: &str, namespace: &str, account: &str) -> Stri
 #[must_use]
 pub fn client_address(node: &OverlayNode) -> String {
     format!("{}.{}.svc:{}", name(node), namespace(node), node.spec.transports.tcp.port)
+}
+
+/// The name that resolves to the address of each daemon's pod, ready or not, with the port for clients.
+#[must_use]
+pub fn daemons_address(node: &OverlayNode) -> String {
+    format!("{}.{}.svc:{}", peers_service(node), namespace(node), node.spec.transports.tcp.port)
 }
 
 /// The file that lists the peers of `daemon`.

@@ -37,7 +37,7 @@ pub struct Objects {
     pub config: ConfigMap,
     /// The credentials of clients. They come after the ConfigMap, which names them: see [`labels::CLIENT_SECRETS`].
     pub clients: Vec<Secret>,
-    /// NAME-peers: a DNS name for every pod. It includes unready pods, which need peers to become ready.
+    /// NAME-peers: a DNS name for every pod, and one for all. It includes unready pods, which need peers to become ready.
     pub peers: Service,
     /// NAME: the ready pods, for clients.
     pub client: Service,

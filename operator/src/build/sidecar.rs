@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use overlay_core::identity::SpiffeId;
 
 use super::clients::{SidecarUser, sidecar_users};
+use super::image::is_tagged_before_0_3;
 use super::stateful_set::{UID, mount, security_context};
 use super::{layout, names};
 use crate::api::{
@@ -63,7 +64,7 @@ pub fn sidecar(
             run_as_user: (!cluster_assigns_user).then_some(UID),
             ..restricted_container()
         }),
-        ..container(node, sidecar, identity, listen)
+        ..container(node, sidecar, identity, &addresses(node, image), listen)
     };
     let [url, token_file] = APPLICATION_VARIABLES;
     let env = vec![
@@ -172,14 +173,32 @@ pub fn sidecar_arguments(
     arguments
 }
 
-fn container(node: &OverlayNode, sidecar: &Sidecar, identity: &SpiffeId, listen: SocketAddr) -> Container {
+/// Where a sidecar with this image finds the daemons. It resolves the names for each connection, and tries all their
+/// addresses in random order.
+///
+/// The pods' own addresses let it avoid a daemon that is dead or cut off. The client Service still works while DNS
+/// caches the addresses of replaced pods, and it favours no daemon.
+fn addresses(node: &OverlayNode, image: &str) -> Vec<String> {
+    // These sidecars stay with a daemon that has no peers, so they must reach only ready ones.
+    if is_tagged_before_0_3(image) {
+        return vec![names::client_address(node)];
+    }
+    vec![names::client_address(node), names::daemons_address(node)]
+}
+
+fn container(
+    node: &OverlayNode,
+    sidecar: &Sidecar,
+    identity: &SpiffeId,
+    addresses: &[String],
+    listen: SocketAddr,
+) -> Container {
     let program = names::CONTAINER.to_owned();
-    let addresses = [names::client_address(node)];
     let probe = [&program, "sidecar", "--probe", "--listen", &listen.to_string()].map(str::to_owned);
     Container {
         name: names::SIDECAR_CONTAINER.to_owned(),
         command: Some(vec![program]),
-        args: Some(sidecar_arguments(node, identity, &addresses, Path::new(layout::POD_TLS), listen)),
+        args: Some(sidecar_arguments(node, identity, addresses, Path::new(layout::POD_TLS), listen)),
         ports: sidecar.metrics_port.map(|container_port| {
             vec![ContainerPort { name: Some(METRICS_PORT.to_owned()), container_port, ..Default::default() }]
         }),
@@ -266,11 +285,23 @@ mod tests {
         assert_eq!(files(&status.volumes[1]), ["token"]);
         assert_eq!(status.volume_mounts[0].name, status.volumes[1].name);
         assert_eq!(status.env[0].value.as_deref(), Some("http://127.0.0.1:9999"));
-        let arguments = "sidecar --connect mesh.shop.svc:9500 \
+        let arguments = "sidecar --connect mesh.shop.svc:9500 --connect mesh-peers.shop.svc:9500 \
             --identity spiffe://overlay.local/ns/shop/overlaynode/mesh --certificate /etc/overlay/tls/tls.crt \
             --key /etc/overlay/tls/tls.key --ca /etc/overlay/tls/ca.crt --key-exchange require-hybrid \
             --listen 127.0.0.1:9999";
         assert_eq!(status.container.args.unwrap().join(" "), arguments);
+    }
+
+    #[test]
+    fn sidecars_before_0_3_reach_only_ready_daemons() {
+        let mut node = node(json!({ "publish": ["*"] }));
+        node.spec.transports.tcp.port = 7000;
+        for image in ["daemon:0.1.0", "daemon:0.2", "host:5000/daemon:v0.2.1-own", "daemon:0.2.0@sha256:ab"] {
+            assert_eq!(addresses(&node, image), ["mesh.shop.svc:7000"], "{image}");
+        }
+        for image in ["daemon:0.3.0", "daemon:0.20.0", "daemon:1.0.2", "host:5000/daemon", "daemon@sha256:ab"] {
+            assert_eq!(addresses(&node, image), ["mesh.shop.svc:7000", "mesh-peers.shop.svc:7000"], "{image}");
+        }
     }
 
     #[test]

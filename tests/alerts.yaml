@@ -71,6 +71,20 @@ tests:
       - { expr: *MeshPartitioned, eval_time: 29m, exp_samples: [] } # not for long enough
       - { expr: *MeshPartitioned, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *MeshPartitioned, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayDaemonsNotCurrent
+    interval: 1m
+    input_series:
+      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-0",reason="isolated"}
+        values: 0+0x10 1+0x2 0+0x11 stale
+      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-0",reason="partition"}
+        values: 0+0x13 1+0x11 stale
+    promql_expr_test:
+      - expr: &DaemonsNotCurrent count(ALERTS{alertname="OverlayDaemonsNotCurrent",alertstate="firing",namespace!=""})
+        eval_time: 10m
+        exp_samples: [] # well
+      - { expr: *DaemonsNotCurrent, eval_time: 15m, exp_samples: [] } # not for long enough
+      - { expr: *DaemonsNotCurrent, eval_time: 16m, exp_samples: [{ value: 1 }] } # wrong, although the reason has changed
+      - { expr: *DaemonsNotCurrent, eval_time: 30m, exp_samples: [] } # gone
   - name: OverlayDaemonMetricsMissing
     interval: 1m
     input_series:
@@ -169,6 +183,20 @@ tests:
         exp_samples: [] # well
       - { expr: *SubscriberGaps, eval_time: 20m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *SubscriberGaps, eval_time: 40m, exp_samples: [] } # gone
+  - name: OverlaySubscriptionsNotCurrent
+    interval: 1m
+    input_series:
+      - series: overlay_sidecar_subscriptions_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="app",reason="disconnected"}
+        values: 0+0x10 1+0x2 0+0x11 stale
+      - series: overlay_sidecar_subscriptions_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="app",reason="partition"}
+        values: 0+0x13 1+0x11 stale
+    promql_expr_test:
+      - expr: &SubscriptionsNotCurrent count(ALERTS{alertname="OverlaySubscriptionsNotCurrent",alertstate="firing",namespace!=""})
+        eval_time: 10m
+        exp_samples: [] # well
+      - { expr: *SubscriptionsNotCurrent, eval_time: 15m, exp_samples: [] } # not for long enough
+      - { expr: *SubscriptionsNotCurrent, eval_time: 16m, exp_samples: [{ value: 1 }] } # wrong, although the reason has changed
+      - { expr: *SubscriptionsNotCurrent, eval_time: 30m, exp_samples: [] } # gone
   - name: OverlaySidecarsMissing
     interval: 1m
     input_series:
@@ -249,6 +277,45 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{ labels: '{alertname="OverlayMeshNotReady"}', value: 1 }]
+  - name: an older peer raises no alert
+    interval: 1m
+    input_series:
+      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-0",reason="older_peer"}
+        values: 1+0x30
+      - series: overlay_sidecar_subscriptions_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="app",reason="older_peer"}
+        values: 2+0x30
+    promql_expr_test:
+      - expr: count(ALERTS{alertname=~".*NotCurrent"})
+        eval_time: 30m
+        exp_samples: []
+  - name: a rolling restart and scaling raise no alert, although one pod after another is not current
+    interval: 1m
+    input_series:
+      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-0",reason="starting"}
+        values: 1 0+0x9
+      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-1",reason="starting"}
+        values: 0 1 0+0x9
+      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-2",reason="starting"}
+        values: 0 0 1 0+0x9
+      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-3",reason="starting"}
+        values: 0 0 0 1 0+0x9
+      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-4",reason="starting"}
+        values: 0 0 0 0 1 0+0x9
+      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-5",reason="starting"}
+        values: _ _ _ _ _ 1 0+0x9
+      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-6",reason="starting"}
+        values: _ _ _ _ _ _ 1 0+0x9
+      - series: overlay_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="mesh-7",reason="starting"}
+        values: _ _ _ _ _ _ _ 1 0+0x9
+      - series: overlay_sidecar_subscriptions_not_current{namespace="shop",overlay_rustyonions_io_name="mesh",pod="app",reason="disconnected"}
+        values: 1 1 1 1 0 1 1 1 0
+    promql_expr_test:
+      - expr: min_over_time(sum(overlay_not_current)[7m:1m])
+        eval_time: 7m
+        exp_samples: [{ value: 1 }]
+      - expr: count(count_over_time(ALERTS{alertname=~".*NotCurrent",alertstate="firing"}[10m]))
+        eval_time: 9m
+        exp_samples: []
   - name: a new leader does not delay an alert
     interval: 1m
     input_series:

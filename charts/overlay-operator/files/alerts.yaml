@@ -46,7 +46,19 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Daemons of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} cannot reach their peers.
-          description: Messages may reach only a part of the mesh. overlay-daemon status in a pod names the peers.
+          description: Messages go around broken links, unless OverlayDaemonsNotCurrent fires too. overlay-daemon status in a pod names the peers.
+      # The offset leaves out daemons that have just started: in a rolling restart of a large mesh, there is always one.
+      - alert: OverlayDaemonsNotCurrent
+        expr: |
+          count by (namespace, overlay_rustyonions_io_name) (
+            max by (namespace, pod, overlay_rustyonions_io_name) (overlay_not_current{reason!="older_peer"}) > 0
+            and max by (namespace, pod, overlay_rustyonions_io_name) (overlay_not_current{reason!="older_peer"} offset 1m) > 0
+          )
+        for: 4m
+        labels: { severity: warning }
+        annotations:
+          summary: Daemons of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} may lack messages.
+          description: They go on delivering what they get, and tell their subscribers. The label reason of overlay_not_current says why.
       - alert: OverlayDaemonMetricsMissing
         expr: |
           max by (namespace, overlay_rustyonions_io_name) (
@@ -98,7 +110,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Daemons of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} have lost messages.
-          description: Their subscribers were told of a gap, and may have to load their state again.
+          description: No daemon in reach had them any more. Subscribers that missed them were told of a gap, and may have to load their state again.
       - alert: OverlayObjectsAtRisk
         expr: sum by (namespace, overlay_rustyonions_io_name) (overlay_objects_unpaired) > 0
         for: 10m
@@ -115,8 +127,15 @@ groups:
           )
         labels: { severity: warning }
         annotations:
-          summary: A subscriber in pod {{ $labels.namespace }}/{{ $labels.pod }} has missed messages.
-          description: It reads too slowly, was away for too long, or the mesh has lost them.
+          summary: A subscriber in pod {{ $labels.namespace }}/{{ $labels.pod }} was told of a gap.
+          description: It reads too slowly, was away for too long, or the mesh has lost messages or cannot rule that out.
+      - alert: OverlaySubscriptionsNotCurrent
+        expr: sum by (namespace, pod) (overlay_sidecar_subscriptions_not_current{reason!="older_peer"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Subscriptions in pod {{ $labels.namespace }}/{{ $labels.pod }} may lack messages.
+          description: The application may act on outdated state. The log of the container overlay-sidecar says since when and why.
       - alert: OverlaySidecarsMissing
         expr: max by (namespace, name) (max_over_time(overlay_operator_overlaynode_sidecars_missing[2m])) > 0
         for: 15m

@@ -20,6 +20,7 @@
 //! | [`transfer`] | objects between them |
 //! | [`readiness`] | whether the daemon is ready, and whether it sheds writes |
 //! | [`node`] | a whole daemon |
+//! | [`subscriber`] | the other end of a subscription: positions, repeats, gaps, and whether it is current |
 
 pub mod time;
 pub mod identity;
@@ -51,3 +52,5 @@ pub mod gossip;
 pub mod transfer;
 pub mod readiness;
 pub mod node;
+
+pub mod subscriber;

@@ -1,11 +1,13 @@
 //! What the tests of whole programs share: the built programs, child processes that never outlive
-//! their test, a client for each protocol, a Kubernetes control plane on loopback, a Kubernetes node
-//! and a Tor network. The assertions are in the test targets beside this crate.
+//! their test, a client for each protocol, a Kubernetes control plane on loopback, a Kubernetes node,
+//! a Tor network and a network that can be cut. The assertions are in the test targets beside this
+//! crate.
 
 pub mod wait;
 pub mod programs;
 pub mod files;
 pub mod process;
+pub mod network;
 pub mod http;
 pub mod profile;
 pub mod trust;

@@ -41,6 +41,16 @@ pub struct ReadinessReport {
     pub conditions: Vec<Condition>,
 }
 
+impl ReadinessReport {
+    /// Whether SIGTERM has come.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.conditions.iter().any(|condition| condition.name == DRAINING && !condition.ok)
+    }
+}
+
+const DRAINING: &str = "draining";
+
 /// What the shell observes of the daemon.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observations {
@@ -158,7 +168,7 @@ impl ReadinessTracker {
                 "since its start, the daemon has not got recent messages from a peer",
             ),
             detailed("descriptors", is_calm(descriptors_percent), format!("{descriptors_percent}% in use")),
-            condition("draining", !observed.draining, "the daemon is stopping"),
+            condition(DRAINING, !observed.draining, "the daemon is stopping"),
         ]
     }
 

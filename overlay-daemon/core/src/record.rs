@@ -25,7 +25,7 @@ pub use progress::{Progress, Reached};
 pub use table::{Contact, Count, Item, Name, Retirement, Row, Stage, Table};
 
 /// The version of these records, which daemons tell each other in HELLO.
-pub const VERSION: u16 = 3;
+pub const VERSION: u16 = 4;
 /// The first version with [`Envelope`]s. Records of earlier ones are translated: see [`version1`].
 pub const ENVELOPES_SINCE: u16 = 2;
 /// The first version whose daemons let others read their log.

@@ -371,6 +371,11 @@ impl<K> Session<K> {
         self.streams.iter().map(|(corr_id, stream)| (*corr_id, stream))
     }
 
+    /// The same, to change them.
+    pub fn streams_mut(&mut self) -> impl Iterator<Item = (u64, &mut Stream<K>)> {
+        self.streams.iter_mut().map(|(corr_id, stream)| (*corr_id, stream))
+    }
+
     /// Bytes were sent to the other side.
     pub fn handle_sent(&mut self, now: Millis) {
         self.last_active = now;

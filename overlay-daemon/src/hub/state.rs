@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 use overlay_core::config::PeerIndex;
+use overlay_core::counts::Cause;
 use overlay_core::frame::AppProto;
 use overlay_core::gossip::GossipStats;
 use overlay_core::node::{ApplicationStats, Node, Output, PeerProblem, SessionId};
@@ -223,6 +224,13 @@ impl HubState {
                 identity,
                 "a daemon that is not in the peers file takes this one for its peer: its messages are rejected"
             ),
+            Output::Current(None) => tracing::info!("the daemon is current"),
+            Output::Current(Some(cause @ (Cause::Starting | Cause::OlderPeer | Cause::Behind))) => {
+                tracing::info!(reason = cause.label(), detail = cause.detail(), "the daemon is not current");
+            }
+            Output::Current(Some(cause)) => {
+                tracing::warn!(reason = cause.label(), detail = cause.detail(), "the daemon is not current");
+            }
             Output::Rejected(reason) => self.metrics.rejected(reason).inc(),
             Output::PauseReading(id, until) => {
                 if let Some(session) = self.sessions.get(&id) {
@@ -271,6 +279,7 @@ impl HubState {
         }
         self.metrics.set_memory(self.node.memory_used());
         self.metrics.gossip.set_history(self.node.history_ms(now), self.node.max_lag_ms(now));
+        self.metrics.gossip.set_doubt(self.node.doubt());
         // The last gauge is that of all other sessions.
         self.metrics.gossip.set_peers(self.peers.inflight.len().saturating_sub(1), self.node.ready_peers());
         self.has_news = false;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use overlay_core::counts::Cause;
 use overlay_core::gossip::GossipStats;
 use prometheus::{Error, Gauge, IntCounter, IntGauge};
 
@@ -16,6 +17,7 @@ pub struct GossipMetrics {
     lost: IntCounter,
     history: Gauge,
     lag: Gauge,
+    not_current: [(Cause, IntGauge); 5],
     configured_peers: IntGauge,
     connected_peers: IntGauge,
 }
@@ -27,22 +29,29 @@ impl GossipMetrics {
             "Gossip frames, by direction: sent to peers (tx) or received from them (rx).",
             "dir",
         )?;
+        let not_current = registry.gauges(
+            "overlay_not_current",
+            "1 for the reason for which the daemon may lack messages that were accepted more than 10 s ago.",
+            "reason",
+        )?;
+        let causes = [Cause::Starting, Cause::Isolated, Cause::Partition, Cause::OlderPeer, Cause::Behind];
         Ok(Self {
+            not_current: causes.map(|cause| (cause, not_current.with_label_values(&[cause.label()]))),
             sent: frames.with_label_values(&["tx"]),
             received: frames.with_label_values(&["rx"]),
             duplicates: registry
                 .counter("overlay_gossip_duplicates_total", "Messages from peers that the daemon already had.")?,
             grafts: registry.counter(
                 "overlay_gossip_grafts_total",
-                "Missing messages requested from peers that have them (GRAFT).",
+                "Requests to peers for missing messages.",
             )?,
             lost: registry.counter(
                 "overlay_gossip_lost_total",
-                "Messages that peers announced and that could not be fetched from any of them.",
+                "Losses since the start that subscribers got as gaps. Each is at least one message that is lost, or may be.",
             )?,
             history: registry.seconds(
                 "overlay_history_seconds",
-                "For how long the daemon has every message: how far back subscribers can begin or resume.",
+                "How far back subscribers can begin or resume without a gap, while the daemon is current.",
             )?,
             lag: registry.seconds(
                 "overlay_subscription_lag_seconds",
@@ -63,6 +72,11 @@ impl GossipMetrics {
     pub fn set_history(&self, history_ms: u64, lag_ms: u64) {
         self.history.set(Duration::from_millis(history_ms).as_secs_f64());
         self.lag.set(Duration::from_millis(lag_ms).as_secs_f64());
+    }
+
+    /// Sets why the daemon is not current.
+    pub fn set_doubt(&self, doubt: Option<Cause>) {
+        self.not_current.iter().for_each(|(cause, gauge)| gauge.set(i64::from(doubt == Some(*cause))));
     }
 
     /// Adds what happened between two readings of the core's counters.

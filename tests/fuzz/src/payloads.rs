@@ -62,7 +62,7 @@ fn record(payload: &[u8]) {
         Record::ReadLog { .. } | Record::AnnounceNewest | Record::DialTransfers => {}
         Record::LogPage(page) => assert!(page.frames.iter().all(|frame| !frame.record.is_empty())),
         Record::Numbered(label, _) => assert!(label.serial.number > 0),
-        Record::Sync(number) => assert!(*number > 0),
+        Record::Sync(number) => assert!(number > 0),
         Record::Want(ranges) => assert!(ranges.len() <= overlay_core::record::MAX_RANGES),
         Record::Table(_) | Record::Page(_) | Record::Progress(_) => {}
     }

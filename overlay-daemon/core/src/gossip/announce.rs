@@ -1,116 +1,117 @@
-//! Tells links of the logged messages that they may lack: the oldest first, and new ones without delay.
+//! Keeps the tables of peers equal. Sessions lose nothing, so after the whole table only its changes travel, and an idle
+//! link carries nothing.
 
-use std::collections::BTreeMap;
-
-use super::links::LinkId;
-use super::missing::MAX_ASKED_PER_LINK;
-use super::{CONTROL, Engine, HISTORY_MS, LinkOutboxes};
+use super::exchange::Contact;
+use super::links::{LinkId, exchange_mut};
+use super::{CONTROL, Engine, LinkOutboxes};
 use crate::identity::TenantId;
-use crate::message::MessageId;
-use crate::record::{MAX_IHAVE_IDS, Record};
+use crate::record::{Item, Record, Table};
 use crate::time::Millis;
 
-/// Messages that are announced ahead of older ones at a time: they fit beside those that a link notes as missing.
-pub(super) const MAX_AHEAD: u64 = 3 * MAX_IHAVE_IDS as u64;
+/// Bytes of the items of one record, at most.
+const TABLE_BYTES: usize = 60_000;
+/// Records that a link is sent at a time.
+const MAX_RECORDS: usize = 4;
 
 impl Engine {
+    /// Tells every link what has changed.
     pub(super) fn announce(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
-        // No faster than a link could carry what is then asked for.
-        let pace_ms = MAX_IHAVE_IDS as u64 * 1_000 / u64::from(self.config.burst_frames.max(1));
-        let rounds = (MAX_IHAVE_IDS / MAX_ASKED_PER_LINK) as u64;
-        for link in self.links.all().iter() {
-            if self.links.is_paused(link, (pace_ms, rounds), now) {
-                self.announce_news(link, now, out);
-                self.announcements.schedule_soon(now);
-                continue;
-            }
-            let start = self.links.cursor(link).max(self.log.start());
-            let reached = match self.bridge.has_link(link) {
-                true => self.push_logged(link, start, self.backlog.tells_since(link), out),
-                false => self.announce_to(link, start, now, out),
-            };
-            self.links.set_cursor(link, reached);
-            if reached < self.log.end() {
-                if start < reached {
-                    self.links.pause(link, now);
+        for tenant in self.tenant_ids() {
+            let Some(changes) = self.tenants.get_mut(&tenant).map(|it| it.ledger.take_changes()) else { continue };
+            for link in self.link_ids().into_iter().filter(|link| out.has_stream(*link, tenant)).collect::<Vec<_>>() {
+                let Some(exchange) = exchange_mut(&mut self.links, link, tenant) else { continue };
+                exchange.untold.extend(&changes);
+                if !(0..MAX_RECORDS).any(|_| self.tell(link, tenant, now, out)) {
+                    self.announcements.schedule_soon(now);
                 }
-                self.announcements.schedule_soon(now);
             }
+        }
+        self.announce_to_older(now, out);
+    }
+
+    /// Sends a link the next part of what it has not been told. Returns whether that was all.
+    fn tell(&mut self, link: LinkId, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) -> bool {
+        let ledger = self.tenants.get(&tenant).map(|tenant| &tenant.ledger);
+        let (Some(ledger), Some(exchange)) = (ledger, exchange_mut(&mut self.links, link, tenant)) else { return true };
+        let (sync, is_owed) = exchange.their_sync;
+        if exchange.untold.is_empty() && !is_owed {
+            return true;
+        }
+        let mut bytes = 0;
+        let fits = |item: &Item| {
+            bytes += item.bytes();
+            bytes <= TABLE_BYTES
+        };
+        let items = ledger.items(&exchange.untold).take_while(fits).collect();
+        let is_all = bytes <= TABLE_BYTES;
+        let synced = if is_all && is_owed { sync } else { 0 };
+        let record = Record::Table(Table { mesh_age_ms: ledger.mesh_age_ms(now), synced, items });
+        if !out.send(link, tenant, CONTROL, record.encode()) {
+            return false;
+        }
+        self.stats.tx += 1;
+        if is_all {
+            (exchange.untold, exchange.their_sync.1) = Default::default();
+        } else if let Record::Table(table) = &record {
+            table.items.iter().for_each(|item| exchange.untold.remove(item));
+        }
+        is_all
+    }
+
+    pub(super) fn handle_sync(&mut self, link: LinkId, tenant: TenantId, number: u32, now: Millis) {
+        if let Some(exchange) = exchange_mut(&mut self.links, link, tenant) {
+            exchange.their_sync = (number, true);
+            self.announcements.handle_changed_links(now);
         }
     }
 
-    /// Tells one link of the logged messages from `start` on that it may lack. Returns the position
-    /// that it has heard of everything before.
-    fn announce_to(&mut self, link: LinkId, start: u64, now: Millis, out: &mut impl LinkOutboxes) -> u64 {
-        let carried = self.tenants.iter().copied().filter(|tenant| out.has_stream(link, *tenant));
-        let mut batches: BTreeMap<TenantId, Vec<(MessageId, u32)>> =
-            carried.map(|tenant| (tenant, Vec::new())).collect();
-        if batches.is_empty() {
-            return start; // it will hear of them when it carries a tenant
-        }
-        let (mut position, since) = (start, self.backlog.tells_since(link));
-        while let Some(entry) = self.log.at(position) {
-            let message = &entry.message;
-            if !entry.known.contains(link)
-                && message.published_at >= since
-                && let Some(batch) = batches.get_mut(&message.tenant)
-            {
-                if batch.len() == MAX_IHAVE_IDS {
-                    break;
+    pub(super) fn handle_table(&mut self, id: LinkId, tenant_id: TenantId, table: Table, now: Millis) {
+        let (Some(link), Some(tenant)) = (self.links.get_mut(&id), self.tenants.get_mut(&tenant_id)) else { return };
+        let Some(exchange) = link.exchanges.get_mut(&tenant_id) else { return };
+        let (ledger, lagging) = (&mut tenant.ledger, &mut tenant.lagging);
+        ledger.handle_birth(now.before(table.mesh_age_ms));
+        let due_at = now.after(link.round_trip.timeout_ms()); // a push may be under way
+        for item in table.items {
+            match item {
+                Item::Retirement(retirement) => ledger.merge_retirement(retirement, now),
+                Item::Row(row) => ledger.merge_row(row),
+                Item::Count(count) if ledger.merge_count(&count) => {
+                    let Some(own) = ledger.sequence(count.origin) else { continue };
+                    exchange.compare(count.origin, own);
+                    exchange.claims.entry(count.origin).or_default().count = count;
+                    exchange.compare(count.origin, own);
+                    if count.have > own.have() && count.origin != self.daemon && exchange.contact == Contact::Live {
+                        lagging.add(count.origin, count.have, due_at);
+                    }
                 }
-                let age_ms = u32::try_from(now.since(message.published_at)).unwrap_or(u32::MAX);
-                batch.push((message.id, age_ms));
-            }
-            position += 1;
-        }
-        let complete = position == self.log.end() && self.links.tell_all(link);
-        let history =
-            Record::History(u32::try_from(self.history_ms(now).min(now.since(since))).unwrap_or(u32::MAX)).encode();
-        let mut sent = true;
-        for (tenant, messages) in batches {
-            if complete {
-                self.send(link, tenant, CONTROL, history.clone(), out);
-            }
-            if complete || !messages.is_empty() {
-                sent &= self.send(link, tenant, CONTROL, Record::IHave { complete, messages }.encode(), out);
+                Item::Count(_) => {}
             }
         }
-        if sent { position } else { start }
+        if let Contact::Syncing(since) = exchange.contact
+            && table.synced == exchange.sync
+        {
+            exchange.contact = Contact::Live;
+            link.round_trip.update(now.since(since));
+            let offers = exchange.claims.values().map(|claim| claim.count);
+            let offers = offers.filter(|count| count.have > ledger.have(count.origin) && count.origin != self.daemon);
+            offers.for_each(|count| lagging.add(count.origin, count.have, now));
+            self.timers.review_by(now);
+        }
+        if !exchange.suspects.is_empty() {
+            lagging.check_by(now);
+        }
+        self.handle_changes(tenant_id, now);
     }
 
-    /// A new link takes seconds to hear of a full log. If it has pruned every neighbour, it would get nothing meanwhile.
-    fn announce_news(&mut self, link: LinkId, now: Millis, out: &mut impl LinkOutboxes) {
-        let Some(start) = self.links.advance_news(link, self.log.end()) else { return };
-        for tenant in self.tenants.clone() {
-            self.announce_ahead((link, tenant), start, HISTORY_MS, now, out);
-        }
-    }
-
-    /// Tells a link of the messages from `start` on that are younger than `max_age_ms`, although it hasn't heard of all
-    /// older ones.
-    pub(super) fn announce_ahead(
-        &mut self,
-        (link, tenant): (LinkId, TenantId),
-        start: u64,
-        max_age_ms: u64,
-        now: Millis,
-        out: &mut impl LinkOutboxes,
-    ) {
-        let start = start.max(self.links.cursor(link)).max(self.log.end().saturating_sub(MAX_AHEAD));
-        let newest: Vec<_> = (start..self.log.end())
-            .filter_map(|position| self.log.at(position))
-            .filter(|entry| entry.message.tenant == tenant && !entry.known.contains(link))
-            .filter_map(|entry| Some((entry.message.id, u32::try_from(now.since(entry.message.published_at)).ok()?)))
-            .filter(|(_, age_ms)| u64::from(*age_ms) < max_age_ms)
-            .collect();
-        for messages in newest.chunks(MAX_IHAVE_IDS) {
-            self.send(
-                link,
-                tenant,
-                CONTROL,
-                Record::IHave { complete: false, messages: messages.to_vec() }.encode(),
-                out,
-            );
+    /// Has peers and subscriptions told what has changed in a ledger.
+    pub(super) fn handle_changes(&mut self, tenant: TenantId, now: Millis) {
+        self.log_losses(tenant, now);
+        let Some(changes) = self.ledger(tenant).map(|ledger| ledger.changes()) else { return };
+        if !changes.has_only_counts() {
+            self.announcements.schedule_soon(now);
+            self.timers.review_soon(now);
+        } else if !changes.is_empty() {
+            self.announcements.handle_change(0, now);
         }
     }
 }

@@ -1,12 +1,12 @@
-//! When links are told of messages that they weren't pushed.
+//! When links are told of changed counts.
 //!
-//! An announcement wakes a neighbour as a message does, and in a mesh whose trees are whole it tells nothing new. So a
+//! An announcement wakes a peer as a message does, and in a mesh whose trees are whole it tells nothing new. So a
 //! daemon announces less often while it has no sign that anybody lacks something. What that delays is the first repair
-//! behind a neighbour that stops forwarding and keeps its connections open.
+//! behind a peer that stops forwarding and keeps its connections open.
 
 use crate::time::Millis;
 
-/// How long a daemon collects ids before it announces them.
+/// How long a daemon collects changes before it announces them.
 pub const ANNOUNCE_MS: u64 = 100;
 /// The same in a calm mesh. What is then asked for is still new enough to be pushed on, and in every log.
 pub const CALM_ANNOUNCE_MS: u64 = 300;
@@ -25,8 +25,8 @@ pub(super) struct AnnounceTimer {
 }
 
 impl AnnounceTimer {
-    /// A message was logged that some link may lack.
-    pub(super) fn handle_logged(&mut self, bytes: u64, now: Millis) {
+    /// A count has changed, by so many bytes of messages.
+    pub(super) fn handle_change(&mut self, bytes: u64, now: Millis) {
         self.bytes += bytes;
         if self.bytes > MAX_CALM_BYTES {
             self.handle_disturbance(now);

@@ -1,311 +1,283 @@
-//! The log: the messages that this daemon delivered, in the order in which it delivered them, after those that it read
-//! from a neighbour's log when it started.
-//!
-//! Subscribers are served from it, neighbours are repaired from it, and its ids tell a new message
-//! from a duplicate. It is bounded in age, count and bytes; the oldest messages are evicted first.
+//! The log: what this daemon delivers, in one order. Subscriptions read it, and its ids tell a new message from a
+//! duplicate. It is bounded in age, count and bytes; the oldest entries are evicted first.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use foldhash::fast::RandomState;
 
-use super::links::{LinkId, LinkSet};
+use super::ledger::Loss;
+use super::message::{ENTRY_BYTES, Message};
+use super::summary::{Mark, Summary};
 use crate::config::Gossip;
-use crate::identity::TenantId;
-use crate::message::{Envelope, MessageId, Origin};
-use crate::outbox::Source;
+use crate::counts::Serial;
+use crate::identity::{TenantId, Topic};
+use crate::message::MessageId;
 use crate::time::Millis;
 
-/// A message is kept for at least this long, so that neighbours can ask for it. A publisher that
-/// would push it out sooner is told to wait.
+/// A message is kept for at least this long, so that peers can ask for it. A publisher that would push it out sooner is
+/// told to wait.
 const MIN_KEPT_MS: u64 = 2_000;
-/// How often one link is sent a message that it asks for, within [`ANSWERS_MS`].
-const MAX_ANSWERS: usize = 3;
-const ANSWERS_MS: u64 = 5_000;
-/// Bytes that a logged message takes besides its frames.
-const ENTRY_BYTES: u64 = 512;
 /// Bytes that a remembered id takes.
 const ID_BYTES: u64 = 128;
-/// The position of the first message that is logged after a start. Earlier ones, read from a neighbour, come before it.
-const FIRST_POSITION: u64 = 1 << 40;
 
-/// A message, complete and verified. Never changes, and is shared by everyone who needs it.
-#[derive(Debug)]
-pub struct Message {
-    /// Its name.
-    pub id: MessageId,
+/// A message or a loss.
+#[derive(Clone, Debug)]
+pub struct Entry {
     /// Its tenant.
     pub tenant: TenantId,
-    /// Which daemon accepted it, as far as neighbours say.
-    pub origin: Origin,
-    /// Whether it was published here or forwarded.
-    pub source: Source,
     /// What it is.
-    pub envelope: Arc<Envelope>,
-    /// When it was published, by this daemon's clock.
-    pub published_at: Millis,
-    /// The payloads of its frames, as they go to peers and subscribers: a Message, or a Begin and
-    /// every Chunk.
-    pub frames: Vec<Bytes>,
-}
-
-impl Message {
-    pub(super) fn bytes(&self) -> u64 {
-        self.frames.iter().map(|frame| frame.len() as u64).sum::<u64>() + ENTRY_BYTES
-    }
-
-    /// Whether an outbox still holds one of its frames.
-    fn is_queued(&self) -> bool {
-        !self.frames.iter().all(Bytes::is_unique)
-    }
-}
-
-/// A message with what this daemon knows of its neighbours' copies.
-#[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) message: Arc<Message>,
-    /// Links whose other end has it, or was sent it.
-    pub(super) known: LinkSet,
+    pub content: Content,
+    /// What subscriptions do with it.
+    pub standing: Standing,
+    /// Further numbers of a message that several origins have counted.
+    pub(super) aliases: Vec<Serial>,
     /// Another daemon has it, or none is needed.
-    pub(super) confirmed: bool,
-    /// Messages of its publisher and topic that were lost right before it.
-    pub(super) missed: u64,
-    /// The links that asked for it once, twice and three times since `answered_since`.
-    answered: [LinkSet; MAX_ANSWERS],
-    answered_since: Millis,
+    pub(super) is_confirmed: bool,
     pub(super) logged_at: Millis,
 }
 
-impl Entry {
-    pub(super) fn new(message: Message, known: LinkSet, confirmed: bool, now: Millis) -> Self {
-        Self {
-            message: Arc::new(message),
-            known,
-            confirmed,
-            missed: 0,
-            answered: Default::default(),
-            answered_since: now,
-            logged_at: now,
-        }
-    }
-
-    /// Whether a link that asks for it is sent it. Bounds what a link can make this daemon send.
-    pub(super) fn may_answer(&mut self, link: LinkId, now: Millis) -> bool {
-        if now.since(self.answered_since) >= ANSWERS_MS {
-            self.answered = Default::default();
-            self.answered_since = now;
-        }
-        !self.answered.iter().all(|links| links.contains(link))
-    }
-
-    /// A link that asked was sent it.
-    pub(super) fn handle_answer(&mut self, link: LinkId) {
-        self.known.insert(link);
-        if let Some(links) = self.answered.iter_mut().find(|links| !links.contains(link)) {
-            links.insert(link);
-        }
-    }
-
-    fn forget_link(&mut self, link: LinkId) {
-        self.known.remove(link);
-        self.answered.iter_mut().for_each(|links| links.remove(link));
-    }
+/// What an entry is.
+#[derive(Clone, Debug)]
+pub enum Content {
+    /// A message, and how many of its publisher and topic are missing right before it.
+    Message(Arc<Message>, u64),
+    /// Messages that will not come.
+    Loss(Loss),
 }
 
-/// What is known of a message's id.
+/// What subscriptions do with an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Seen {
-    /// It waits for an earlier message of its publisher.
-    Held,
-    /// It was delivered.
-    Logged {
-        /// Its position in the log, from which it may have been evicted.
-        position: u64,
-        /// Its [`Envelope::number`].
-        number: u64,
-    },
-    /// It came too late to be delivered in order.
-    Stale,
+pub enum Standing {
+    /// They get it, and with it everything of its origin up to its number.
+    InOrder,
+    /// They get it, but it has overtaken a lower number of its origin.
+    Ahead,
+    /// They get a gap. A later message of its publisher could not wait for it.
+    Late,
+    /// They skip it. It is only kept for the sake of its number.
+    Hidden,
 }
 
-/// The log, and the ids of all messages seen within twice the window.
+impl Entry {
+    pub(super) fn new(tenant: TenantId, content: Content, standing: Standing) -> Self {
+        Self { tenant, content, standing, aliases: Vec::new(), is_confirmed: true, logged_at: Millis(0) }
+    }
+
+    /// The message, unless it is a loss.
+    #[must_use]
+    pub fn message(&self) -> Option<&Arc<Message>> {
+        match &self.content {
+            Content::Message(message, _) => Some(message),
+            Content::Loss(_) => None,
+        }
+    }
+
+    /// The topic. None for a loss on any topic.
+    #[must_use]
+    pub fn topic(&self) -> Option<&Topic> {
+        match &self.content {
+            Content::Message(message, _) => Some(&message.envelope.topic),
+            Content::Loss(loss) => loss.topic.as_ref(),
+        }
+    }
+
+    pub(super) fn published_at(&self) -> Millis {
+        match &self.content {
+            Content::Message(message, _) => message.published_at,
+            Content::Loss(loss) => loss.published_at,
+        }
+    }
+
+    /// All of its numbers.
+    pub(super) fn serials(&self) -> impl Iterator<Item = Serial> {
+        let first = match &self.content {
+            Content::Message(message, _) => Some(message.label.serial),
+            Content::Loss(loss) => loss.serial,
+        };
+        first.into_iter().chain(self.aliases.iter().copied())
+    }
+
+    fn bytes(&self) -> u64 {
+        self.message().map_or(ENTRY_BYTES, |message| message.bytes())
+    }
+}
+
+/// What is known of an id that was logged.
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    /// Its position in the log, from which it may have been evicted.
+    position: u64,
+    /// The number that its publisher gave it. None if it was not delivered.
+    number: Option<u64>,
+}
+
+/// The log, the messages that wait for their turn in it, and the ids of all messages seen within twice the window.
 #[derive(Debug)]
 pub(super) struct Log {
-    window_ms: u64,
-    max_ids: usize,
-    max_bytes: u64,
+    limits: Gossip,
     /// The position of the front entry is `first`.
     entries: VecDeque<Entry>,
     first: u64,
-    /// Something was evicted, so that no earlier message may come before the first one.
-    has_evicted: bool,
-    /// The position of the first message that was delivered here.
-    first_delivered: u64,
-    /// Messages that were logged until then may be missing: the last evicted one, or those before the start.
-    complete_since: Millis,
     bytes: u64,
+    /// Whoever holds these back bounds them.
+    held: HashMap<MessageId, Entry, RandomState>,
+    /// The positions of what was evicted.
+    evicted: BTreeMap<TenantId, Summary>,
     /// Messages that were evicted while an outbox still holds them.
     queued: VecDeque<Arc<Message>>,
     queued_bytes: u64,
     /// The keys are hashes, which nobody can choose, so a fast hasher with a seed is enough.
     seen: HashMap<MessageId, Seen, RandomState>,
-    /// Every id in `seen`, oldest first.
-    seen_at: VecDeque<(MessageId, Millis)>,
+    /// Every id in `seen` with its position, the oldest first.
+    seen_at: VecDeque<(MessageId, u64, Millis)>,
+    /// The entries up to this position must go, since their ids are forgotten.
+    forgotten: u64,
+    /// Bytes of everything that was ever logged.
+    total_bytes: u64,
 }
 
 impl Log {
-    pub(super) fn new(config: &Gossip, now: Millis) -> Self {
+    pub(super) fn new(limits: Gossip) -> Self {
         Self {
-            window_ms: config.dedupe_window_ms,
-            max_ids: config.dedupe_entries as usize,
-            max_bytes: config.store_bytes,
+            limits,
             entries: VecDeque::new(),
-            first: FIRST_POSITION,
-            has_evicted: false,
-            first_delivered: FIRST_POSITION,
-            complete_since: now,
+            first: 1,
             bytes: 0,
+            held: HashMap::default(),
+            evicted: BTreeMap::new(),
             queued: VecDeque::new(),
             queued_bytes: 0,
             seen: HashMap::default(),
             seen_at: VecDeque::new(),
+            forgotten: 0,
+            total_bytes: 0,
         }
     }
 
     /// Changes the limits. What exceeds them is evicted with the next message.
-    pub(super) fn resize(&mut self, config: &Gossip) {
-        self.window_ms = config.dedupe_window_ms;
-        self.max_ids = config.dedupe_entries as usize;
-        self.max_bytes = config.store_bytes;
+    pub(super) fn resize(&mut self, limits: Gossip) {
+        self.limits = limits;
     }
 
-    pub(super) fn seen(&self, id: &MessageId) -> Option<Seen> {
-        self.seen.get(id).copied()
+    /// Whether a message is here, or was.
+    pub(super) fn knows(&self, id: &MessageId) -> bool {
+        self.seen.contains_key(id) || self.held.contains_key(id)
     }
 
-    /// Remembers a message that is not logged yet, or never will be.
-    pub(super) fn remember(&mut self, id: MessageId, seen: Seen, now: Millis) {
-        if self.seen.insert(id, seen).is_none() {
-            self.seen_at.push_back((id, now));
+    /// The number that its publisher gave a message, if it was delivered.
+    pub(super) fn delivered_number(&self, id: &MessageId) -> Option<u64> {
+        self.seen.get(id)?.number
+    }
+
+    /// Whether a message came, but could not be delivered.
+    pub(super) fn is_late(&self, id: &MessageId) -> bool {
+        self.seen.get(id).is_some_and(|seen| seen.number.is_none())
+    }
+
+    /// Remembers an id under which no message is logged.
+    pub(super) fn remember(&mut self, id: MessageId, now: Millis) {
+        self.add_id(id, Seen { position: 0, number: None }, now);
+    }
+
+    fn add_id(&mut self, id: MessageId, seen: Seen, now: Millis) {
+        if let std::collections::hash_map::Entry::Vacant(entry) = self.seen.entry(id) {
+            entry.insert(seen);
+            self.seen_at.push_back((id, seen.position, now));
         }
-        while self.seen_at.len() > self.max_ids {
+        while self.seen_at.len() > self.limits.dedupe_entries as usize {
             self.forget_oldest_id();
         }
     }
 
-    /// Forgets a message that isn't logged, and will come again.
+    /// Forgets an evicted message, so that it is new when it comes again.
     pub(super) fn forget(&mut self, id: &MessageId) {
         self.seen.remove(id);
     }
 
-    /// Whether `bytes` more would evict a message that neighbours had no time to ask for.
+    fn forget_oldest_id(&mut self) {
+        let Some((id, position, _)) = self.seen_at.pop_front() else { return };
+        if self.seen.get(&id).is_some_and(|seen| seen.position == position) {
+            self.seen.remove(&id);
+            self.forgotten = self.forgotten.max(position);
+        }
+    }
+
+    /// Whether `bytes` more would evict a message that peers had no time to ask for.
     pub(super) fn is_full(&self, bytes: u64, now: Millis) -> bool {
-        let full = self.bytes + bytes + ENTRY_BYTES > self.max_bytes;
+        let full = self.bytes + bytes + ENTRY_BYTES > self.limits.store_bytes;
         full && self.entries.front().is_some_and(|entry| now.since(entry.logged_at) < MIN_KEPT_MS)
     }
 
-    /// Logs a delivered message, and evicts the oldest ones if there are too many. Returns its
-    /// position.
-    pub(super) fn append(&mut self, mut entry: Entry, now: Millis) -> u64 {
-        let position = self.end();
-        let seen = Seen::Logged { position, number: entry.message.envelope.number };
-        entry.logged_at = now;
-        self.bytes += entry.message.bytes();
-        let id = entry.message.id;
+    /// Keeps a message until its turn.
+    pub(super) fn hold(&mut self, id: MessageId, entry: Entry) {
+        self.held.insert(id, entry);
+    }
+
+    pub(super) fn take_held(&mut self, id: &MessageId) -> Option<Entry> {
+        self.held.remove(id)
+    }
+
+    /// Adds an entry, which is kept for the window from `kept_since` on. Call [`Self::evict`] after it.
+    pub(super) fn append(&mut self, mut entry: Entry, kept_since: Millis, now: Millis) {
+        if let Some(message) = entry.message().filter(|_| entry.standing != Standing::Hidden) {
+            let number = (entry.standing != Standing::Late).then_some(message.envelope.number);
+            self.add_id(message.id, Seen { position: self.end(), number }, now);
+        }
+        entry.logged_at = self.entries.back().map_or(kept_since, |last| last.logged_at.max(kept_since));
+        self.bytes += entry.bytes();
+        self.total_bytes += entry.bytes();
         self.entries.push_back(entry);
-        self.remember(id, seen, now);
-        while self.entries.len() > 1 && self.bytes > self.max_bytes {
-            self.evict();
-        }
-        position
     }
 
-    /// Puts a message of a neighbour's log before all others. False if there is no room, or was none for later ones.
-    pub(super) fn prepend(&mut self, mut entry: Entry, logged_at: Millis, now: Millis) -> bool {
-        let (id, bytes) = (entry.message.id, entry.message.bytes());
-        let is_old = now.since(logged_at) >= self.window_ms;
-        if self.has_evicted || is_old || self.bytes + bytes > self.max_bytes || self.seen_at.len() >= self.max_ids {
-            return false;
+    /// Evicts the oldest entry, if it is beyond a limit.
+    pub(super) fn evict(&mut self, now: Millis) -> Option<Entry> {
+        let is_old = now.since(self.entries.front()?.logged_at) >= self.limits.dedupe_window_ms;
+        let is_excess = self.entries.len() > 1 && self.bytes > self.limits.store_bytes;
+        if !is_old && !is_excess && self.first > self.forgotten {
+            return None;
         }
-        entry.logged_at = self.entries.front().map_or(logged_at, |first| logged_at.min(first.logged_at));
-        self.first -= 1;
-        let seen = Seen::Logged { position: self.first, number: entry.message.envelope.number };
-        if self.seen.insert(id, seen).is_none() {
-            self.seen_at.push_front((id, entry.logged_at));
+        let entry = self.entries.pop_front()?;
+        if entry.standing != Standing::Hidden {
+            let mark = Mark { number: self.first, at: entry.published_at() };
+            self.evicted.entry(entry.tenant).or_default().add(entry.topic(), mark);
         }
-        self.bytes += bytes;
-        self.entries.push_front(entry);
-        true
+        self.first += 1;
+        self.bytes -= entry.bytes();
+        if let Some(message) = entry.message().filter(|message| message.is_queued()) {
+            self.queued_bytes += message.bytes();
+            self.queued.push_back(Arc::clone(message));
+        }
+        Some(entry)
     }
 
-    /// Forgets everything.
-    pub(super) fn clear(&mut self, now: Millis) {
-        while !self.entries.is_empty() {
-            self.evict();
-        }
-        self.seen.clear();
-        self.seen_at.clear();
-        (self.has_evicted, self.complete_since, self.first_delivered) = (false, now, self.first);
-    }
-
-    /// Evicts what is older than the window, and releases what no outbox holds any more.
+    /// Forgets old ids, and releases what no outbox holds any more.
     pub(super) fn purge(&mut self, now: Millis) {
-        let bytes = &mut self.queued_bytes;
-        self.queued.retain(|message| {
-            let queued = message.is_queued();
-            *bytes -= if queued { 0 } else { message.bytes() };
-            queued
-        });
-        while self.entries.front().is_some_and(|entry| now.since(entry.logged_at) >= self.window_ms) {
-            self.evict();
-        }
-        // A neighbour may log a message a whole window later, and announce it for another one.
-        while self.seen_at.front().is_some_and(|(_, at)| now.since(*at) >= 2 * self.window_ms) {
+        self.queued.retain(|message| message.is_queued());
+        self.queued_bytes = self.queued.iter().map(|message| message.bytes()).sum();
+        // A peer may log a message a whole window later, and offer it for another one.
+        while self.seen_at.front().is_some_and(|(.., at)| now.since(*at) >= 2 * self.limits.dedupe_window_ms) {
             self.forget_oldest_id();
         }
     }
 
-    fn evict(&mut self) {
-        let Some(entry) = self.entries.pop_front() else { return };
-        self.first += 1;
-        self.has_evicted = true;
-        self.complete_since = self.complete_since.max(entry.logged_at);
-        self.bytes -= entry.message.bytes();
-        if entry.message.is_queued() {
-            self.queued_bytes += entry.message.bytes();
-            self.queued.push_back(entry.message);
-        }
+    /// The topics of what was evicted from `position` on.
+    pub(super) fn evicted_since(&self, tenant: TenantId, position: u64) -> impl Iterator<Item = Option<&Topic>> {
+        let marks = self.evicted.get(&tenant).into_iter().flat_map(Summary::iter);
+        marks.filter(move |(_, mark)| mark.number >= position).map(|(topic, _)| topic)
     }
 
-    fn forget_oldest_id(&mut self) {
-        let Some((id, _)) = self.seen_at.pop_front() else { return };
-        let position = match self.seen.remove(&id) {
-            Some(Seen::Logged { position, .. }) => position,
-            Some(Seen::Held | Seen::Stale) | None => return,
-        };
-        // A message without its id would be delivered again.
-        while self.first <= position && !self.entries.is_empty() {
-            self.evict();
-        }
-    }
-
-    /// The position of a message, if it wasn't evicted.
+    /// The position of a message, if it is in the log.
     pub(super) fn position(&self, id: &MessageId) -> Option<u64> {
-        match self.seen(id) {
-            Some(Seen::Logged { position, .. }) if position >= self.first => Some(position),
-            _ => None,
-        }
+        self.seen.get(id).map(|seen| seen.position).filter(|position| *position >= self.first)
     }
 
-    /// The same for a message that was delivered here. A neighbour delivered earlier ones in another order.
-    pub(super) fn delivered_position(&self, id: &MessageId) -> Option<u64> {
-        self.position(id).filter(|position| *position >= self.first_delivered)
-    }
-
+    /// A message that is here, logged or held.
     pub(super) fn get_mut(&mut self, id: &MessageId) -> Option<&mut Entry> {
-        let index = self.position(id)? - self.first;
-        self.entries.get_mut(usize::try_from(index).ok()?)
+        match self.position(id) {
+            Some(position) => self.entries.get_mut(usize::try_from(position - self.first).ok()?),
+            None => self.held.get_mut(id),
+        }
     }
 
     /// The entry at `position`, if it is still there.
@@ -313,74 +285,34 @@ impl Log {
         self.entries.get(usize::try_from(position.checked_sub(self.first)?).ok()?)
     }
 
-    /// This log has all messages of the neighbours' logs that were published after `since`.
-    pub(super) fn extend_back_to(&mut self, since: Millis) {
-        if !self.has_evicted {
-            self.complete_since = self.complete_since.min(since);
-        }
-    }
-
-    /// Messages that were published until now may be missing.
-    pub(super) fn handle_unknown_history(&mut self, now: Millis) {
-        self.complete_since = now;
-    }
-
-    /// Nothing is missing that was published later than this.
-    pub(super) fn complete_since(&self) -> Millis {
-        self.complete_since
-    }
-
-    /// So many messages before the one at `position` turned out to be lost.
-    pub(super) fn set_missed(&mut self, position: u64, missed: u64) {
-        let index = position.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
-        if let Some(entry) = index.and_then(|index| self.entries.get_mut(index)) {
-            entry.missed = missed;
-        }
-    }
-
-    /// When the oldest message was published.
-    pub(super) fn oldest(&self) -> Option<Millis> {
-        self.entries.iter().map(|entry| entry.message.published_at).min()
-    }
-
-    /// The position of the first message that was logged at `since` or later.
+    /// A position before every entry that was published at `since` or later. Some from there on may be older.
     pub(super) fn position_at(&self, since: Millis) -> u64 {
-        let earlier = self.entries.partition_point(|entry| entry.logged_at < since);
-        self.first + earlier as u64
+        self.first + self.entries.partition_point(|entry| entry.logged_at < since) as u64
     }
 
-    /// The position of the oldest message.
+    /// The position of the oldest entry.
     pub(super) fn start(&self) -> u64 {
         self.first
     }
 
-    /// The position that the next message will have.
+    /// The position that the next entry will have.
     pub(super) fn end(&self) -> u64 {
         self.first + self.entries.len() as u64
     }
 
-    /// A link is closed, and its index will name another.
-    pub(super) fn forget_link(&mut self, link: LinkId) {
-        self.entries.iter_mut().for_each(|entry| entry.forget_link(link));
-    }
-
-    /// For how many milliseconds the log goes back without a hole.
-    pub(super) fn history_ms(&self, now: Millis) -> u64 {
-        now.since(self.complete_since)
-    }
-
-    /// Milliseconds since the message at `position` was logged. For an evicted one, [`Self::history_ms`].
-    pub(super) fn age_ms(&self, position: u64, now: Millis) -> u64 {
-        self.at(position).map_or_else(|| self.history_ms(now), |entry| now.since(entry.logged_at))
-    }
-
-    /// Messages in the log, and their bytes.
+    /// Entries in the log, and their bytes.
     pub(super) fn size(&self) -> (usize, u64) {
         (self.entries.len(), self.bytes)
     }
 
-    /// Bytes of all messages, also of evicted ones that an outbox holds, and of remembered ids.
+    /// Bytes of everything that was ever logged.
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.total_bytes
+    }
+
+    /// Bytes of all entries, also of evicted ones that an outbox holds, and of what is remembered of older ones.
     pub(super) fn memory(&self) -> u64 {
-        self.bytes + self.queued_bytes + self.seen_at.len() as u64 * ID_BYTES
+        let summaries: u64 = self.evicted.values().map(Summary::memory).sum();
+        self.bytes + self.queued_bytes + self.seen_at.len() as u64 * ID_BYTES + summaries
     }
 }

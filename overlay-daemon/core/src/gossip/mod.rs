@@ -1,74 +1,82 @@
-//! Dissemination between daemons: every message reaches every daemon once, and is delivered there
-//! in its publisher's order.
+//! Dissemination between daemons: every message reaches every daemon once, and is delivered there in its publisher's
+//! order, or its loss is reported.
 //!
-//! Messages spread by Plumtree (Leitão, Pereira and Rodrigues, SRDS 2007): pushed along a tree,
-//! announced (IHAVE) on all other links, asked for (GRAFT) where the push didn't come. Each daemon
-//! that accepts messages has a tree of its own (`tree`). What arrives is put in order (`order`)
-//! and logged (`log`); subscriptions are filters on that log.
+//! Messages spread by Plumtree (Leitão, Pereira and Rodrigues, SRDS 2007): they are pushed along a tree for each origin,
+//! and asked for where the push didn't come. What is announced are counts, as in Scuttlebutt (van Renesse and others,
+//! LADIS 2008). `COMPLETENESS.md` has the reasoning.
 //!
-//! No decision depends on a wall clock, but for one in `bridge`.
-//! The engine never looks into a payload (P-6), opens no
+//! | Modules | Decide |
+//! | --- | --- |
+//! | `ledger`, `summary` | what this daemon has of each origin, whether it is current, and what a position is |
+//! | `links`, `exchange`, `peers` | which peers are within reach, and what each has |
+//! | `publish`, `receive`, `assembly` | when a message is complete, counted and confirmed |
+//! | `tree`, `push` | whom it is pushed to |
+//! | `announce`, `fetch`, `answer` | how a daemon learns what it lacks, and gets it |
+//! | `order`, `deliver`, `log` | when a message enters the log |
+//! | `cursor` | what a subscription gets of the log |
+//! | `compat` | everything that only older daemons need |
+//!
+//! No decision depends on a wall clock, but for one in `compat`. The engine never looks into a payload (P-6), opens no
 //! connection and chooses no peers (I-1).
 
-mod links;
-mod tree;
-mod missing;
+mod message;
+mod summary;
+mod ledger;
 mod assembly;
-mod order;
-mod hold;
-mod log;
-mod logged;
-mod backlog;
-mod history;
-mod cut_off;
-mod readers;
-mod push;
+mod exchange;
+mod links;
+mod peers;
 mod publish;
+mod receive;
+mod tree;
+mod push;
 mod announce_timer;
 mod announce;
-mod repair;
-mod bridge;
+mod fetch;
+mod answer;
+mod order;
+mod deliver;
+mod log;
+mod cursor;
+mod compat;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::config::Gossip;
+use crate::counts::Serial;
 use crate::identity::{Incarnation, TenantId};
-use crate::message::{Digest, Envelope, MessageId, Origin};
 use crate::outbox::{Source, TrafficClass};
-use crate::record::Record;
+use crate::record::{Name, Record};
 use crate::status::Reason;
 use crate::time::Millis;
 
 use announce_timer::AnnounceTimer;
-use assembly::{Assemblies, Complete};
-use backlog::{Backlog, RECENT_MS};
-use bridge::Bridge;
-use history::History;
-use links::Links;
-use log::{Entry, Log, Seen};
-use missing::MissingMessages;
-use order::{Order, Turn};
+use assembly::Route;
+use compat::Compat;
+use fetch::Lagging;
+use ledger::{Ledger, Surroundings};
+use links::{Link, Links};
+use log::Log;
+use order::Order;
+use publish::Confirmations;
 use push::Senders;
-use readers::Readers;
+use receive::Head;
 use tree::Trees;
 
 pub use announce_timer::{ANNOUNCE_MS, CALM_ANNOUNCE_MS};
-pub use links::{LinkId, LinkSet, MAX_LINKS};
-pub use log::Message;
+pub use compat::PeerVersion;
+pub use cursor::{Cursor, Events, Step};
+pub use ledger::{Doubt, Loss};
+pub use links::{LinkId, MAX_LINKS, Remote};
+pub use log::{Content, Entry, Standing};
+pub use message::{Message, digest};
 
 /// A message that is older when it arrives is history: it is announced, not pushed.
 const HISTORY_MS: u64 = 1_000;
-/// Neighbours may have evicted what they logged before their oldest message, up to so much later than published.
-const MAX_LOG_DELAY_MS: u64 = 5_000;
-/// Without a new chunk for so long, the missing ones are asked for.
-pub const STALL_MS: u64 = 300;
 /// How long a peer may take to confirm a message.
 pub const CONFIRM_MS: u64 = 3_000;
-/// Asks [`Engine::push`] for a whole message. No set of at most 16 chunks has this value.
-const WHOLE: u32 = u32::MAX;
 
 /// The lane of everything but messages.
 const CONTROL: (TrafficClass, Source) = (TrafficClass::Control, Source::Local);
@@ -77,6 +85,8 @@ const CONTROL: (TrafficClass, Source) = (TrafficClass::Control, Source::Local);
 pub trait LinkOutboxes {
     /// Whether the link carries `tenant`.
     fn has_stream(&self, link: LinkId, tenant: TenantId) -> bool;
+    /// Whether it does so in both directions.
+    fn is_exchanging(&self, link: LinkId, tenant: TenantId) -> bool;
     /// Frames that the link's lane still takes for `tenant`; 0 if it doesn't carry that.
     fn room(&self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source) -> usize;
     /// Whether forwarded messages fill so much of the link's lane that whoever sends most of them must leave the rest to
@@ -88,15 +98,13 @@ pub trait LinkOutboxes {
     fn has_memory(&self, bytes: u64) -> bool;
 }
 
-/// A message for local subscribers, at its position in the log.
+/// A new entry of the log, for local subscribers.
 #[derive(Clone, Debug)]
 pub struct Delivery {
     /// Its position: each delivery has the next one.
     pub position: u64,
-    /// Messages of its publisher and topic that were lost right before it.
-    pub missed: u64,
-    /// The message.
-    pub message: Arc<Message>,
+    /// The entry.
+    pub entry: Entry,
 }
 
 /// Counters, for the metrics.
@@ -108,154 +116,144 @@ pub struct GossipStats {
     pub rx: u64,
     /// Messages received again.
     pub duplicates: u64,
-    /// Messages asked for.
+    /// Questions for messages.
     pub grafts: u64,
-    /// Messages that neighbours announced and none sent.
+    /// Losses that were logged of messages published since the start. Each stands for at least one message that
+    /// is lost, or may be.
     pub lost: u64,
+}
+
+/// The state for one tenant. Each has its own counts, since not every daemon carries it.
+#[derive(Debug)]
+struct Tenant {
+    ledger: Ledger,
+    lagging: Lagging,
+    /// What the last session has shown about peers that take no part in the counting.
+    kinds: BTreeMap<Name, PeerKind>,
+    /// The highest own number that a peer has confirmed.
+    confirmed: u64,
+    /// What peers must have before this daemon stops.
+    handover: Option<Vec<Serial>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PeerKind {
+    /// Its version does not count.
+    Older,
+    /// It does not carry the tenant.
+    Foreign,
+}
+
+/// When the engine's own work is due.
+#[derive(Debug, Default)]
+struct Timers {
+    review: Option<Millis>,
+    /// For questions whose answers had no room.
+    answer: Option<Millis>,
+    /// For messages that wait for an earlier one.
+    release: Option<Millis>,
+    tick: Millis,
+}
+
+impl Timers {
+    fn review_by(&mut self, at: Millis) {
+        self.review = Some(self.review.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    fn review_soon(&mut self, now: Millis) {
+        self.review_by(now.after(ANNOUNCE_MS));
+    }
 }
 
 /// The gossip engine of one daemon.
 ///
-/// Call [`Self::publish`] for a local publisher's message and [`Self::handle_record`] for every
-/// gossip record. After either, and after [`Self::handle_timeout`], call [`Self::poll_delivery`] and
-/// [`Self::poll_confirmation`] until they return nothing, and [`Self::flush`] before the outboxes
-/// are emptied.
+/// Call [`Self::publish`] for a local publisher's message and [`Self::handle_record`] for every gossip record. After
+/// either, and after [`Self::handle_timeout`], call [`Self::poll_news`], then [`Self::poll_delivery`] and
+/// [`Self::poll_confirmation`] until they return nothing, and [`Self::flush`] before the outboxes are emptied.
 #[derive(Debug)]
 pub struct Engine {
     daemon: Incarnation,
+    started_at: Millis,
     config: Gossip,
-    tenants: Vec<TenantId>,
-    /// Peers are configured, so that a message is accepted only when one of them has it.
-    has_peers: bool,
+    /// The configured peers. If there are any, a message is accepted only when one of them has it.
+    peers: Vec<Name>,
+    tenants: BTreeMap<TenantId, Tenant>,
     links: Links,
     trees: Trees,
     senders: Senders,
-    missing: MissingMessages,
-    assemblies: Assemblies,
     order: Order,
     log: Log,
-    history: History,
-    readers: Readers,
-    backlog: Backlog,
-    bridge: Bridge,
-    has_begun_anew: bool,
-    /// Messages accepted here that no peer has confirmed, and since when.
-    unconfirmed: BTreeMap<MessageId, Millis>,
-    /// The same, oldest first, with some that were confirmed.
-    unconfirmed_since: VecDeque<(Millis, MessageId)>,
-    acks: BTreeMap<(LinkId, TenantId), Vec<MessageId>>,
+    compat: Compat,
+    confirmations: Confirmations,
     deliveries: VecDeque<Delivery>,
-    confirmations: VecDeque<(MessageId, bool)>,
     announcements: AnnounceTimer,
-    /// When old messages are evicted.
-    purge_at: Millis,
+    timers: Timers,
     stats: GossipStats,
 }
 
 impl Engine {
-    /// An engine without links.
+    /// An engine without links, for the process `daemon` of the daemon `name`.
     #[must_use]
-    pub fn new(daemon: Incarnation, config: Gossip, tenants: Vec<TenantId>, has_peers: bool, now: Millis) -> Self {
+    pub fn new(
+        (daemon, name): (Incarnation, Name),
+        config: Gossip,
+        tenants: &[TenantId],
+        peers: Vec<Name>,
+        now: Millis,
+    ) -> Self {
+        let tenant = |id: &TenantId| {
+            let mut ledger = Ledger::new(daemon, name, now);
+            if peers.is_empty() {
+                ledger.review(&Surroundings::default(), now);
+            }
+            (*id, Tenant { ledger, lagging: Lagging::default(), kinds: BTreeMap::new(), confirmed: 0, handover: None })
+        };
         Self {
             daemon,
-            tenants,
-            has_peers,
-            links: Links::default(),
+            started_at: now,
+            tenants: tenants.iter().map(tenant).collect(),
+            peers,
+            links: Links::new(),
             trees: Trees::default(),
             senders: Senders::default(),
-            missing: MissingMessages::default(),
-            assemblies: Assemblies::default(),
             order: Order::default(),
-            log: Log::new(&config, now),
-            history: History::new(has_peers, now),
-            readers: Readers::default(),
-            backlog: Backlog::new(now),
-            bridge: Bridge::new(now),
-            has_begun_anew: false,
+            log: Log::new(config.clone()),
             config,
-            unconfirmed: BTreeMap::new(),
-            unconfirmed_since: VecDeque::new(),
-            acks: BTreeMap::new(),
+            compat: Compat::default(),
+            confirmations: Confirmations::default(),
             deliveries: VecDeque::new(),
-            confirmations: VecDeque::new(),
             announcements: AnnounceTimer::default(),
-            purge_at: now.next_tick(),
+            timers: Timers { review: Some(now), tick: now.next_tick(), ..Timers::default() },
             stats: GossipStats::default(),
         }
     }
 
     /// Changes the limits.
     pub fn handle_config(&mut self, config: &Gossip) {
-        self.log.resize(config);
+        self.log.resize(config.clone());
         self.config = config.clone();
     }
 
-    /// Peers were configured, or none are any more.
-    pub fn handle_peers(&mut self, has_peers: bool) {
-        self.has_peers = has_peers;
-        if !has_peers && self.links.all().is_empty() {
-            self.history.finish();
-        }
+    fn ledger(&self, tenant: TenantId) -> Option<&Ledger> {
+        self.tenants.get(&tenant).map(|tenant| &tenant.ledger)
     }
 
-    /// A link to a daemon process is up. `has_log_pages` says whether that lets others read its log. None if
-    /// [`MAX_LINKS`] are up.
-    pub fn handle_link_up(&mut self, daemon: Incarnation, has_log_pages: bool, now: Millis) -> Option<LinkId> {
-        if self.links.all().is_empty() {
-            self.history.handle_reconnection(now);
-        }
-        let link = self.links.add(daemon, has_log_pages, self.log.start(), now)?;
-        if !has_log_pages {
-            self.backlog.add_link(link, daemon, self.log.end() - self.log.position_at(now.before(RECENT_MS)), now);
-        }
-        self.history.handle_link(now);
-        self.trees.reset_link(link);
-        self.announcements.handle_changed_links(now);
-        Some(link)
+    fn ledgers(&self) -> impl Iterator<Item = &Ledger> {
+        self.tenants.values().map(|tenant| &tenant.ledger)
     }
 
-    /// A link carries one more tenant: it hears of all its messages.
-    pub fn handle_tenant_up(&mut self, link: LinkId, now: Millis) {
-        self.links.set_cursor(link, self.log.start());
-        self.history.handle_link(now);
-        self.readers.handle_link(now);
-        self.announcements.handle_changed_links(now);
+    fn tenant_ids(&self) -> Vec<TenantId> {
+        self.tenants.keys().copied().collect()
     }
 
-    /// Some of what was sent over a link was dropped at its other end: it hears of every message
-    /// again.
-    pub fn handle_dropped(&mut self, link: LinkId, now: Millis) {
-        self.log.forget_link(link);
-        self.handle_tenant_up(link, now);
+    fn link_ids(&self) -> Vec<LinkId> {
+        self.links.keys().copied().collect()
     }
 
-    /// A link is closed, with everything that it had queued. The others push again what they only
-    /// announced: this link may have been a branch of their trees.
-    pub fn handle_link_down(&mut self, link: LinkId, out: &mut impl LinkOutboxes) {
-        self.links.remove(link);
-        self.history.remove_link(link);
-        self.readers.remove_link(link);
-        self.backlog.remove_link(link);
-        self.bridge.remove_link(link);
-        self.log.forget_link(link);
-        self.trees.reset_link(link);
-        self.assemblies.remove_link(link);
-        self.acks.retain(|(of, _), _| *of != link);
-        self.stats.lost += self.missing.remove_link(link);
-        for other in self.links.all().iter() {
-            for tenant in self.tenants.clone() {
-                if out.has_stream(other, tenant) && self.send(other, tenant, CONTROL, Record::GraftAll.encode(), out) {
-                    break;
-                }
-            }
-        }
-    }
-
-    /// A record came from a link, on the stream of `tenant`. `frame` is its payload, in memory of
-    /// its own.
+    /// A record came from a link, on the stream of `tenant`. `frame` is its payload, in memory of its own.
     ///
     /// # Errors
-    /// The record is counted with this reason and has no effect.
+    /// The record, or a part of it, is counted with this reason and has no effect.
     pub fn handle_record(
         &mut self,
         link: LinkId,
@@ -265,240 +263,118 @@ impl Engine {
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
         self.stats.rx += 1;
-        if !self.tenants.contains(&tenant) {
+        if !self.tenants.contains_key(&tenant) {
             return Err(Reason::Auth);
         }
+        self.handle_activity(link, now);
+        let pushed = Head { link, tenant, label: None, route: Route::Pushed, published_at: now };
         match record {
-            Record::Message { origin, envelope, payload } => {
-                self.missing.handle_activity(link, now);
-                let id = envelope.id(tenant);
-                if self.log.seen(&id).is_some() {
-                    self.handle_duplicate((tenant, id), origin, link, now, out);
-                    return Ok(());
-                }
-                if digest(&payload) != envelope.hash {
-                    return Err(Reason::Protocol);
-                }
-                let arrived = Complete {
-                    id,
-                    from: link,
-                    holders: LinkSet::from_iter([link]),
-                    tenant,
-                    origin,
-                    envelope,
-                    published_at: None,
-                    frames: vec![frame],
-                };
-                self.handle_arrival(arrived, now, out)
-            }
-            Record::Begin { origin, envelope } => {
-                self.missing.handle_activity(link, now);
-                self.handle_begin(link, tenant, (origin, envelope, frame), now, out)
-            }
-            Record::Chunk(chunk) => {
-                self.missing.handle_activity(link, now);
-                self.handle_chunk(link, tenant, (&chunk, &frame), now, out)
-            }
-            Record::IHave { complete, messages } => {
-                self.backlog.handle_ihave(link, &messages);
-                for (id, age_ms) in messages {
-                    self.handle_ihave(id, age_ms, link, tenant, now);
-                }
-                if complete {
-                    self.links.hear_all(link);
-                    self.finish_sync();
-                }
-                Ok(())
-            }
-            Record::Graft { id, chunks } => {
-                self.handle_graft((id, chunks), link, tenant, now, out);
-                Ok(())
-            }
-            Record::Prune(origin) => {
-                self.trees.handle_prune(origin, link);
-                Ok(())
-            }
+            Record::Message { .. } | Record::Begin { .. } => self.handle_head(pushed, (record, frame), now, out)?,
+            Record::Chunk(chunk) => self.handle_chunk((link, tenant), (&chunk, &frame), now, out)?,
+            Record::Ack(ids) => ids.into_iter().for_each(|id| self.handle_ack(id, link, now)),
+            Record::Prune(origin) => self.trees.handle_prune(origin, link),
             Record::GraftAll => {
                 self.trees.reset_link(link);
                 self.announcements.handle_changed_links(now);
-                Ok(())
             }
-            Record::Ack(ids) => {
-                for id in ids {
-                    self.handle_ack(id, link, now);
-                }
-                Ok(())
+            _ if self.version(link) != Some(PeerVersion::Counting) => {
+                self.handle_older((link, tenant), record, now, out)?
             }
-            Record::History(ms) => {
-                self.links.hear_history(link, Millis(now.0.saturating_sub(ms.into())));
-                Ok(())
+            Record::Numbered(label, inner) => {
+                let record = Record::decode(inner).ok_or(Reason::Protocol)?;
+                self.handle_head(Head { label: Some(label), ..pushed }, (record, frame), now, out)?;
             }
-            Record::ReadLog { before } => {
-                self.handle_read_log(link, before, now, out);
-                Ok(())
-            }
-            Record::AnnounceNewest => {
-                self.handle_announce_newest(link, now, out);
-                Ok(())
-            }
-            Record::LogPage(page) => self.handle_log_page(link, page, now, out),
-            _ => Err(Reason::Protocol),
+            Record::Table(table) => self.handle_table(link, tenant, table, now),
+            Record::Sync(number) => self.handle_sync(link, tenant, number, now),
+            Record::Want(ranges) => self.handle_want((link, tenant), ranges, now, out),
+            Record::Page(page) => self.handle_page((link, tenant), page, now, out)?,
+            _ => return Err(Reason::Protocol),
         }
-    }
-
-    /// A link brought a message that is here already.
-    fn handle_duplicate(
-        &mut self,
-        key: (TenantId, MessageId),
-        origin: Origin,
-        link: LinkId,
-        now: Millis,
-        out: &mut impl LinkOutboxes,
-    ) {
-        self.stats.duplicates += 1;
-        let (tenant, id) = key;
-        self.missing.handle_arrival(key, link);
-        if let Some(entry) = self.entry_mut(&id) {
-            entry.known.insert(link);
-        }
-        if self.log.seen(&id) != Some(Seen::Stale) {
-            self.queue_ack(link, key, origin);
-        }
-        if self.trees.handle_duplicate(origin.daemon, link, now) {
-            self.send(link, tenant, CONTROL, Record::Prune(origin.daemon).encode(), out);
-        }
-    }
-
-    /// A new message is complete.
-    fn handle_arrival(&mut self, arrived: Complete, now: Millis, out: &mut impl LinkOutboxes) -> Result<(), Reason> {
-        let Complete { id, from, holders, tenant, origin, envelope, published_at, frames } = arrived;
-        let (others, asked_for) = self.handle_answer((tenant, id), from, now);
-        // It isn't older than the one before it, whatever those say who announced it.
-        let before = self.log.get_mut(&envelope.previous).map(|entry| entry.message.published_at);
-        let published_at = published_at.or(asked_for).unwrap_or(now).max(before.unwrap_or_default());
-        let message = Message { id, tenant, origin, source: Source::Forwarded, envelope, published_at, frames };
-        self.accept(message, holders.union(others), Some(from), now, out)?;
-        self.queue_ack(from, (tenant, id), origin);
+        self.push_to_version1(now, out);
         Ok(())
     }
 
-    /// Passes a new message on, and delivers it when it is its turn.
-    fn accept(
-        &mut self,
-        message: Message,
-        known: LinkSet,
-        from: Option<LinkId>,
-        now: Millis,
-        out: &mut impl LinkOutboxes,
-    ) -> Result<(), Reason> {
-        let (origin, previous) = (message.origin.daemon, message.envelope.previous);
-        self.trees.start(origin, self.links.all(), self.config.fanout as usize, now);
-        if let Some(link) = from {
-            self.trees.handle_new(origin, link, now);
+    /// A deadline passed.
+    pub fn handle_timeout(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
+        let is_due = |at: Option<Millis>| at.is_some_and(|at| at <= now);
+        if now >= self.timers.tick {
+            self.timers.tick = now.next_tick();
+            self.timers.review_by(now);
+            self.purge(now);
         }
-        let turn = match self.order.turn(&message, self.log.seen(&previous)) {
-            Turn::Later { missing } => self.hold_or_postpone(&message, missing, (known, from), now)?,
-            turn => turn,
-        };
-        if turn == Turn::Stale {
-            self.log.remember(message.id, Seen::Stale, now);
-            self.stats.lost += 1;
-            return Err(Reason::Stale);
-        }
-        let mut entry = Entry::new(message, known, from.is_some() || !self.has_peers, now);
-        if now.since(entry.message.published_at) < HISTORY_MS {
-            self.spread(&mut entry, from, now, out);
-        } else {
-            self.announcements.handle_disturbance(now);
-        }
-        match turn {
-            Turn::Later { .. } => {
-                self.log.remember(entry.message.id, Seen::Held, now);
-                self.order.hold(entry, from, now);
-            }
-            Turn::Now | Turn::Stale => self.deliver_in_sequence(entry, now),
-        }
-        Ok(())
-    }
-
-    /// Logs a message whose turn it is, and those that waited for it.
-    fn deliver(&mut self, entry: Entry, now: Millis) {
-        let (mut first, mut next) = (Some(entry), VecDeque::new());
-        while let Some(mut entry) = first.take().or_else(|| next.pop_front()) {
-            let Envelope { previous, number, .. } = *entry.message.envelope;
-            let before = self.log.seen(&previous);
-            if !self.order.is_plausible(&entry.message, before, now) {
-                self.log.remember(entry.message.id, Seen::Stale, now);
-                self.stats.lost += 1;
-                continue;
-            }
-            let follows = matches!(before, Some(Seen::Logged { .. }));
-            entry.missed = entry.missed.max(self.order.handle_delivery(&entry.message, self.log.end(), follows, now));
-            if before.is_none() && number > 1 {
-                self.log.remember(previous, Seen::Stale, now); // from now on it would be out of order
-            }
-            if !self.links.all().difference(entry.known).is_empty() {
-                self.announcements.handle_logged(entry.message.bytes(), now);
-            }
-            let (missed, message) = (entry.missed, Arc::clone(&entry.message));
-            let position = self.log.append(entry, now);
-            next.extend(self.order.take_successors(&message.id));
-            self.deliveries.push_back(Delivery { position, missed, message });
-        }
-    }
-
-    /// Notes that this log has what the neighbours' logs have, once all of that has arrived.
-    fn finish_sync(&mut self) {
-        let arrived = self.missing.is_empty() && self.assemblies.bytes() == 0 && self.order.held_bytes() == 0;
-        let is_read = self.history.has_read(self.links.with_log_pages());
-        if !self.history.is_done() && !self.history.is_comparing() && arrived && is_read && self.links.have_heard_all()
+        self.handle_older_timeout(now, out);
+        for (id, is_due) in
+            self.tenants.iter().map(|(id, it)| (*id, is_due(it.lagging.poll_timeout()))).collect::<Vec<_>>()
         {
-            self.history.finish();
-            let oldest = self.log.oldest().map(|oldest| oldest.after(MAX_LOG_DELAY_MS));
-            [oldest, self.links.history_since()]
-                .into_iter()
-                .flatten()
-                .for_each(|since| self.log.extend_back_to(since.max(self.backlog.asks_since())));
+            if is_due {
+                self.fetch(id, now, out);
+            }
+        }
+        if is_due(self.timers.release) {
+            self.release_due(now);
+        }
+        if is_due(self.timers.review) || self.links.values().any(|link| is_due(link.silent_at())) {
+            self.review(now, out);
+        }
+        if self.announcements.take_due(now) {
+            self.announce(now, out);
+        }
+        if self.timers.answer.take_if(|at| *at <= now).is_some() {
+            for link in self.link_ids() {
+                self.tenant_ids().into_iter().for_each(|tenant| self.answer(link, tenant, now, out));
+            }
+        }
+        self.confirmations.handle_timeout(now);
+    }
+
+    /// Frees what is old.
+    fn purge(&mut self, now: Millis) {
+        self.log.purge(now);
+        self.evict(now);
+        let stalled: Vec<_> = self.links.values_mut().flat_map(|link| link.assemblies.take_stalled(now)).collect();
+        stalled.iter().for_each(|arrival| self.ask_older_again(arrival, now));
+        for (tenant, exchange) in self.links.values_mut().flat_map(|link| &mut link.exchanges) {
+            let Some(tenant) = self.tenants.get(tenant) else { continue };
+            exchange.claims.retain(|origin, claim| tenant.ledger.is_of_interest(*origin, claim.count.have));
         }
     }
 
-    /// The next message for local subscribers.
+    /// When [`Self::handle_timeout`] has something to do next.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Millis> {
+        let Timers { review, answer, release, tick } = self.timers;
+        let own = [review, answer, release, Some(tick), self.announcements.poll_timeout()];
+        let parts = [self.confirmations.poll_timeout(), self.compat.poll_timeout()];
+        let fetches = self.tenants.values().map(|tenant| tenant.lagging.poll_timeout());
+        own.into_iter().chain(parts).chain(fetches).chain(self.links.values().map(Link::silent_at)).flatten().min()
+    }
+
+    /// Whether [`Self::review_cursor`] must be called for every subscription, before the next delivery.
+    pub fn poll_news(&mut self) -> bool {
+        self.tenants.values_mut().fold(false, |has_news, tenant| tenant.ledger.take_news() || has_news)
+    }
+
+    /// The next entry for local subscribers.
     pub fn poll_delivery(&mut self) -> Option<Delivery> {
         self.deliveries.pop_front()
     }
 
-    /// The log's positions: from the oldest message to the next one.
+    /// The position that the next entry of the log will have.
     #[must_use]
-    pub fn log_range(&self) -> std::ops::Range<u64> {
-        self.log.start()..self.log.end()
+    pub fn log_end(&self) -> u64 {
+        self.log.end()
     }
 
-    /// A position before every message that was published at `since` or later. Some there may be older.
+    /// Whether this daemon has just started, and can't serve subscriptions yet.
     #[must_use]
-    pub fn position_at(&self, since: Millis) -> u64 {
-        self.log.position_at(since.before(self.history.delay_ms()))
+    pub fn is_starting(&self, now: Millis) -> bool {
+        self.ledgers().any(|ledger| ledger.delays_readiness(now))
     }
 
-    /// The position in the log of a message that was delivered here, if it is still there.
+    /// Why this daemon is not current, for the tenant with the gravest cause.
     #[must_use]
-    pub fn position(&self, id: &MessageId) -> Option<u64> {
-        self.log.delivered_position(id)
-    }
-
-    /// The delivery at a position in the log, if it wasn't evicted.
-    #[must_use]
-    pub fn logged(&self, position: u64) -> Option<Delivery> {
-        let entry = self.log.at(position)?;
-        Some(Delivery { position, missed: entry.missed, message: Arc::clone(&entry.message) })
-    }
-
-    /// A message that is here, delivered or not.
-    fn entry_mut(&mut self, id: &MessageId) -> Option<&mut Entry> {
-        match self.log.seen(id)? {
-            Seen::Held => self.order.get_mut(id),
-            Seen::Logged { .. } => self.log.get_mut(id),
-            Seen::Stale => None,
-        }
+    pub fn doubt(&self) -> Option<Doubt> {
+        self.ledgers().filter_map(Ledger::doubt).min_by_key(|doubt| doubt.cause)
     }
 
     /// What was done so far.
@@ -507,50 +383,29 @@ impl Engine {
         self.stats
     }
 
-    /// Bytes of all messages, each counted once however many queues share it, and of what is
-    /// remembered of older ones.
+    /// Bytes of all messages, each counted once however many queues share it, and of the bookkeeping about them.
     #[must_use]
     pub fn memory(&self) -> u64 {
-        let waiting = self.order.memory() + self.assemblies.bytes() + self.missing.memory() + self.history.bytes();
-        self.log.memory() + waiting + self.bridge.bytes()
+        let parts = self.ledgers().map(Ledger::memory).chain(self.links.values().map(Link::memory));
+        self.log.memory() + self.order.memory() + self.compat.memory() + parts.sum::<u64>()
     }
 
-    /// Whether the log has everything that was published at `since` or later.
-    #[must_use]
-    pub fn has_history(&self, since: Millis) -> bool {
-        self.log.complete_since() < since
-    }
-
-    /// For how many milliseconds the log goes back without a hole: what `since` can ask for.
+    /// For how many milliseconds the log goes back without a loss: what `since` can ask for.
     #[must_use]
     pub fn history_ms(&self, now: Millis) -> u64 {
-        self.log.history_ms(now)
+        let of = |ledger: &Ledger| if ledger.is_starting() { 0 } else { now.since(ledger.complete_since()) };
+        self.ledgers().map(of).min().unwrap_or(0)
     }
 
-    /// How late a subscriber is who gets the message at `position` next, in milliseconds.
+    /// How late a subscriber is who gets the entry at `position` next, in milliseconds.
     #[must_use]
     pub fn lag_ms(&self, position: u64, now: Millis) -> u64 {
-        self.log.age_ms(position, now)
+        self.log.at(position.max(self.log.start())).map_or(0, |entry| now.since(entry.logged_at))
     }
 
-    /// Messages in the log, and their bytes.
+    /// Entries in the log, and their bytes.
     #[must_use]
     pub fn logged_size(&self) -> (usize, u64) {
         self.log.size()
     }
 }
-
-/// The lane of a message: chunks give way to small messages.
-#[must_use]
-pub fn class_of(message: &Message) -> TrafficClass {
-    if message.frames.len() > 1 { TrafficClass::Bulk } else { TrafficClass::Interactive }
-}
-
-/// The BLAKE3-256 of a payload.
-#[must_use]
-pub fn digest(payload: &[u8]) -> Digest {
-    blake3::hash(payload).into()
-}
-
-#[cfg(test)]
-mod tests;

@@ -1,18 +1,17 @@
 //! Local publishers: what they publish, and whether another daemon has confirmed it.
 
-use std::collections::btree_map;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::links::{LinkId, LinkSet};
-use super::log::{Message, Seen};
-use super::{CONTROL, Engine, LinkOutboxes, WHOLE};
+use super::assembly::{Arrival, Route};
+use super::links::LinkId;
+use super::{CONFIRM_MS, CONTROL, Engine, LinkOutboxes};
 use crate::identity::TenantId;
 use crate::message::{Envelope, MessageId, Origin};
-use crate::outbox::Source;
-use crate::record::{MAX_ACK_IDS, Record, split_chunks};
-use crate::status::{Reason, Rejection, Status};
+use crate::record::{MAX_ACK_IDS, Record, Stage, split_chunks};
+use crate::status::{Rejection, Status};
 use crate::time::{Millis, Time};
 
 const STALE: Rejection =
@@ -28,6 +27,44 @@ const TOO_MANY_WAIT: Rejection = Rejection::retry_after(
     "too many messages wait for earlier ones: they may take a quarter of gossip.store_bytes",
     500,
 );
+
+/// The confirmations that this daemon awaits and owes. Requests in flight bound them.
+#[derive(Debug, Default)]
+pub(super) struct Confirmations {
+    /// Messages published here that no peer has confirmed, and since when.
+    awaited: BTreeMap<MessageId, Millis>,
+    /// The same, oldest first, with some that were confirmed.
+    by_age: VecDeque<(Millis, MessageId)>,
+    results: VecDeque<(MessageId, bool)>,
+    owed: BTreeMap<(LinkId, TenantId), Vec<MessageId>>,
+}
+
+impl Confirmations {
+    fn expect(&mut self, id: MessageId, now: Millis) {
+        self.awaited.entry(id).or_insert_with(|| {
+            self.by_age.push_back((now, id));
+            now
+        });
+    }
+
+    pub(super) fn remove_link(&mut self, link: LinkId) {
+        self.owed.retain(|(of, _), _| *of != link);
+    }
+
+    /// Gives up the messages that no peer has confirmed in time.
+    pub(super) fn handle_timeout(&mut self, now: Millis) {
+        while let Some((since, id)) = self.by_age.pop_front_if(|(since, _)| now.since(*since) >= CONFIRM_MS) {
+            if self.awaited.get(&id) == Some(&since) {
+                self.awaited.remove(&id);
+                self.results.push_back((id, false));
+            }
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+        self.by_age.front().map(|(since, _)| since.after(CONFIRM_MS))
+    }
+}
 
 impl Engine {
     /// Publishes a message. It is accepted once it is confirmed: at once if this returns true, else
@@ -45,17 +82,18 @@ impl Engine {
         time: Time,
         out: &mut impl LinkOutboxes,
     ) -> Result<(MessageId, bool), Rejection> {
-        if !self.tenants.contains(&tenant) {
+        if !self.tenants.contains_key(&tenant) {
             return Err(Rejection::new(Status::Forbidden, "this daemon does not carry the tenant"));
         }
-        if self.has_peers && !self.links.iter().any(|link| out.has_stream(link, tenant)) {
+        let has_peers = !self.peers.is_empty();
+        if has_peers && !self.links.keys().any(|link| out.has_stream(*link, tenant)) {
             return Err(Rejection::retry_after(Status::Unavailable, "no peer is connected that could confirm it", 500));
         }
         if self.log.is_full(envelope.size.into(), time.now) {
             return Err(LOG_FULL);
         }
         let id = envelope.id(tenant);
-        if self.log.seen(&id).is_some() {
+        if self.log.knows(&id) {
             return Ok((id, self.repeat(id, time.now, out)?));
         }
         let origin = Origin { daemon: self.daemon, time_ms: time.unix_ms };
@@ -67,66 +105,62 @@ impl Engine {
             let chunks = split_chunks(&payload, envelope.hash).map(|chunk| Record::Chunk(chunk).encode());
             std::iter::once(begin).chain(chunks).collect()
         };
-        let message = Message { id, tenant, origin, source: Source::Local, envelope, published_at: time.now, frames };
-        self.accept(message, LinkSet::default(), None, time.now, out).map_err(|reason| match reason {
-            Reason::Overflow => TOO_MANY_WAIT,
-            _ => STALE,
-        })?;
-        if self.has_peers {
-            self.await_confirmation(id, time.now);
-        }
-        Ok((id, !self.has_peers))
-    }
-
-    /// A publisher repeats a message, since it got no answer. Whether another daemon has it; else it is pushed
-    /// again.
-    fn repeat(&mut self, id: MessageId, now: Millis, out: &mut impl LinkOutboxes) -> Result<bool, Rejection> {
-        if self.log.seen(&id) == Some(Seen::Stale) {
+        let (published_at, route) = (time.now, Route::Pushed);
+        let arrival = Arrival { id, tenant, from: None, label: None, origin, envelope, published_at, route, frames };
+        self.accept(arrival, time.now, out).map_err(|_| TOO_MANY_WAIT)?;
+        if self.log.is_late(&id) {
             return Err(STALE);
         }
-        let Some(entry) = self.entry_mut(&id) else { return Ok(true) }; // delivered, and evicted since
-        if entry.confirmed {
-            return Ok(true);
+        if has_peers {
+            self.confirmations.expect(id, time.now);
         }
-        let message = Arc::clone(&entry.message);
-        self.await_confirmation(id, now);
-        for link in self.links.all().iter() {
-            self.push(link, &message, WHOLE, out);
+        self.push_to_version1(time.now, out);
+        Ok((id, !has_peers))
+    }
+
+    /// A publisher repeats a message, since it got no answer. Returns whether another daemon has it; else it is pushed
+    /// again.
+    fn repeat(&mut self, id: MessageId, now: Millis, out: &mut impl LinkOutboxes) -> Result<bool, Rejection> {
+        if self.log.is_late(&id) {
+            return Err(STALE);
+        }
+        let unconfirmed = self.log.get_mut(&id).filter(|entry| !entry.is_confirmed);
+        let Some(message) = unconfirmed.and_then(|entry| entry.message().cloned()) else { return Ok(true) };
+        self.confirmations.expect(id, now);
+        for link in self.links.keys().copied().collect::<Vec<_>>() {
+            if self.push(link, &message, out) {
+                self.handle_pushed(link, id, now);
+            }
         }
         Ok(false)
     }
 
-    /// The daemon that accepted a message wants to know that another one has it.
+    /// A message came from a link. The daemon that accepted it wants to know that another one has it.
     pub(super) fn queue_ack(&mut self, link: LinkId, (tenant, id): (TenantId, MessageId), origin: Origin) {
-        if self.links.leads_to(link, origin.daemon) {
-            self.acks.entry((link, tenant)).or_default().push(id);
-        }
-    }
-
-    fn await_confirmation(&mut self, id: MessageId, now: Millis) {
-        if let btree_map::Entry::Vacant(entry) = self.unconfirmed.entry(id) {
-            entry.insert(now);
-            self.unconfirmed_since.push_back((now, id));
+        let is_origin = self.links.get(&link).is_some_and(|link| link.remote.daemon == origin.daemon);
+        if is_origin && self.ledger(tenant).is_some_and(|ledger| ledger.stage() != Stage::Done) {
+            self.confirmations.owed.entry((link, tenant)).or_default().push(id);
         }
     }
 
     pub(super) fn handle_ack(&mut self, id: MessageId, link: LinkId, now: Millis) {
-        if let Some(entry) = self.entry_mut(&id) {
-            entry.known.insert(link);
-            entry.confirmed = true;
+        if let Some(entry) = self.log.get_mut(&id).filter(|entry| !entry.is_confirmed)
+            && let Some(number) = entry.message().map(|message| message.label.serial.number)
+        {
+            entry.is_confirmed = true;
+            self.tenants.entry(entry.tenant).and_modify(|tenant| tenant.confirmed = tenant.confirmed.max(number));
         }
-        if let Some(since) = self.unconfirmed.remove(&id) {
-            self.links.handle_round_trip(link, now.since(since));
-            self.confirmations.push_back((id, true));
+        let Confirmations { awaited, by_age, results, .. } = &mut self.confirmations;
+        if let Some(since) = awaited.remove(&id) {
+            self.links.entry(link).and_modify(|link| link.round_trip.update(now.since(since)));
+            results.push_back((id, true));
         }
-        while self.unconfirmed_since.front().is_some_and(|(_, id)| !self.unconfirmed.contains_key(id)) {
-            self.unconfirmed_since.pop_front();
-        }
+        while by_age.pop_front_if(|(_, id)| !awaited.contains_key(id)).is_some() {}
     }
 
     /// Queues the acknowledgements of everything received since the last call.
     pub fn flush(&mut self, out: &mut impl LinkOutboxes) {
-        for ((link, tenant), ids) in std::mem::take(&mut self.acks) {
+        for ((link, tenant), ids) in std::mem::take(&mut self.confirmations.owed) {
             for ids in ids.chunks(MAX_ACK_IDS) {
                 self.send(link, tenant, CONTROL, Record::Ack(ids.to_vec()).encode(), out);
             }
@@ -135,12 +169,12 @@ impl Engine {
 
     /// The next message that a peer confirmed, or that none confirmed in time (false).
     pub fn poll_confirmation(&mut self) -> Option<(MessageId, bool)> {
-        self.confirmations.pop_front()
+        self.confirmations.results.pop_front()
     }
 
     /// Messages accepted here that no peer has confirmed yet.
     #[must_use]
     pub fn unconfirmed(&self) -> usize {
-        self.unconfirmed.len()
+        self.confirmations.awaited.len()
     }
 }

@@ -94,8 +94,8 @@ impl Trees {
     }
 
     /// A link asked for a message of `origin`, and is pushed the next ones.
-    pub(super) fn handle_graft(&mut self, origin: Incarnation, link: LinkId, now: Millis) {
-        self.tree(origin, now).lazy.remove(link);
+    pub(super) fn handle_graft(&mut self, origin: Incarnation, link: LinkId) {
+        self.0.entry(origin).and_modify(|tree| tree.lazy.remove(link));
     }
 
     /// A link is new, closed, or asked to be pushed everything.

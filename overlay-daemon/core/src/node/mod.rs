@@ -89,6 +89,7 @@ use bytes::Bytes;
 use crate::backoff::Jitter;
 use crate::config::{DaemonConfig, PeerIndex, PeersConfig};
 use crate::control::{Hello, HelloReply, USER_AGENT};
+use crate::counts::Cause;
 use crate::frame::{AppProto, Flags, Frame};
 use crate::gossip::Engine;
 use crate::grant::{Grant, Principal};
@@ -190,6 +191,8 @@ pub enum Output {
         /// Its identity.
         identity: String,
     },
+    /// Log that the daemon is current again, or why it is not.
+    Current(Option<Cause>),
     /// Count a rejection.
     Rejected(Reason),
     /// Note that HELLO was answered.
@@ -205,6 +208,8 @@ struct Load {
     expiry: Option<CredentialExpiry>,
     shedding: bool,
     draining: bool,
+    /// Why it was last reported not to be current.
+    cause: Option<Cause>,
 }
 
 /// The state machine of a daemon. See the [module's documentation](self) for the order of calls.
@@ -239,10 +244,10 @@ impl Node {
         incarnation: Incarnation,
         now: Millis,
     ) -> Self {
-        let (gossip, tenants) = (config.gossip.clone(), config.overlay.tenants.clone());
+        let (peering, own) = (Peering::new(identity, incarnation, peers), (incarnation, peers.name.as_str().into()));
         Self {
-            engine: Engine::new(incarnation, gossip, tenants, !peers.peers.is_empty(), now),
-            peering: Peering::new(identity, incarnation, peers),
+            engine: Engine::new(own, config.gossip.clone(), &config.overlay.tenants, peering.names(), now),
+            peering,
             health: PeerHealthTable::default(),
             sessions: SessionTable::new(&config, now),
             tokens: StreamTokens::default(),
@@ -267,10 +272,14 @@ impl Node {
         self.update_other_memory();
         self.objects.push(transfer::Event::Limits(self.config.object_limits()));
         self.close_removed_clients();
+        self.update_patience();
     }
 
     /// Sets the daemon's readiness, and whether it sheds writes.
     pub fn handle_readiness(&mut self, readiness: ReadinessReport, shedding: bool) {
+        if readiness.is_stopping() {
+            self.engine.handle_leaving();
+        }
         self.load.readiness = readiness;
         self.load.shedding = shedding;
     }
@@ -322,7 +331,7 @@ impl Node {
         if let Some(state) = self.sessions.get(id) {
             for (corr_id, stream) in state.protocol.streams() {
                 if let StreamKind::Subscribe(subscription) = &stream.kind {
-                    self.subscriptions.topics.remove(stream.tenant, &subscription.topics, (id, corr_id));
+                    self.subscriptions.topics.remove(stream.tenant, subscription.topics(), (id, corr_id));
                 } else if stream.app == AppProto::OBJECTS {
                     self.objects.push(transfer::Event::Closed(object_streams::stream_id(id, corr_id)));
                 }
@@ -355,6 +364,11 @@ impl Node {
     pub fn handle_frame(&mut self, id: SessionId, frame: Frame, token: Option<Result<Grant, Rejection>>, time: Time) {
         let header = frame.header();
         let Some(event) = self.process_frame(id, frame, &header, time) else { return };
+        if header.app == AppProto::CONTROL
+            && let Some(peer) = self.sessions.get(id).and_then(SessionState::peer)
+        {
+            self.engine.handle_activity(peer.link, time.now);
+        }
         match event {
             Event::Ignored => {
                 self.sessions.count_useless(id, 1);
@@ -365,6 +379,7 @@ impl Node {
                 // A copy, since a slice would keep the whole read buffer alive.
                 let pong = Frame::response(&ping, 200, true, Bytes::copy_from_slice(&ping.payload));
                 self.sessions.push(id, pong);
+                self.tell_progress(id, time.now);
             }
             Event::Hello(frame, hello) => self.handle_hello(id, &frame, hello, time),
             Event::HelloAccepted(reply) => {
@@ -462,6 +477,9 @@ impl Node {
     /// The next batch for an idle writer: frames in order, at most [`BATCH_BYTES`].
     pub fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<Frame>)> {
         self.engine.flush(&mut self.sessions);
+        if self.load.draining && self.has_finished() {
+            self.engine.leave(now, &mut self.sessions);
+        }
         self.sessions.poll_transmit(now)
     }
 
@@ -476,7 +494,8 @@ impl Node {
         while let Some(id) = self.sessions.pop_due(now) {
             self.handle_session_timeout(id, now);
         }
-        if now >= self.housekeeping_at {
+        let is_tick = now >= self.housekeeping_at;
+        if is_tick {
             self.housekeeping_at = now.next_tick();
             self.reject_stalled_uploads(now);
             self.back_off_under_pressure(now);
@@ -489,6 +508,9 @@ impl Node {
         self.end_expired(time);
         self.engine.handle_timeout(now, &mut self.sessions);
         self.handle_gossip_output(now);
+        if is_tick {
+            self.review_subscriptions(false, now);
+        }
         self.resume_subscriptions(now);
     }
 
@@ -532,9 +554,14 @@ impl Node {
         self.end_subscriptions();
     }
 
-    /// Whether the drain is complete: every frame was sent, every message has its answer, and objects are handed over.
+    /// Whether the drain is complete: every frame was sent, every message has its answer, objects are handed over, and
+    /// peers have the daemon's last word.
     #[must_use]
     pub fn is_drained(&self) -> bool {
+        self.has_finished() && self.engine.has_left()
+    }
+
+    fn has_finished(&self) -> bool {
         self.engine.unconfirmed() == 0 && self.sessions.all_sent() && !self.objects.stats.delays_drain
     }
 

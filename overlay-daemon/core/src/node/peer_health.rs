@@ -21,6 +21,14 @@ const MAX_UNLISTED: usize = 64;
 /// it by this text.
 pub(super) const NOT_A_PEER: Rejection = Rejection::new(Status::Forbidden, "this identity is not a configured peer");
 
+/// The answer to a stream for a tenant that isn't configured. Peers recognize it by this text.
+pub(super) const FOREIGN_TENANT: Rejection = Rejection::new(Status::Forbidden, "this daemon does not carry the tenant");
+
+/// Whether a peer has rejected a stream with [`FOREIGN_TENANT`].
+pub(super) fn is_foreign_tenant(rejection: &Frame) -> bool {
+    rejection.code == FOREIGN_TENANT.status.code() && message(rejection) == FOREIGN_TENANT.message
+}
+
 /// Why no messages can be exchanged with a peer, or soon can't be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerProblem {

@@ -3,16 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::peer_health::PeerProblem;
+use super::peer_health::{PeerProblem, is_foreign_tenant};
 use super::session_state::{PeerSession, SessionKind};
 use super::{Node, Output, SessionId, StreamKind};
 use crate::config::{Peer, PeerIndex, PeerTable, PeersConfig};
 use crate::control::{DaemonHello, Operation, json, parse};
 use crate::frame::{AppProto, Flags, Frame};
-use crate::gossip::MAX_LINKS;
+use crate::gossip::{MAX_LINKS, PeerVersion, Remote};
 use crate::grant::{PeerTokens, Principal};
 use crate::identity::{Incarnation, SpiffeId};
-use crate::record::{ENVELOPES_SINCE, LOG_PAGES_SINCE};
+use crate::record::Name;
 use crate::session::{Role, State};
 use crate::status::{ErrorBody, Reason, Status};
 use crate::time::{Millis, Time};
@@ -32,7 +32,7 @@ pub(super) struct Peering {
     /// The capability tokens for gossip streams to peers, and how often they were replaced.
     tokens: PeerTokens,
     token_generation: u64,
-    /// The names that peers gave themselves when they were dialed, where the peers file has others.
+    /// The names that peers gave themselves, where the peers file has others.
     own_names: BTreeMap<PeerIndex, String>,
     /// Peers that were added while this daemon ran, and had no session yet.
     awaited: BTreeSet<PeerIndex>,
@@ -65,6 +65,14 @@ impl Peering {
 
     pub(super) fn table(&self) -> &PeerTable {
         &self.table
+    }
+
+    /// The names of the configured peers, as they call themselves.
+    pub(super) fn names(&self) -> Vec<Name> {
+        self.table
+            .iter()
+            .map(|(index, peer)| self.own_names.get(&index).unwrap_or(&peer.name).as_str().into())
+            .collect()
     }
 
     pub(super) fn tokens(&self) -> (PeerTokens, u64) {
@@ -101,10 +109,12 @@ impl Peering {
         found.map(|(index, _)| index)
     }
 
-    /// Notes what a dialed peer calls itself: it is recognized by that when it dials. Returns whether this is new.
+    /// Notes what a peer calls itself: it is recognized by that when it dials. Returns whether this is new.
     fn learn_name(&mut self, index: PeerIndex, name: &str) -> bool {
-        let is_configured = self.table.get(index).is_none_or(|peer| peer.name == name);
-        !is_configured && self.own_names.insert(index, name.to_owned()).as_deref() != Some(name)
+        if self.table.get(index).is_none_or(|peer| peer.name == name) {
+            return self.own_names.remove(&index).is_some();
+        }
+        self.own_names.insert(index, name.to_owned()).as_deref() != Some(name)
     }
 }
 
@@ -152,7 +162,8 @@ impl Node {
             }
             return;
         };
-        if dialed.is_some() && self.peering.learn_name(index, &daemon.name) {
+        if self.peering.learn_name(index, &daemon.name) {
+            self.engine.handle_peers(self.peering.names(), time.now);
             self.recognize_daemons(time);
         }
         if self.keeps_session(id, &identity, &daemon) {
@@ -161,13 +172,10 @@ impl Node {
     }
 
     fn add_peer(&mut self, id: SessionId, identity: SpiffeId, daemon: DaemonHello, index: PeerIndex, time: Time) {
-        let has_log_pages = daemon.records >= LOG_PAGES_SINCE;
-        let link =
-            self.has_free_link(index).then(|| self.engine.handle_link_up(daemon.incarnation, has_log_pages, time.now));
+        let (name, version) = (daemon.name.as_str().into(), PeerVersion::of(daemon.records));
+        let remote = Remote { daemon: daemon.incarnation, name, version, patience_ms: self.patience_ms(id) };
+        let link = self.has_free_link(index).then(|| self.engine.handle_link_up(remote, time.now));
         let Some(link) = link.flatten() else { return self.sessions.close(id, Some(Reason::Quota)) };
-        if daemon.records < ENVELOPES_SINCE {
-            self.engine.handle_version1_link(link);
-        }
         self.sessions.add_link(link, id, self.config.gossip.burst_frames, time.now);
         self.peering.awaited.remove(&index);
         if let Some(state) = self.sessions.get_mut(id) {
@@ -186,6 +194,17 @@ impl Node {
         self.sessions.schedule(id);
         self.sessions.output(Output::PeerStatus { peer: index, connected: true });
         self.open_gossip(id);
+    }
+
+    /// For how long a peer may be silent before it counts as out of reach: it is pinged after a third of the idle timeout.
+    fn patience_ms(&self, id: SessionId) -> u64 {
+        self.config.idle_timeout_ms(self.sessions.get(id).and_then(|state| state.transport)) / 2
+    }
+
+    /// The idle timeouts may have changed.
+    pub(super) fn update_patience(&mut self) {
+        let links: Vec<_> = self.sessions.peers().map(|(id, _, peer)| (peer.link, self.patience_ms(id))).collect();
+        links.into_iter().for_each(|(link, patience_ms)| self.engine.set_patience(link, patience_ms));
     }
 
     /// Closes one of two sessions with the same daemon. If both sides dialed, the session stays that the
@@ -240,7 +259,6 @@ impl Node {
     /// stopping, and what it still accepts must find its way out. A daemon that dialed before it was
     /// configured here becomes a peer by the session that it has.
     pub fn handle_peers(&mut self, table: PeerTable, time: Time) {
-        self.engine.handle_peers(table.indices().len() > 0);
         self.objects.push(crate::transfer::Event::Peers(table.iter().next().is_some()));
         let old = std::mem::replace(&mut self.peering.table, table);
         let drain = &self.config.drain;
@@ -252,6 +270,7 @@ impl Node {
         let is_known = |peer: &Peer| old.iter().any(|(_, known)| known.name == peer.name);
         let added = peering.table.iter().filter(|(_, peer)| !is_known(peer)).map(|(index, _)| index);
         peering.awaited = added.chain(peering.awaited.iter().copied().filter(|index| is_same(*index))).collect();
+        self.engine.handle_peers(peering.names(), time.now);
         let mut replaced = Vec::new();
         for (id, state) in self.sessions.iter_mut() {
             let Some(index) = state.peer().and_then(|peer| peer.index).or(state.dialed) else { continue };
@@ -381,7 +400,7 @@ impl Node {
                 let Some(peer) = state.peer_mut() else { return };
                 if peer.streams.insert(tenant, corr_id).is_none() {
                     let link = peer.link;
-                    self.engine.handle_tenant_up(link, time.now);
+                    self.engine.handle_tenant_up(link, tenant, time.now);
                     self.renew_gossip(id);
                     self.handle_gossip_accepted(id);
                 }
@@ -393,6 +412,9 @@ impl Node {
                 state.protocol.close_stream(corr_id);
                 if is_current && let Some(peer) = state.peer_mut() {
                     peer.streams.remove(&tenant);
+                }
+                if let Some(peer) = state.peer().filter(|_| is_foreign_tenant(response)) {
+                    self.engine.handle_tenant_refused(peer.link, tenant, time.now);
                 }
                 self.back_off(id, wait_ms(response), time.now);
                 self.note_rejection(id, response);

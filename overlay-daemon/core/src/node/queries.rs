@@ -1,6 +1,7 @@
 //! What the shell asks of the node, for its readiness, its metrics and the drain.
 
 use super::{Node, SessionId};
+use crate::counts::Cause;
 use crate::gossip::GossipStats;
 use crate::session::State;
 use crate::time::Millis;
@@ -42,6 +43,12 @@ impl Node {
     #[must_use]
     pub fn gossip_stats(&self) -> GossipStats {
         self.engine.stats()
+    }
+
+    /// Why the daemon is not current. None if it is.
+    #[must_use]
+    pub fn doubt(&self) -> Option<Cause> {
+        self.engine.doubt().map(|doubt| doubt.cause)
     }
 
     /// How full the queues that publishers wait for are, in percent.

@@ -5,7 +5,6 @@ use bytes::Bytes;
 
 use super::admission::STOPPING;
 use super::peering::wait_ms;
-use super::session_state::Subscription;
 use super::{Node, SessionId, StreamKind};
 use crate::backoff::{INITIAL_DELAY_MS, MAX_DELAY_MS};
 use crate::control::{Operation, json};
@@ -57,7 +56,8 @@ impl Node {
                 grant.permit(Action::Publish(&TopicFilter::from(&*topic)), tenant)?;
                 *validity = grant.validity();
             }
-            StreamKind::Subscribe(Subscription { topics, .. }) => {
+            StreamKind::Subscribe(subscription) => {
+                let topics = subscription.topics();
                 topics.iter().try_for_each(|topic| grant.permit(Action::Subscribe(topic), tenant))?;
                 self.subscriptions.topics.remove(tenant, topics, (id, old));
                 self.subscriptions.topics.add(tenant, topics, (id, start.corr_id));
@@ -132,7 +132,7 @@ impl Node {
         if is_open {
             peer.streams.insert(rejection.tenant, old);
             peer.renew_at = Some(time.now.after(wait_ms(rejection).clamp(INITIAL_DELAY_MS, MAX_DELAY_MS)));
-            self.engine.handle_dropped(peer.link, time.now);
+            self.engine.handle_tenant_up(peer.link, rejection.tenant, time.now);
         } else {
             // The old stream ended meanwhile: open another one.
             peer.streams.remove(&rejection.tenant);

@@ -7,6 +7,7 @@ use super::session_state::SessionState;
 use super::{ApplicationStats, Node, SessionId, SessionKind, StreamKind};
 use crate::config::{Peer, PeerIndex};
 use crate::control;
+use crate::gossip::Doubt;
 use crate::grant::Principal;
 use crate::session::Role;
 use crate::time::Millis;
@@ -37,7 +38,7 @@ impl Node {
         let conditions: Vec<_> = conditions
             .map(|c| json!({"name": c.name, "ok": c.ok, "reason": c.reason, "since_ms": c.since_ms}))
             .collect();
-        let (messages, bytes) = self.engine.logged_size();
+        let ((messages, bytes), doubt) = (self.engine.logged_size(), self.engine.doubt());
         control::json(&json!({
             "format": REPORT_FORMAT,
             "daemon": {
@@ -50,6 +51,10 @@ impl Node {
             },
             "ready": self.load.readiness.ready,
             "conditions": conditions,
+            "current": doubt.is_none(),
+            "doubt": doubt.map(|Doubt { cause, since }| {
+                json!({"reason": cause.label(), "detail": cause.detail(), "for_ms": now.since(since)})
+            }),
             "peers": self.peer_reports(),
             "applications": self.application_reports(),
             "sessions": sessions,
@@ -121,9 +126,7 @@ impl Node {
     /// for one.
     fn lag_ms(&self, state: &SessionState, now: Millis) -> u64 {
         let lags = state.protocol.streams().filter_map(|(_, stream)| match &stream.kind {
-            StreamKind::Subscribe(subscription) if subscription.behind.is_some() => {
-                Some(self.engine.lag_ms(subscription.next, now))
-            }
+            StreamKind::Subscribe(cursor) => cursor.behind_at().map(|position| self.engine.lag_ms(position, now)),
             _ => None,
         });
         lags.max().unwrap_or(0)

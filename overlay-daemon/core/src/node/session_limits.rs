@@ -9,7 +9,7 @@ use crate::time::Millis;
 
 /// Gossip records per second that a peer may send besides messages and chunks.
 const RECORDS_PER_SECOND: u32 = 1_000;
-/// Message ids of one IHAVE or ACK that count as one more record.
+/// Message ids, ranges or items of one record that count as one more record.
 const IDS_PER_RECORD: usize = 64;
 
 /// The limits of one session.
@@ -39,6 +39,8 @@ impl SessionLimits {
     pub(super) fn admit_gossip(&mut self, record: &Record, now: Millis) -> bool {
         let cost = match record {
             Record::IHave { messages, .. } => 1 + messages.len() / IDS_PER_RECORD,
+            Record::Want(ranges) => 1 + ranges.len() / IDS_PER_RECORD,
+            Record::Table(table) => 1 + table.items.len() / IDS_PER_RECORD,
             Record::Ack(ids) => 1 + ids.len() / IDS_PER_RECORD,
             _ => 1,
         };

@@ -11,9 +11,9 @@ use super::shares::ShareIndex;
 use crate::admission::{Quota, Scope};
 use crate::config::{DaemonConfig, PeerIndex};
 use crate::control::DaemonHello;
-use crate::gossip::LinkId;
+use crate::gossip::{Cursor, LinkId};
 use crate::grant::{Principal, Validity};
-use crate::identity::{Incarnation, SpiffeId, TenantId, Topic, TopicFilter};
+use crate::identity::{Incarnation, SpiffeId, TenantId, Topic};
 use crate::memory::{STREAM_BYTES, TOPIC_BYTES};
 use crate::message::Digest;
 use crate::record::ENVELOPES_SINCE;
@@ -103,7 +103,7 @@ pub(super) enum StreamKind {
         publisher: Publisher,
         upload: Upload,
     },
-    Subscribe(Subscription),
+    Subscribe(Box<Cursor>),
     /// Anything that [`crate::transfer`] handles.
     Objects,
     /// A peer's gossip.
@@ -117,33 +117,6 @@ pub(super) enum StreamKind {
     },
 }
 
-/// What a subscription has got of the log.
-#[derive(Debug)]
-pub(super) struct Subscription {
-    pub(super) topics: Vec<TopicFilter>,
-    /// Messages that were published earlier are not delivered.
-    pub(super) since: Millis,
-    /// The position in the log of the first message that it may lack.
-    pub(super) next: u64,
-    /// Set while it is behind: at least so many of its messages were logged meanwhile.
-    pub(super) behind: Option<u32>,
-    /// The position after the last message that was delivered or counted.
-    pub(super) counted: u64,
-    /// It asked for history that is not in the log any more, and hasn't been told.
-    pub(super) lacks_history: bool,
-    /// It begins with messages that this daemon may still get from a neighbour's log.
-    pub(super) awaits: Option<Awaited>,
-}
-
-/// What a subscription waits for while the daemon gets the messages from before its start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Awaited {
-    /// What is published while it begins.
-    News,
-    /// History, whose lack is reported.
-    History,
-}
-
 impl StreamKind {
     /// Bytes that a stream takes, here and in the table of subscriptions.
     pub(super) fn memory(&self) -> u64 {
@@ -151,7 +124,7 @@ impl StreamKind {
         STREAM_BYTES
             + match self {
                 Self::Subscribe(subscription) => {
-                    subscription.topics.iter().map(|topics| topic_bytes(topics.as_str())).sum()
+                    subscription.memory() + subscription.topics().iter().map(|it| topic_bytes(it.as_str())).sum::<u64>()
                 }
                 Self::Publish { topic, .. } => topic_bytes(topic.as_str()),
                 Self::Objects | Self::GossipIn | Self::GossipOut { .. } => 0,
@@ -231,6 +204,14 @@ impl SessionState {
             SessionKind::Peer(peer) => Some(peer),
             SessionKind::Client | SessionKind::Transfers => None,
         }
+    }
+
+    /// Its subscriptions, each with its stream.
+    pub(super) fn cursors(&mut self) -> impl Iterator<Item = (u64, &mut Cursor)> {
+        self.protocol.streams_mut().filter_map(|(corr_id, stream)| match &mut stream.kind {
+            StreamKind::Subscribe(cursor) => Some((corr_id, &mut **cursor)),
+            _ => None,
+        })
     }
 
     /// The stream's upload, if it is a publisher's.

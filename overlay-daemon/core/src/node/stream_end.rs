@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::object_streams::stream_id;
-use super::session_state::{Subscription, Upload};
+use super::session_state::Upload;
 use super::{Node, SessionId, StreamKind};
 use crate::frame::Frame;
 use crate::session::Stream;
@@ -23,8 +23,8 @@ impl Node {
         self.tokens.remove(id, corr_id);
         let stream = self.sessions.remove_stream(id, corr_id)?;
         match &stream.kind {
-            StreamKind::Subscribe(Subscription { topics, .. }) => {
-                self.subscriptions.topics.remove(stream.tenant, topics, (id, corr_id));
+            StreamKind::Subscribe(subscription) => {
+                self.subscriptions.topics.remove(stream.tenant, subscription.topics(), (id, corr_id));
             }
             StreamKind::Publish { upload, publisher, .. } => {
                 if let Upload::Open { announcement, .. } = upload {

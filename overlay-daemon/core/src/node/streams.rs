@@ -2,18 +2,17 @@
 
 use bytes::Bytes;
 
-use super::peer_health::NOT_A_PEER;
+use super::peer_health::{FOREIGN_TENANT, NOT_A_PEER};
 use super::publisher::Publisher;
 use super::session_state::{ClientRecords, Upload};
-use super::subscribe::History;
 use super::{Node, SessionId, SessionKind, StreamKind};
-use crate::control::{LastMessage, MAX_TOPICS, Operation, parse};
+use crate::control::{Follow, LastMessage, LaterOperation, MAX_TOPICS, Operation, parse};
 use crate::frame::{AppProto, CHUNK_BYTES, Flags, Frame};
 use crate::grant::{Action, Grant, Principal};
 use crate::identity::{TenantId, TopicFilter};
 use crate::message::{MessageId, PublisherId, PublisherNonce};
 use crate::record::version1::Received;
-use crate::record::{ENVELOPES_SINCE, Record};
+use crate::record::{ENVELOPES_SINCE, Progress, Record};
 use crate::session::Stream;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::{Millis, Time};
@@ -31,15 +30,17 @@ const NO_OPERATION: Rejection = Rejection::new(
 impl Node {
     pub(super) fn handle_start(&mut self, id: SessionId, start: &Frame, token: VerifiedToken, time: Time) {
         let expiry = token.as_ref().and_then(|token| token.as_ref().ok()).map(Grant::expiry);
-        match self.open_stream(id, start, token, time) {
+        let mut answer = Bytes::new();
+        match self.open_stream(id, start, token, &mut answer, time) {
             Ok(Some(kind)) => {
                 let (ended, is_gossip) = (start.flags.has(Flags::END), matches!(kind, StreamKind::GossipIn));
                 if let Some(expiry) = expiry.filter(|_| !ended) {
                     self.sessions.add_stream(id, start, kind);
                     self.tokens.insert(id, start.corr_id, expiry, time);
                 }
-                self.sessions.push(id, Frame::response(start, 200, ended, Bytes::new()));
+                self.sessions.push(id, Frame::response(start, 200, ended, answer));
                 if is_gossip {
+                    self.engine.handle_streams(time.now);
                     self.retry_gossip(id); // a peer that had not known this daemon does now
                     self.handle_gossip_accepted(id);
                 }
@@ -54,12 +55,13 @@ impl Node {
 
     /// Decides on a START. Checks the session's quota, then the token, then the daemon's quota: a client
     /// without a valid token uses up only its own quota. A rejected START counts as several useless
-    /// frames, since its signature was verified before (F6).
+    /// frames, since its signature was verified before (F6). `answer` becomes the payload of the 200.
     fn open_stream(
         &mut self,
         id: SessionId,
         start: &Frame,
         token: VerifiedToken,
+        answer: &mut Bytes,
         time: Time,
     ) -> Result<Option<StreamKind>, Rejection> {
         self.sessions.admit_for_session(id, time.now)?;
@@ -69,10 +71,15 @@ impl Node {
             state.records.get_or_insert_with(|| ClientRecords::new(grant.version(), self.peering.identity()));
         }
         if !self.config.overlay.tenants.contains(&start.tenant) {
-            return Err(Rejection::new(Status::Forbidden, "this daemon does not carry the tenant"));
+            return Err(FOREIGN_TENANT);
         }
         self.sessions.admit_for_daemon(id, 1, time.now)?;
-        let operation = parse(&start.payload).ok_or(NO_OPERATION)?;
+        let Some(operation) = parse(&start.payload) else {
+            let LaterOperation::Follow(request) = parse(&start.payload).ok_or(NO_OPERATION)?;
+            let (kind, progress) = self.subscribe(id, start, (request, true), &grant, time.now)?;
+            *answer = Record::Progress(progress).encode();
+            return Ok(Some(kind));
+        };
         match (start.app, operation) {
             (AppProto::PUBSUB, Operation::Publish { topic, nonce, after }) => {
                 grant.permit(Action::Publish(&TopicFilter::from(&topic)), start.tenant)?;
@@ -82,8 +89,8 @@ impl Node {
                 self.admit_stream(kind).map(Some)
             }
             (AppProto::PUBSUB, Operation::Subscribe { topics, since_ms, after }) => {
-                let history = History { since_ms, after };
-                self.subscribe(id, start, (topics, history), &grant, time.now).map(Some)
+                let request = Follow { topics, counts: None, since_ms, after };
+                self.subscribe(id, start, (request, false), &grant, time.now).map(|(kind, _)| Some(kind))
             }
             (AppProto::GOSSIP, Operation::Gossip {}) => {
                 grant.permit(Action::Gossip, start.tenant)?;
@@ -123,14 +130,19 @@ impl Node {
         Ok(Publisher::new(publisher, after))
     }
 
+    /// `follows` says whether the subscription gets counted positions.
     fn subscribe(
         &mut self,
         id: SessionId,
         start: &Frame,
-        (topics, history): (Vec<TopicFilter>, History),
+        (request, follows): (Follow, bool),
         grant: &Grant,
         now: Millis,
-    ) -> Result<StreamKind, Rejection> {
+    ) -> Result<(StreamKind, Progress), Rejection> {
+        let topics = &request.topics;
+        if start.app != AppProto::PUBSUB {
+            return Err(NO_SUCH_OPERATION);
+        }
         if start.flags.has(Flags::END) {
             return Err(Rejection::new(Status::BadRequest, "a subscription's START must not have END"));
         }
@@ -141,12 +153,15 @@ impl Node {
         if self.load.draining {
             return Err(super::admission::STOPPING);
         }
-        let subscription = self.new_subscription(id, topics, history, now);
-        let kind = self.admit_stream(StreamKind::Subscribe(subscription))?;
+        let (cursor, progress) = self.engine.subscribe(start.tenant, request, follows, now).ok_or(FOREIGN_TENANT)?;
+        let kind = self.admit_stream(StreamKind::Subscribe(Box::new(cursor)))?;
         if let StreamKind::Subscribe(subscription) = &kind {
-            self.subscriptions.topics.add(start.tenant, &subscription.topics, (id, start.corr_id));
+            self.subscriptions.topics.add(start.tenant, subscription.topics(), (id, start.corr_id));
+            if subscription.needs_reading() {
+                self.subscriptions.add_behind(id, now);
+            }
         }
-        Ok(kind)
+        Ok((kind, progress))
     }
 
     /// Answers with the report of sessions, in frames like any large payload.

@@ -70,6 +70,11 @@ impl TopicTable {
         exact.into_iter().chain(by_prefix).flatten().copied()
     }
 
+    /// Every subscriber of a tenant, some more than once.
+    pub(super) fn all(&self, tenant: TenantId) -> impl Iterator<Item = Subscriber> {
+        self.0.get(&tenant).into_iter().flat_map(|of_tenant| of_tenant.subscribers.values()).flatten().copied()
+    }
+
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }

@@ -1,7 +1,7 @@
 //! Records survive encoding. Truncated, extended and oversized ones do not decode to the same record.
 
 use super::*;
-use crate::identity::TenantId;
+use crate::identity::{MAX_TOPIC_BYTES, TenantId};
 use crate::message::{PublisherId, chunk_count};
 
 fn envelope(size: u32) -> Arc<Envelope> {

@@ -2,7 +2,7 @@
 //! share a mesh during an upgrade.
 //!
 //! Between daemons, each message crosses from one version to the other once, straight from a daemon that has it. Every daemon then
-//! forwards it only to daemons of its own version. `gossip/bridge.rs` does the rest.
+//! forwards it only to daemons of its own version. `gossip/compat/` does the rest.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

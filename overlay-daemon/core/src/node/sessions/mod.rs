@@ -6,14 +6,11 @@ mod memory;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::Bytes;
-
 use super::session_state::{PeerSession, SessionState, StreamKind};
 use super::shares::SharedQuota;
 use super::{Output, SessionId};
 use crate::config::DaemonConfig;
 use crate::gossip::LinkId;
-use crate::identity::TenantId;
 use crate::memory::MemoryBudget;
 use crate::outbox::Outbox;
 use crate::status::Reason;
@@ -85,8 +82,6 @@ pub(super) struct SessionTable {
     other_memory: u64,
     outputs: VecDeque<Output>,
     responses: u64,
-    /// Records sent to peers of version 1, which acknowledge none.
-    sent_to_version1: VecDeque<(LinkId, TenantId, Bytes)>,
 }
 
 impl SessionTable {
@@ -103,7 +98,6 @@ impl SessionTable {
             other_memory: 0,
             outputs: VecDeque::new(),
             responses: 0,
-            sent_to_version1: VecDeque::new(),
         }
     }
 
@@ -232,11 +226,6 @@ impl SessionTable {
         };
         let idle = self.entries.iter().filter(move |(_, entry)| is_idle(entry));
         idle.map(|(id, entry)| (*id, &entry.state, entry.usage.reserved))
-    }
-
-    /// A record that was sent to a peer of version 1.
-    pub(super) fn poll_sent_to_version1(&mut self) -> Option<(LinkId, TenantId, Bytes)> {
-        self.sent_to_version1.pop_front()
     }
 
     // Links: sessions with peers.

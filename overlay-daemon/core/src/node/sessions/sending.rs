@@ -7,15 +7,16 @@ use bytes::Bytes;
 use super::{Entry, SessionTable, Writer};
 use crate::flood::FRAMES_PER_START;
 use crate::frame::{AppProto, Flags, Frame};
-use crate::gossip::{Delivery, LinkId, LinkOutboxes};
+use crate::gossip::{Cursor, LinkId, LinkOutboxes, Step};
 use crate::grant::Principal;
 use crate::identity::TenantId;
 use crate::memory::{FRAME_BYTES, SESSION_BYTES, WRITE_BYTES};
 use crate::node::session_state::StreamKind;
 use crate::node::{Output, SessionId};
 use crate::outbox::{Source, TrafficClass};
+use crate::record::ENVELOPES_SINCE;
 use crate::record::version1::{to_version1, to_version1_event};
-use crate::record::{ENVELOPES_SINCE, Record};
+use crate::session::Stream;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::Millis;
 use crate::transport::Transport;
@@ -104,58 +105,28 @@ impl SessionTable {
         self.outputs.push_back(output);
     }
 
-    /// Queues a newly logged message for a subscription. False if the subscription falls behind with it: its
-    /// lane or the memory is full. This is what a daemon does most, so it looks the session up once.
-    pub(in crate::node) fn deliver(&mut self, (id, corr_id): (SessionId, u64), delivery: &Delivery) -> bool {
-        let has_memory = self.has_memory_to_send();
-        let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.closing) else { return true };
-        let stream = entry.state.protocol.stream_mut(corr_id);
-        let Some(StreamKind::Subscribe(subscription)) = stream.map(|stream| &mut stream.kind) else { return true };
-        if delivery.position < subscription.counted || delivery.message.published_at < subscription.since {
-            return true;
-        }
-        subscription.counted = delivery.position + 1;
-        if let Some(behind) = &mut subscription.behind {
-            *behind = behind.saturating_add(1);
-            return true;
-        }
-        subscription.next = delivery.position;
-        if !has_memory || entry.outbox.room(EVENTS) < frames_of(delivery) {
-            subscription.behind = Some(1);
-            return false;
-        }
-        subscription.next += 1;
-        entry.push_delivery(corr_id, delivery);
-        entry.update_memory_usage(&mut self.memory);
-        entry.mark_sendable(id, &mut self.sendable);
-        true
-    }
-
-    /// Queues the next message for a subscription that is behind. False if there is no room.
-    pub(in crate::node) fn replay(&mut self, (id, corr_id): (SessionId, u64), delivery: &Delivery) -> bool {
-        let has_memory = self.has_memory_to_send();
-        let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.closing) else { return false };
-        let stream = entry.state.protocol.stream_mut(corr_id);
-        let Some(StreamKind::Subscribe(subscription)) = stream.map(|stream| &mut stream.kind) else { return false };
-        if !has_memory || entry.outbox.room(EVENTS) < frames_of(delivery) {
-            return false;
-        }
-        subscription.next = delivery.position + 1;
-        subscription.behind = subscription.behind.map(|behind| behind.saturating_sub(1));
-        entry.push_delivery(corr_id, delivery);
-        entry.update_memory_usage(&mut self.memory);
-        entry.mark_sendable(id, &mut self.sendable);
-        true
-    }
-
-    /// Queues a record for a subscription. False if there is no room.
-    pub(in crate::node) fn push_event(
+    /// Queues what `next` has for a subscription whose lane has room for so many frames, and returns it. This is what a
+    /// daemon does most, so it looks the session up once.
+    pub(in crate::node) fn serve(
         &mut self,
-        id: SessionId,
-        (corr_id, tenant): (u64, TenantId),
-        payload: Bytes,
-    ) -> bool {
-        self.has_memory_to_send() && self.push_message(id, (EVENTS, Source::Local), event(tenant, corr_id, 0, payload))
+        (id, corr_id): (SessionId, u64),
+        next: impl FnOnce(&mut Cursor, usize) -> Step,
+    ) -> Step {
+        let has_memory = self.has_memory_to_send();
+        let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.closing) else { return Step::Done };
+        let Some(Stream { tenant, kind: StreamKind::Subscribe(cursor), .. }) = entry.state.protocol.stream_mut(corr_id)
+        else {
+            return Step::Done;
+        };
+        let step = next(cursor, if has_memory { entry.outbox.room(EVENTS) } else { 0 });
+        if let Step::Send(events) | Step::Overflow(events) = &step {
+            for (attributes, payload) in events.frames() {
+                let _has_room = entry.outbox.push(EVENTS, event(*tenant, corr_id, attributes, payload));
+            }
+            entry.update_memory_usage(&mut self.memory);
+            entry.mark_sendable(id, &mut self.sendable);
+        }
+        step
     }
 
     /// Queues a frame of a message or of gossip. False if there is no room.
@@ -275,20 +246,6 @@ impl SessionTable {
 }
 
 impl Entry {
-    /// Queues a message for a subscription, after the gap before it. Ask for room first.
-    fn push_delivery(&mut self, corr_id: u64, delivery: &Delivery) {
-        let message = &delivery.message;
-        let (tenant, envelope) = (message.tenant, &message.envelope);
-        if delivery.missed > 0 {
-            let missed = u32::try_from(delivery.missed).unwrap_or(u32::MAX);
-            let gap = Record::Gap { missed, topic: Some(envelope.topic.clone()) }.encode();
-            let _has_room = self.outbox.push(EVENTS, event(tenant, corr_id, 0, gap));
-        }
-        for payload in &message.frames {
-            let _has_room = self.outbox.push(EVENTS, event(tenant, corr_id, envelope.attributes, payload.clone()));
-        }
-    }
-
     /// Adds the session to `sendable` if its writer is idle and something is queued.
     pub(super) fn mark_sendable(&mut self, id: SessionId, sendable: &mut VecDeque<SessionId>) {
         if self.writer == Writer::Idle && !self.is_sendable && !self.outbox.is_empty() {
@@ -314,6 +271,13 @@ impl LinkOutboxes for SessionTable {
         self.link_stream(link, tenant).is_some()
     }
 
+    fn is_exchanging(&self, link: LinkId, tenant: TenantId) -> bool {
+        let is_theirs =
+            |stream: &Stream<StreamKind>| stream.tenant == tenant && matches!(stream.kind, StreamKind::GossipIn);
+        let own = self.link_stream(link, tenant).filter(|(_, entry, _)| !entry.closing);
+        own.is_some_and(|(_, entry, _)| entry.state.protocol.streams().any(|(_, stream)| is_theirs(stream)))
+    }
+
     fn room(&self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source) -> usize {
         let room = self.link_stream(link, tenant).map_or(0, |(_, entry, _)| entry.outbox.room_for(class, source));
         if self.has_memory_to_send() { room } else { 0 }
@@ -328,10 +292,7 @@ impl LinkOutboxes for SessionTable {
         let old_peer = entry.state.peer().filter(|peer| peer.records < ENVELOPES_SINCE);
         let payload = match old_peer.map(|peer| to_version1(&payload, &peer.identity.without_pod())) {
             None => payload,
-            Some(Some(translated)) => {
-                self.sent_to_version1.push_back((link, tenant, payload));
-                translated
-            }
+            Some(Some(translated)) => translated,
             Some(None) => return true, // it needs no such record
         };
         self.push_message(id, lane, Frame::new(Flags::REQ, AppProto::GOSSIP, tenant, corr_id, payload))
@@ -346,11 +307,6 @@ impl LinkOutboxes for SessionTable {
 fn event(tenant: TenantId, corr_id: u64, attributes: u8, payload: Bytes) -> Frame {
     let e2e = if attributes & 1 == 1 { Flags::APP_E2E } else { Flags::default() };
     Frame::new(Flags::EVENT | e2e, AppProto::PUBSUB, tenant, corr_id, payload)
-}
-
-/// Frames that deliver a message: its own, and one for the gap before it.
-fn frames_of(delivery: &Delivery) -> usize {
-    delivery.message.frames.len() + usize::from(delivery.missed > 0)
 }
 
 /// Whether a frame answers a request that was admitted. The request is in flight until the writer has

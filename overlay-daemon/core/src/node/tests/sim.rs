@@ -387,7 +387,7 @@ impl Sim {
                 Output::Close(session) => self.close(End { node, session }),
                 Output::Rejected(reason) => *self.rejected.entry((node, reason)).or_default() += 1,
                 Output::PauseReading(session, until) => drop(self.paused.insert(End { node, session }, until)),
-                Output::DialTransfers(_) | Output::PeerStatus { .. } | Output::Established(_) => {}
+                Output::DialTransfers(_) | Output::PeerStatus { .. } | Output::Established(_) | Output::Current(_) => {}
                 Output::PeerReady(peer) => self.log(node, format!("{} is ready", self.peer_name(node, peer))),
                 Output::PeerProblem { peer, problem } => {
                     self.log(node, format!("{}: {problem}", self.peer_name(node, peer)));

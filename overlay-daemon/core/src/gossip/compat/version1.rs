@@ -5,10 +5,13 @@
 //! are put in order by the numbers that it gives them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::links::{LinkId, LinkSet};
-use super::log::{Entry, Seen};
-use super::{Engine, LinkOutboxes};
+use crate::gossip::ledger::Loss;
+use crate::gossip::links::LinkId;
+use crate::gossip::log::{Content, Entry, Standing};
+use crate::gossip::message::Message;
+use crate::gossip::{Engine, LinkOutboxes};
 use crate::identity::{Incarnation, TenantId};
 use crate::message::Envelope;
 use crate::record::Record;
@@ -33,33 +36,19 @@ const MAX_WAITING_BYTES: u64 = 4 << 20;
 struct Sequence {
     /// The highest number that was delivered or passed over.
     last: u64,
-    waiting: BTreeMap<u64, Entry>,
+    waiting: BTreeMap<u64, Arc<Message>>,
     /// When the first one that waits is delivered anyway.
     due_at: Option<Millis>,
 }
 
-/// The links of version 1, and the messages of their daemons that wait for their turn.
-#[derive(Debug)]
-pub(super) struct Bridge {
-    started_at: Millis,
-    links: LinkSet,
+/// The messages of daemons of version 1 that wait for their turn.
+#[derive(Debug, Default)]
+pub(super) struct Sequences {
     sequences: BTreeMap<Incarnation, Sequence>,
     bytes: u64,
 }
 
-impl Bridge {
-    pub(super) fn new(now: Millis) -> Self {
-        Self { started_at: now, links: LinkSet::default(), sequences: BTreeMap::new(), bytes: 0 }
-    }
-
-    pub(super) fn remove_link(&mut self, link: LinkId) {
-        self.links.remove(link);
-    }
-
-    pub(super) fn has_link(&self, link: LinkId) -> bool {
-        self.links.contains(link)
-    }
-
+impl Sequences {
     fn sequence_of(&mut self, envelope: &Envelope) -> Option<(&mut Sequence, u64)> {
         let (origin, number) = sequence(envelope)?;
         let has_room = self.sequences.len() < MAX_ORIGINS || self.sequences.contains_key(&origin);
@@ -67,7 +56,7 @@ impl Bridge {
     }
 
     /// A message is from before this daemon's start, so that none waits for it.
-    pub(super) fn pass_over(&mut self, envelope: &Envelope, now: Millis) {
+    fn pass_over(&mut self, envelope: &Envelope, now: Millis) {
         if let Some((sequence, number)) =
             self.sequence_of(envelope).filter(|(sequence, number)| sequence.last < *number)
         {
@@ -77,35 +66,33 @@ impl Bridge {
         }
     }
 
-    /// Keeps a message of version 1 for [`Self::take_due`]. Returns all others, and those that are too late to wait.
-    fn hold(&mut self, entry: Entry, now: Millis) -> Option<Entry> {
-        let bytes = entry.message.bytes();
-        let Some((sequence, number)) = self.sequence_of(&entry.message.envelope) else { return Some(entry) };
+    /// Keeps a message of version 1 for [`Self::take_due`]. False for all others, and those that are too late to wait.
+    fn hold(&mut self, message: &Arc<Message>, now: Millis) -> bool {
+        let Some((sequence, number)) = self.sequence_of(&message.envelope) else { return false };
         if number <= sequence.last || sequence.waiting.contains_key(&number) {
-            return Some(entry);
+            return false;
         }
-        sequence.waiting.insert(number, entry);
+        sequence.waiting.insert(number, Arc::clone(message));
         sequence.due_at.get_or_insert(now.after(if sequence.last == 0 { FIRST_WAIT_MS } else { MAX_WAIT_MS }));
-        self.bytes += bytes;
-        None
+        self.bytes += message.bytes();
+        true
     }
 
-    /// Takes the messages whose turn it is. Once a wait is over, none of that daemon waits for its other holes.
-    fn take_due(&mut self, now: Millis) -> Vec<Entry> {
+    /// Takes the messages whose turn it is, each with how many are missing before it. Once a wait is over, none of
+    /// that daemon waits for its other holes.
+    fn take_due(&mut self, now: Millis) -> Vec<(Arc<Message>, u64)> {
         let (mut due, is_full) = (Vec::new(), self.bytes > MAX_WAITING_BYTES);
         for sequence in self.sequences.values_mut() {
             let Some(first) = sequence.waiting.keys().next() else { continue };
             let gives_up = first - 1 > sequence.last && (is_full || sequence.due_at.is_some_and(|at| at <= now));
             while let Some(next) = sequence.waiting.first_entry().filter(|e| gives_up || e.key() - 1 <= sequence.last) {
-                let (number, mut entry) = next.remove_entry();
-                // The topics of the missing ones aren't known: the gap is reported on that of this one.
-                entry.missed = if sequence.last == 0 { 0 } else { (number - 1).saturating_sub(sequence.last) };
+                let (number, message) = next.remove_entry();
+                due.push((message, if sequence.last == 0 { 0 } else { (number - 1).saturating_sub(sequence.last) }));
                 sequence.last = sequence.last.max(number);
-                due.push(entry);
                 sequence.due_at = (!sequence.waiting.is_empty()).then(|| now.after(MAX_WAIT_MS));
             }
         }
-        self.bytes -= due.iter().map(|entry| entry.message.bytes()).sum::<u64>();
+        self.bytes -= due.iter().map(|(message, _)| message.bytes()).sum::<u64>();
         due
     }
 
@@ -119,13 +106,7 @@ impl Bridge {
 }
 
 impl Engine {
-    /// The link that has just come up leads to a daemon of version 1.
-    pub fn handle_version1_link(&mut self, link: LinkId) {
-        self.bridge.links.insert(link);
-        self.links.hear_all(link); // it never says so
-    }
-
-    /// A record came from such a link.
+    /// A record came from a link of version 1.
     ///
     /// # Errors
     /// As [`Self::handle_record`].
@@ -137,42 +118,44 @@ impl Engine {
         Time { now, unix_ms }: Time,
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
+        self.handle_activity(link, now);
         let mut was_asked = false;
         if let Received::Message { id, .. } = received {
-            self.missing.handle_activity(link, now);
-            was_asked = self.handle_answer((tenant, *id), link, now).1.is_some();
-            self.log.remember(*id, Seen::Stale, now); // so that it isn't asked for again
+            was_asked = self.take_question(link, (tenant, *id), now).is_some();
+            self.log.remember(*id, now); // so that it isn't asked for again
         }
         let Some(record) = received.record() else { return Ok(()) };
         if let Record::Message { origin, envelope, .. } | Record::Begin { origin, envelope } = record
-            && unix_ms.saturating_sub(origin.time_ms) > now.since(self.bridge.started_at) + MARGIN_MS
+            && unix_ms.saturating_sub(origin.time_ms) > now.since(self.started_at) + MARGIN_MS
             // A pushed message with a new number is new, whatever its daemon's clock says.
-            && (was_asked || self.bridge.sequence_of(envelope).is_some_and(|(sequence, number)| number <= sequence.last))
+            && (was_asked || self.compat.sequences.sequence_of(envelope).is_some_and(|(sequence, number)| number <= sequence.last))
         {
-            self.bridge.pass_over(envelope, now);
+            self.compat.sequences.pass_over(envelope, now);
             return Ok(());
         }
         self.handle_record(link, tenant, (record.clone(), record.encode()), now, out)
     }
 
     /// Delivers a message that waits for no earlier one of its publisher: one of version 1 when it is its turn.
-    pub(super) fn deliver_in_sequence(&mut self, entry: Entry, now: Millis) {
-        let id = entry.message.id;
-        match self.bridge.hold(entry, now) {
-            Some(entry) => self.deliver(entry, now),
-            None => {
-                self.log.remember(id, Seen::Held, now);
+    pub(in crate::gossip) fn deliver_in_sequence(&mut self, entry: Entry, now: Millis) {
+        match entry.message().filter(|message| self.compat.sequences.hold(message, now)).map(|message| message.id) {
+            None => self.deliver(entry, now),
+            Some(id) => {
+                self.log.hold(id, entry);
                 self.deliver_sequences(now);
             }
         }
     }
 
     pub(super) fn deliver_sequences(&mut self, now: Millis) {
-        for entry in self.bridge.take_due(now) {
-            // It may have been read from a neighbour's log meanwhile.
-            if !matches!(self.log.seen(&entry.message.id), Some(Seen::Logged { .. })) {
-                self.deliver(entry, now);
+        for (message, missed) in self.compat.sequences.take_due(now) {
+            if missed > 0 {
+                // The topics of the missing ones aren't known: the gap is reported on that of this one.
+                let (topic, missed) = (Some(message.envelope.topic.clone()), u32::try_from(missed).unwrap_or(u32::MAX));
+                let loss = Loss { topic, missed, published_at: message.published_at, serial: None };
+                self.append(Entry::new(message.tenant, Content::Loss(loss), Standing::Ahead), now);
             }
+            self.log.take_held(&message.id).into_iter().for_each(|entry| self.deliver(entry, now));
         }
     }
 }

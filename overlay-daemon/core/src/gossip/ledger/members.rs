@@ -1,0 +1,138 @@
+//! Who is out of reach, and what that means. An accepted message has two holders, its origin and a peer that confirmed
+//! it. So a message can be hidden only while two peers of each other are both out of reach, and lost only if both ended.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::identity::Incarnation;
+use crate::record::{Contact, Name, Row, Stage};
+
+/// The latest row of each origin that is not retired.
+pub(super) type Rows = BTreeMap<Incarnation, Row>;
+
+/// What the rows say, as seen from one origin.
+#[derive(Debug, Default)]
+pub(super) struct View {
+    /// The origins from which a chain of live sessions leads here.
+    pub(super) reachable: BTreeSet<Incarnation>,
+    /// One of them has a peer that does not count.
+    pub(super) has_older: bool,
+    /// Two peers of each other are out of reach, and may be running.
+    pub(super) is_split: bool,
+    /// The origins that are out of reach and replaced, or no longer anybody's peer.
+    pub(super) ended: BTreeSet<Incarnation>,
+    /// Those for which a peer has not told everything that it confirmed, and still may.
+    pub(super) awaited: BTreeSet<Incarnation>,
+    /// Those that ended together with a peer, so that messages of both may be lost.
+    pub(super) unreported: BTreeSet<Incarnation>,
+    /// How many running origins within reach have a lower id.
+    pub(super) rank: u64,
+    /// Whether a peer that is stopping too needs this daemon to pass on its last word.
+    pub(super) has_dependant: bool,
+}
+
+impl View {
+    pub(super) fn new(rows: &Rows, own: Incarnation) -> Self {
+        let reachable: BTreeSet<_> = distances(rows, [own]).into_keys().collect();
+        let (near, far): (Vec<&Row>, Vec<&Row>) = rows.values().partition(|row| reachable.contains(&row.origin));
+        let mut far_by_name: BTreeMap<Name, Vec<&Row>> = BTreeMap::new();
+        far.iter().for_each(|row| far_by_name.entry(row.name).or_default().push(row));
+        let (absent, is_split) = absent_names(&near, &far_by_name);
+        let running = || near.iter().filter(|row| row.stage == Stage::Running).map(|row| row.origin);
+        let mut view = Self {
+            has_older: near.iter().flat_map(|row| &row.neighbours).any(|(_, contact)| *contact == Contact::Older),
+            is_split,
+            ended: far.iter().filter(|row| !absent.contains(&row.name)).map(|row| row.origin).collect(),
+            rank: running().filter(|origin| *origin < own).count() as u64,
+            has_dependant: rows.get(&own).is_some_and(|row| has_dependant(rows, row, running())),
+            reachable,
+            ..Self::default()
+        };
+        for row in rows.values().filter(|_| !far.is_empty()) {
+            let far_peers = row.neighbours.iter().filter_map(|(name, _)| far_by_name.get(name)).flatten();
+            far_peers.for_each(|peer| view.add_pair(row, peer));
+        }
+        view
+    }
+
+    /// `far` is out of reach, and `row` names it as a peer: either may have confirmed the other's messages.
+    fn add_pair(&mut self, row: &Row, far: &Row) {
+        let has_reported = |row: &Row, peer: &Row| row.stage == Stage::Done || self.has_outlived(row, peer);
+        if row.origin == far.origin || has_reported(row, far) || has_reported(far, row) {
+            return;
+        }
+        let both = [row.origin, far.origin];
+        if both.iter().all(|origin| self.ended.contains(origin)) {
+            self.unreported.extend(both);
+        } else {
+            self.awaited.extend(both);
+            self.is_split |= !self.reachable.contains(&row.origin);
+        }
+    }
+
+    /// Whether a row was written after `peer` had ended: it has a session with the successor, and none with `peer`.
+    fn has_outlived(&self, row: &Row, peer: &Row) -> bool {
+        let sessions = || row.neighbours.iter().filter(|(name, _)| *name == peer.name).filter_map(session);
+        sessions().all(|origin| origin != peer.origin) && sessions().any(|origin| self.reachable.contains(&origin))
+    }
+}
+
+fn session((_, contact): &(Name, Contact)) -> Option<Incarnation> {
+    match contact {
+        Contact::Open(origin) | Contact::Live(origin) => Some(*origin),
+        Contact::None | Contact::Older => None,
+    }
+}
+
+/// The peers of an origin whose session with it is live at both ends.
+fn live_peers<'a>(rows: &'a Rows, row: &'a Row) -> impl Iterator<Item = &'a Row> {
+    let peers = row.neighbours.iter().filter_map(|(_, contact)| match contact {
+        Contact::Live(origin) => rows.get(origin),
+        Contact::None | Contact::Older | Contact::Open(_) => None,
+    });
+    peers.filter(|peer| peer.neighbours.iter().any(|(_, contact)| *contact == Contact::Live(row.origin)))
+}
+
+/// How many sessions lie between each origin and the nearest of `starts`.
+fn distances(rows: &Rows, starts: impl IntoIterator<Item = Incarnation>) -> BTreeMap<Incarnation, u32> {
+    let mut found: BTreeMap<_, _> = starts.into_iter().map(|origin| (origin, 0)).collect();
+    let mut next: VecDeque<_> = found.keys().filter_map(|origin| Some((rows.get(origin)?, 0))).collect();
+    while let Some((row, distance)) = next.pop_front() {
+        for peer in live_peers(rows, row) {
+            found.entry(peer.origin).or_insert_with(|| {
+                next.push_back((peer, distance + 1));
+                distance + 1
+            });
+        }
+    }
+    found
+}
+
+/// When many daemons stop at once, those farthest from a running one go first.
+fn has_dependant(rows: &Rows, own: &Row, running: impl Iterator<Item = Incarnation>) -> bool {
+    if own.stage == Stage::Running {
+        return false;
+    }
+    let distances = distances(rows, running);
+    live_peers(rows, own).any(|peer| distances.get(&peer.origin) > distances.get(&own.origin))
+}
+
+/// The names that belong to the mesh although no origin within reach has them, and whether two of them may be peers. A
+/// process may have started under such a name without anybody here having heard of it.
+fn absent_names(near: &[&Row], far: &BTreeMap<Name, Vec<&Row>>) -> (BTreeSet<Name>, bool) {
+    let present: BTreeSet<Name> = near.iter().map(|row| row.name).collect();
+    let absent_peers = |row: &Row| -> Vec<Name> {
+        let counting = row.neighbours.iter().filter(|(_, contact)| *contact != Contact::Older);
+        counting.map(|(name, _)| *name).filter(|name| *name != row.name && !present.contains(name)).collect()
+    };
+    let mut next: Vec<Name> = near.iter().flat_map(|row| absent_peers(row)).collect();
+    let (mut absent, mut are_peers) = (BTreeSet::new(), false);
+    while let Some(name) = next.pop() {
+        if absent.insert(name) {
+            let peers: Vec<Name> = far.get(&name).into_iter().flatten().flat_map(|row| absent_peers(row)).collect();
+            are_peers |= !peers.is_empty();
+            next.extend(peers);
+        }
+    }
+    let unknown = absent.iter().filter(|name| !far.contains_key(name)).count();
+    (absent, are_peers || unknown > 1)
+}

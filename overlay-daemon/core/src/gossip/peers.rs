@@ -1,0 +1,241 @@
+//! Links come and go, and fall silent. This is what a ledger learns of that, and how a daemon leaves the mesh.
+
+use std::sync::Arc;
+
+use super::compat::PeerVersion;
+use super::exchange::{Contact as State, Exchange};
+use super::ledger::Surroundings;
+use super::links::{Link, LinkId, Remote, exchange_mut, exchanges, free_id};
+use super::{CONTROL, Engine, LinkOutboxes, PeerKind};
+use crate::counts::Serial;
+use crate::identity::{Incarnation, TenantId};
+use crate::record::{Contact, Label, Name, Record, Stage};
+use crate::time::Millis;
+
+impl Engine {
+    /// Sets the names of the configured peers.
+    pub fn handle_peers(&mut self, peers: Vec<Name>, now: Millis) {
+        self.tenants.values_mut().for_each(|tenant| tenant.kinds.retain(|name, _| peers.contains(name)));
+        self.peers = peers;
+        self.timers.review_by(now);
+    }
+
+    /// A link is up. None if [`super::MAX_LINKS`] are.
+    pub fn handle_link_up(&mut self, remote: Remote, now: Millis) -> Option<LinkId> {
+        let (id, mut link) = (free_id(&self.links)?, Link::new(remote, now));
+        for (tenant_id, tenant) in &mut self.tenants {
+            if remote.version == PeerVersion::Counting {
+                tenant.kinds.remove(&remote.name);
+                link.exchanges.insert(*tenant_id, Exchange::default());
+            } else {
+                tenant.kinds.insert(remote.name, PeerKind::Older);
+            }
+        }
+        link.older = self.new_older_link(&remote, now);
+        self.links.insert(id, link);
+        self.timers.review_by(now);
+        Some(id)
+    }
+
+    /// A link carries one more tenant, or has dropped some of what it was sent. It is told everything again.
+    pub fn handle_tenant_up(&mut self, id: LinkId, tenant_id: TenantId, now: Millis) {
+        let (Some(link), Some(tenant)) = (self.links.get_mut(&id), self.tenants.get_mut(&tenant_id)) else { return };
+        if let Some(older) = &mut link.older {
+            older.restart();
+            tenant.kinds.insert(link.remote.name, PeerKind::Older);
+        } else if let Some(exchange) = link.exchanges.get_mut(&tenant_id) {
+            tenant.kinds.remove(&link.remote.name);
+            (exchange.untold, exchange.contact) = (tenant.ledger.everything(), State::Down);
+            exchange.their_sync.1 = exchange.their_sync.0 != 0;
+        }
+        self.announcements.handle_changed_links(now);
+        self.handle_streams(now);
+    }
+
+    /// A peer has opened a gossip stream.
+    pub fn handle_streams(&mut self, now: Millis) {
+        self.timers.review_by(now);
+    }
+
+    /// The peer of a link does not carry a tenant, so it can't confirm its messages.
+    pub fn handle_tenant_refused(&mut self, link: LinkId, tenant: TenantId, now: Millis) {
+        if let (Some(link), Some(tenant)) = (self.links.get(&link), self.tenants.get_mut(&tenant)) {
+            tenant.kinds.insert(link.remote.name, PeerKind::Foreign);
+            self.timers.review_by(now);
+        }
+    }
+
+    /// Replaces [`Remote::patience_ms`].
+    pub fn set_patience(&mut self, link: LinkId, patience_ms: u64) {
+        self.links.entry(link).and_modify(|link| link.remote.patience_ms = patience_ms);
+    }
+
+    /// A frame has come from a link.
+    pub fn handle_activity(&mut self, id: LinkId, now: Millis) {
+        let Some(link) = self.links.get_mut(&id) else { return };
+        // This daemon may have been paused itself, and read what has waited since.
+        let was_silent = link.silent_at().is_none_or(|at| at <= now);
+        (link.heard_at, link.is_silent) = (now, false);
+        if was_silent {
+            self.tenant_ids().into_iter().for_each(|tenant| self.lose_contact(id, tenant, now));
+            self.timers.review_by(now);
+        }
+    }
+
+    /// A link is closed, with everything that it had queued. The others push again what they only announced: this link
+    /// may have been a branch of their trees.
+    pub fn handle_link_down(&mut self, id: LinkId, out: &mut impl LinkOutboxes) {
+        let Some(heard_at) = self.links.get(&id).map(|link| link.heard_at) else { return };
+        self.tenant_ids().into_iter().for_each(|tenant| self.lose_contact(id, tenant, heard_at));
+        self.links.remove(&id);
+        self.trees.reset_link(id);
+        self.confirmations.remove_link(id);
+        self.timers.review_by(heard_at);
+        for other in self.link_ids() {
+            if let Some(tenant) = self.tenant_ids().into_iter().find(|tenant| out.has_stream(other, *tenant)) {
+                self.send(other, tenant, CONTROL, Record::GraftAll.encode(), out);
+            }
+        }
+    }
+
+    /// Nothing more may come from a link. Of the messages that one of the two has confirmed to the other, this daemon may
+    /// now be the only holder, so its counts must cover them.
+    fn lose_contact(&mut self, id: LinkId, tenant_id: TenantId, now: Millis) {
+        let (Some(link), Some(tenant)) = (self.links.get_mut(&id), self.tenants.get_mut(&tenant_id)) else { return };
+        let Some(exchange) = link.exchanges.get_mut(&tenant_id) else { return };
+        (exchange.contact, exchange.question) = (State::Down, None);
+        tenant.ledger.vouch(tenant.confirmed);
+        tenant.lagging.check_by(now);
+        let origin = link.remote.daemon;
+        self.adopt(tenant_id, origin, now);
+    }
+
+    /// Counts the messages of an origin that are ahead of a hole under this daemon's own too. The hole may never be
+    /// filled: a small message can overtake a large one that is never accepted.
+    fn adopt(&mut self, tenant: TenantId, origin: Incarnation, now: Millis) {
+        let ahead =
+            self.ledger(tenant).and_then(|ledger| ledger.sequence(origin)).into_iter().flat_map(|it| it.ahead());
+        for message in ahead.map(|(_, stored)| Arc::clone(&stored.message)).collect::<Vec<_>>() {
+            let (own, Some(ledger)) = (self.daemon, self.ledger(tenant)) else { return };
+            let serial = ledger.next_serial();
+            let is_counted = self.log.get_mut(&message.id).is_none_or(|it| it.serials().any(|it| it.origin == own));
+            if !is_counted && self.add_alias(tenant, message.id, Label { serial, continues: false }, now) {
+                self.tenants.entry(tenant).and_modify(|tenant| tenant.ledger.vouch(serial.number));
+            }
+        }
+    }
+
+    /// Lets every ledger draw its conclusions.
+    pub(super) fn review(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
+        self.timers.review = None;
+        for link in self.links.values_mut() {
+            link.is_silent |= link.silent_at().is_some_and(|at| at <= now);
+        }
+        for id in self.tenant_ids() {
+            self.link_ids().into_iter().for_each(|link| self.review_contact(link, id, now, out));
+            let around = self.surroundings(id, out);
+            let Some(ledger) = self.tenants.get_mut(&id).map(|tenant| &mut tenant.ledger) else { continue };
+            let was_starting = ledger.is_starting();
+            ledger.review(&around, now);
+            if ledger.is_starting() && around.is_connected || !around.offers.is_empty() && ledger.doubt().is_some() {
+                self.timers.review_soon(now);
+            }
+            if was_starting && !ledger.is_starting() {
+                self.release_due(now);
+                self.timers.review_soon(now);
+            }
+            self.log_losses(id, now);
+            match self.ledger(id).map(|ledger| ledger.changes()).filter(|changes| !changes.is_empty()) {
+                Some(changes) if changes.has_only_counts() => self.announcements.handle_change(0, now),
+                Some(_) => self.announcements.schedule_soon(now),
+                None => {}
+            }
+        }
+    }
+
+    /// A link that works again must tell what has changed meanwhile, before it counts as live.
+    fn review_contact(&mut self, link: LinkId, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) {
+        let works = self.links.get(&link).is_some_and(|it| !it.is_silent) && out.is_exchanging(link, tenant);
+        let Some(exchange) = exchange_mut(&mut self.links, link, tenant) else { return };
+        match (works, exchange.contact) {
+            (true, State::Down) => {
+                exchange.sync = exchange.sync.checked_add(1).unwrap_or(1);
+                if out.send(link, tenant, CONTROL, Record::Sync(exchange.sync).encode()) {
+                    exchange.contact = State::Syncing(now);
+                    self.stats.tx += 1;
+                }
+            }
+            (false, State::Syncing(_) | State::Live) => self.lose_contact(link, tenant, now),
+            (true, _) | (false, State::Down) => {}
+        }
+    }
+
+    fn surroundings(&self, id: TenantId, out: &impl LinkOutboxes) -> Surroundings {
+        let Some(tenant) = self.tenants.get(&id) else { return Surroundings::default() };
+        let kind = |name: &Name| tenant.kinds.get(name).copied();
+        let linked = self.links.values().map(|link| {
+            let contact = match link.exchanges.get(&id).map(|exchange| exchange.contact) {
+                None => Contact::Older,
+                Some(State::Live) => Contact::Live(link.remote.daemon),
+                Some(State::Down | State::Syncing(_)) => Contact::Open(link.remote.daemon),
+            };
+            (link.remote.name, contact)
+        });
+        let unlinked = self.peers.iter().filter(|name| self.links.values().all(|link| link.remote.name != **name));
+        let unlinked = unlinked.map(|name| (*name, kind(name).map_or(Contact::None, |_| Contact::Older)));
+        let mut neighbours: Vec<_> =
+            linked.chain(unlinked).filter(|(name, _)| kind(name) != Some(PeerKind::Foreign)).collect();
+        neighbours.sort_unstable();
+        let offers = tenant.lagging.origins().map(|origin| (origin, self.offered(id, origin)));
+        Surroundings {
+            neighbours,
+            is_connected: self.links.iter().any(|(link, it)| !it.is_silent && out.is_exchanging(*link, id)),
+            offers: offers.filter(|(origin, offered)| *offered > tenant.ledger.have(*origin)).collect(),
+        }
+    }
+
+    /// The daemon will stop soon.
+    pub fn handle_leaving(&mut self) {
+        for tenant in self.tenants.values_mut().filter(|tenant| tenant.ledger.stage() == Stage::Running) {
+            tenant.ledger.set_stage(Stage::Leaving);
+            self.timers.review_by(Millis(0));
+        }
+    }
+
+    /// The daemon accepts nothing more. It says its last word once peers have what it has, so that nobody needs to wonder
+    /// what it took with it. Returns whether it has.
+    pub fn leave(&mut self, now: Millis, out: &mut impl LinkOutboxes) -> bool {
+        if self.has_left() {
+            return true;
+        }
+        self.handle_leaving();
+        for tenant in self.tenants.values_mut() {
+            tenant.handover.get_or_insert_with(|| tenant.ledger.counts());
+        }
+        if self.unconfirmed() > 0 || !self.tenants.keys().all(|tenant| self.is_handed_over(*tenant)) {
+            return false;
+        }
+        self.flush(out);
+        for tenant in self.tenants.values_mut() {
+            tenant.ledger.vouch(tenant.confirmed);
+            tenant.ledger.set_stage(Stage::Done);
+        }
+        self.announce(now, out);
+        true
+    }
+
+    /// Whether the daemon has said its last word.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        self.tenants.values().all(|tenant| tenant.ledger.stage() == Stage::Done)
+    }
+
+    fn is_handed_over(&self, id: TenantId) -> bool {
+        let Some(tenant) = self.tenants.get(&id) else { return true };
+        let stays = |link: &Link| tenant.ledger.stage_of(link.remote.daemon) != Some(Stage::Done);
+        let heirs = || exchanges(&self.links, id).filter(|(_, link, it)| it.contact == State::Live && stays(link));
+        let has = |it: &Exchange, last: &Serial| it.offer(last.origin).map_or(0, |count| count.have) >= last.number;
+        let is_taken = |last: &Serial| heirs().any(|(.., exchange)| has(exchange, last));
+        !tenant.ledger.has_dependant() && (heirs().next().is_none() || tenant.handover.iter().flatten().all(is_taken))
+    }
+}

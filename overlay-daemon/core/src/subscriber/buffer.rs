@@ -81,6 +81,14 @@ pub struct JoinPoint {
     pub(super) head: u64,
 }
 
+impl JoinPoint {
+    /// The same place for a reader that wants nothing from before `unix_ms`.
+    #[must_use]
+    pub fn since(self, unix_ms: u64) -> Self {
+        Self { unix_ms, ..self }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Entry<T> {
     /// None if only the position or the doubt has changed.

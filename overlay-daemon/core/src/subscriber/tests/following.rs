@@ -1,0 +1,215 @@
+//! A follower and what its daemons send.
+
+use super::*;
+use crate::control::{Follow, LaterOperation, Operation, START_DELAY_MS, parse};
+use crate::subscriber::flows::{Flows, Novelty};
+
+const DAEMON: Option<Incarnation> = Some(Incarnation(1));
+
+fn progress(cause: Option<Cause>, reached: Reached) -> Record {
+    Record::Progress(Progress { doubt: cause.map(|cause| (cause, 0)), reached })
+}
+
+fn reached(pairs: &[(u64, u64)]) -> Reached {
+    Reached::Counts { counts: counts(pairs), is_exact: true }
+}
+
+fn new(start: Start) -> Follower {
+    Follower::new(TenantId(0), vec!["news".parse().unwrap()], start, at(0))
+}
+
+fn connect(follower: &mut Follower, daemon: Option<Incarnation>, answer: &Record, ms: u64) -> Follow {
+    let LaterOperation::Follow(follow) = parse(&follower.request(daemon, COUNTS_SINCE, at(ms))).unwrap();
+    follower.handle_answer(answer.encode(), at(ms)).unwrap();
+    follow
+}
+
+fn current() -> Follower {
+    let mut follower = new(Start::Now);
+    let follow = connect(&mut follower, DAEMON, &progress(None, reached(&[(1, 0)])), 0);
+    assert_eq!((follow.counts, follow.since_ms, follow.after), (None, None, None));
+    follower
+}
+
+fn at_older_daemon(start: Start) -> Follower {
+    let mut follower = new(start);
+    let request = follower.request(DAEMON, COUNTS_SINCE - 1, at(0));
+    assert!(matches!(parse(&request), Some(Operation::Subscribe { .. })));
+    follower.handle_answer(Bytes::new(), at(0)).unwrap();
+    follower
+}
+
+/// Returns the numbers of the messages that are handed out, and the gaps.
+fn send(follower: &mut Follower, records: &[Record], ms: u64) -> String {
+    let mut events = Vec::new();
+    for record in records {
+        follower.handle_event(record.encode(), at(ms)).unwrap();
+        events.extend(std::iter::from_fn(|| follower.poll_event(at(ms))).map(|event| match event {
+            Event::Message(message) => message.envelope.number.to_string(),
+            Event::Gap { missed, .. } => format!("gap{missed}"),
+        }));
+    }
+    events.join(" ")
+}
+
+fn counted(follower: &Follower) -> (Option<Counts>, bool) {
+    let position = follower.position(at(0));
+    (position.counts, position.is_exact)
+}
+
+fn cause_at(follower: &mut Follower, ms: u64) -> Option<Cause> {
+    follower.handle_timeout(at(ms));
+    follower.doubt().map(|doubt| doubt.cause)
+}
+
+#[test]
+fn numbered_messages_raise_the_counts_and_others_make_them_inexact() {
+    let mut follower = current();
+    assert_eq!(send(&mut follower, &[numbered(serial(2, 5), &message(1))], 0), "1");
+    assert_eq!(counted(&follower), (Some(counts(&[(1, 0), (2, 5)])), true));
+    for overtaking in [message(2), Record::Gap { missed: 1, topic: None }] {
+        send(&mut follower, &[progress(None, reached(&[(2, 6)])), overtaking], 0);
+        assert_eq!(counted(&follower), (Some(counts(&[(2, 6)])), false));
+    }
+    assert_eq!(send(&mut follower, &[numbered(serial(2, 7), &message(2))], 0), "");
+    send(&mut follower, &[progress(None, Reached::Unchanged)], 0);
+    assert_eq!(counted(&follower), (Some(counts(&[(2, 7)])), false));
+    send(&mut follower, &[progress(None, Reached::Uncounted), numbered(serial(2, 8), &message(3))], 0);
+    assert_eq!(counted(&follower), (None, false));
+}
+
+#[test]
+fn a_full_position_lists_no_further_origin() {
+    let (mut follower, full) = (current(), Vec::from_iter((0..MAX_LISTED as u64).map(|origin| (origin, 1))));
+    send(&mut follower, &[progress(None, reached(&full)), numbered(serial(0, 1), &message(1))], 0);
+    assert_eq!(counted(&follower), (Some(counts(&full)), true));
+    send(&mut follower, &[numbered(serial(999, 1), &message(2))], 0);
+    assert_eq!(counted(&follower), (Some(counts(&full)), false));
+}
+
+#[test]
+fn the_position_passes_a_message_only_when_it_is_handed_out() {
+    let mut follower = current();
+    send(&mut follower, &[message(1)], 0);
+    follower.handle_event(numbered(serial(1, 9), &message(4)).encode(), at(0)).unwrap();
+    assert_eq!(follower.poll_event(at(0)), Some(Event::Gap { missed: 2, topic: Some(news()) }));
+    let follow = connect(&mut follower, DAEMON, &progress(None, Reached::Unchanged), 0);
+    assert_eq!((follow.counts, follow.after), (Some(counts(&[(1, 0)])), Some(envelope(1, b"hello").id(TenantId(0)))));
+    assert_eq!(send(&mut follower, &[numbered(serial(1, 9), &message(4))], 0), "4");
+    let follow = connect(&mut follower, Some(Incarnation(2)), &progress(None, Reached::Unchanged), 300);
+    assert_eq!((follow.counts, follow.after), (Some(counts(&[(1, 9)])), None));
+    assert_eq!(follow.since_ms, Some(300 + START_DELAY_MS));
+}
+
+#[test]
+fn each_message_comes_once_or_is_reported_once() {
+    let gap = |topic: &str| Record::Gap { missed: 0, topic: topic.parse().ok() };
+    for (records, want, uncounted) in [
+        (vec![message(5), message(6), message(5), message(9), message(7)], "5 6 gap2 9", None),
+        (vec![message(1), gap("news"), message(4), message(6)], "1 gap0 4 gap1 6", None),
+        (vec![message(1), gap(""), message(2), message(4)], "1 gap0 2 gap1 4", None),
+        (vec![message(1), gap("other"), message(4)], "1 gap0 gap2 4", None),
+        (vec![message(5), message(3), message(4), message(6)], "5 gap0 6", Some("5 6")),
+        (vec![message(1), gap(""), message(4), message(3)], "1 gap0 4 gap0", Some("1 gap0 4")),
+    ] {
+        assert_eq!(send(&mut current(), &records, 0), want);
+        assert_eq!(send(&mut at_older_daemon(Start::Now), &records, 0), uncounted.unwrap_or(want));
+    }
+}
+
+#[test]
+fn the_least_recent_flow_is_evicted() {
+    let mut flows = Flows::new(2, 0);
+    let mut insert = |publisher, now| flows.insert((PublisherId([publisher; 16]), news()), 1, true, now);
+    let novelties = [insert(1, 10), insert(2, 20), insert(1, 30), insert(3, 40), insert(1, 50)];
+    assert_eq!(novelties, [Novelty::New, Novelty::New, Novelty::Repeated, Novelty::New, Novelty::Repeated]);
+    assert_eq!(flows.known_since(), 20);
+}
+
+#[test]
+fn an_older_daemon_drops_the_counts() {
+    let mut follower = at_older_daemon(Start::After(exact(&[(1, 5)])));
+    assert_eq!((counted(&follower), cause_at(&mut follower, 0)), ((None, false), Some(Cause::OlderPeer)));
+}
+
+#[test]
+fn the_time_advances_only_while_the_subscription_is_current_or_cannot_be() {
+    let late = Origin { time_ms: EPOCH + 70_000, ..ORIGIN };
+    let late = Record::Message { origin: late, envelope: envelope(1, b""), payload: Bytes::new() };
+    for (cause, reached, advances) in [
+        (None, reached(&[(1, 0)]), true),
+        (Some(Cause::OlderPeer), Reached::Uncounted, true),
+        (None, Reached::Uncounted, false),
+        (Some(Cause::Partition), Reached::Unchanged, false),
+        (Some(Cause::Behind), Reached::Unchanged, false),
+    ] {
+        let mut follower = current();
+        // The Progress that comes with the answer to a ping does not outdate that ping.
+        send(&mut follower, &[progress(cause, reached)], 60_001);
+        follower.handle_pong(Millis(60_000), at(60_001));
+        assert_eq!(follower.position(at(60_001)).unix_ms, EPOCH + if advances { 50_000 } else { 0 });
+        send(&mut follower, std::slice::from_ref(&late), 90_000);
+        follower.handle_pong(Millis(89_000), at(90_000));
+        assert_eq!(follower.position(at(90_000)).unix_ms, EPOCH + if advances { 60_000 } else { 0 });
+    }
+}
+
+#[test]
+fn doubts_that_a_restart_causes_are_reported_late_and_others_at_once() {
+    for cause in [Cause::Behind, Cause::Starting, Cause::UnknownPosition, Cause::Partition, Cause::Isolated] {
+        let (mut follower, is_urgent) = (current(), matches!(cause, Cause::Partition | Cause::Isolated));
+        send(
+            &mut follower,
+            &[Record::Progress(Progress { doubt: Some((cause, 400)), reached: Reached::Unchanged })],
+            1_000,
+        );
+        assert_eq!(cause_at(&mut follower, 2_499), is_urgent.then_some(cause));
+        assert_eq!(follower.wants_another_daemon(), cause == Cause::Isolated);
+        assert_eq!(cause_at(&mut follower, 2_500), Some(cause));
+        assert_eq!(follower.doubt().unwrap().since_unix_ms, EPOCH + 600);
+        assert_eq!(follower.wants_another_daemon(), matches!(cause, Cause::Isolated | Cause::Starting));
+    }
+}
+
+#[test]
+fn a_quick_reconnect_says_nothing_and_a_slow_one_does() {
+    for mut follower in [current(), at_older_daemon(Start::Now)] {
+        let before = cause_at(&mut follower, 0);
+        follower.handle_disconnected(at(100));
+        connect(&mut follower, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 900);
+        assert_eq!((cause_at(&mut follower, 1_599), follower.poll_timeout()), (before, Some(Millis(1_600))));
+        send(&mut follower, &[progress(None, Reached::Unchanged)], 1_599);
+        assert_eq!(cause_at(&mut follower, 2_000), None);
+        follower.handle_disconnected(at(3_000));
+        assert_eq!(cause_at(&mut follower, 4_500), Some(Cause::Disconnected));
+        assert_eq!((follower.doubt().unwrap().since_unix_ms, follower.poll_timeout()), (EPOCH + 1_599, None));
+    }
+}
+
+#[test]
+fn silence_lasts_until_a_progress_or_any_frame_of_an_older_daemon() {
+    for (mut follower, after_frame) in
+        [(current(), Cause::Disconnected), (at_older_daemon(Start::Now), Cause::OlderPeer)]
+    {
+        follower.handle_activity(at(1_000));
+        assert_eq!(follower.poll_timeout(), Some(Millis(8_500)));
+        assert_ne!(cause_at(&mut follower, 8_499), Some(Cause::Disconnected));
+        follower.handle_timeout(at(8_500));
+        assert_eq!(follower.doubt(), Some(Doubt { cause: Cause::Disconnected, since_unix_ms: EPOCH + 1_000 }));
+        assert!(follower.wants_another_daemon() && follower.poll_timeout().is_none());
+        follower.handle_activity(at(9_000));
+        assert_eq!(cause_at(&mut follower, 9_000), Some(after_frame));
+        send(&mut follower, &[progress(None, Reached::Unchanged)], 9_000);
+        assert!(follower.doubt().is_none() && !follower.wants_another_daemon());
+    }
+}
+
+#[test]
+fn a_saved_position_is_not_current_until_a_daemon_says_so() {
+    let mut follower = new(Start::After(exact(&[(1, 5)])));
+    assert!(follower.doubt().is_some());
+    let follow = connect(&mut follower, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 0);
+    assert_eq!((follow.counts, cause_at(&mut follower, 0)), (Some(counts(&[(1, 5)])), Some(Cause::Behind)));
+    follower.request(DAEMON, COUNTS_SINCE, at(0));
+    assert_eq!(follower.handle_answer(Bytes::new(), at(0)), Err(InvalidEvent::Record));
+}

@@ -32,6 +32,7 @@ pub mod confine;
 pub mod config_file;
 pub mod logging;
 mod time_format;
+mod doubt;
 mod json_line;
 mod content_type;
 mod object_json;

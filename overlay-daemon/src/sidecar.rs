@@ -10,6 +10,7 @@
 //! | `POST /topics/TOPIC` | `publish` |
 //! | `GET /messages?topic=TOPIC`, `POST /messages` | `subscribe` |
 //! | `PUT /objects`; `GET`, `HEAD` and `DELETE /objects/NAME` | `objects` |
+//! | `GET /readyz` | `readiness` |
 //! | `GET /healthz`, `GET /openapi.json` | here |
 //! | `GET /metrics`, on another port | `metrics` |
 
@@ -48,12 +49,14 @@ mod framing;
 mod subscribe;
 mod objects;
 mod metrics;
+mod readiness;
 
 pub use event::OctetStream;
 use feed::Feeds;
 use idempotency::Idempotency;
 use metrics::Metrics;
 use problem::Problem;
+use readiness::Readiness;
 use subscribe::Subscriptions;
 
 /// Describes the requests and their answers. `tests/processes` checks it against a running sidecar.
@@ -103,6 +106,7 @@ struct Sidecar {
     subscriptions: Subscriptions,
     object_requests: objects::ObjectRequests,
     metrics: Arc<Metrics>,
+    readiness: Arc<Readiness>,
 }
 
 /// Serves applications and Prometheus until SIGTERM or SIGINT, and then answers the requests that have begun.
@@ -124,6 +128,7 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
     // Every request brings its own token.
     let client = Client::new(endpoint, Token::Fixed(FixedToken::default()));
     let (cancel, drained) = (CancellationToken::new(), CancellationToken::new());
+    let metrics = Arc::new(Metrics::new()?);
     let sidecar = Arc::new(Sidecar {
         client: client.clone(),
         octet_stream,
@@ -134,7 +139,8 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
         feeds: Arc::new(Feeds::new(client.clone(), octet_stream)),
         subscriptions: Subscriptions::new(cancel.clone()),
         object_requests: objects::ObjectRequests::default(),
-        metrics: Arc::new(Metrics::new()?),
+        readiness: Arc::new(Readiness::new(Arc::clone(&metrics))),
+        metrics,
     });
     let serving = http::serve(listener, router(Arc::clone(&sidecar), drained.clone()), LIMITS, |_| {}, cancel.clone());
     let metrics = metrics_listener
@@ -177,6 +183,7 @@ fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
         .route_layer(middleware::from_fn_with_state(drained, answer_at_stop))
         .route("/messages", get(subscribe::subscribe).post(subscribe::subscribe))
         .route("/healthz", get(async || "ok\n"))
+        .route("/readyz", get(async |State(sidecar): State<Arc<Sidecar>>| sidecar.readiness.check()))
         .route("/openapi.json", get(async || ([(CONTENT_TYPE, "application/json")], OPENAPI)))
         .fallback(problem::not_found)
         .method_not_allowed_fallback(problem::method_not_allowed)

@@ -16,6 +16,7 @@ use ureq::{Agent, Body};
 
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 
+mod current;
 mod metrics;
 mod objects;
 mod proxies;
@@ -178,6 +179,7 @@ fn every_answer_is_as_documented(profile: Profile) -> Result<()> {
     let large = "x".repeat((1 << 20) + 1);
     for (operation, method, path, body, headers, status) in [
         ("/healthz", "GET", "/healthz", "", &[][..], 200),
+        ("/readyz", "GET", "/readyz", "", &[], 200),
         ("/topics/{topic}", "POST", "/topics/news", "hello", &[token], 200),
         ("/topics/{topic}", "POST", "/topics/a/b%20c", "", &[token], 200),
         ("/topics/{topic}", "POST", "/topics/a*", "hello", &[token], 400),
@@ -193,7 +195,7 @@ fn every_answer_is_as_documented(profile: Profile) -> Result<()> {
         let mut answer = target.sidecar.send(method, path, body, headers)?;
         let documented = &document["paths"][operation][method.to_lowercase()]["responses"][status.to_string()];
         ensure!(answer.status() == status && documented.is_object(), "{method} {path}: {answer:?}");
-        if operation != "/healthz" {
+        if !matches!(operation, "/healthz" | "/readyz") {
             let schema = if status == 200 { "Accepted" } else { "Problem" };
             validate(&document, schema, &answer.body_mut().read_json()?)?;
         }

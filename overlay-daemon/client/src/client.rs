@@ -8,20 +8,23 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use overlay_core::config::{KeyExchange, Tls};
-use overlay_core::identity::{TenantId, Topic};
+use overlay_core::identity::{TenantId, Topic, TopicFilter};
 use overlay_core::message::{MessageId, PublisherNonce};
+use overlay_core::subscriber::Start;
 use overlay_transport::credentials::KmsError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::backlog::{Backlog, Ticket, WhenThrottled};
+use super::driver::{Driver, SubscribeError};
 use super::endpoint::{AnySession, ConnectError, Connector, Endpoint, MeshEndpoint};
 use super::error::PublishError;
 use super::message::{Content, OutgoingMessage};
 use super::objects::Objects;
+use super::position::Checkpoint;
 use super::publisher::{Command, Publisher};
-use super::subscription::{SubscribeError, SubscribeOptions, Subscription};
+use super::subscription::{SubscribeOptions, Subscription};
 use super::timeouts;
 use super::token::{Token, TokenFile, UnverifiedClaims};
 use super::topic_queue::Pending;
@@ -193,7 +196,29 @@ impl Client {
     /// # Errors
     /// There is no connection now, or the daemon rejects the subscription.
     pub async fn subscribe(&self, options: impl Into<SubscribeOptions>) -> Result<Subscription, SubscribeError> {
-        Subscription::open(Arc::clone(&self.shared.connector), self.tenant, self.token.clone(), options.into()).await
+        let options = options.into();
+        let start = options.start();
+        self.follow(options.topics, start).await
+    }
+
+    /// Goes on where an earlier subscription with the same topics ended, at any daemon of the mesh. Each later message
+    /// arrives, or a gap for it.
+    ///
+    /// # Errors
+    /// As [`Self::subscribe`].
+    pub async fn resume(
+        &self,
+        topics: Vec<TopicFilter>,
+        checkpoint: Checkpoint,
+    ) -> Result<Subscription, SubscribeError> {
+        self.follow(topics, Start::After(checkpoint.0)).await
+    }
+
+    /// Subscribes for the sidecar. Any version may change this.
+    #[doc(hidden)]
+    pub async fn follow(&self, topics: Vec<TopicFilter>, start: Start) -> Result<Subscription, SubscribeError> {
+        let connector = Arc::clone(&self.shared.connector);
+        Driver::open(connector, self.tenant, self.token.clone(), topics, start).await.map(Subscription::new)
     }
 
     /// Puts, gets and removes objects, with this client's token and tenant.

@@ -1,6 +1,6 @@
 //! Time as it passes for the mesh, also while this machine stands still.
 
-use overlay_core::time::Millis;
+use overlay_core::time::{Millis, Time};
 use overlay_transport::clock::Clock;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
@@ -43,20 +43,13 @@ impl ElapsedClock {
         Self { clock, last: Reading::of(clock), suspended_ms: 0, woke_at: Millis(0) }
     }
 
-    pub(super) fn now(&mut self) -> Millis {
-        self.advance(Reading::of(self.clock))
+    pub(super) fn time(&mut self) -> Time {
+        Time { now: self.advance(Reading::of(self.clock)), unix_ms: self.last.unix_ms }
     }
 
-    /// Converts a time of this clock to milliseconds since 1970.
-    pub(super) fn unix_ms_at(&mut self, at: Millis) -> u64 {
-        let age_ms = self.now().since(at);
-        self.last.unix_ms.saturating_sub(age_ms)
-    }
-
-    /// Converts milliseconds since 1970 to a time of this clock, at most to the present.
-    pub(super) fn millis_at_unix(&mut self, unix_ms: u64) -> Millis {
-        let now = self.now();
-        now.before(self.last.unix_ms.saturating_sub(unix_ms))
+    /// Converts a time of this clock to an instant for a timer.
+    pub(super) fn instant_at(&self, at: Millis) -> Instant {
+        self.clock.instant_at(at.before(self.suspended_ms))
     }
 
     /// Converts an instant. `None` if the machine may have stood still since then.

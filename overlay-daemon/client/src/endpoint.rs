@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use futures::FutureExt;
+use futures::future::join_all;
 use overlay_core::compress::MAX_RATIO;
 use overlay_core::config::Tls;
 use overlay_core::identity::{Incarnation, SpiffeId};
@@ -147,8 +149,20 @@ impl Connector {
                     .map_err(|source| ConnectError::Socket { path: path.clone(), source })?;
                 establish(Box::new(connection), path.display().to_string()).await
             }
-            Endpoint::Mesh(mesh) => self.connect_mesh(mesh).await,
+            Endpoint::Mesh(mesh) => self.connect_mesh(mesh, None).await,
         }
+    }
+
+    /// Whether there may be more than one daemon.
+    pub(super) fn is_mesh(&self) -> bool {
+        matches!(self.endpoint, Endpoint::Mesh(_))
+    }
+
+    /// Establishes a session with any daemon process but this one.
+    pub(super) async fn connect_to_another(&self, daemon: Option<Incarnation>) -> Option<AnySession> {
+        let Endpoint::Mesh(mesh) = &self.endpoint else { return None };
+        self.handle_unavailable(daemon);
+        self.connect_mesh(mesh, daemon).await.ok()
     }
 
     /// This daemon has no time for the client: tries others first.
@@ -159,7 +173,7 @@ impl Connector {
         }
     }
 
-    async fn connect_mesh(&self, mesh: &MeshEndpoint) -> Result<AnySession, ConnectError> {
+    async fn connect_mesh(&self, mesh: &MeshEndpoint, except: Option<Incarnation>) -> Result<AnySession, ConnectError> {
         let keys = ClientKeys::read(&mesh.tls, self.clock.unix_ms()).map_err(ConnectError::Keys)?;
         let mut addresses = lookup(&mesh.addresses).await?;
         // Resolvers sort addresses, and would send every client to the same daemon.
@@ -167,7 +181,13 @@ impl Connector {
         if let Some(last) = *self.last.lock().unwrap_or_else(PoisonError::into_inner) {
             addresses.sort_by_key(|address| last.rank(*address));
         }
-        let attempt = |address| self.connect_address(mesh, &keys, address);
+        let attempt = |address| {
+            self.connect_address(mesh, &keys, address).map(move |connected| match connected {
+                // Several addresses may lead to one daemon. Nobody sees this error.
+                Ok((_, session)) if except.is_some() && session.daemon() == except => Err(ConnectError::Interrupted),
+                other => other,
+            })
+        };
         let mut error = None;
         match first_success(addresses.into_iter(), attempt, &mut error).await {
             Some((address, session)) => {
@@ -218,8 +238,8 @@ const TRANSPORT: TransportConfig = TransportConfig {
 /// The addresses of all names. Fails only if no name has one.
 async fn lookup(names: &[String]) -> Result<Vec<SocketAddr>, ConnectError> {
     let (mut addresses, mut error) = (Vec::new(), None);
-    for name in names {
-        let found = timeout(timeouts::HELLO, lookup_host(name)).await;
+    let answers = join_all(names.iter().map(|name| timeout(timeouts::HELLO, lookup_host(name)))).await;
+    for (name, found) in names.iter().zip(answers) {
         match found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             Ok(found) => addresses.extend(found),
             Err(source) => error = Some(ConnectError::Lookup { address: name.clone(), source }),

@@ -28,6 +28,9 @@
 //! A client reconnects by itself, also to another daemon of the mesh. It repeats messages until the mesh has accepted
 //! them, and subscribers get each once and in order. Subscriptions go on where they were interrupted.
 //!
+//! A subscription that may lack messages says so, for example in a partition: see [`Subscription::doubt`] and
+//! [`Subscription::next_update`]. To go on in another process, save its [`Checkpoint`] and call [`Client::resume`].
+//!
 //! What is larger than a message is put and read by name: see [`Objects`].
 //!
 //! Underneath is a [`Session`], which speaks OAP/1 as `PROTOCOL.md` describes it.
@@ -49,9 +52,11 @@ mod backlog;
 mod topic_queue;
 mod publisher;
 
-mod reassembly;
+mod received;
 mod elapsed;
 mod position;
+mod doubt;
+mod driver;
 mod subscription;
 
 mod objects;
@@ -64,6 +69,8 @@ mod protocol_examples;
 pub mod testing;
 
 pub use client::{Client, Receipt, Reservation};
+pub use doubt::Doubt;
+pub use driver::SubscribeError;
 pub use endpoint::{AnySession, ByteStream, ConnectError, Endpoint, MeshEndpoint};
 pub use error::{PublishError, Rejection, SessionError, printable};
 pub use message::{Headers, OutgoingMessage};
@@ -74,8 +81,8 @@ pub use overlay_core::identity::{SpiffeId, TenantId, Topic, TopicFilter};
 pub use overlay_core::message::MessageId;
 pub use overlay_core::object::{InvalidObjectName, ObjectName};
 pub use overlay_transport::credentials::KmsError;
-pub use position::{InvalidPosition, Position, PositionError};
-pub use reassembly::ReceivedMessage;
+pub use position::{Checkpoint, InvalidPosition, Position, PositionError};
+pub use received::ReceivedMessage;
 pub use session::{Session, StreamId};
-pub use subscription::{Event, SubscribeError, SubscribeOptions, Subscription};
+pub use subscription::{Event, SubscribeOptions, Subscription, Update};
 pub use token::{FixedToken, Token, TokenFile, UnverifiedClaims};

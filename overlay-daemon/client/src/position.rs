@@ -2,16 +2,45 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
 
 use overlay_core::identity::Incarnation;
 use overlay_core::message::MessageId;
-use overlay_transport::clock::Clock;
+use overlay_core::subscriber;
 
-/// A place in what a subscription delivers. Its text can be saved, and read in another process.
+/// A place in what a subscription delivers, for [`Client::resume`](crate::Client::resume). Its text can be saved, and
+/// read in another process. It has at most 2 KiB.
 ///
-/// The text of version 1 begins with a digit. That of a later version begins with `v`, its number and a dot. Version 1
-/// is written without such a prefix, because released readers accept none.
+/// It counts the messages of each daemon, so resuming is exact at every daemon and with any clocks. Its text then begins
+/// with `v2.`. In a mesh with daemons before version 0.3, it is a [`Position`] and has that text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Checkpoint(pub(super) subscriber::Position);
+
+impl From<Position> for Checkpoint {
+    fn from(position: Position) -> Self {
+        Self(subscriber::Position::uncounted(position.unix_ms, position.last))
+    }
+}
+
+impl fmt::Display for Checkpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl FromStr for Checkpoint {
+    type Err = PositionError;
+
+    fn from_str(text: &str) -> Result<Self, PositionError> {
+        text.parse().map(Self).map_err(|error| match error {
+            subscriber::PositionError::Invalid => InvalidPosition.into(),
+            subscriber::PositionError::Version(version) => PositionError::Version(version),
+        })
+    }
+}
+
+/// A place in what a subscription delivers, by time. Its text can be saved, and read in another process.
+///
+/// It writes the text of version 1, which begins with a digit. Of the text of a [`Checkpoint`], it reads the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     /// Everything that was published before was delivered. In milliseconds since 1970, by this machine's clock.
@@ -24,13 +53,10 @@ impl Position {
     /// Reads the text of a position. Unlike [`str::parse`], it tells a later version from a text that is no position.
     ///
     /// # Errors
-    /// The text is no position of version 1.
+    /// The text is no position of version 1 or 2.
     pub fn parse(text: &str) -> Result<Self, PositionError> {
-        let version = text.strip_prefix('v').and_then(|rest| rest.split_once('.')?.0.parse().ok());
-        match version {
-            Some(version @ 2..) => Err(PositionError::Version(version)),
-            _ => Ok(text.parse()?),
-        }
+        let Checkpoint(position) = text.parse()?;
+        Ok(Self::new(position.unix_ms, position.last.filter(|_| position.counts.is_none())))
     }
 
     /// The position before the messages that are published from `unix_ms` on, or right after `last` at its daemon.
@@ -50,16 +76,11 @@ impl Position {
     pub fn last(&self) -> Option<(Incarnation, MessageId)> {
         self.last
     }
-
-    pub(super) fn age(&self, clock: Clock) -> Duration {
-        Duration::from_millis(clock.unix_ms().saturating_sub(self.unix_ms))
-    }
 }
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.unix_ms)?;
-        self.last.map_or(Ok(()), |(daemon, message)| write!(f, ".{}.{message}", String::from(daemon)))
+        Checkpoint::from(*self).fmt(f)
     }
 }
 
@@ -75,7 +96,7 @@ pub enum PositionError {
     #[error(transparent)]
     Invalid(#[from] InvalidPosition),
     /// A later release wrote it.
-    #[error("this position has version {0}, and this release reads version 1: upgrade, or subscribe without it")]
+    #[error("this position has version {0}, and this release reads versions 1 and 2: upgrade, or subscribe without it")]
     Version(u32),
 }
 
@@ -83,13 +104,7 @@ impl FromStr for Position {
     type Err = InvalidPosition;
 
     fn from_str(text: &str) -> Result<Self, InvalidPosition> {
-        let (unix_ms, last) = text.split_once('.').map_or((text, None), |(unix_ms, last)| (unix_ms, Some(last)));
-        let parse_last = |last: &str| {
-            let (daemon, message) = last.split_once('.')?;
-            Some((daemon.to_owned().try_into().ok()?, message.parse().ok()?))
-        };
-        let last = last.map(|last| parse_last(last).ok_or(InvalidPosition)).transpose()?;
-        Ok(Self { unix_ms: unix_ms.parse().map_err(|_| InvalidPosition)?, last })
+        Self::parse(text).map_err(|_| InvalidPosition)
     }
 }
 
@@ -109,10 +124,19 @@ mod tests {
     }
 
     #[test]
+    fn a_position_reads_the_time_of_a_checkpoint() {
+        let counts = [overlay_core::counts::Serial { origin: Incarnation(7), number: 3 }].into_iter().collect();
+        let last = Some((Incarnation(7), MessageId([9; 32])));
+        let checkpoint = Checkpoint(subscriber::Position { unix_ms: 5, last, counts: Some(counts), is_exact: false });
+        let text = checkpoint.to_string();
+        assert_eq!((text.parse(), text.parse()), (Ok(checkpoint), Ok(Position::new(5, None))));
+    }
+
+    #[test]
     fn version_1_has_no_prefix_and_later_versions_are_named() {
         let text = format!("1700000000123.0000000000000007.{}", "09".repeat(32));
         assert_eq!(Position::parse(&text).unwrap().to_string(), text);
-        assert!(Position::parse("v2.anything").unwrap_err().to_string().contains("has version 2"));
+        assert!(Position::parse("v3.anything").unwrap_err().to_string().contains("has version 3"));
         assert_eq!(Position::parse("very.odd"), Err(InvalidPosition.into()));
     }
 }

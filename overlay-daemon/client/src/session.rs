@@ -68,6 +68,8 @@ pub struct Session<S> {
     writer: WriteHalf<S>,
     max_inflight: u32,
     daemon: Option<Incarnation>,
+    /// The version of the daemon's records.
+    records: u16,
     received: BytesMut,
     /// Events that arrived before the answer to the START of their stream.
     early_events: VecDeque<Frame>,
@@ -93,6 +95,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             writer,
             max_inflight: 1,
             daemon: None,
+            records: 1,
             received: BytesMut::new(),
             early_events: VecDeque::new(),
             send_queue: SendQueue::default(),
@@ -112,6 +115,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             return Err(SessionError::Protocol("the daemon's max_frame is too small for a chunk of 64 KiB"));
         }
         session.max_inflight = reply.max_inflight;
+        session.records = reply.daemon.as_ref().map_or(1, |daemon| daemon.records);
         session.daemon = reply.daemon.map(|daemon| daemon.incarnation);
         Ok(session)
     }
@@ -134,8 +138,24 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     }
 
     /// When the last ping was sent that the daemon has answered. There is one after each 5 s of silence.
-    pub(super) fn last_answered_ping(&self) -> Option<Instant> {
-        self.last_answered_ping
+    pub(super) fn take_answered_ping(&mut self) -> Option<Instant> {
+        self.last_answered_ping.take()
+    }
+
+    /// When the ping was sent that has no answer yet. If one is due, it is sent now.
+    pub(super) fn pinged_at(&self) -> Option<Instant> {
+        let due = || Some(Instant::now()).filter(|now| self.last_received + timeouts::PING_AFTER <= *now);
+        self.pending_ping.map(|(_, sent)| sent).or_else(due)
+    }
+
+    /// When the daemon last sent anything.
+    pub(super) fn last_received(&self) -> Instant {
+        self.last_received
+    }
+
+    /// The version of the daemon's records.
+    pub(super) fn records(&self) -> u16 {
+        self.records
     }
 
     /// Queues the START of a stream with `token`. Its answer comes from [`Self::next`].
@@ -149,8 +169,18 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         token: &Bytes,
         operation: &Operation,
     ) -> Result<StreamId, SessionError> {
+        self.start_encoded(app, tenant, token, json(operation))
+    }
+
+    fn start_encoded(
+        &mut self,
+        app: AppProto,
+        tenant: TenantId,
+        token: &Bytes,
+        operation: Bytes,
+    ) -> Result<StreamId, SessionError> {
         let stream = self.allocate_stream(app, tenant);
-        let start = Frame::new(Flags::REQ | Flags::START, app, tenant, stream.corr_id, json(operation));
+        let start = Frame::new(Flags::REQ | Flags::START, app, tenant, stream.corr_id, operation);
         self.send_queue.push(&Frame { cap: token.clone(), ..start })?;
         Ok(stream)
     }
@@ -166,7 +196,18 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         token: &Bytes,
         operation: &Operation,
     ) -> Result<(StreamId, Frame), SessionError> {
-        let stream = self.start(app, tenant, token, operation)?;
+        self.open_encoded(app, tenant, token, json(operation)).await
+    }
+
+    /// As [`Self::open`], with the operation as JSON.
+    pub(super) async fn open_encoded(
+        &mut self,
+        app: AppProto,
+        tenant: TenantId,
+        token: &Bytes,
+        operation: Bytes,
+    ) -> Result<(StreamId, Frame), SessionError> {
+        let stream = self.start_encoded(app, tenant, token, operation)?;
         let answer = self.answer(stream, "START", timeouts::ANSWER).await?;
         Ok((stream, answer))
     }
@@ -196,28 +237,26 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         }
     }
 
-    /// As [`Self::next`], but returns `None` whenever the daemon has been silent for so long that a ping is queued.
-    pub(super) async fn next_or_silence(&mut self) -> Result<Option<Frame>, SessionError> {
+    /// As [`Self::next`], but returns `None` for each ping of either side, and for each answer to one.
+    pub(super) async fn next_or_ping(&mut self) -> Result<Option<Frame>, SessionError> {
         match self.early_events.pop_front() {
             Some(frame) => Ok(Some(frame)),
-            None => self.receive_or_silence().await,
+            None => self.receive_or_ping().await,
         }
     }
 
     async fn receive(&mut self) -> Result<Frame, SessionError> {
         loop {
-            if let Some(frame) = self.receive_or_silence().await? {
+            if let Some(frame) = self.receive_or_ping().await? {
                 return Ok(frame);
             }
         }
     }
 
-    async fn receive_or_silence(&mut self) -> Result<Option<Frame>, SessionError> {
+    async fn receive_or_ping(&mut self) -> Result<Option<Frame>, SessionError> {
         loop {
-            while let Some(frame) = codec::decode(&mut self.received)? {
-                if let Some(frame) = self.handle_frame(frame)? {
-                    return Ok(Some(frame));
-                }
+            if let Some(frame) = codec::decode(&mut self.received)? {
+                return self.handle_frame(frame);
             }
             let had_pinged = self.pending_ping.is_some();
             self.step().await?;

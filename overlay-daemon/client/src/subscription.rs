@@ -1,33 +1,19 @@
 //! Receives the messages of topics, across sessions.
 
-use std::num::NonZeroUsize;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use backon::ExponentialBackoff;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use lru::LruCache;
-use overlay_core::control::{Operation, START_DELAY_MS};
-use overlay_core::frame::{AppProto, Flags};
-use overlay_core::identity::{Incarnation, TenantId, Topic, TopicFilter};
-use overlay_core::message::{MessageId, PublisherId};
-use overlay_core::time::Millis;
-use tokio::time::{Instant, sleep};
+use overlay_core::counts::Serial;
+use overlay_core::identity::{Topic, TopicFilter};
+use overlay_core::subscriber::{self, Message, Start};
 
-use super::elapsed::ElapsedClock;
-use super::endpoint::{AnySession, ConnectError, Connector};
-use super::error::{Rejection, SessionError};
-use super::position::Position;
-use super::reassembly::{Delivery, InvalidEvent, Reassembly, ReceivedMessage};
-use super::session::StreamId;
-use super::timeouts;
-use super::token::Token;
-
-/// Publishers whose last message is remembered, to tell repeated messages after a reconnect.
-const MAX_PUBLISHERS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(16_383);
+use super::doubt::Doubt;
+use super::driver::{Driver, Outcome, SubscribeError};
+use super::position::{Checkpoint, Position};
+use super::received::ReceivedMessage;
 
 /// What a subscription asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,8 +24,18 @@ pub struct SubscribeOptions {
     /// begin with new messages.
     pub since: Option<Duration>,
     /// Go on where an earlier subscription ended, instead. At the same daemon, that is right after its last message; at
-    /// another one, some messages may come again.
+    /// another one, some messages may come again. [`Client::resume`](crate::Client::resume) is exact at every daemon.
     pub after: Option<Position>,
+}
+
+impl SubscribeOptions {
+    pub(super) fn start(&self) -> Start {
+        match (self.after, self.since) {
+            (Some(position), _) => Start::After(Checkpoint::from(position).0),
+            (None, Some(since)) => Start::Since(u64::try_from(since.as_millis()).unwrap_or(u64::MAX)),
+            (None, None) => Start::Now,
+        }
+    }
 }
 
 impl From<Vec<TopicFilter>> for SubscribeOptions {
@@ -72,18 +68,25 @@ pub enum Event {
     Resumed,
 }
 
-/// Why a subscription failed.
-#[derive(Debug, thiserror::Error)]
-pub enum SubscribeError {
-    /// There is no session.
-    #[error(transparent)]
-    Connect(#[from] ConnectError),
-    /// The daemon rejected the subscription, or did not answer.
-    #[error(transparent)]
-    Session(#[from] SessionError),
-    /// The capability token can't be read.
-    #[error(transparent)]
-    Token(#[from] overlay_transport::credentials::KmsError),
+/// What [`Subscription::next_update`] waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Update {
+    /// An event. The checkpoint and the doubt may have changed with it.
+    Event(Event),
+    /// The checkpoint or the doubt has changed without an event.
+    Progress,
+}
+
+/// The state of a subscription after an update. It is for the sidecar, and any version may change it.
+#[doc(hidden)]
+#[derive(Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct State {
+    pub position: subscriber::Position,
+    pub doubt: Option<subscriber::Doubt>,
+    /// The number of the message, if the update is one.
+    pub serial: Option<Serial>,
 }
 
 /// A stream of [`Event`]s. It reconnects and resumes by itself, and ends only after an error that no other session can
@@ -92,41 +95,88 @@ pub enum SubscribeError {
 /// Messages wait at the daemon while the subscription isn't polled. If that takes longer than the daemon keeps them, a
 /// gap says how many were lost.
 pub struct Subscription {
-    /// What happens, and where the subscription is then. Without an event, only time has passed.
-    progress: BoxStream<'static, (Option<Result<Event, SubscribeError>>, Position)>,
-    position: Position,
+    /// What happens, and the state after it.
+    updates: BoxStream<'static, (Result<Update, SubscribeError>, State)>,
+    state: State,
 }
 
 impl Subscription {
-    pub(super) async fn open(
-        connector: Arc<Connector>,
-        tenant: TenantId,
-        token: Token,
-        options: SubscribeOptions,
-    ) -> Result<Self, SubscribeError> {
-        let mut follower = Follower::open(connector, tenant, token, options).await?;
-        let position = follower.position();
-        let progress = futures::stream::unfold(Some(follower), async |follower| {
-            let mut follower = follower?;
-            let event = follower.next().await.transpose();
-            let progress = (event, follower.position());
-            let rest = !matches!(progress.0, Some(Err(_)));
-            Some((progress, rest.then_some(follower)))
+    pub(super) fn new(driver: Driver) -> Self {
+        let state = State { position: driver.position(), doubt: driver.doubt(), serial: None };
+        let updates = futures::stream::unfold(Some(Box::new(driver)), async |driver| {
+            let mut driver = driver?;
+            let outcome = driver.next().await;
+            let serial = match &outcome {
+                Ok(Outcome::Event(subscriber::Event::Message(message))) => message.serial,
+                _ => None,
+            };
+            let state = State { position: driver.position(), doubt: driver.doubt(), serial };
+            let rest = outcome.is_ok().then_some(driver);
+            Some(((outcome.map(update), state), rest))
         });
-        Ok(Self { progress: progress.boxed(), position })
+        Self { updates: updates.fuse().boxed(), state }
     }
 
-    /// Where another subscription would go on, right after the last event. It also advances while the subscription is
-    /// polled and nothing comes.
+    /// Where [`Client::resume`](crate::Client::resume) goes on, right after the last event. It also advances while the
+    /// subscription is polled and nothing comes.
+    #[must_use]
+    pub fn checkpoint(&self) -> Checkpoint {
+        Checkpoint(self.state.position.clone())
+    }
+
+    /// The same place by time, for [`SubscribeOptions::after`]. Prefer [`Self::checkpoint`], which depends on no clock.
     #[must_use]
     pub fn position(&self) -> Position {
-        self.position
+        Position::new(self.state.position.unix_ms, self.state.position.last)
     }
+
+    /// Whether it has delivered, or reported a gap for, everything that was accepted more than 10 s ago. This changes
+    /// only while the subscription is polled.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        self.state.doubt.is_none()
+    }
+
+    /// Why it is not current. Messages go on meanwhile.
+    #[must_use]
+    pub fn doubt(&self) -> Option<Doubt> {
+        self.state.doubt.map(Doubt)
+    }
+
+    /// Waits for the next event, like the stream, or for a change of [`Self::doubt`] or [`Self::checkpoint`]. Cancel safe.
+    pub async fn next_update(&mut self) -> Option<Result<Update, SubscribeError>> {
+        loop {
+            let (update, state) = self.updates.next().await?;
+            let before = std::mem::replace(&mut self.state, state);
+            let has_changed = before.position != self.state.position || before.doubt != self.state.doubt;
+            if has_changed || !matches!(update, Ok(Update::Progress)) {
+                return Some(update);
+            }
+        }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+}
+
+fn update(outcome: Outcome) -> Update {
+    Update::Event(match outcome {
+        Outcome::Event(subscriber::Event::Message(Message { origin, envelope, payload, .. })) => {
+            Event::Message(ReceivedMessage { origin, envelope, payload })
+        }
+        Outcome::Event(subscriber::Event::Gap { missed, topic }) => Event::Gap { missed, topic },
+        Outcome::Disconnected(reason) => Event::Disconnected(reason),
+        Outcome::Resumed => Event::Resumed,
+        Outcome::Progress => return Update::Progress,
+    })
 }
 
 impl std::fmt::Debug for Subscription {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Subscription").field("position", &self.position).finish_non_exhaustive()
+        f.debug_struct("Subscription").field("state", &self.state).finish_non_exhaustive()
     }
 }
 
@@ -135,260 +185,13 @@ impl Stream for Subscription {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            let Some((event, position)) = ready!(self.progress.poll_next_unpin(cx)) else { return Poll::Ready(None) };
-            self.position = position;
-            if event.is_some() {
-                return Poll::Ready(event);
+            let Some((update, state)) = ready!(self.updates.poll_next_unpin(cx)) else { return Poll::Ready(None) };
+            self.state = state;
+            match update {
+                Ok(Update::Progress) => {}
+                Ok(Update::Event(event)) => return Poll::Ready(Some(Ok(event))),
+                Err(error) => return Poll::Ready(Some(Err(error))),
             }
         }
     }
-}
-
-/// A subscription on a session.
-struct Active {
-    session: AnySession,
-    stream: StreamId,
-    reassembly: Reassembly,
-    /// When the last event arrived, or the subscription began.
-    last_event: Instant,
-    /// This session continues an earlier one. Its daemon reports no gap before the first message that it knows of a
-    /// publisher, so this side compares the numbers.
-    may_skip: bool,
-    /// The topic of the last gap that the daemon reported: this side would report the same one.
-    reported: Option<Topic>,
-}
-
-/// Follows the messages from session to session.
-struct Follower {
-    connector: Arc<Connector>,
-    tenant: TenantId,
-    token: Token,
-    options: SubscribeOptions,
-    active: Option<Active>,
-    clock: ElapsedClock,
-    backoff: ExponentialBackoff,
-    /// Nothing is delivered that was published before.
-    begin: Millis,
-    /// Everything that was published before was delivered, as far as is known.
-    complete_until: Millis,
-    /// The last message, and the daemon that delivered it.
-    last: Option<(Incarnation, MessageId)>,
-    /// The number of the last message from each publisher, on each topic.
-    last_numbers: LruCache<(PublisherId, Topic), u64>,
-    /// A message that was received, but comes after a gap.
-    delayed: Option<ReceivedMessage>,
-}
-
-impl Follower {
-    async fn open(
-        connector: Arc<Connector>,
-        tenant: TenantId,
-        token: Token,
-        options: SubscribeOptions,
-    ) -> Result<Self, SubscribeError> {
-        let session = connector.connect().await?;
-        let since = match &options.after {
-            Some(position) => Some(position.age(connector.clock)),
-            None => options.since,
-        };
-        let mut clock = ElapsedClock::new(connector.clock);
-        let begin = clock.now().before(since.map_or(0, as_millis));
-        let mut follower = Self {
-            connector,
-            tenant,
-            token,
-            last: options.after.and_then(|position| position.last),
-            options,
-            active: None,
-            backoff: timeouts::reconnect_backoff(),
-            clock,
-            begin,
-            complete_until: begin,
-            last_numbers: LruCache::sparse(MAX_PUBLISHERS),
-            delayed: None,
-        };
-        let since_ms = match follower.options.after {
-            Some(_) => Some(follower.resume_since_ms()),
-            None => since.map(as_millis),
-        };
-        let daemon = session.daemon();
-        let started = follower.start(session, since_ms).await;
-        if matches!(&started, Err(SubscribeError::Session(SessionError::Rejected(r))) if r.retry_after.is_some()) {
-            follower.connector.handle_unavailable(daemon);
-        }
-        started.map(|()| follower)
-    }
-
-    /// Starts the subscription in a session, right after the last message if its daemon is the same one.
-    async fn start(&mut self, mut session: AnySession, since_ms: Option<u64>) -> Result<(), SubscribeError> {
-        let last = self.last.filter(|(daemon, _)| session.daemon() == Some(*daemon));
-        let operation = Operation::Subscribe {
-            topics: self.options.topics.clone(),
-            since_ms,
-            after: last.map(|(_, message)| message),
-        };
-        let token = self.token.read()?;
-        let (stream, _) = session.open(AppProto::PUBSUB, self.tenant, &token, &operation).await?;
-        self.active = Some(Active {
-            session,
-            stream,
-            reassembly: Reassembly::default(),
-            last_event: Instant::now(),
-            may_skip: !self.last_numbers.is_empty(),
-            reported: None,
-        });
-        Ok(())
-    }
-
-    /// Where another daemon has to begin so that nothing is missed.
-    fn resume_from(&self) -> Millis {
-        self.complete_until.before(as_millis(timeouts::RESUME_MARGIN)).max(self.begin)
-    }
-
-    /// How many milliseconds ago another session has to begin. The daemon counts back from when it is asked.
-    fn resume_since_ms(&mut self) -> u64 {
-        self.clock.now().since(self.resume_from()) + START_DELAY_MS
-    }
-
-    fn position(&mut self) -> Position {
-        Position { unix_ms: self.clock.unix_ms_at(self.resume_from()), last: self.last }
-    }
-
-    /// Waits for the next event. `None` says that nothing happened for a while.
-    async fn next(&mut self) -> Result<Option<Event>, SubscribeError> {
-        if let Some(message) = self.delayed.take() {
-            return Ok(self.handle_message(message));
-        }
-        loop {
-            let Some(active) = &mut self.active else {
-                self.resume().await?;
-                return Ok(Some(Event::Resumed));
-            };
-            match active.receive(self.tenant).await {
-                Ok(None) => {
-                    if let Some(at) = active.complete_until().and_then(|at| self.clock.millis_at(at)) {
-                        self.complete_until = self.complete_until.max(at);
-                    }
-                    return Ok(None);
-                }
-                Ok(Some(delivery)) => {
-                    self.backoff = timeouts::reconnect_backoff();
-                    if let Some(event) = self.handle_delivery(delivery) {
-                        return Ok(Some(event));
-                    }
-                }
-                // The next token continues the subscription. Nobody needs to know.
-                Err(Interruption::Session(SessionError::Rejected(rejection))) if rejection.code == 401 => {
-                    self.active = None;
-                    if matches!(self.token, Token::Fixed(_)) {
-                        return Err(SessionError::Rejected(rejection).into());
-                    }
-                    self.resume().await?;
-                }
-                Err(reason) => {
-                    if matches!(&reason, Interruption::Session(SessionError::Rejected(r)) if r.code == 503) {
-                        self.connector.handle_unavailable(active.session.daemon());
-                    }
-                    self.active = None;
-                    return Ok(Some(Event::Disconnected(reason.to_string())));
-                }
-            }
-        }
-    }
-
-    fn handle_delivery(&mut self, delivery: Delivery) -> Option<Event> {
-        match delivery {
-            Delivery::Gap { missed, topic } => {
-                if let Some(active) = &mut self.active {
-                    active.may_skip &= topic.is_some();
-                    active.reported.clone_from(&topic);
-                }
-                Some(Event::Gap { missed, topic })
-            }
-            Delivery::Message(message) => self.handle_message(message),
-        }
-    }
-
-    fn handle_message(&mut self, message: ReceivedMessage) -> Option<Event> {
-        let envelope = &message.envelope;
-        let last = self.last_numbers.get_or_insert_mut((envelope.publisher, envelope.topic.clone()), || 0);
-        let missed = envelope.number.saturating_sub(*last + 1);
-        let is_reported = |active: &Active| !active.may_skip || active.reported.as_ref() == Some(&envelope.topic);
-        if *last > 0 && missed > 0 && !self.active.as_ref().is_none_or(is_reported) {
-            *last = envelope.number - 1;
-            let gap =
-                Event::Gap { missed: u32::try_from(missed).unwrap_or(u32::MAX), topic: Some(envelope.topic.clone()) };
-            self.delayed = Some(message);
-            return Some(gap);
-        }
-        let daemon = self.active.as_ref().and_then(|active| active.session.daemon());
-        self.last = daemon.map(|daemon| (daemon, envelope.id(self.tenant)));
-        if envelope.number <= *last {
-            return None;
-        }
-        *last = envelope.number;
-        // More recent ones may still wait at the daemon. A publisher's wrong clock only makes the resumption ask for
-        // too much, or for no more than the margin.
-        self.complete_until = self.complete_until.max(self.clock.millis_at_unix(message.origin.time_ms));
-        Some(Event::Message(message))
-    }
-
-    /// Subscribes in another session, and asks for everything that may have been missed.
-    async fn resume(&mut self) -> Result<(), SubscribeError> {
-        loop {
-            sleep(self.backoff.next().unwrap_or(timeouts::RECONNECT_MAX)).await;
-            let Ok(session) = self.connector.connect().await else { continue };
-            let daemon = session.daemon();
-            let since_ms = self.resume_since_ms();
-            match self.start(session, Some(since_ms)).await {
-                Ok(()) => return Ok(()),
-                Err(SubscribeError::Session(SessionError::Rejected(rejection))) => match rejection.retry_after {
-                    None => return Err(SessionError::Rejected(rejection).into()),
-                    Some(wait) => {
-                        self.connector.handle_unavailable(daemon);
-                        sleep(wait).await;
-                    }
-                },
-                Err(_) => {}
-            }
-        }
-    }
-}
-
-/// Why a subscription must go on in another session.
-#[derive(Debug, thiserror::Error)]
-enum Interruption {
-    #[error(transparent)]
-    Session(#[from] SessionError),
-    #[error(transparent)]
-    InvalidEvent(#[from] InvalidEvent),
-}
-
-impl Active {
-    /// Everything that was published before this time has arrived: the daemon had nothing to send, and still answered.
-    fn complete_until(&self) -> Option<Instant> {
-        self.session.last_answered_ping().filter(|sent| *sent > self.last_event)
-    }
-
-    /// Waits for the next message or gap. `None` says that nothing came for a while.
-    async fn receive(&mut self, tenant: TenantId) -> Result<Option<Delivery>, Interruption> {
-        loop {
-            let Some(frame) = self.session.next_or_silence().await? else { return Ok(None) };
-            self.last_event = Instant::now();
-            self.stream.check(&frame)?;
-            if frame.flags.has(Flags::RESP) {
-                return Err(Interruption::Session(match frame.code {
-                    400.. => SessionError::Rejected(Rejection::from_frame(&frame)),
-                    _ => SessionError::Protocol("the daemon ended the subscription without a reason"),
-                }));
-            }
-            if let Some(delivery) = self.reassembly.handle_event(frame.payload, tenant)? {
-                return Ok(Some(delivery));
-            }
-        }
-    }
-}
-
-fn as_millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

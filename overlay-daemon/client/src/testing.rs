@@ -10,7 +10,7 @@ use overlay_core::control::{DaemonHello, Hello, HelloReply, Operation, json, par
 use overlay_core::frame::{AppProto, Flags, Frame};
 use overlay_core::identity::{Incarnation, TenantId};
 use overlay_core::message::{Digest, Envelope, MessageId, Origin, PublisherId};
-use overlay_core::record::Record;
+use overlay_core::record::{Record, VERSION};
 use overlay_core::status::Rejection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
@@ -64,14 +64,18 @@ impl ScriptedDaemon {
 
     /// Receives HELLO and answers it.
     pub async fn answer_hello(&mut self, max_inflight: u32) {
+        self.answer_hello_with(max_inflight, VERSION).await;
+    }
+
+    /// The same as a daemon with this version of the records.
+    pub async fn answer_hello_with(&mut self, max_inflight: u32, records: u16) {
         let hello = self.receive().await.unwrap();
         assert_eq!(
             (hello.flags, hello.app, hello.tenant, hello.corr_id),
             (Flags::REQ, AppProto::CONTROL, TenantId(0), 1)
         );
         assert!(parse::<Hello>(&hello.payload).is_some());
-        let of =
-            DaemonHello { name: "mesh-0".into(), incarnation: Incarnation(7), records: overlay_core::record::VERSION };
+        let of = DaemonHello { name: "mesh-0".into(), incarnation: Incarnation(7), records };
         self.send(&Frame::response(&hello, 200, false, json(&HelloReply::new(of, max_inflight)))).await;
     }
 

@@ -27,9 +27,8 @@ pub(crate) const OBJECT: Duration = Duration::from_secs(30);
 pub(crate) const RECONNECT_MAX: Duration = Duration::from_secs(2);
 /// Without a message for this long, a publisher closes its session.
 pub(crate) const UNUSED: Duration = Duration::from_secs(60);
-/// How much earlier a subscription begins after a reconnect than its last daemon was known to have delivered
-/// everything. Daemons get messages at different times, and order them for up to 5 s.
-pub(crate) const RESUME_MARGIN: Duration = Duration::from_secs(10);
+/// Between two attempts of a subscription to leave a daemon that is silent or has no peers.
+pub(crate) const MOVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Waits between attempts to connect.
 pub(crate) fn reconnect_backoff() -> ExponentialBackoff {

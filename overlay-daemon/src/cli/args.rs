@@ -44,10 +44,13 @@ Output formats:
         slowly. N is 0 if older messages were asked for than the daemon still has.
         A message with headers, such as content-type and sender, has them in headers. With a
         binary content type it always has payload_base64.
+        With --state, {\"current\":false,\"reason\":...} and {\"current\":true} say whether the
+        subscription is current.
         Every object has the member format, which is 1.
 
 If the connection fails, sub says so on standard error, connects again, to another daemon if
-the address stands for several, and goes on where it was interrupted.
+the address stands for several, and goes on where it was interrupted. It also says when the
+subscription is not current, and so may lack messages older than 10 s, and when it is again.
 
 A payload is printed only after its BLAKE3 was verified.
 
@@ -144,6 +147,9 @@ pub struct SubscribeArgs {
     /// The output format
     #[arg(long, short = 'o', value_enum, default_value_t = OutputFormat::Raw)]
     pub output: OutputFormat,
+    /// With --output json, also print whether the subscription is current: at the start and on each change
+    #[arg(long)]
+    pub state: bool,
     /// The tenant: 0, a UUID, a ULID or 32 hexadecimal digits
     #[arg(long, default_value = "0")]
     pub tenant: TenantId,

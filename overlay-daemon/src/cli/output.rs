@@ -7,11 +7,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
 use overlay_core::identity::{Incarnation, SpiffeId, TenantId, Topic};
 use overlay_core::record::version1;
+use overlay_core::subscriber::Doubt;
 use overlay_service::terminal::escape;
 use serde::Serialize;
 
 use super::args::OutputFormat;
 use crate::content_type::Form;
+use crate::doubt::State;
 use crate::json_line;
 use crate::time_format::rfc3339;
 use overlay_client::{ApplicationName, Headers, ReceivedMessage};
@@ -70,6 +72,11 @@ impl Format {
         }
         (self == Self::Json).then(|| json_line(&Gap { gap: missed, topic }))
     }
+}
+
+/// Formats whether the subscription is current, as a line of JSON.
+pub(super) fn state(doubt: Option<Doubt>) -> Bytes {
+    json_line(&State::from(doubt))
 }
 
 /// A line of JSON output. New members don't change its `format`.

@@ -1,11 +1,14 @@
 //! `overlay-daemon sub`: prints the messages of topics.
 
 use std::io::IsTerminal;
+use std::pin::pin;
 
-use futures::{Stream, StreamExt};
-use overlay_client::{Event, SubscribeError, SubscribeOptions, UnverifiedClaims};
+use futures::{Stream, StreamExt, stream};
+use overlay_client::{Event, SubscribeError, SubscribeOptions, Subscription, UnverifiedClaims, Update};
 use overlay_core::control::MAX_TOPICS;
+use overlay_core::counts::Cause;
 use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
+use overlay_core::subscriber::Doubt;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -14,7 +17,8 @@ use tokio::time::timeout;
 use super::args::SubscribeArgs;
 use super::connect::connect;
 use super::error::CliError;
-use super::output::Format;
+use super::output::{self, Format};
+use crate::doubt::describe;
 use crate::stderr;
 
 pub(super) async fn run(args: SubscribeArgs) -> Result<(), CliError> {
@@ -23,6 +27,9 @@ pub(super) async fn run(args: SubscribeArgs) -> Result<(), CliError> {
         return Err(CliError::Usage(text));
     }
     let format = Format::new(args.output, args.count, std::io::stdout().is_terminal());
+    if args.state && format != Format::Json {
+        return Err(CliError::Usage("--state needs --output json".to_owned()));
+    }
     if let Some(hint) = args.topics.iter().find_map(|topic| TopicFilter::from_input(topic.as_str()).err()) {
         stderr::print_line(format_args!("warning: {hint}"));
     }
@@ -30,15 +37,17 @@ pub(super) async fn run(args: SubscribeArgs) -> Result<(), CliError> {
     let names = args.topics.iter().map(TopicFilter::as_str).collect::<Vec<_>>().join(", ");
     let options = SubscribeOptions { topics: args.topics, since: args.since, after: None };
     let subscription = client.with_tenant(args.tenant).subscribe(options).await;
-    let mut subscription = subscription.map_err(|error| CliError::from(error).with_token_file(&token_file))?;
+    let subscription = subscription.map_err(|error| CliError::from(error).with_token_file(&token_file))?;
     // Scripts wait for it before they publish.
     stderr::print_line(format_args!("subscribed to {names}"));
     let origin = token_file.read().ok().and_then(|token| UnverifiedClaims::of(&token).aud);
     let (output, tenant, count) = (tokio::io::stdout(), args.tenant, args.count);
-    let mut printer = Printer { output, format, tenant, origin, count, received: 0 };
+    let mut printer =
+        Printer { output, format, tenant, origin, count, received: 0, state: StateReport::new(args.state) };
+    let mut updates = pin!(updates(subscription));
     let printing = async {
         tokio::select! {
-            result = printer.print(&mut subscription) => result,
+            result = printer.print(&mut updates) => result,
             () = output_closed() => Err(CliError::OutputClosed),
         }
     };
@@ -48,6 +57,54 @@ pub(super) async fn run(args: SubscribeArgs) -> Result<(), CliError> {
             Ok(result) => result,
             Err(_) => printer.handle_timeout(),
         },
+    }
+}
+
+/// An event, if there is one, and the subscription's doubt after it.
+type Step = Result<(Option<Event>, Option<Doubt>), SubscribeError>;
+
+/// The state of a subscription at its start, and then all its updates.
+fn updates(subscription: Subscription) -> impl Stream<Item = Step> {
+    let first = stream::iter([Ok((None, subscription.state().doubt))]);
+    first.chain(stream::unfold(subscription, async |mut subscription| {
+        let update = subscription.next_update().await?;
+        let event = update.map(|update| if let Update::Event(event) = update { Some(event) } else { None });
+        Some((event.map(|event| (event, subscription.state().doubt)), subscription))
+    }))
+}
+
+/// What was last said about being current.
+struct StateReport {
+    /// The state goes to standard output too.
+    is_output: bool,
+    /// None before the first state.
+    last: Option<Option<Cause>>,
+    has_warned: bool,
+}
+
+impl StateReport {
+    fn new(is_output: bool) -> Self {
+        Self { is_output, last: None, has_warned: false }
+    }
+
+    /// Tells a change on standard error. Returns whether it belongs on standard output too.
+    fn tell(&mut self, doubt: Option<Doubt>) -> bool {
+        let cause = doubt.map(|doubt| doubt.cause);
+        let before = self.last.replace(cause);
+        if before == Some(cause) {
+            return false;
+        }
+        match doubt {
+            // Whoever asks for history knows that it has to come first.
+            Some(Doubt { cause: Cause::Behind, .. }) if before.is_none() => {}
+            Some(doubt) => {
+                self.has_warned = true;
+                stderr::print_line(format_args!("{}", describe(doubt)));
+            }
+            None if std::mem::take(&mut self.has_warned) => stderr::print_line(format_args!("current again")),
+            None => {}
+        }
+        self.is_output
     }
 }
 
@@ -75,32 +132,41 @@ struct Printer<W> {
     /// Messages to receive, if limited.
     count: Option<u64>,
     received: u64,
+    state: StateReport,
 }
 
 impl<W: AsyncWrite + Unpin> Printer<W> {
     /// Receives and writes messages, until there are `count`.
-    async fn print(
-        &mut self,
-        subscription: &mut (impl Stream<Item = Result<Event, SubscribeError>> + Unpin),
-    ) -> Result<(), CliError> {
+    async fn print(&mut self, updates: &mut (impl Stream<Item = Step> + Unpin)) -> Result<(), CliError> {
         while self.count.is_none_or(|count| self.received < count) {
-            let Some(event) = subscription.next().await else { return Ok(()) };
-            match event.map_err(|error| self.ended(&error))? {
-                Event::Message(message) => {
-                    self.received += 1;
-                    let text = self.format.message(self.tenant, self.origin.as_ref(), message);
-                    self.write(&text).await?;
-                }
-                Event::Gap { missed, topic } => match self.format.gap(missed, topic.as_ref()) {
-                    Some(text) => self.write(&text).await?,
-                    None => {
-                        let on_topic = topic.map(|topic| format!(" on {topic}")).unwrap_or_default();
-                        stderr::print_line(format_args!("gap: {}{on_topic}", describe_gap(missed)));
-                    }
-                },
-                Event::Disconnected(reason) => stderr::print_line(format_args!("{reason}; connecting again")),
-                Event::Resumed => stderr::print_line(format_args!("connected again")),
+            let Some(step) = updates.next().await else { return Ok(()) };
+            let (event, doubt) = step.map_err(|error| self.ended(&error))?;
+            if let Some(event) = event {
+                self.print_event(event).await?;
             }
+            if self.state.tell(doubt) {
+                self.write(&output::state(doubt)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn print_event(&mut self, event: Event) -> Result<(), CliError> {
+        match event {
+            Event::Message(message) => {
+                self.received += 1;
+                let text = self.format.message(self.tenant, self.origin.as_ref(), message);
+                self.write(&text).await?;
+            }
+            Event::Gap { missed, topic } => match self.format.gap(missed, topic.as_ref()) {
+                Some(text) => self.write(&text).await?,
+                None => {
+                    let on_topic = topic.map(|topic| format!(" on {topic}")).unwrap_or_default();
+                    stderr::print_line(format_args!("gap: {}{on_topic}", describe_gap(missed)));
+                }
+            },
+            Event::Disconnected(reason) => stderr::print_line(format_args!("{reason}; connecting again")),
+            Event::Resumed => stderr::print_line(format_args!("connected again")),
         }
         Ok(())
     }

@@ -3,20 +3,22 @@
 use std::io::Write;
 
 use bytes::Bytes;
-use overlay_client::Position;
+use overlay_core::subscriber::{Doubt, Position};
 use serde_json::{Value, json};
 
 use super::event::{self, Notice, POSITION};
 use super::feed::Item;
 use super::problem::Problem;
 use crate::content_type::essence;
+use crate::doubt::State;
+use crate::json_line;
 
 const EVENT_STREAM: &str = "text/event-stream";
 const JSON_LINES: [&str; 4] = ["application/x-ndjson", "application/ndjson", "application/jsonl", "application/json"];
 /// A larger event is not copied for each of its subscribers.
 const MAX_COPIED_BYTES: usize = 16 * 1_024;
 /// Room for what surrounds an event's JSON, most of which is the position.
-const FRAMING_BYTES: usize = 160;
+const FRAMING_BYTES: usize = 224;
 
 /// How a client learns its position while there is no message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,24 +58,35 @@ impl Framing {
     }
 
     /// The beginning: with its position, a client that loses its connection before the first message misses none.
-    pub(super) fn start(&mut self, position: Position) -> Vec<Bytes> {
-        if self.positions == Positions::Never { Vec::new() } else { self.heartbeat(position) }
+    pub(super) fn start(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
+        let is_silent = self.positions == Positions::Never && (self.is_lines || doubt.is_none());
+        if is_silent { Vec::new() } else { self.heartbeat(position, doubt) }
     }
 
-    pub(super) fn heartbeat(&mut self, position: Position) -> Vec<Bytes> {
-        match self.positions {
-            Positions::Events => self.notice(Notice::Position, json!({ "data": {} }), position),
-            Positions::Ids => vec![format!("id: {position}\n\n").into()],
-            // JSON may begin with spaces, but an empty line is no JSON.
-            Positions::Never if self.is_lines => vec![" ".into()],
-            // With an empty line after the comment, some libraries would report an event.
-            Positions::Never => vec![":\n".into()],
+    pub(super) fn heartbeat(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
+        match (self.positions, doubt) {
+            (Positions::Ids, None) => vec![format!("id: {position}\n\n").into()],
+            (Positions::Never, None) if !self.is_lines => vec![":\n".into()],
+            _ => self.state(position, doubt),
         }
     }
 
-    pub(super) fn item(&mut self, item: Item, position: Position) -> Vec<Bytes> {
+    /// Says whether the subscription is current, as far as the format can.
+    pub(super) fn state(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
+        let state = State::from(doubt);
+        match self.positions {
+            Positions::Events => self.notice(Notice::Position, json!({ "data": state }), position),
+            Positions::Ids => vec![format!("id: {position}\n: {}\n\n", json_line::to_string(&state)).into()],
+            // JSON may begin with spaces, but an empty line is no JSON.
+            Positions::Never if self.is_lines => vec![" ".into()],
+            // With an empty line after the comment, some libraries would report an event.
+            Positions::Never => vec![format!(": {}\n", json_line::to_string(&state)).into()],
+        }
+    }
+
+    pub(super) fn item(&mut self, item: Item, position: &Position) -> Vec<Bytes> {
         match item {
-            Item::Message { json, .. } => self.frame("data: ", json, position),
+            Item::Message { body, .. } => self.frame("data: ", body, position),
             Item::Gap { missed, topic } => {
                 let mut members = json!({ "data": { "missed": missed } });
                 if let Some(topic) = topic {
@@ -85,21 +98,21 @@ impl Framing {
     }
 
     /// The problem is the data. Its members are attributes too, so that the event can be read as a problem.
-    pub(super) fn error(&mut self, problem: &Problem, position: Position) -> Vec<Bytes> {
+    pub(super) fn error(&mut self, problem: &Problem, position: &Position) -> Vec<Bytes> {
         let mut members = json!(problem);
         members["data"] = json!(problem);
         self.notice(Notice::Error, members, position)
     }
 
     /// The last event before the sidecar stops.
-    pub(super) fn stop(&mut self, position: Position) -> Vec<Bytes> {
+    pub(super) fn stop(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
         match self.positions {
             Positions::Never => self.error(&Problem::unavailable("the sidecar is stopping: subscribe again"), position),
-            Positions::Events | Positions::Ids => self.heartbeat(position),
+            Positions::Events | Positions::Ids => self.heartbeat(position, doubt),
         }
     }
 
-    fn notice(&mut self, notice: Notice, members: Value, position: Position) -> Vec<Bytes> {
+    fn notice(&mut self, notice: Notice, members: Value, position: &Position) -> Vec<Bytes> {
         self.notices += 1;
         let json = event::notice(notice, format!("{position}.{}", self.notices), members);
         // The space is optional. Programs that look for "data: " and know no position events, such as copies of the
@@ -109,7 +122,7 @@ impl Framing {
     }
 
     /// Adds the position to a JSON object. In a server-sent event, `fields` stand before the object.
-    fn frame(&self, fields: &str, json: Bytes, position: Position) -> Vec<Bytes> {
+    fn frame(&self, fields: &str, json: Bytes, position: &Position) -> Vec<Bytes> {
         let is_large = json.len() > MAX_COPIED_BYTES;
         let object = if self.is_lines { &json[..json.len().saturating_sub(1)] } else { &json[..] };
         let mut parts = Vec::new();
@@ -141,7 +154,7 @@ mod tests {
 
     #[test]
     fn every_format_has_a_sign_of_life() {
-        let event = r#"{"specversion":"1.0","id":"5.1","source":"/positions","type":"io.rustyonions.overlay.position","data":{}"#;
+        let event = r#"{"specversion":"1.0","id":"5.1","source":"/positions","type":"io.rustyonions.overlay.position","data":{"current":true}"#;
         for (accept, positions, want) in [
             ("text/event-stream, application/json", None, &*format!("id: 5\nevent: position\ndata:{event}}}\n\n")),
             ("text/event-stream", Some(false), ":\n"),
@@ -150,8 +163,25 @@ mod tests {
             ("Application/JSON; q=0.9, */*", None, " "),
             ("application/x-ndjson", Some(true), &format!("{event},\"overlayposition\":\"5\"}}\n")),
         ] {
-            assert_eq!(text(&Framing::new(accept, positions).heartbeat(Position::new(5, None))), want);
+            assert_eq!(text(&Framing::new(accept, positions).heartbeat(&Position::uncounted(5, None), None)), want);
         }
+    }
+
+    #[test]
+    fn doubt_is_told_so_that_no_program_takes_it_for_a_message() {
+        let doubt = Doubt { cause: overlay_core::counts::Cause::Disconnected, since_unix_ms: 0 };
+        let state =
+            r#"{"current":false,"detail":"no daemon answers","reason":"disconnected","since":"1970-01-01T00:00:00Z"}"#;
+        let told = |accept, positions, doubt| {
+            text(&Framing::new(accept, positions).state(&Position::uncounted(5, None), doubt))
+        };
+        let event = told(EVENT_STREAM, None, Some(doubt));
+        let event: Value = event.strip_prefix("id: 5\nevent: position\ndata:").unwrap().parse().unwrap();
+        assert_eq!(event["data"], state.parse::<Value>().unwrap());
+        assert_eq!(told(JSON_LINES[0], Some(true), Some(doubt)).parse::<Value>().unwrap()["data"], event["data"]);
+        assert!(told("*/*", None, Some(doubt)).starts_with("id: 5\n: {\"current\":false,\"reason\":\"disconnected\""));
+        assert_eq!(told(EVENT_STREAM, Some(false), None), ": {\"current\":true}\n");
+        assert_eq!(told(JSON_LINES[0], None, Some(doubt)), " ");
     }
 
     #[test]
@@ -163,7 +193,7 @@ mod tests {
                 (EVENT_STREAM, format!("id: 5\ndata: {{{members}}}\n\n")),
                 (JSON_LINES[0], format!("{{{members},\"overlayposition\":\"5\"}}\n")),
             ] {
-                let parts = Framing::new(accept, None).frame("data: ", json.clone(), Position::new(5, None));
+                let parts = Framing::new(accept, None).frame("data: ", json.clone(), &Position::uncounted(5, None));
                 assert_eq!(text(&parts), want);
                 assert_eq!(parts.iter().any(|part| part.as_ptr() == json.as_ptr()), bytes > 1);
             }
@@ -172,7 +202,7 @@ mod tests {
 
     #[test]
     fn gaps_and_errors_have_a_position() {
-        let (mut framing, position) = (Framing::new(EVENT_STREAM, None), Position::new(5, None));
+        let (mut framing, position) = (Framing::new(EVENT_STREAM, None), &Position::uncounted(5, None));
         let gap = text(&framing.item(Item::Gap { missed: 12, topic: "news".parse().ok() }, position));
         let gap: Value = gap.strip_prefix("id: 5\nevent: gap\ndata: ").unwrap().parse().unwrap();
         assert!(gap["source"] == "/gaps" && gap["subject"] == "news" && gap["data"]["missed"] == 12, "{gap}");

@@ -9,9 +9,10 @@ use axum::http::header::CONTENT_TYPE;
 use axum::middleware::Next;
 use axum::response::Response;
 use axum::routing::get;
+use overlay_core::counts::Cause;
 use prometheus::core::Collector;
 use prometheus::{
-    Error, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
+    Error, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
 use super::feed::Item;
@@ -28,6 +29,7 @@ pub(super) struct Metrics {
     requests: IntCounterVec,
     duration: HistogramVec,
     subscriptions: IntGauge,
+    not_current: IntGaugeVec,
     messages: IntCounter,
     gaps: IntCounter,
 }
@@ -52,7 +54,14 @@ impl Metrics {
                 requests.with_label_values(&[route, result]);
             }
         }
+        let not_current = "Open subscriptions that may lack messages which were accepted more than 10 s ago.";
+        let not_current = Opts::new("overlay_sidecar_subscriptions_not_current", not_current);
+        let not_current = register(&registry, IntGaugeVec::new(not_current, &["reason"])?)?;
+        for cause in Cause::ALL {
+            not_current.with_label_values(&[cause.label()]);
+        }
         Ok(Self {
+            not_current,
             requests,
             duration,
             subscriptions: gauge(Opts::new("overlay_sidecar_subscriptions", "Open subscriptions."))?,
@@ -60,6 +69,11 @@ impl Metrics {
             gaps: counter("overlay_sidecar_gaps_total", "Gap events sent to subscribers, who have missed messages.")?,
             registry,
         })
+    }
+
+    /// The number of open subscriptions that are not current for this cause.
+    pub(super) fn not_current(&self, cause: Cause) -> IntGauge {
+        self.not_current.with_label_values(&[cause.label()])
     }
 
     /// Serves `/metrics`.

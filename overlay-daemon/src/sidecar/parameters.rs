@@ -1,10 +1,11 @@
 //! What a request for messages asks for.
 
 use axum::http::HeaderMap;
-use overlay_client::{Position, TopicFilter};
+use overlay_client::TopicFilter;
+use overlay_core::subscriber::{Position, PositionError, Start};
 use percent_encoding::percent_decode;
 
-use super::feed::{Start, Topics};
+use super::feed::Topics;
 use super::problem::Problem;
 use crate::time_format::parse_duration;
 
@@ -39,7 +40,7 @@ impl Parameters {
                 "since" => {
                     let since = parse_duration(&value)
                         .map_err(|error| Problem::bad_request(format!("since={value} {error}")))?;
-                    start = Start::Since(since);
+                    start = Start::Since(since.as_millis().try_into().unwrap_or(u64::MAX));
                 }
                 "after" => after = position("after", &value)?,
                 "lastEventId" => last_event = position("lastEventId", &value)?,
@@ -76,22 +77,23 @@ impl Parameters {
 
 /// An empty text says that the client has no position yet.
 fn position(name: &str, text: &str) -> Result<Option<Position>, Problem> {
-    let position = (!text.is_empty()).then(|| Position::parse(text)).transpose();
-    position.map_err(|error| Problem::bad_request(format!("{name}: {error}")))
+    let position = (!text.is_empty()).then(|| text.parse()).transpose();
+    position.map_err(|error| {
+        let advice = if error == PositionError::Invalid { "" } else { ": upgrade, or subscribe without it" };
+        Problem::bad_request(format!("{name}: {error}{advice}"))
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
     fn the_latest_start_counts() {
-        let after = |unix_ms| Start::After(Position::new(unix_ms, None));
+        let after = |unix_ms| Start::After(Position::uncounted(unix_ms, None));
         for (query, id, want) in [
             ("topic=a&after=", "", Start::Now),
-            ("topic=a&since=10m", "", Start::Since(Duration::from_secs(600))),
+            ("topic=a&since=10m", "", Start::Since(600_000)),
             ("topic=a&after=1&since=10m", "", after(1)),
             ("topic=a&after=1", "2", after(2)),
             ("topic=a&lastEventId=3&after=1&padding=true&_=17", "", after(3)),
@@ -110,7 +112,7 @@ mod tests {
             ("topics=news", "\"topics\""),
             ("topic=w/%23", "news.*"),
             ("topic=news&since=10", "500ms"),
-            ("topic=news&after=v2.1", "version 2"),
+            ("topic=news&after=v3.1", "version 3"),
         ] {
             let problem = serde_json::json!(Parameters::parse(query.as_bytes(), &HeaderMap::new()).unwrap_err());
             assert!(problem["detail"].as_str().unwrap().contains(part), "{query}: {problem}");

@@ -18,11 +18,12 @@ use tokio_util::sync::CancellationToken;
 use super::Sidecar;
 use super::authorization::BearerToken;
 use super::bodies;
-use super::feed::{Interest, Reader};
+use super::feed::{Interest, Next, Reader};
 use super::framing::Framing;
 use super::metrics::OpenSubscription;
 use super::parameters::Parameters;
 use super::problem::Problem;
+use super::readiness::Member;
 
 /// Without an event for this long, a client gets a sign of life. With the position in it, the client doesn't ask for old
 /// messages when it comes back.
@@ -74,18 +75,20 @@ pub(super) async fn subscribe(
     let permit = sidecar.subscriptions.admit(topics.len())?;
     let reader = Reader::open(Arc::clone(&sidecar.feeds), Interest::new(token, topics)?, start).await?;
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    let (mut framing, position) = (Framing::new(accept, positions), reader.position());
+    let (mut framing, position, doubt) = (Framing::new(accept, positions), reader.position(), reader.doubt());
     let headers = [
         ("content-type", framing.content_type()),
         // Proxies that compress or buffer would hold events back. nginx buffers unless it is told not to.
         ("cache-control", "no-store, no-transform"),
         ("x-accel-buffering", "no"),
         ("overlay-position", &position.to_string()),
+        ("overlay-current", if doubt.is_none() { "true" } else { "false" }),
     ];
-    let first = stream::iter([Ok(framing.start(position))]);
+    let first = stream::iter([Ok(framing.start(&position, doubt))]);
     let stopping = sidecar.subscriptions.stopping.clone();
     let metrics = OpenSubscription::new(Arc::clone(&sidecar.metrics));
-    let events = Events { metrics, reader, framing, stopping, stage: Stage::Open, _permit: permit };
+    let readiness = Member::new(Arc::clone(&sidecar.readiness), doubt);
+    let events = Events { metrics, readiness, reader, framing, stopping, stage: Stage::Open, _permit: permit };
     let parts =
         first.chain(stream::unfold(events, Events::next)).map_ok(|parts| stream::iter(parts).map(Ok::<_, io::Error>));
     let mut response = (headers, Body::from_stream(parts.try_flatten())).into_response();
@@ -108,6 +111,7 @@ struct Events {
     stopping: CancellationToken,
     stage: Stage,
     metrics: OpenSubscription,
+    readiness: Member,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -124,15 +128,19 @@ impl Events {
             }
         }
         let next = self.stopping.run_until_cancelled(timeout(HEARTBEAT, self.reader.next())).await;
-        let position = self.reader.position();
+        let (position, doubt) = (&self.reader.position(), self.reader.doubt());
         let (parts, stage) = match next {
-            Some(Ok(Ok(item))) => {
+            Some(Ok(Ok(Next::Doubt))) => {
+                self.readiness.set(doubt, self.reader.is_replaying());
+                (self.framing.state(position, doubt), Stage::Open)
+            }
+            Some(Ok(Ok(Next::Item(item)))) => {
                 self.metrics.count(&item);
                 (self.framing.item(item, position), Stage::Open)
             }
             Some(Ok(Err(problem))) => (self.framing.error(&problem, position), Stage::Failed),
-            Some(Err(_)) => (self.framing.heartbeat(position), Stage::Open),
-            None => (self.framing.stop(position), Stage::Stopped),
+            Some(Err(_)) => (self.framing.heartbeat(position, doubt), Stage::Open),
+            None => (self.framing.stop(position, doubt), Stage::Stopped),
         };
         Some((Ok(parts), Self { stage, ..self }))
     }

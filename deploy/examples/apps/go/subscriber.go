@@ -20,6 +20,7 @@ import (
 )
 
 var lastID string
+var reason any    // why the subscription is not current
 var seen []string // topic, source and id of the last messages, oldest first
 
 // subscribe handles events until the response ends. It returns why, and how long to wait before the next request.
@@ -81,10 +82,16 @@ func handle(event map[string]string) {
 	json.Unmarshal([]byte(event["data"]), &content)
 	topic := cmp.Or(content.OverlayTopic, content.Subject) // sidecars of version 0.1 send only the subject
 	key := topic + " " + content.Source + " " + content.ID
+	data, _ := content.Data.(map[string]any)
 	switch {
 	case event["event"] == "gap":
-		data, _ := content.Data.(map[string]any)
 		fmt.Println("gap:", data["missed"], "or more messages were lost")
+	case event["event"] == "position" && data["reason"] != reason:
+		if reason = data["reason"]; reason != nil {
+			log.Print("not current: ", reason)
+		} else {
+			log.Print("current again")
+		}
 	case event["event"] == "error":
 		log.Print(content.Detail)
 	case event["event"] == "" && content.ID != "" && !slices.Contains(seen, key):

@@ -10,6 +10,7 @@ const MAX_SEEN = 10_000;
 process.env.no_proxy = `${process.env.no_proxy ?? process.env.NO_PROXY ?? ""},${new URL(OVERLAY_URL).hostname}`;
 
 let lastId;
+let reason; // why the subscription is not current
 const seen = new Set(); // topic, source and id of the last messages, oldest first
 
 function handle({ id, event, data }) {
@@ -19,6 +20,9 @@ function handle({ id, event, data }) {
   const key = `${content.overlaytopic} ${content.source} ${content.id}`;
   if (event === "gap") {
     console.log(`gap: ${content.data.missed} or more messages were lost`);
+  } else if (event === "position" && content.data.reason !== reason) {
+    reason = content.data.reason;
+    console.error(reason ? `not current: ${reason}` : "current again");
   } else if (event === "error") {
     console.error(content.detail);
   } else if (!event && !seen.has(key)) {

@@ -40,6 +40,7 @@ def subscribe(last_id: str | None) -> Iterator[dict[str, str]]:
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
 last_id = None
+reason = None  # why the subscription is not current
 seen: dict[tuple[str, str, str], None] = {}  # topic, source and id of the last messages, oldest first
 while True:
     wait = 1
@@ -51,6 +52,9 @@ while True:
             data = json.loads(event["data"])
             if event.get("event") == "gap":
                 print(f"gap: {data['data']['missed']} or more messages were lost", flush=True)
+            elif event.get("event") == "position" and data["data"].get("reason") != reason:
+                reason = data["data"].get("reason")
+                print(f"not current: {reason}" if reason else "current again", file=sys.stderr, flush=True)
             elif event.get("event") == "error":
                 print(data["detail"], file=sys.stderr, flush=True)
             elif "event" not in event and (key := (data["overlaytopic"], data["source"], data["id"])) not in seen:

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use futures::StreamExt;
 use overlay_core::control::{Operation, START_DELAY_MS};
 use overlay_core::frame::{Flags, Frame};
-use overlay_core::record::Publish;
+use overlay_core::record::{COUNTS_SINCE, Publish};
 use overlay_core::status::{self, Status};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
@@ -13,6 +13,8 @@ use tokio::net::UnixListener;
 use super::*;
 use crate::subscription::Event;
 use crate::testing::{ScriptedDaemon, message};
+
+mod counted;
 
 struct Test {
     folder: TempDir,
@@ -33,10 +35,11 @@ impl Test {
         self.folder.path().join("token")
     }
 
+    /// Accepts a session as a daemon that does not count.
     async fn accept(&self) -> ScriptedDaemon {
         let (connection, _) = self.listener.accept().await.unwrap();
         let mut daemon = ScriptedDaemon::new(connection);
-        daemon.answer_hello(4).await;
+        daemon.answer_hello_with(4, COUNTS_SINCE - 1).await;
         daemon
     }
 

@@ -1,7 +1,6 @@
 //! What `sub` prints.
 
 use bytes::Bytes;
-use futures::stream;
 use overlay_client::testing::{ORIGIN, envelope};
 use overlay_client::{ReceivedMessage, Rejection, SessionError};
 
@@ -17,6 +16,10 @@ fn expired() -> Result<Event, SubscribeError> {
     Err(SessionError::Rejected(rejection).into())
 }
 
+fn printer(output: &mut Vec<u8>, format: Format, count: Option<u64>, state: bool) -> Printer<&mut Vec<u8>> {
+    Printer { output, format, tenant: TenantId(0), origin: None, count, received: 0, state: StateReport::new(state) }
+}
+
 /// Returns what was written to standard output, and the result.
 async fn print(
     count: Option<u64>,
@@ -24,8 +27,8 @@ async fn print(
     events: Vec<Result<Event, SubscribeError>>,
 ) -> (String, Result<(), String>) {
     let mut output = Vec::new();
-    let mut printer = Printer { output: &mut output, format, tenant: TenantId(0), origin: None, count, received: 0 };
-    let result = printer.print(&mut stream::iter(events)).await;
+    let steps = events.into_iter().map(|event| event.map(|event| (Some(event), None)));
+    let result = printer(&mut output, format, count, false).print(&mut stream::iter(steps)).await;
     (String::from_utf8(output).unwrap(), result.map_err(|error| error.to_string()))
 }
 
@@ -40,6 +43,18 @@ async fn json_output_contains_gaps() {
     let events = vec![Ok(Event::Gap { missed: 12, topic: "news".parse().ok() }), message(13, b"hello")];
     let (output, result) = print(Some(1), Format::Json, events).await;
     assert!(output.starts_with("{\"gap\":12,\"topic\":\"news\",\"format\":1}\n{\"topic\":\"news\",") && result.is_ok());
+}
+
+#[tokio::test]
+async fn json_output_has_the_state_only_on_request() {
+    let doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms: 0 });
+    let current = "{\"current\":true,\"format\":1}\n";
+    let away = r#"{"current":false,"reason":"disconnected","since":"1970-01-01T00:00:00Z","detail":"no daemon answers","format":1}"#;
+    for (state, want) in [(false, String::new()), (true, format!("{current}{away}\n{current}"))] {
+        let (mut output, steps) = (Vec::new(), [None, None, doubt, doubt, None].map(|doubt| Ok((None, doubt))));
+        printer(&mut output, Format::Json, None, state).print(&mut stream::iter(steps)).await.unwrap();
+        assert_eq!(String::from_utf8(output).unwrap(), want);
+    }
 }
 
 /// A reconnect is no output.

@@ -10,19 +10,19 @@
 //!
 //! The topics of a feed never change. A reader with other topics opens a live feed for all of them. Every reader moves
 //! to the newest live feed of its token once that misses and repeats nothing, and a feed ends with its last reader.
+//!
+//! [`overlay_core::subscriber`] decides where a reader may join a feed, and what it gets. The tasks and wakers are here.
 
 mod topics;
 mod buffer;
 mod upstream;
 mod registry;
-mod delivered;
 mod reader;
 
 #[cfg(test)]
 mod tests;
 
 pub(super) use buffer::Item;
-pub(super) use reader::Reader;
+pub(super) use reader::{Next, Reader};
 pub(super) use registry::{Feeds, Interest};
 pub(super) use topics::Topics;
-pub(super) use upstream::Start;

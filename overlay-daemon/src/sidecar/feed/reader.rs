@@ -5,19 +5,26 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use overlay_client::Position;
+use overlay_core::subscriber::{self, Doubt, Position, Start};
 use tokio::time::{Instant, timeout};
 
-use super::buffer::{Cursor, End, Item};
-use super::delivered::{Delivered, Novelty};
+use super::buffer::{End, Item};
 use super::registry::{Feeds, Interest};
-use super::upstream::{Feed, Start};
+use super::upstream::Feed;
 use crate::sidecar::problem::Problem;
 
 /// How long the answer to a request waits for a mesh that is away. httpx gives up after 5 s.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// How often a reader tries to move to the newest live feed, until it is there.
 const MOVE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What a reader has for its application.
+#[derive(Debug)]
+pub(in crate::sidecar) enum Next {
+    Item(Item),
+    /// It has become current, or has another cause not to be.
+    Doubt,
+}
 
 /// Reads the messages and gaps of its topics.
 #[derive(Debug)]
@@ -26,56 +33,48 @@ pub(in crate::sidecar) struct Reader {
     feeds: Arc<Feeds>,
     interest: Interest,
     feed: Arc<Feed>,
-    cursor: Cursor,
-    /// The time of its position when it joined the feed, until the feed has passed that.
-    joined_at: Option<u64>,
+    cursor: subscriber::Reader,
     /// The live feed that it reads, or keeps open in order to move there.
     live: Option<Arc<Feed>>,
     move_at: Instant,
-    delivered: Delivered,
-    /// A message that follows the gap which was just returned.
-    after_gap: Option<Item>,
 }
 
 impl Reader {
     /// Subscribes. If the mesh is away, it returns after a while, and still gets everything from `start` on.
     pub(in crate::sidecar) async fn open(feeds: Arc<Feeds>, interest: Interest, start: Start) -> Result<Self, Problem> {
-        let (feed, cursor) = match start {
-            Start::Now => feeds.live(&interest, None)?,
-            _ => feeds.replay(&interest, start, true)?,
-        };
         let now = feeds.unix_ms();
-        let delivered = Delivered::new(interest.topics.len(), now);
-        let mut reader = Self {
-            id: feeds.next_reader_id(),
-            feeds,
-            interest,
-            feed,
-            cursor,
-            joined_at: Some(start.position(now).unix_ms().min(now)),
-            live: None,
-            move_at: Instant::now() + MOVE_INTERVAL,
-            delivered,
-            after_gap: None,
+        let (feed, point) = match start {
+            Start::Now => feeds.live(&interest, None).map(|(feed, point)| (feed, point.since(now)))?,
+            _ => feeds.replay(&interest, start, None, true)?,
         };
+        let cursor = subscriber::Reader::new(point, interest.topics.len(), now);
+        let (id, move_at) = (feeds.next_reader_id(), Instant::now() + MOVE_INTERVAL);
+        let mut reader = Self { id, feeds, interest, feed, cursor, live: None, move_at };
         if !reader.feed.is_accepted(PATIENCE).await? && reader.feed.is_live() {
             // A live feed would begin whenever the mesh is back, and others may publish before that.
             reader.replay(true)?;
         }
+        reader.cursor.settle(&reader.feed.buffer().events, |topic| reader.interest.topics.contains(topic));
         Ok(reader)
     }
 
     /// Where another subscription would go on, right after the last item.
     pub(in crate::sidecar) fn position(&self) -> Position {
-        let position = self.cursor.position;
-        Position::new(position.unix_ms().max(self.joined_at.unwrap_or(0)), position.last())
+        self.cursor.position()
     }
 
-    /// Waits for the next message or gap. An error ends the subscription. Cancel safe.
-    pub(in crate::sidecar) async fn next(&mut self) -> Result<Item, Problem> {
-        if let Some(item) = self.after_gap.take() {
-            return Ok(item);
-        }
+    /// Why it is not current. None if it is.
+    pub(in crate::sidecar) fn doubt(&self) -> Option<Doubt> {
+        self.cursor.doubt()
+    }
+
+    /// Whether it reads from the daemon's log.
+    pub(in crate::sidecar) fn is_replaying(&self) -> bool {
+        !self.feed.is_live()
+    }
+
+    /// Waits for the next message, gap or change of its doubt. An error ends the subscription. Cancel safe.
+    pub(in crate::sidecar) async fn next(&mut self) -> Result<Next, Problem> {
         let mut is_quiet = false;
         loop {
             let read = if self.is_in_newest_feed() {
@@ -87,15 +86,15 @@ impl Reader {
                 read
             };
             match read {
-                Some(Ok(item)) => match self.delivered.insert(&item, self.feeds.unix_ms()) {
-                    Novelty::Repeated => {}
-                    Novelty::New => return Ok(self.narrow(item)),
-                    Novelty::After(gap) => {
-                        self.after_gap = Some(item);
-                        return Ok(gap);
+                Some(Ok(Some(item))) => return Ok(Next::Item(self.narrow(item))),
+                Some(Ok(None)) => return Ok(Next::Doubt),
+                Some(Err(End::Evicted)) => {
+                    let before = self.doubt().map(|doubt| doubt.cause);
+                    self.replay(false)?;
+                    if self.doubt().map(|doubt| doubt.cause) != before {
+                        return Ok(Next::Doubt);
                     }
-                },
-                Some(Err(End::Evicted)) => self.replay(false)?,
+                }
                 Some(Err(End::Failed(problem))) => return Err(problem),
                 None => {}
             }
@@ -108,7 +107,7 @@ impl Reader {
     }
 
     /// Tries to move if that is due, and reads. `None` if nothing comes for [`MOVE_INTERVAL`].
-    async fn move_and_read(&mut self, is_quiet: bool) -> Option<Result<Item, End>> {
+    async fn move_and_read(&mut self, is_quiet: bool) -> Option<Result<Option<Item>, End>> {
         if Instant::now() >= self.move_at {
             self.move_at = Instant::now() + MOVE_INTERVAL;
             self.move_to_live(is_quiet);
@@ -116,7 +115,7 @@ impl Reader {
         timeout(MOVE_INTERVAL, poll_fn(|cx| self.poll_read(cx))).await.ok()
     }
 
-    fn poll_read_until_superseded(&mut self, cx: &Context<'_>) -> Poll<Option<Result<Item, End>>> {
+    fn poll_read_until_superseded(&mut self, cx: &Context<'_>) -> Poll<Option<Result<Option<Item>, End>>> {
         match self.poll_read(cx) {
             Poll::Pending if self.feed.buffer().is_superseded() => {
                 // Not at once: the newer feed may end soon, unless this reader keeps it open.
@@ -127,9 +126,9 @@ impl Reader {
         }
     }
 
-    fn poll_read(&mut self, cx: &Context<'_>) -> Poll<Result<Item, End>> {
-        let read = self.feed.buffer().poll_read(self.id, &self.interest.topics, &mut self.cursor, cx.waker());
-        self.joined_at.take_if(|joined_at| *joined_at < self.cursor.position.unix_ms());
+    fn poll_read(&mut self, cx: &Context<'_>) -> Poll<Result<Option<Item>, End>> {
+        let (reader, now) = ((self.id, &mut self.cursor), self.feeds.unix_ms());
+        let read = self.feed.buffer().poll_read(reader, &self.interest.topics, cx.waker(), now);
         if read.is_pending() {
             self.feed.handle_demand();
         }
@@ -147,8 +146,10 @@ impl Reader {
     }
 
     fn replay(&mut self, may_repeat: bool) -> Result<(), Problem> {
-        let (feed, cursor) = self.feeds.replay(&self.interest, Start::After(self.position()), may_repeat)?;
-        self.join(feed, cursor);
+        let (feed, point) =
+            self.feeds.replay(&self.interest, Start::After(self.position()), self.doubt(), may_repeat)?;
+        self.cursor.resume(point, self.feeds.unix_ms());
+        self.join(feed);
         Ok(())
     }
 
@@ -156,27 +157,17 @@ impl Reader {
         if !self.feeds.may_share(&self.interest) {
             return;
         }
-        let Ok((live, head)) = self.feeds.live(&self.interest, self.live.as_ref()) else { return };
+        let Ok((live, _)) = self.feeds.live(&self.interest, self.live.as_ref()) else { return };
         self.live = Some(Arc::clone(&live));
-        if Arc::ptr_eq(&live, &self.feed) {
-            return;
-        }
-        let position = self.position();
-        // Times depend on the clocks of publishers' daemons. So they decide only where no message can, and only once this
-        // reader has caught up.
-        let daemons = position.last().zip(head.position.last());
-        let lacks_message =
-            is_quiet || daemons.is_some_and(|((own, last), (other, _))| own != other && live.buffer().contains(last));
-        let by_time = lacks_message && position.unix_ms() > self.delivered.known_since;
-        let cursor = live.buffer().seek_exactly(position);
-        if let Some(cursor) = cursor.or_else(|| by_time.then(|| live.buffer().seek_by_time(position)).flatten()) {
-            self.join(live, cursor);
+        let has_moved = !Arc::ptr_eq(&live, &self.feed) && self.cursor.move_to(&live.buffer().events, is_quiet);
+        if has_moved {
+            self.join(live);
         }
     }
 
-    fn join(&mut self, feed: Arc<Feed>, cursor: Cursor) {
+    fn join(&mut self, feed: Arc<Feed>) {
         self.feed.buffer().remove_reader(self.id);
-        (self.feed, self.cursor, self.joined_at) = (feed, cursor, Some(cursor.position.unix_ms()));
+        self.feed = feed;
     }
 }
 

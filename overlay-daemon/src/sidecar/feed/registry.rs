@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use axum::http::StatusCode;
-use overlay_client::{Client, Position};
+use overlay_client::Client;
+use overlay_core::counts::Cause;
+use overlay_core::subscriber::{Doubt, JoinPoint, Position, Start};
 
-use super::buffer::Cursor;
 use super::topics::Topics;
-use super::upstream::{Feed, Sessions, Start};
+use super::upstream::{Feed, Sessions};
 use crate::sidecar::authorization::BearerToken;
 use crate::sidecar::event::OctetStream;
 use crate::sidecar::problem::Problem;
@@ -98,7 +99,11 @@ impl Feeds {
     }
 
     /// The newest live feed, if it covers the topics, or else a new one. `known` is one that does cover them.
-    pub(super) fn live(&self, interest: &Interest, known: Option<&Arc<Feed>>) -> Result<(Arc<Feed>, Cursor), Problem> {
+    pub(super) fn live(
+        &self,
+        interest: &Interest,
+        known: Option<&Arc<Feed>>,
+    ) -> Result<(Arc<Feed>, JoinPoint), Problem> {
         let mut live = self.shared(interest);
         live.retain(|feed| feed.is_live());
         match live.last() {
@@ -107,10 +112,11 @@ impl Feeds {
             {
                 // A newer one may have ended before any reader moved there.
                 feed.buffer().set_superseded(false);
-                Ok((Arc::clone(feed), feed.buffer().head()))
+                Ok((Arc::clone(feed), feed.buffer().events.seek_head()))
             }
             _ => {
-                let newest = self.open(interest, interest.feed_topics(&live, live.len() >= MANY_LIVE), Start::Now)?;
+                let topics = interest.feed_topics(&live, live.len() >= MANY_LIVE);
+                let newest = self.open(interest, topics, Start::Now, self.doubt(Cause::Disconnected))?;
                 live.iter().for_each(|feed| feed.buffer().set_superseded(true));
                 Ok(newest)
             }
@@ -118,35 +124,43 @@ impl Feeds {
     }
 
     /// A feed that has everything from `start` on. `may_repeat` allows one that begins earlier, if there are many.
+    /// `doubt` is that of the reader, if it has one.
     pub(super) fn replay(
         &self,
         interest: &Interest,
         start: Start,
+        doubt: Option<Doubt>,
         may_repeat: bool,
-    ) -> Result<(Arc<Feed>, Cursor), Problem> {
+    ) -> Result<(Arc<Feed>, JoinPoint), Problem> {
         let (feeds, position) = (self.shared(interest), start.position(self.unix_ms()));
         let is_crowded = feeds.len() >= CROWDED;
-        let by_time = feeds.len() >= NEARLY_ALL && may_repeat;
-        let is_near = |from: Position| position.unix_ms().saturating_sub(from.unix_ms()) <= MAX_EARLIER_MS;
+        let by_time = feeds.len() >= NEARLY_ALL && may_repeat && position.counts.is_none();
+        let is_near = |from: &Position| position.unix_ms.saturating_sub(from.unix_ms) <= MAX_EARLIER_MS;
         let usable = || {
             feeds
                 .iter()
                 .rev()
-                .filter(|feed| feed.replay_from.is_none_or(is_near) && feed.topics.covers(&interest.topics))
+                .filter(|feed| feed.replay_from.as_ref().is_none_or(is_near) && feed.topics.covers(&interest.topics))
         };
-        let exact = usable().find_map(|feed| Some((Arc::clone(feed), feed.buffer().seek_exactly(position)?)));
-        let earlier = || usable().find_map(|feed| Some((Arc::clone(feed), feed.buffer().seek_by_time(position)?)));
+        let exact = usable().find_map(|feed| Some((Arc::clone(feed), feed.buffer().events.seek(&position)?)));
+        let earlier =
+            || usable().find_map(|feed| Some((Arc::clone(feed), feed.buffer().events.seek_by_time(&position)?)));
         if let Some(found) = exact.or_else(|| by_time.then(earlier).flatten()) {
             return Ok(found);
         }
         // Readers of one feed lose their connections at the same message, and can still share exactly.
-        let is_common = |feed: &Arc<Feed>| feed.replay_from.is_some_and(|from| from.last() == position.last());
+        let is_common = |feed: &Arc<Feed>| feed.replay_from.as_ref().is_some_and(|from| from.last == position.last);
         let start = if by_time && !feeds.iter().any(is_common) {
-            Start::After(Position::new(position.unix_ms(), None))
+            Start::After(Position::uncounted(position.unix_ms, None))
         } else {
             start
         };
-        self.open(interest, interest.feed_topics(if is_crowded { &feeds } else { &[] }, is_crowded), start)
+        let topics = interest.feed_topics(if is_crowded { &feeds } else { &[] }, is_crowded);
+        self.open(interest, topics, start, doubt.unwrap_or_else(|| self.doubt(Cause::Behind)))
+    }
+
+    fn doubt(&self, cause: Cause) -> Doubt {
+        Doubt { cause, since_unix_ms: self.unix_ms() }
     }
 
     /// The open feeds that a reader may join.
@@ -156,8 +170,15 @@ impl Feeds {
         feeds.into_iter().flatten().filter_map(Weak::upgrade).filter(|feed| !feed.buffer().is_closed()).collect()
     }
 
-    fn open(&self, interest: &Interest, topics: Topics, start: Start) -> Result<(Arc<Feed>, Cursor), Problem> {
-        let (feed, cursor) = Feed::open(&self.sessions, self.client.with_token(interest.token.token()), topics, start)?;
+    fn open(
+        &self,
+        interest: &Interest,
+        topics: Topics,
+        start: Start,
+        doubt: Doubt,
+    ) -> Result<(Arc<Feed>, JoinPoint), Problem> {
+        let client = self.client.with_token(interest.token.token());
+        let (feed, point) = Feed::open(&self.sessions, client, topics, start, doubt)?;
         let feed = Arc::new(feed);
         let mut by_token = self.by_token.lock().unwrap_or_else(PoisonError::into_inner);
         by_token.retain(|_, feeds| {
@@ -167,6 +188,6 @@ impl Feeds {
         if self.may_share(interest) {
             by_token.entry(interest.token.hash()).or_default().push(Arc::downgrade(&feed));
         }
-        Ok((feed, cursor))
+        Ok((feed, point))
     }
 }

@@ -11,6 +11,8 @@ use axum::http::Request;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use overlay_client::Client;
 use overlay_client::testing::ScriptedDaemon;
+use overlay_core::record::COUNTS_SINCE;
+use overlay_core::subscriber::Start;
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
@@ -51,7 +53,7 @@ impl Test {
         }
     }
 
-    /// Opens a reader that needs a new feed. Its daemon only answers pings.
+    /// Opens a reader that needs a new feed. Its daemon does not count, and only answers pings.
     async fn open(&mut self, topic: &str, start: Start) -> Reader {
         let header = format!("Bearer a.{}.c", BASE64_URL_SAFE_NO_PAD.encode(CLAIMS));
         let (mut parts, ()) = Request::builder().header("authorization", header).body(()).unwrap().into_parts();
@@ -60,7 +62,7 @@ impl Test {
         let accept = async {
             let mut daemon = ScriptedDaemon::new(self.listener.accept().await.unwrap().0);
             self.tasks.spawn(async move {
-                daemon.answer_hello(1).await;
+                daemon.answer_hello_with(1, COUNTS_SINCE - 1).await;
                 while let Some(request) = daemon.receive().await {
                     daemon.ok(&request, "").await;
                 }
@@ -98,8 +100,8 @@ async fn a_quiet_reader_is_woken_only_while_there_is_a_newer_feed() {
 #[tokio::test(start_paused = true)]
 async fn the_position_of_a_quiet_reader_advances() {
     let mut test = Test::new();
-    let mut reader = test.open("a", Start::Since(60 * MINUTE)).await;
-    let start = reader.position().unix_ms();
+    let mut reader = test.open("a", Start::Since(3_600_000)).await;
+    let start = reader.position().unix_ms;
     assert!(timeout(MINUTE, reader.next()).await.is_err());
-    assert!(reader.position().unix_ms() > start + 3_000_000);
+    assert!(reader.position().unix_ms > start + 3_000_000);
 }

@@ -1,20 +1,19 @@
 //! A feed: one subscription to the mesh, and the task that receives it into a buffer.
 
-use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use futures::StreamExt;
-use overlay_client::{Client, Event, Position, SessionError, SubscribeError, SubscribeOptions, Subscription};
+use overlay_client::{Client, Event, SessionError, SubscribeError, Subscription, TopicFilter, Update};
+use overlay_core::counts::{Cause, Serial};
+use overlay_core::subscriber::{Doubt, JoinPoint, Position, Start};
 use overlay_transport::clock::Clock;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use super::buffer::{Buffer, Cursor, End, Item};
+use super::buffer::{Buffer, End, Item};
 use super::topics::Topics;
 use crate::sidecar::event::{self, OctetStream};
 use crate::sidecar::problem::Problem;
@@ -30,28 +29,6 @@ const TURN_BYTES: usize = 16 << 10;
 const STALLED: Duration = Duration::from_secs(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 const LOG_INTERVAL_MS: u64 = 30_000;
-
-/// Where a subscription begins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::sidecar) enum Start {
-    /// With new messages.
-    Now,
-    /// With the messages that were published within this time.
-    Since(Duration),
-    After(Position),
-}
-
-impl Start {
-    pub(super) fn position(self, unix_ms: u64) -> Position {
-        match self {
-            Self::Now => Position::new(unix_ms, None),
-            Self::Since(since) => {
-                Position::new(unix_ms.saturating_sub(since.as_millis().try_into().unwrap_or(u64::MAX)), None)
-            }
-            Self::After(position) => position,
-        }
-    }
-}
 
 /// What all feeds have in common.
 #[derive(Debug)]
@@ -114,13 +91,14 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Starts a feed. Also returns the cursor at its start.
+    /// Starts a feed. It has `doubt` until a daemon answers. Also returns the place at its start.
     pub(super) fn open(
         sessions: &Arc<Sessions>,
         client: Client,
         topics: Topics,
         start: Start,
-    ) -> Result<(Self, Cursor), Problem> {
+        doubt: Doubt,
+    ) -> Result<(Self, JoinPoint), Problem> {
         let (is_live, position) = (start == Start::Now, start.position(sessions.clock.unix_ms()));
         let permit = Arc::clone(if is_live { &sessions.live } else { &sessions.replays }).try_acquire_owned().ok();
         if is_live && permit.is_none() {
@@ -129,17 +107,20 @@ impl Feed {
             );
             return Err(Problem::unavailable(detail));
         }
-        let mut buffer = Buffer::new(position, if is_live { LIVE_BYTES } else { REPLAY_BYTES });
+        let mut buffer = Buffer::new(position.clone(), doubt, if is_live { LIVE_BYTES } else { REPLAY_BYTES });
         if is_live {
-            buffer.handle_start(u64::MAX); // not before the mesh accepts it
+            buffer.events.handle_start(u64::MAX); // not before the mesh accepts it
         }
-        let (cursor, admission) = (buffer.head(), watch::Sender::new(Admission::Unanswered));
+        let (point, admission) = (buffer.events.seek_head(), watch::Sender::new(Admission::Unanswered));
         let state = Arc::new(State { buffer: Mutex::new(buffer), demand: Notify::new(), admission });
-        let options = topics.iter().cloned().collect::<Vec<_>>().into();
-        let receiver = Receiver { state: Arc::clone(&state), sessions: Arc::clone(sessions), start, position };
+        let replay_from = (!is_live).then(|| position.clone());
+        let in_doubt_since =
+            if doubt.cause == Cause::OlderPeer { sessions.clock.unix_ms() } else { doubt.since_unix_ms };
+        let receiver =
+            Receiver { state: Arc::clone(&state), sessions: Arc::clone(sessions), start, position, in_doubt_since };
         let mut task = JoinSet::new();
-        task.spawn(receiver.run(client, options, permit));
-        Ok((Self { topics, replay_from: (!is_live).then_some(position), state, _task: task }, cursor))
+        task.spawn(receiver.run(client, topics.iter().cloned().collect(), permit));
+        Ok((Self { topics, replay_from, state, _task: task }, point))
     }
 
     pub(super) fn is_live(&self) -> bool {
@@ -173,21 +154,25 @@ struct Receiver {
     state: Arc<State>,
     sessions: Arc<Sessions>,
     start: Start,
+    /// The position of the feed until a daemon accepts it.
     position: Position,
+    /// Since when its first reader is not current, in milliseconds since 1970.
+    in_doubt_since: u64,
 }
 
 impl Receiver {
-    async fn run(self, client: Client, options: SubscribeOptions, mut permit: Option<OwnedSemaphorePermit>) {
+    async fn run(self, client: Client, topics: Vec<TopicFilter>, mut permit: Option<OwnedSemaphorePermit>) {
         if permit.is_none() {
             self.sessions.log_delay(&"all sessions that read the log are in use");
             self.state.admission.send_replace(Admission::Delayed);
             permit = Arc::clone(&self.sessions.replays).acquire_owned().await.ok();
         }
-        let end = match self.subscribe(&client, options).await {
+        let end = match self.subscribe(&client, topics).await {
             Ok(subscription) => {
                 if self.start == Start::Now {
-                    self.state.buffer().handle_start(self.sessions.clock.unix_ms());
+                    self.state.buffer().events.handle_start(self.sessions.clock.unix_ms());
                 }
+                self.advance(None, &subscription);
                 self.state.admission.send_replace(Admission::Accepted);
                 self.receive(subscription).await
             }
@@ -201,19 +186,18 @@ impl Receiver {
     }
 
     /// Tries until a daemon accepts the subscription, or rejects it for good.
-    async fn subscribe(&self, client: &Client, mut options: SubscribeOptions) -> Result<Subscription, Problem> {
+    async fn subscribe(&self, client: &Client, topics: Vec<TopicFilter>) -> Result<Subscription, Problem> {
         let backoff = ExponentialBuilder::new().with_jitter().with_min_delay(Duration::from_millis(50));
         let mut backoff = backoff.with_max_delay(MAX_RETRY_DELAY).without_max_times().build();
         loop {
-            match self.start {
-                Start::Now => {}
+            let start = match self.start {
                 // Once the application may have its answer, the start must not move any more.
-                Start::Since(since) if *self.state.admission.borrow() == Admission::Unanswered => {
-                    options.since = Some(since)
+                Start::Since(_) if *self.state.admission.borrow() != Admission::Unanswered => {
+                    Start::After(self.position.clone())
                 }
-                Start::Since(_) | Start::After(_) => options.after = Some(self.position),
-            }
-            let error = match client.subscribe(options.clone()).await {
+                _ => self.start.clone(),
+            };
+            let error = match client.follow(topics.clone(), start).await {
                 Ok(subscription) => return Ok(subscription),
                 Err(error) => error,
             };
@@ -224,6 +208,8 @@ impl Receiver {
                 _ => Duration::ZERO,
             };
             self.sessions.log_delay(&error);
+            let doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms: self.in_doubt_since });
+            self.state.buffer().advance(None, self.position.clone(), doubt, self.sessions.clock.unix_ms());
             self.state.admission.send_replace(Admission::Delayed);
             sleep(wait.max(backoff.next().unwrap_or(MAX_RETRY_DELAY))).await;
         }
@@ -238,13 +224,13 @@ impl Receiver {
                     return End::Evicted;
                 }
             }
-            let item = match poll_fn(|cx| self.poll_event(&mut subscription, cx)).await {
-                Some(Ok(event)) => self.handle_event(event),
+            let item = match subscription.next_update().await {
+                Some(Ok(Update::Event(event))) => self.handle_event(event, subscription.state().serial),
+                Some(Ok(_)) => None,
                 Some(Err(error)) => return End::Failed(error.into()),
                 None => return End::Failed(Problem::unavailable("the subscription has ended")),
             };
-            turn_bytes += item.as_ref().map_or(0, Item::bytes);
-            self.state.buffer().advance(item, subscription.position(), self.sessions.clock.unix_ms());
+            turn_bytes += self.advance(item, &subscription);
             if turn_bytes >= TURN_BYTES {
                 turn_bytes = 0;
                 yield_now().await;
@@ -252,35 +238,29 @@ impl Receiver {
         }
     }
 
-    /// Polls for an event. The session's pings wake a quiet feed, which then updates its position and evicts by age.
-    fn poll_event(
-        &self,
-        subscription: &mut Subscription,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Event, SubscribeError>>> {
-        let event = subscription.poll_next_unpin(cx);
-        if event.is_pending() {
-            self.state.buffer().advance(None, subscription.position(), self.sessions.clock.unix_ms());
-        }
-        event
+    /// Puts the subscription's state into the buffer, after an item or without. Returns the bytes added.
+    fn advance(&self, item: Option<Item>, subscription: &Subscription) -> usize {
+        let state = subscription.state();
+        self.state.buffer().advance(item, state.position.clone(), state.doubt, self.sessions.clock.unix_ms())
     }
 
-    fn handle_event(&self, event: Event) -> Option<Item> {
+    fn handle_event(&self, event: Event, serial: Option<Serial>) -> Option<Item> {
         match event {
             Event::Message(message) => {
                 // Without spare capacity, which the buffer would not count.
-                let json = event::message(&message, self.sessions.octet_stream).into_bytes().into_boxed_slice().into();
+                let body = event::message(&message, self.sessions.octet_stream).into_bytes().into_boxed_slice().into();
                 let envelope = &message.envelope;
                 Some(Item::Message {
                     publisher: envelope.publisher,
                     topic: envelope.topic.clone(),
                     number: envelope.number,
-                    json,
+                    serial,
+                    body,
                 })
             }
             Event::Gap { missed, topic } => Some(Item::Gap { missed, topic }),
             Event::Disconnected(_) | Event::Resumed => {
-                self.state.buffer().handle_resumption(self.sessions.clock.unix_ms());
+                self.state.buffer().events.handle_resumption(self.sessions.clock.unix_ms());
                 None
             }
         }

@@ -2,8 +2,7 @@
 
 use anyhow::Result;
 use example_app::{client, setting};
-use futures::StreamExt;
-use overlay_client::{Event, TopicFilter};
+use overlay_client::{Event, TopicFilter, Update};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main(flavor = "current_thread")]
@@ -18,10 +17,18 @@ async fn main() -> Result<()> {
 async fn subscribe() -> Result<()> {
     let topic: TopicFilter = setting("TOPIC", "news")?;
     // It reconnects by itself, and goes on where it was interrupted.
-    let mut events = client()?.subscribe(vec![topic]).await?;
+    let mut subscription = client()?.subscribe(vec![topic]).await?;
     eprintln!("subscribed");
-    while let Some(event) = events.next().await {
-        match event? {
+    let mut reason = None;
+    while let Some(update) = subscription.next_update().await {
+        let before = std::mem::replace(&mut reason, subscription.doubt().map(|doubt| doubt.reason()));
+        match reason {
+            _ if reason == before => {}
+            Some(reason) => eprintln!("not current: {reason}"),
+            None => eprintln!("current again"),
+        }
+        let Update::Event(event) = update? else { continue };
+        match event {
             Event::Message(message) => {
                 println!("{} {}", message.envelope.topic, String::from_utf8_lossy(&message.payload));
             }

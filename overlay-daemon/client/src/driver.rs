@@ -1,0 +1,320 @@
+//! Gives a [`Follower`] its sessions and timers.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use backon::ExponentialBackoff;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use overlay_core::frame::{AppProto, Flags, Frame};
+use overlay_core::identity::{Incarnation, TenantId, TopicFilter};
+use overlay_core::subscriber::{self, Doubt, Follower, Position, SILENCE_MS, Start};
+use overlay_core::time::Time;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::elapsed::ElapsedClock;
+use super::endpoint::{AnySession, ConnectError, Connector};
+use super::error::{Rejection, SessionError};
+use super::session::StreamId;
+use super::timeouts;
+use super::token::Token;
+
+/// How long a ping has for its answer before the daemon counts as silent.
+const PONG: Duration = Duration::from_millis(SILENCE_MS).saturating_sub(timeouts::PING_AFTER);
+
+/// Why a subscription failed.
+#[derive(Debug, thiserror::Error)]
+pub enum SubscribeError {
+    /// There is no session.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// The daemon rejected the subscription, or did not answer.
+    #[error(transparent)]
+    Session(#[from] SessionError),
+    /// The capability token can't be read.
+    #[error(transparent)]
+    Token(#[from] overlay_transport::credentials::KmsError),
+}
+
+/// What has happened to a subscription.
+pub(super) enum Outcome {
+    Event(subscriber::Event),
+    Disconnected(String),
+    Resumed,
+    /// At most its position or its doubt has changed.
+    Progress,
+}
+
+/// A subscription that a daemon has accepted.
+struct Active {
+    session: AnySession,
+    stream: StreamId,
+    /// When the follower last learnt that bytes had come.
+    last_received: Instant,
+    /// A session with another daemon, while the follower wants one.
+    alternative: Option<BoxFuture<'static, Option<AnySession>>>,
+}
+
+/// The answer to a START.
+struct Answer {
+    daemon: Option<Incarnation>,
+    result: Result<(AnySession, StreamId, Bytes), SubscribeError>,
+}
+
+enum Connection {
+    Connecting(BoxFuture<'static, Option<AnySession>>),
+    Starting(BoxFuture<'static, Answer>),
+    Active(Box<Active>),
+}
+
+enum Input {
+    Connected(Option<AnySession>),
+    Answer(Answer),
+    /// `None` for a ping or its answer.
+    Frame(Result<Option<Frame>, SessionError>),
+    Alternative(Option<AnySession>),
+    Timeout,
+}
+
+impl Connection {
+    /// Waits for what happens next. Cancel safe.
+    async fn next(&mut self) -> Input {
+        match self {
+            Self::Connecting(connecting) => Input::Connected(connecting.await),
+            Self::Starting(starting) => Input::Answer(starting.await),
+            Self::Active(active) => {
+                let Active { session, stream, alternative, .. } = &mut **active;
+                let alternative = async {
+                    match alternative {
+                        Some(connecting) => connecting.await,
+                        None => pending().await,
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    other = alternative => Input::Alternative(other),
+                    frame = session.next_or_ping() => {
+                        Input::Frame(frame.and_then(|frame| frame.map(|frame| check(*stream, frame)).transpose()))
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Passes an event of the stream. Any other frame ends the subscription.
+fn check(stream: StreamId, frame: Frame) -> Result<Frame, SessionError> {
+    stream.check(&frame)?;
+    match (frame.flags.has(Flags::RESP), frame.code) {
+        (false, _) => Ok(frame),
+        (true, 400..) => Err(SessionError::Rejected(Rejection::from_frame(&frame))),
+        (true, _) => Err(SessionError::Protocol("the daemon ended the subscription without a reason")),
+    }
+}
+
+/// Connects, reads and reconnects for one subscription. It does so only while [`Self::next`] is awaited.
+pub(super) struct Driver {
+    connector: Arc<Connector>,
+    tenant: TenantId,
+    token: Token,
+    follower: Follower,
+    clock: ElapsedClock,
+    /// The time of the last input.
+    time: Time,
+    connection: Connection,
+    backoff: ExponentialBackoff,
+    /// The earliest time for the next attempt to reach another daemon.
+    move_at: Instant,
+    /// The application was told that the session has ended, and not yet that there is another one.
+    is_interrupted: bool,
+}
+
+impl Driver {
+    /// Subscribes, with a single attempt.
+    pub(super) async fn open(
+        connector: Arc<Connector>,
+        tenant: TenantId,
+        token: Token,
+        topics: Vec<TopicFilter>,
+        start: Start,
+    ) -> Result<Self, SubscribeError> {
+        let session = connector.connect().await?;
+        let mut clock = ElapsedClock::new(connector.clock);
+        let time = clock.time();
+        let mut driver = Self {
+            connector,
+            tenant,
+            token,
+            follower: Follower::new(tenant, topics, start, time),
+            clock,
+            time,
+            connection: Connection::Connecting(pending().boxed()),
+            backoff: timeouts::reconnect_backoff(),
+            move_at: Instant::now(),
+            is_interrupted: false,
+        };
+        let answer = driver.start(session).await;
+        driver.time = driver.clock.time();
+        driver.accept(answer).map(|()| driver)
+    }
+
+    pub(super) fn position(&self) -> Position {
+        self.follower.position(self.time)
+    }
+
+    pub(super) fn doubt(&self) -> Option<Doubt> {
+        self.follower.doubt()
+    }
+
+    /// Waits for what happens next. An error ends the subscription.
+    pub(super) async fn next(&mut self) -> Result<Outcome, SubscribeError> {
+        if let Some(event) = self.follower.poll_event(self.time) {
+            return Ok(Outcome::Event(event));
+        }
+        self.look_for_another_daemon();
+        let deadline = self.deadline();
+        let input = tokio::select! {
+            // The application may have been busy, and what has arrived meanwhile counts.
+            biased;
+            input = self.connection.next() => input,
+            () = async { sleep_until(deadline.unwrap_or_else(Instant::now)).await }, if deadline.is_some() => Input::Timeout,
+        };
+        self.time = self.clock.time();
+        self.note_activity();
+        let outcome = self.handle_input(input);
+        // A steady flow of frames must not delay the timer.
+        if self.deadline().is_some_and(|at| at <= Instant::now()) {
+            self.follower.handle_timeout(self.time);
+        }
+        outcome
+    }
+
+    /// When the follower's timer is due. A session pings only while it is awaited, and the answer gets its time.
+    fn deadline(&self) -> Option<Instant> {
+        let at = self.clock.instant_at(self.follower.poll_timeout()?);
+        let Connection::Active(active) = &self.connection else { return Some(at) };
+        Some(active.session.pinged_at().map_or(at, |sent| at.max(sent + PONG)))
+    }
+
+    fn note_activity(&mut self) {
+        let Connection::Active(active) = &mut self.connection else { return };
+        let received = active.session.last_received();
+        if std::mem::replace(&mut active.last_received, received) != received {
+            let now = self.clock.millis_at(received).unwrap_or(self.time.now);
+            self.follower.handle_activity(Time { now, ..self.time });
+        }
+        if let Some(sent) = active.session.take_answered_ping().and_then(|sent| self.clock.millis_at(sent)) {
+            self.follower.handle_pong(sent, self.time);
+        }
+    }
+
+    fn handle_input(&mut self, input: Input) -> Result<Outcome, SubscribeError> {
+        match input {
+            Input::Connected(Some(session)) => self.connection = Connection::Starting(self.start(session)),
+            Input::Connected(None) => self.reconnect(Duration::ZERO),
+            Input::Answer(answer) => match self.accept(answer) {
+                Ok(()) if std::mem::take(&mut self.is_interrupted) => return Ok(Outcome::Resumed),
+                Ok(()) => {}
+                Err(SubscribeError::Session(SessionError::Rejected(rejection))) => {
+                    self.reconnect(rejection.retry_after.ok_or(SessionError::Rejected(rejection))?);
+                }
+                Err(_) => self.reconnect(Duration::ZERO),
+            },
+            Input::Frame(Ok(Some(frame))) => return Ok(self.handle_event(frame.payload)),
+            Input::Frame(Err(error)) => return self.handle_end(error),
+            Input::Alternative(other) => return Ok(self.handle_alternative(other)),
+            Input::Frame(Ok(None)) | Input::Timeout => {}
+        }
+        Ok(Outcome::Progress)
+    }
+
+    fn handle_event(&mut self, payload: Bytes) -> Outcome {
+        if let Err(invalid) = self.follower.handle_event(payload, self.time) {
+            self.reconnect(Duration::ZERO);
+            return self.interruption(invalid.to_string());
+        }
+        self.backoff = timeouts::reconnect_backoff();
+        self.follower.poll_event(self.time).map_or(Outcome::Progress, Outcome::Event)
+    }
+
+    fn handle_end(&mut self, error: SessionError) -> Result<Outcome, SubscribeError> {
+        let code = if let SessionError::Rejected(rejection) = &error { Some(rejection.code) } else { None };
+        if let (Some(503), Connection::Active(active)) = (code, &self.connection) {
+            self.connector.handle_unavailable(active.session.daemon());
+        }
+        self.reconnect(Duration::ZERO);
+        match (code, &self.token) {
+            (Some(401), Token::Fixed(_)) => Err(error.into()),
+            // The next token continues the subscription. Nobody needs to know.
+            (Some(401), _) => Ok(Outcome::Progress),
+            _ => Ok(self.interruption(error.to_string())),
+        }
+    }
+
+    fn interruption(&mut self, reason: String) -> Outcome {
+        self.is_interrupted = true;
+        Outcome::Disconnected(reason)
+    }
+
+    /// Connects to another daemon while the follower wants one. The present session goes on meanwhile.
+    fn look_for_another_daemon(&mut self) {
+        let Connection::Active(active) = &mut self.connection else { return };
+        if !self.follower.wants_another_daemon() || !self.connector.is_mesh() {
+            active.alternative = None;
+        } else if active.alternative.is_none() {
+            let (connector, daemon) = (Arc::clone(&self.connector), active.session.daemon());
+            let at = self.move_at.max(Instant::now());
+            self.move_at = at + timeouts::MOVE_INTERVAL;
+            active.alternative = Some(Box::pin(async move {
+                sleep_until(at).await;
+                connector.connect_to_another(daemon).await
+            }));
+        }
+    }
+
+    fn handle_alternative(&mut self, other: Option<AnySession>) -> Outcome {
+        if let Connection::Active(active) = &mut self.connection {
+            active.alternative = None;
+        }
+        let Some(session) = other else { return Outcome::Progress };
+        let reason = self.doubt().map_or("another daemon answers", |doubt| doubt.cause.detail());
+        self.connection = Connection::Starting(self.start(session));
+        self.interruption(reason.to_owned())
+    }
+
+    /// Ends the session, and connects again after `wait` and the backoff.
+    fn reconnect(&mut self, wait: Duration) {
+        self.follower.handle_disconnected(self.time);
+        let wait = wait + self.backoff.next().unwrap_or(timeouts::RECONNECT_MAX);
+        let connector = Arc::clone(&self.connector);
+        self.connection = Connection::Connecting(Box::pin(async move {
+            sleep(wait).await;
+            connector.connect().await.ok()
+        }));
+    }
+
+    /// Sends the START in a new session.
+    fn start(&mut self, mut session: AnySession) -> BoxFuture<'static, Answer> {
+        let (daemon, tenant, token) = (session.daemon(), self.tenant, self.token.read());
+        let request = self.follower.request(daemon, session.records(), self.time);
+        let started = async move {
+            let (stream, answer) = session.open_encoded(AppProto::PUBSUB, tenant, &token?, request).await?;
+            Ok((session, stream, answer.payload))
+        };
+        started.map(move |result| Answer { daemon, result }).boxed()
+    }
+
+    fn accept(&mut self, Answer { daemon, result }: Answer) -> Result<(), SubscribeError> {
+        if matches!(&result, Err(SubscribeError::Session(SessionError::Rejected(r))) if r.retry_after.is_some()) {
+            self.connector.handle_unavailable(daemon);
+        }
+        let (session, stream, payload) = result?;
+        let answered = self.follower.handle_answer(payload, self.time);
+        answered.map_err(|_| SessionError::Protocol("the answer to START cannot be read"))?;
+        let last_received = session.last_received();
+        self.connection = Connection::Active(Box::new(Active { session, stream, last_received, alternative: None }));
+        Ok(())
+    }
+}

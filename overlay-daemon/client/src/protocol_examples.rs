@@ -5,7 +5,7 @@ use overlay_core::codec;
 use overlay_core::config::{Overlay, Profile};
 use overlay_core::control::{Hello, MAX_CONTROL_BYTES, MAX_TOPICS, Operation, json};
 use overlay_core::frame::{AppProto, CHUNK_BYTES, Flags, Frame, MAX_FRAME_BYTES, MAX_MESSAGE_BYTES, MAX_TOKEN_BYTES};
-use overlay_core::gossip::{ANNOUNCE_MS, CALM_ANNOUNCE_MS, CONFIRM_MS, STALL_MS};
+use overlay_core::gossip::{ANNOUNCE_MS, CALM_ANNOUNCE_MS, CONFIRM_MS};
 use overlay_core::identity::{Incarnation, MAX_SPIFFE_ID_BYTES, MAX_TOPIC_BYTES, TenantId};
 use overlay_core::message::{Envelope, MAX_HEADERS_BYTES, MessageId, Origin, PublisherId, PublisherNonce};
 use overlay_core::outbox::MAX_LANE_BYTES;
@@ -114,7 +114,6 @@ fn limits_timers_and_codes_match_the_code() {
             ms(CALM_ANNOUNCE_MS),
         ),
         ("from accepting a message to its rejection, if no peer confirms it", ms(CONFIRM_MS)),
-        ("without progress in an incomplete message, until its missing chunks are requested by Graft", ms(STALL_MS)),
     ] {
         let expected = format!("| {row} | {} |", grouped(value));
         assert!(PROTOCOL.contains(&expected), "PROTOCOL.md must contain: {expected}");

@@ -409,3 +409,6 @@ impl Engine {
         self.log.size()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::compat::PeerVersion;
-use super::links::{LinkId, LinkSet};
+use super::links::{Link, LinkId, LinkSet};
 use super::message::Message;
 use super::{Engine, LinkOutboxes};
+use crate::counts::Serial;
 use crate::identity::TenantId;
 use crate::outbox::{Source, TrafficClass};
 use crate::time::Millis;
@@ -42,7 +43,7 @@ impl Engine {
     /// Pushes a new message along its origin's tree. The link that brings most messages leaves room for the others':
     /// peers ask for what it brings beyond that, as fast as they can take it.
     pub(super) fn spread(&mut self, message: &Message, from: Option<LinkId>, now: Millis, out: &mut impl LinkOutboxes) {
-        let (origin, fanout) = (message.label.serial.origin, self.config.fanout as usize);
+        let (Serial { origin, number }, fanout) = (message.label.serial, self.config.fanout as usize);
         let links: LinkSet = self.links.keys().copied().collect();
         self.trees.start(origin, links, fanout, now);
         if let Some(link) = from {
@@ -51,6 +52,10 @@ impl Engine {
         self.senders.handle_new(from);
         let is_heavy = from.is_some() && self.senders.is_heaviest(from);
         for link in links.difference(self.trees.lazy(origin, now)).iter().filter(|link| Some(*link) != from) {
+            let has_it = |it: &Link| it.exchanges.get(&message.tenant)?.offer(origin).map(|it| it.have >= number);
+            if from.is_some() && self.links.get(&link).and_then(has_it) == Some(true) {
+                continue;
+            }
             let may_push = !is_heavy || !out.is_busy(link, message.tenant, message.class());
             // Version 1 is sent the log instead.
             if self.version(link) != Some(PeerVersion::One) && !(may_push && self.push(link, message, out)) {

@@ -30,7 +30,7 @@ fn a_calm_mesh_announces_seldom_and_a_busy_one_often() {
     let calm = publish(&mut mesh, &mut publisher, 100, 100);
     let busy = publish(&mut mesh, &mut publisher, 100, 20_000);
     assert!(calm <= most && most < busy, "{calm}, {most}, {busy}");
-    mesh.check(1);
+    mesh.check_without_loss(1);
 }
 
 /// Its links stay up, so only announcements tell those behind it what they lack.
@@ -45,8 +45,9 @@ fn messages_get_past_a_daemon_that_freezes_in_a_calm_mesh() {
         publish(&mut mesh, &mut publisher, count, 100);
         mesh.run(HISTORY_MS);
         let others = mesh.members.iter().flatten().enumerate().filter(|(index, _)| *index != frozen);
-        others
-            .for_each(|(index, member)| assert_eq!((member.received.len(), member.missed), (20 + count, 0), "{index}"));
+        others.for_each(|(index, member)| {
+            assert_eq!((member.received.len(), member.gaps.len()), (20 + count, 0), "{index}")
+        });
         assert!(mesh.slowest_ms < HISTORY_MS, "{} virtual ms", mesh.slowest_ms);
         assert!(mesh.members.iter().flatten().any(|member| member.engine.stats().grafts > 0), "nobody was behind it");
     });

@@ -1,8 +1,8 @@
 //! Meshes of slow daemons in which one member sends more than they can read.
 
-use super::hostile::{Chain, engine, receive_all};
+use super::scripted::Chain;
 use super::*;
-use crate::record::MAX_IHAVE_IDS;
+use crate::record::{Count, Item, Label, Table};
 
 /// What a member sends in each millisecond.
 #[derive(Clone, Copy, Debug)]
@@ -13,7 +13,7 @@ enum Flood {
     ManyPublishers,
     /// A message with a false origin.
     FalseOrigins,
-    /// In every twentieth: as many invented ids as an IHave takes, half of them as old messages.
+    /// In every twentieth: a thousand counts of invented origins.
     Announcements,
 }
 
@@ -22,23 +22,27 @@ impl Flood {
 
     fn next(self, chain: &mut Chain, process: Incarnation, now: Millis) -> Option<Record> {
         if matches!(self, Self::Announcements) {
-            let id = |n: usize| MessageId(digest(format!("{now:?} {n}").as_bytes()));
-            let messages = (0..MAX_IHAVE_IDS).map(|n| (id(n), if n % 2 == 0 { 0 } else { 30_000 })).collect();
-            return now.0.is_multiple_of(20).then_some(Record::IHave { complete: false, messages });
+            let count =
+                |n: u64| Item::Count(Count { origin: Incarnation(now.0 << 20 | n), have: 9, ..Count::default() });
+            let table = || Table { items: (0..1_000).map(count).collect(), ..Table::default() };
+            return now.0.is_multiple_of(20).then(|| Record::Table(table()));
         }
         let daemon = if matches!(self, Self::FalseOrigins) { Incarnation(now.0 << 20) } else { process };
         if matches!(self, Self::ManyPublishers) {
             *chain = Chain::new((1 << 80) + u128::from(now.0));
         }
         let (envelope, payload) = chain.next("");
-        Some(Record::Message { origin: Origin { daemon, time_ms: 0 }, envelope, payload })
+        let label = Label { serial: Serial { origin: daemon, number: now.0 }, continues: true };
+        Some(Record::Numbered(
+            label,
+            Record::Message { origin: Origin { daemon, time_ms: 0 }, envelope, payload }.encode(),
+        ))
     }
 }
 
 impl Mesh {
     fn flood(&mut self, from: usize, record: &Record) {
-        let class =
-            if matches!(record, Record::IHave { .. }) { TrafficClass::Control } else { TrafficClass::Interactive };
+        let class = if matches!(record, Record::Table(_)) { TrafficClass::Control } else { TrafficClass::Interactive };
         for (_, wire) in self.wires.iter_mut().filter(|((end, _), _)| *end == from) {
             wire.push(class, record.encode(), self.now);
         }
@@ -53,7 +57,7 @@ fn g3_a_flood_leaves_room_for_others() {
         let members = 5 + usize::try_from(seed / 4 % 8).unwrap();
         let kind = Flood::ALL[seed as usize % 4];
         let mut mesh = Mesh::new(u32::try_from(members).unwrap(), seed);
-        mesh.run(100);
+        mesh.settle();
         mesh.speed = 2;
         mesh.hostile.insert(1);
         let process = mesh.members[1].as_ref().unwrap().process;
@@ -73,28 +77,8 @@ fn g3_a_flood_leaves_room_for_others() {
             mesh.run(1);
         }
         mesh.run(15_000);
-        mesh.check(seed);
+        mesh.check_without_loss(seed);
         assert!(mesh.accepted.len() >= 50, "seed {seed}, {kind:?}: {} accepted", mesh.accepted.len());
         assert!(mesh.slowest_ms < 4_000, "seed {seed}, {kind:?}: {} ms", mesh.slowest_ms);
     });
-}
-
-/// G3: a link sends every other message of a long chain. Those that wait are rarely looked at.
-#[test]
-fn g3_messages_that_wait_are_rarely_checked() {
-    let (mut engine, links) = engine(1);
-    let mut chain = Chain::new(1);
-    for _ in 0..1_000 {
-        receive_all(&mut engine, links[0], &chain.next(""), Millis(1));
-        chain.next("");
-    }
-    let checked = std::cell::Cell::new(0);
-    for now in (1..10_000).map(Millis) {
-        let due = engine.order.take_due(now, |_| {
-            checked.set(checked.get() + 1);
-            true
-        });
-        assert!(due.is_empty());
-    }
-    assert!(checked.get() < 15_000, "{}", checked.get());
 }

@@ -2,12 +2,12 @@
 //! among the honest ones, which are connected through each other.
 
 use super::*;
-use crate::record::Chunk;
+use crate::record::{Count, Item, Label, Page, PageEntry, Range, Retirement, Table};
 
 impl Mesh {
     /// Whether a hostile member keeps a record to itself that it should send.
     pub(super) fn withholds(&mut self, from: usize, record: &Record) -> bool {
-        let is_message = matches!(record, Record::Message { .. } | Record::Begin { .. } | Record::Chunk(_));
+        let is_message = matches!(record, Record::Numbered(..) | Record::Page(_) | Record::Chunk(_));
         self.lies && self.hostile.contains(&from) && is_message && self.random.below(5) > 0
     }
 
@@ -47,8 +47,12 @@ impl Mesh {
             1 => Incarnation(victim as u64 + 1),
             _ => origins[self.below(origins.len())],
         };
-        let kind = self.below(13);
-        let chunks = u32::from(self.below(2) == 0);
+        let kind = self.below(15);
+        // Mostly a number that its origin is about to use.
+        let have =
+            self.members[victim].as_ref().and_then(|it| it.engine.ledger(TENANT)).map_or(0, |it| it.have(origin));
+        let serial = Serial { origin, number: have + [1, 1, 2, 50][self.below(4)] };
+        let table = |item| Record::Table(Table { items: vec![item], ..Table::default() });
         let inventions = &mut self.invented;
         let mut invented = |number, previous| {
             let payload = Bytes::copy_from_slice(&invented_id.0);
@@ -56,7 +60,7 @@ impl Mesh {
             inventions.push((envelope.clone(), payload.clone()));
             Record::Message { origin: Origin { daemon: origin, time_ms: 0 }, envelope: Arc::new(envelope), payload }
         };
-        match kind {
+        let record = match kind {
             0 => invented(u64::MAX, invented_id),
             1 => invented(envelope.number.saturating_add(1), id),
             2 => invented(envelope.number.saturating_add(5), id),
@@ -73,13 +77,18 @@ impl Mesh {
                 let bytes = Bytes::from(vec![0; payload.len().clamp(1, crate::frame::CHUNK_BYTES)]);
                 Record::Chunk(Chunk { hash: envelope.hash, index: 0, bytes })
             }
-            7 => Record::IHave { complete: true, messages: vec![(id, 0), (invented_id, 0)] },
-            8 => Record::IHave { complete: false, messages: vec![(id, u32::MAX), (invented_id, 500)] },
+            7 => table(Item::Count(Count { origin, have: serial.number, heard: serial.number, ..Count::default() })),
+            8 => Record::Page(Page { is_last: true, entries: vec![PageEntry::Evicted(serial, Vec::new())] }),
             9 => Record::Prune(origin),
             10 => Record::GraftAll,
-            11 => Record::Graft { id, chunks },
+            11 => Record::Want(vec![Range { origin, after: have.saturating_sub(3), last: have }]),
+            12 => {
+                let last = Serial { origin: origins[victim % origins.len()], number: have };
+                table(Item::Retirement(Retirement { entry: serial, last, version: 9, generation: 1, is_settled: true }))
+            }
             _ => Record::Ack(vec![id, invented_id]),
-        }
+        };
+        if kind <= 5 { Record::Numbered(Label { serial, continues: kind % 2 == 0 }, record.encode()) } else { record }
     }
 }
 
@@ -89,7 +98,7 @@ fn hostile_members_silence_nobody() {
         let members = 8 + usize::try_from(seed % 5).unwrap();
         let mut mesh = Mesh::new(u32::try_from(members).unwrap(), seed);
         let hostile = 1 + usize::try_from(seed % 3).unwrap();
-        mesh.run(100);
+        mesh.settle();
         mesh.lies = true;
         mesh.hostile = (0..hostile).map(|n| (n * 5 + 1) % members).collect();
         let mut publishers = publishers(3, members);
@@ -102,7 +111,9 @@ fn hostile_members_silence_nobody() {
             mesh.publish_at_random(&mut publishers);
         }
         mesh.run(6_000);
+        mesh.lies = false;
+        mesh.run(15_000);
         assert!(mesh.accepted.len() > 50, "{}", mesh.accepted.len());
-        mesh.check(seed);
+        mesh.check_without_loss(seed);
     });
 }

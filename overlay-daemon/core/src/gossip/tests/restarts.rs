@@ -29,11 +29,7 @@ impl Mesh {
         let resumes_at = self.now.before(1_000);
         members.iter().for_each(|member| self.kill(*member));
         self.publish_steadily(publishers, DOWN_MS);
-        for member in members {
-            self.start(*member);
-            let member = self.members[*member].as_mut().unwrap();
-            (member.since, member.resumes_at) = (resumes_at, resumes_at);
-        }
+        members.iter().for_each(|member| self.start_since(*member, Some(self.now.since(resumes_at))));
     }
 }
 
@@ -41,11 +37,11 @@ impl Mesh {
 fn restarts_of_a_busy_mesh_hold_nobody_up() {
     for (members, restarts) in [(2, 4), (3, 6), (5, 10), (16, 8), (100, 2)] {
         let mut mesh = Mesh::with_config(members, 1, small_log());
-        mesh.run(100);
+        mesh.settle();
         let members = members as usize;
         let mut publishers = publishers(2, members);
         mesh.publish_steadily(&mut publishers, 15_000);
-        assert!(mesh.members.iter().flatten().all(|member| member.engine.log_range().start > 1 << 40), "logs are full");
+        assert!(mesh.members.iter().flatten().all(|member| member.engine.log.start() > 1), "logs are full");
         for restart in 0..restarts {
             // If two return together, one finds a neighbour that has nothing either.
             let at_once = if members > 3 && restart % 3 == 2 { 2 } else { 1 };
@@ -54,9 +50,9 @@ fn restarts_of_a_busy_mesh_hold_nobody_up() {
             mesh.publish_steadily(&mut publishers, 3_000);
         }
         mesh.run(2_000);
-        mesh.check(1);
-        let missed: u64 = mesh.members.iter().flatten().map(|member| member.missed).sum();
-        assert_eq!(missed, 0, "{members} daemons");
+        // Two peers that crash together may have taken a message with them, so there may be gaps.
+        assert_eq!(mesh.check(1), 0, "{members} daemons");
+        assert!(members > 3 || mesh.members.iter().flatten().all(|member| member.gaps.is_empty()));
         let silence_ms = mesh.longest_silence_ms;
         assert!(silence_ms < DOWN_MS + 1_000, "{members} daemons: nothing came for {silence_ms} ms");
     }
@@ -67,7 +63,7 @@ fn restarts_of_a_busy_mesh_hold_nobody_up() {
 fn a_neighbour_that_lags_leaves_no_hole_in_the_history() {
     for_each_seed("a_neighbour_that_lags", 22..32, |seed| {
         let mut mesh = Mesh::with_config(5, seed, Gossip::defaults(Profile::Micronode));
-        mesh.run(100);
+        mesh.settle();
         let mut publishers = publishers(2, 2);
         publishers.iter_mut().for_each(|publisher| publisher.at = 3);
         mesh.publish_steadily(&mut publishers, 9_000);
@@ -83,18 +79,17 @@ fn a_neighbour_that_lags_leaves_no_hole_in_the_history() {
             mesh.publish_steadily(&mut publishers, ms);
         }
         mesh.run(20_000);
-        assert_eq!(mesh.members[2].as_ref().unwrap().missed, 0);
-        mesh.check(seed);
+        mesh.check_without_loss(seed);
     });
 }
 
-/// Two daemons return together, so that one is told to ask again later. Meanwhile others announce their oldest messages.
+/// Two daemons return one right after the other, so that one may ask a peer that has only a part of the history.
 #[test]
-fn a_daemon_asks_for_no_history_between_two_reads() {
-    for_each_seed("a_daemon_asks_for_no_history", 0..4, |seed| {
+fn a_daemon_gets_the_whole_history_beside_one_that_starts_too() {
+    for_each_seed("a_daemon_gets_the_whole_history", 0..4, |seed| {
         let mut mesh =
             Mesh::with_config(5, seed, Gossip { dedupe_window_ms: 40_000, store_bytes: 8 << 20, ..small_log() });
-        mesh.run(100);
+        mesh.settle();
         let mut publishers = publishers(2, 2);
         publishers.iter_mut().for_each(|publisher| publisher.at = 3);
         mesh.publish_steadily(&mut publishers, 42_000);
@@ -103,31 +98,12 @@ fn a_daemon_asks_for_no_history_between_two_reads() {
         mesh.restart(&[2], &mut publishers);
         mesh.publish_steadily(&mut publishers, 8_000);
         mesh.run(2_000);
-        mesh.check(seed);
-        let Member { engine, missed, .. } = mesh.members[2].as_ref().unwrap();
-        assert_eq!((*missed, engine.stats().lost), (0, 0));
+        mesh.check_without_loss(seed);
+        let engine = &mesh.members[2].as_ref().unwrap().engine;
+        assert_eq!(engine.stats().lost, 0);
         assert!(engine.stats().grafts < 200, "{:?}", engine.stats());
         assert!(engine.history_ms(mesh.now) > 39_000);
     });
-}
-
-/// Messages that came with the first page are duplicates on every link, so a daemon may prune them all.
-#[test]
-fn new_messages_are_announced_ahead_of_a_long_log() {
-    let mut mesh = Mesh::new(3, 1);
-    mesh.run(100);
-    let mut publishers = publishers(6, 2);
-    mesh.publish_steadily(&mut publishers, 25_000);
-    mesh.restart(&[2], &mut publishers);
-    mesh.publish_steadily(&mut publishers, 60);
-    for (neighbour, origin) in [(0, 1), (0, 2), (1, 1), (1, 2)] {
-        let prune = Record::Prune(Incarnation(origin)).encode();
-        mesh.wires.get_mut(&(2, neighbour)).unwrap().push(TrafficClass::Control, prune, mesh.now);
-    }
-    mesh.publish_steadily(&mut publishers, 5_000);
-    mesh.run(2_000);
-    mesh.check(1);
-    assert!(mesh.longest_silence_ms < 1_000, "{}", mesh.longest_silence_ms);
 }
 
 /// A machine without spare processor time: everybody stalls at random, and the sessions of a daemon that starts come up
@@ -137,7 +113,7 @@ fn restarts_on_a_starved_machine_lose_nothing() {
     for_each_seed("restarts_on_a_starved_machine", 3..5, |seed| {
         let mut mesh =
             Mesh::with_config(5, seed, Gossip { dedupe_window_ms: 40_000, store_bytes: 6 << 20, ..small_log() });
-        mesh.run(100);
+        mesh.settle();
         let mut publishers = publishers(3, 2);
         mesh.publish_steadily(&mut publishers, 35_000);
         (mesh.speed, mesh.bandwidth) = (2, 1_000 + mesh.random.below(4_000));
@@ -157,20 +133,20 @@ fn restarts_on_a_starved_machine_lose_nothing() {
             }
             mesh.paused.clear();
             mesh.publish_steadily(&mut publishers, 3_000);
-            let missed: Vec<u64> = mesh.members.iter().flatten().map(|member| member.missed).collect();
-            assert_eq!(missed, [0; 5], "after the restart of {member} at {:?}", mesh.now);
+            let gaps: Vec<usize> = mesh.members.iter().flatten().map(|member| member.gaps.len()).collect();
+            assert_eq!(gaps, [0; 5], "after the restart of {member} at {:?}", mesh.now);
         }
         mesh.run(5_000);
-        mesh.check(seed);
+        mesh.check_without_loss(seed);
     });
 }
 
 /// The first step of an upgrade from version 2 of the records, with a long log that is full.
 #[test]
 fn a_daemon_among_busy_neighbours_of_version_2_takes_only_recent_history() {
-    let mut mesh = Mesh::with_config(3, 1, Gossip { dedupe_window_ms: 60_000, ..Gossip::defaults(Profile::Micronode) });
-    mesh.old.extend([0, 1]);
-    mesh.run(100);
+    let config = Gossip { dedupe_window_ms: 60_000, ..Gossip::defaults(Profile::Micronode) };
+    let mut mesh = Mesh::build(3, 1, config, [0, 1].map(|member| (member, PeerVersion::Two)).into());
+    mesh.settle();
     let mut publishers = publishers(2, 2);
     mesh.publish_steadily(&mut publishers, 70_000);
     mesh.restart(&[2], &mut publishers);
@@ -178,9 +154,9 @@ fn a_daemon_among_busy_neighbours_of_version_2_takes_only_recent_history() {
     assert!(mesh.members[2].as_ref().unwrap().engine.is_starting(mesh.now), "it isn't ready meanwhile");
     mesh.publish_steadily(&mut publishers, 10_000);
     mesh.run(2_000);
-    mesh.check(1);
-    let Member { engine, missed, .. } = mesh.members[2].as_ref().unwrap();
-    assert_eq!((*missed, engine.stats().lost, engine.is_starting(mesh.now)), (0, 0, false));
+    mesh.check_without_loss(1);
+    let engine = &mesh.members[2].as_ref().unwrap().engine;
+    assert_eq!((engine.stats().lost, engine.is_starting(mesh.now)), (0, false));
     assert!((35_000..45_000).contains(&engine.history_ms(mesh.now)), "{}", engine.history_ms(mesh.now));
 }
 
@@ -191,7 +167,7 @@ fn a_daemon_that_slept_catches_up_at_once() {
     for (asleep_ms, is_complete) in [(1_000, true), (6_000, true), (20_000, true), (60_000, false)] {
         let mut mesh =
             Mesh::with_config(4, 1, Gossip { dedupe_window_ms: 30_000, store_bytes: 4 << 20, ..small_log() });
-        mesh.run(100);
+        mesh.settle();
         let mut publishers = publishers(3, 4);
         publishers.iter_mut().filter(|publisher| publisher.at == 2).for_each(|publisher| publisher.at = 0);
         mesh.publish_steadily(&mut publishers, 10_000);
@@ -201,9 +177,12 @@ fn a_daemon_that_slept_catches_up_at_once() {
         mesh.resume(2);
         mesh.publish_steadily(&mut publishers, 3_000);
         mesh.run(1_000);
-        mesh.check(1);
-        let member = mesh.members[2].as_ref().unwrap();
-        assert_eq!(member.missed == 0, is_complete, "{asleep_ms}: {} missed", member.missed);
+        let (lost, member) = (mesh.check(1), mesh.members[2].as_ref().unwrap());
+        assert_eq!(
+            [lost == 0, member.gaps.is_empty(), member.engine.stats().lost == 0],
+            [is_complete; 3],
+            "{asleep_ms}"
+        );
         assert!(member.received_at.since(woke_at) > 2_500, "{asleep_ms}: it gets new messages");
     }
 }

@@ -18,7 +18,7 @@ fn m1_subscriptions_count_against_the_memory_budget() {
         (0..64).map(|topic| format!("{n:03}-{topic:02}-{}", "x".repeat(240)).parse().unwrap()).collect()
     };
     let grant = sim.grant_with(sim::SIGNED_BY, |claims| claims.subscribe = vec![TopicFilter::all()]);
-    let mut codes = Vec::new();
+    let (mut codes, unused) = (Vec::new(), sim.nodes[0].engine.memory());
     let clients: Vec<SessionId> = (0..8).map(|_| sim.client(0)).collect();
     for client in &clients {
         for n in 0..200 {
@@ -39,7 +39,7 @@ fn m1_subscriptions_count_against_the_memory_budget() {
     sim.run(5);
     assert!(sim.nodes[0].memory_used() + 30_000 < before);
     clients.into_iter().for_each(|client| sim.nodes[0].handle_closed(client));
-    assert_eq!(sim.nodes[0].memory_used(), 0);
+    assert_eq!(sim.nodes[0].memory_used(), unused);
 }
 
 /// The session of a daemon with its only peer, and the stream on which that peer sends gossip.
@@ -297,5 +297,5 @@ fn g1_a_flooding_peer_leaves_room_for_local_messages() {
     let got = texts(&sim.client_frames(2, subscriber));
     let own = got.iter().filter(|text| text.starts_with("own")).count();
     assert_eq!((accepted, own), (60, 60), "of {} in all", got.len());
-    assert!(sim.nodes[0].gossip_stats().rx > 5_000 && got.len() < 3_000, "the flood was too small: {}", got.len());
+    assert!(sim.nodes[2].gossip_stats().grafts > 10, "the flood was so small that all of it was pushed");
 }

@@ -39,7 +39,7 @@ impl Mesh {
 fn a_daemon_that_was_stopped_gets_everything_in_order() {
     for_each_seed("a_daemon_that_was_stopped_gets_everything_in_order", 0..4, |seed| {
         let mut mesh = Mesh::new(3, seed);
-        mesh.run(100);
+        mesh.settle();
         mesh.paused.insert(2);
         let mut publisher = publishers(1, 3).remove(0);
         mesh.publish_all(&mut publisher, 150, 150_000);
@@ -48,7 +48,7 @@ fn a_daemon_that_was_stopped_gets_everything_in_order() {
         mesh.run(60_000);
         let member = mesh.members[2].as_ref().unwrap();
         let numbers: Vec<u64> = member.received.iter().map(|(_, _, number, _)| *number).collect();
-        assert_eq!((numbers, member.missed), ((1..=150).collect(), 0));
+        assert_eq!((numbers, member.gaps.len()), ((1..=150).collect(), 0));
     });
 }
 
@@ -59,7 +59,7 @@ fn a_daemon_that_starts_again_gets_the_history_in_order() {
     for_each_seed("a_daemon_that_starts_again_gets_the_history_in_order", 264..267, |seed| {
         let mut mesh = Mesh::new(3, seed);
         mesh.bandwidth = [50_000, 10_000, 5_000][seed as usize % 3];
-        mesh.run(100);
+        mesh.settle();
         let mut publishers = publishers(4, 3);
         let mut filler = publishers.remove(3);
         mesh.publish_all(&mut filler, 190, 150_000);
@@ -75,15 +75,11 @@ fn a_daemon_that_starts_again_gets_the_history_in_order() {
         publish_for(&mut mesh, &mut publishers, 40);
         mesh.kill(1);
         publish_for(&mut mesh, &mut publishers, 1);
-        mesh.start(1);
-        let since = mesh.now.before(15_000);
-        let member = mesh.members[1].as_mut().unwrap();
-        (member.since, member.resumes_at) = (since, since);
+        mesh.start_since(1, Some(15_000));
         publish_for(&mut mesh, &mut publishers, 10);
         mesh.run(30_000);
         assert!(mesh.accepted.len() > 3_000, "{}", mesh.accepted.len());
-        mesh.check(seed);
-        assert_eq!(mesh.members[1].as_ref().unwrap().missed, 0);
+        mesh.check_without_loss(seed);
     });
 }
 
@@ -102,7 +98,7 @@ fn a_daemon_that_starts_again_in_a_quiet_mesh_reports_no_gap() {
         mesh.start(1);
         mesh.run(1_000);
         let engine = &mesh.members[1].as_ref().unwrap().engine;
-        assert_eq!(engine.position_at(began.after(100)), engine.log_range().start, "{messages} messages");
+        assert_eq!(engine.logged_size().0, messages);
         let (history_ms, age_ms) = (engine.history_ms(mesh.now), mesh.now.since(began));
         assert!(age_ms - 100 < history_ms && history_ms <= age_ms, "{messages} messages: {history_ms} of {age_ms} ms");
     }

@@ -1,0 +1,298 @@
+//! One engine, and what it tells a follower: positions, gaps, and whether it is current.
+
+use super::scripted::*;
+use super::*;
+use crate::control::Follow;
+use crate::counts::{Cause, Counts, MAX_LISTED};
+use crate::record::{Contact, Count, Item, PageEntry, Reached, Retirement, Row, Stage, Trace};
+
+const OWN: Incarnation = Incarnation(1);
+
+fn counts(all: &[(Incarnation, u64)]) -> Counts {
+    all.iter().map(|&(origin, number)| Serial { origin, number }).collect()
+}
+
+/// A subscription, and what it was last told.
+struct Follower {
+    cursor: Cursor,
+    counts: Option<Counts>,
+    is_exact: bool,
+    cause: Option<Cause>,
+}
+
+impl Follower {
+    fn new(test: &mut Scripted, topic: &str, counts: Option<Counts>) -> Self {
+        test.delivered();
+        let request = Follow { topics: vec![topic.parse().unwrap()], counts: counts.clone(), ..Follow::default() };
+        let (cursor, progress) = test.engine.subscribe(TENANT, request, true, test.now).unwrap();
+        let mut follower = Self { cursor, counts, is_exact: true, cause: None };
+        follower.handle(Record::Progress(progress));
+        follower
+    }
+
+    fn handle(&mut self, record: Record) -> Option<String> {
+        match record {
+            Record::Numbered(label, _) => Some(label.serial.number.to_string()),
+            Record::Message { .. } => Some("ahead".to_owned()),
+            Record::Gap { missed: 0, topic } => Some(format!("gap {}", topic.as_ref().map_or("*", Topic::as_str))),
+            Record::Progress(progress) => {
+                self.cause = progress.doubt.map(|(cause, _)| cause);
+                match progress.reached {
+                    Reached::Counts { counts, is_exact } => (self.counts, self.is_exact) = (Some(counts), is_exact),
+                    Reached::Uncounted => self.counts = None,
+                    Reached::Unchanged => {}
+                }
+                None
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Pings, and returns its messages and gaps.
+    fn read(&mut self, test: &mut Scripted) -> Vec<String> {
+        let engine = &mut test.engine;
+        let has_news = engine.poll_news();
+        engine.review_cursor(&mut self.cursor, has_news, test.now);
+        let mut steps = Vec::new();
+        while let Some(delivery) = engine.poll_delivery() {
+            if summary::is_wanted(self.cursor.topics(), delivery.entry.topic()) {
+                steps.push(self.cursor.offer(&delivery, engine.log_end(), usize::MAX));
+            }
+        }
+        self.cursor.request_progress();
+        while self.cursor.needs_reading() && !matches!(steps.last(), Some(Step::Waiting)) {
+            steps.push(engine.read(&mut self.cursor, usize::MAX, &mut { u32::MAX }, test.now));
+        }
+        let events = steps.iter().filter_map(|step| if let Step::Send(events) = step { Some(events) } else { None });
+        events.flat_map(Events::frames).filter_map(|(_, frame)| self.handle(Record::decode(frame).unwrap())).collect()
+    }
+
+    fn count(&self, origin: Incarnation) -> Option<u64> {
+        self.counts.as_ref().filter(|counts| counts.lists(origin)).map(|counts| counts.get(origin))
+    }
+}
+
+/// An engine with two links. [`ORIGIN`] runs, and is a peer of the first.
+fn with_origin() -> Scripted {
+    let mut test = Scripted::new(2);
+    let ((origin, name), own) = (peer(0), (Name(1), Contact::Live(OWN)));
+    let of_peer = Row {
+        origin,
+        version: 2,
+        name,
+        stage: Stage::Running,
+        neighbours: vec![own, (Name(99), Contact::Live(ORIGIN))],
+    };
+    let row =
+        Row { origin: ORIGIN, name: Name(99), neighbours: vec![(name, Contact::Live(origin))], ..of_peer.clone() };
+    test.tell(0, vec![Item::Count(Count { origin: ORIGIN, ..Count::default() }), Item::Row(of_peer), Item::Row(row)]);
+    test
+}
+
+/// The second link retires an origin with its own number `number`.
+fn retirement(number: u64, last: Serial) -> Item {
+    let entry = Serial { origin: peer(1).0, number };
+    Item::Retirement(Retirement { entry, last, version: 9, generation: number, is_settled: false })
+}
+
+#[test]
+fn a_position_stays_before_a_hole() {
+    let mut test = with_origin();
+    let mut follower = Follower::new(&mut test, "*", None);
+    assert_eq!(follower.counts, Some(counts(&[(OWN, 0)])));
+    [1, 3].into_iter().for_each(|n| test.push_numbered(0, n, &message(n)));
+    assert_eq!(follower.read(&mut test), ["1", "ahead"]);
+    assert_eq!((follower.count(ORIGIN), follower.is_exact), (Some(1), false));
+    assert_eq!(Follower::new(&mut test, "*", None).read(&mut test), ["ahead"], "its first position doesn't cover that");
+    test.push_numbered(0, 2, &message(2));
+    assert_eq!(follower.read(&mut test), ["2"]);
+    assert_eq!((follower.count(ORIGIN), follower.is_exact), (Some(3), true));
+    for (count, want) in [(0, &["1", "ahead", "2"][..]), (2, &["ahead"]), (3, &[]), (7, &[])] {
+        let mut resumed = Follower::new(&mut test, "*", Some(counts(&[(ORIGIN, count)])));
+        assert_eq!(resumed.cause, Some(Cause::Behind));
+        assert_eq!(resumed.read(&mut test), want, "{count}");
+        assert_eq!((resumed.count(ORIGIN), resumed.cause), (Some(count.max(3)), None));
+    }
+}
+
+#[test]
+fn only_evicted_topics_have_a_gap() {
+    let mut test = with_origin();
+    test.push_numbered(0, 1, &message_on("quiet", 1));
+    (2..=500).for_each(|n| test.push_numbered(0, n, &message_on(&format!("busy.{n:059}"), n)));
+    test.run(121_000);
+    for (topic, count, want) in
+        [("quiet", 0, &["gap quiet"][..]), ("quiet", 1, &[]), ("never", 0, &[]), ("busy.*", 1, &["gap *"])]
+    {
+        let mut follower = Follower::new(&mut test, topic, Some(counts(&[(ORIGIN, count)])));
+        assert_eq!(follower.read(&mut test), want, "{topic} {count}");
+        assert_eq!(follower.count(ORIGIN), Some(500));
+    }
+    (501..=900).for_each(|n| test.push_numbered(0, n, &message_on(&format!("busy.{n:059}"), n)));
+    test.run(121_000);
+    for (count, want) in [(1, &["gap never"][..]), (400, &[])] {
+        assert_eq!(
+            Follower::new(&mut test, "never", Some(counts(&[(ORIGIN, count)]))).read(&mut test),
+            want,
+            "{count}"
+        );
+    }
+    assert_eq!(test.engine.stats().lost, 0);
+}
+
+#[test]
+fn what_one_peer_has_evicted_is_fetched_from_another() {
+    let mut test = with_origin();
+    let mut follower = Follower::new(&mut test, "news", None);
+    let trace = |topic: &str, number| Trace { topic: topic.parse().ok(), number, age_ms: 0 };
+    let evicted = |number, traces| PageEntry::Evicted(Serial { origin: ORIGIN, number }, traces);
+    [0, 1].into_iter().for_each(|link| test.offer(link, 3));
+    test.run(300);
+    assert_eq!(test.wants(0), [(0, 3)]);
+    test.answer(0, vec![evicted(2, vec![trace("news", 2)]), entry(3, 0, &message(3))]);
+    test.run(0);
+    assert_eq!((follower.read(&mut test), test.wants(1)), (vec![], vec![(0, 3)]));
+    test.answer(1, vec![evicted(1, vec![trace("other", 1)]), entry(2, 0, &message(2)), entry(3, 0, &message(3))]);
+    assert_eq!(follower.read(&mut test), ["2", "3"]);
+    test.offer(1, 6);
+    test.answer(
+        1,
+        vec![evicted(5, vec![trace("news", 4), trace("other", 1)]), PageEntry::Lost(ORIGIN, trace("other", 6))],
+    );
+    assert_eq!(follower.read(&mut test), ["gap news"]);
+    assert_eq!((follower.count(ORIGIN), test.engine.stats().lost), (Some(6), 3));
+}
+
+#[test]
+fn a_message_that_comes_after_its_successor_is_reported() {
+    let (mut test, mut chain) = (with_origin(), Chain::new(1));
+    let mut follower = Follower::new(&mut test, "news", None);
+    let messages = ["1", "2", "3"].map(|payload| chain.next(payload));
+    test.push_numbered(0, 3, &messages[2]);
+    test.run(11_000);
+    assert_eq!((follower.read(&mut test), follower.count(ORIGIN)), (vec!["ahead".to_owned()], None));
+    test.answer(0, vec![entry(1, 12_000, &messages[0]), entry(2, 12_000, &messages[1])]);
+    assert_eq!((follower.read(&mut test), follower.count(ORIGIN)), (vec!["gap news".to_owned()], Some(3)));
+}
+
+#[test]
+fn a_retirement_is_passed_after_its_origin_and_then_stands_for_it() {
+    let (mut test, author) = (Scripted::new(2), peer(1).0);
+    let mut follower = Follower::new(&mut test, "*", None);
+    test.push_numbered(0, 1, &message(1));
+    test.tell(1, vec![retirement(1, Serial { origin: ORIGIN, number: 2 })]);
+    test.run(1_000);
+    assert_eq!((follower.read(&mut test).len(), follower.count(author)), (1, None));
+    test.push_numbered(0, 2, &message(2));
+    test.run(1_000);
+    follower.read(&mut test);
+    assert_eq!((follower.count(author), follower.count(ORIGIN)), (Some(1), Some(2)), "others may not know it yet");
+    test.run(11_000);
+    follower.read(&mut test);
+    assert_eq!(follower.counts, Some(counts(&[(OWN, 0), (author, 1)])));
+    assert_eq!(Follower::new(&mut test, "*", follower.counts.clone()).read(&mut test), [""; 0]);
+    assert_eq!(Follower::new(&mut test, "*", Some(counts(&[(OWN, 0)]))).read(&mut test), ["1", "2"]);
+    test.push_numbered(0, 3, &message(3));
+    assert_eq!((follower.read(&mut test).len(), follower.count(ORIGIN)), (1, Some(3)), "more of it has turned up");
+}
+
+#[test]
+fn a_position_before_a_forgotten_retirement_has_a_gap() {
+    let (mut test, author) = (Scripted::new(2), peer(1).0);
+    let retire = |n: u64| retirement(n, Serial { origin: Incarnation(1_000 + n), number: 0 });
+    (1..=4_096).for_each(|n| test.tell(1, vec![retire(n)]));
+    test.run(12_000);
+    let resume = |test: &mut Scripted, count| Follower::new(test, "*", Some(counts(&[(author, count)]))).read(test);
+    assert_eq!(resume(&mut test, 0), [""; 0]);
+    test.tell(1, vec![retire(4_097), retire(1)]);
+    assert!(test.engine.ledger(TENANT).unwrap().sequence(Incarnation(1_001)).is_none());
+    assert_eq!((resume(&mut test, 0), resume(&mut test, 1)), (vec!["gap *".to_owned()], vec![]));
+}
+
+#[test]
+fn an_unknown_origin_is_waited_for_and_then_reported() {
+    let mut test = Scripted::new(2);
+    test.run(10_000);
+    let [mut lucky, mut other] =
+        [ORIGIN, Incarnation(7)].map(|it| Follower::new(&mut test, "*", Some(counts(&[(it, 1)]))));
+    test.run(4_000);
+    assert_eq!((other.read(&mut test), other.cause), (vec![], Some(Cause::UnknownPosition)));
+    assert_eq!(other.count(Incarnation(7)), Some(1));
+    [1, 2].into_iter().for_each(|n| test.push_numbered(0, n, &message(n)));
+    test.run(1_000);
+    assert_eq!((lucky.read(&mut test), lucky.cause), (vec!["2".to_owned()], None));
+    assert_eq!((other.read(&mut test), other.cause), (vec!["gap *".to_owned()], None));
+    assert_eq!(other.count(Incarnation(7)), None);
+}
+
+#[test]
+fn a_long_position_keeps_what_is_unknown() {
+    let mut test = Scripted::new(2);
+    for n in 100..200 {
+        let label = crate::record::Label { serial: Serial { origin: Incarnation(n), number: 1 }, continues: false };
+        test.receive(0, Record::Numbered(label, records_of(&message(n))[0].encode())).unwrap();
+    }
+    let mut follower = Follower::new(&mut test, "other", Some(counts(&[(Incarnation(999), 1)])));
+    follower.read(&mut test);
+    assert_eq!((follower.count(Incarnation(999)), follower.count(OWN), follower.is_exact), (Some(1), Some(0), false));
+    assert_eq!(follower.counts.unwrap().len(), MAX_LISTED);
+}
+
+#[test]
+fn what_a_lost_peer_has_left_ahead_of_a_hole_gets_a_number_here() {
+    let (mut test, origin) = (Scripted::new(2), peer(0).0);
+    let label = crate::record::Label { serial: Serial { origin, number: 2 }, continues: false };
+    test.receive(0, Record::Numbered(label, records_of(&message(1))[0].encode())).unwrap();
+    test.engine.handle_link_down(test.links[0], &mut test.out);
+    test.run(1_000);
+    let told =
+        test.sent(1).into_iter().filter_map(|it| if let Record::Table(table) = it { Some(table.items) } else { None });
+    assert!(told.flatten().any(|item| matches!(item, Item::Count(Count { origin: OWN, have: 1, heard: 1, .. }))));
+    assert_eq!(Follower::new(&mut test, "*", Some(counts(&[(OWN, 0)]))).read(&mut test), ["ahead"]);
+    assert_eq!(Follower::new(&mut test, "*", Some(counts(&[(OWN, 1)]))).read(&mut test), [""; 0]);
+}
+
+#[test]
+fn what_was_heard_of_and_is_not_offered_is_reported() {
+    let mut test = Scripted::new(2);
+    let mut follower = Follower::new(&mut test, "*", None);
+    test.push_numbered(0, 1, &message(1));
+    test.tell(0, vec![Item::Count(Count { origin: ORIGIN, have: 1, heard: 3, ..Count::default() })]);
+    test.run(4_000);
+    assert_eq!(follower.read(&mut test), ["1"]);
+    test.run(3_000);
+    assert_eq!((follower.read(&mut test), follower.count(ORIGIN)), (vec!["gap *".to_owned()], Some(3)));
+    assert_eq!(Follower::new(&mut test, "*", Some(counts(&[(OWN, 0)]))).read(&mut test), ["gap *", "1"]);
+}
+
+#[test]
+fn positions_are_not_counted_beside_an_older_peer() {
+    let mut test = Scripted::new(2);
+    let mut follower = Follower::new(&mut test, "*", None);
+    for (version, cause) in [(PeerVersion::Three, Some(Cause::OlderPeer)), (PeerVersion::Counting, None)] {
+        test.engine.handle_link_down(test.links[0], &mut test.out);
+        test.connect(peer(0), version);
+        test.run(0);
+        if cause.is_none() {
+            test.sync(0, peer(0));
+        }
+        test.run(1_000);
+        follower.read(&mut test);
+        assert_eq!((follower.cause, follower.counts.is_some()), (cause, cause.is_none()));
+    }
+}
+
+/// Whoever waits for this daemon to be ready before starting its peers waits for seconds, not for ever.
+#[test]
+fn a_daemon_alone_becomes_ready_and_serves_once_it_has_no_peers() {
+    let mut test = Scripted::starting(1, PeerVersion::Counting);
+    test.engine.handle_link_down(test.links[0], &mut test.out);
+    test.engine = Engine::new((OWN, Name(1)), test.engine.config.clone(), &[TENANT], vec![peer(0).1], START);
+    let mut follower = Follower::new(&mut test, "*", None);
+    assert!(test.engine.is_starting(START.after(4_999)) && !test.engine.is_starting(START.after(5_000)));
+    test.run(60_000);
+    assert_eq!((follower.read(&mut test), follower.cause, follower.count(OWN)), (vec![], Some(Cause::Isolated), None));
+    test.engine.handle_peers(Vec::new(), test.now);
+    test.run(200);
+    assert_eq!((follower.read(&mut test), follower.cause, follower.count(OWN)), (vec![], None, Some(0)));
+}

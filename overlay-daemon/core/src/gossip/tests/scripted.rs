@@ -1,0 +1,220 @@
+//! One engine, whose links say what a test tells them to.
+
+use super::*;
+use crate::counts::Serial;
+use crate::record::{Contact, Count, Item, Label, Page, PageEntry, Range, Row, Stage, Table};
+
+pub(super) const OTHER: TenantId = TenantId(9);
+/// The origin of the messages that links send.
+pub(super) const ORIGIN: Incarnation = Incarnation(99);
+pub(super) const START: Millis = Millis(1_000_000);
+
+/// An outbox that takes every record.
+#[derive(Default)]
+pub(super) struct RecordedOutbox(pub(super) Vec<(LinkId, TenantId, Record)>);
+
+impl LinkOutboxes for RecordedOutbox {
+    fn has_stream(&self, _: LinkId, _: TenantId) -> bool {
+        true
+    }
+    fn is_exchanging(&self, _: LinkId, _: TenantId) -> bool {
+        true
+    }
+    fn room(&self, _: LinkId, _: TenantId, _: TrafficClass, _: Source) -> usize {
+        usize::MAX
+    }
+    fn is_busy(&self, _: LinkId, _: TenantId, _: TrafficClass) -> bool {
+        false
+    }
+    fn send(&mut self, link: LinkId, tenant: TenantId, _: (TrafficClass, Source), payload: Bytes) -> bool {
+        self.0.push((link, tenant, Record::decode(payload).unwrap()));
+        true
+    }
+    fn has_memory(&self, _: u64) -> bool {
+        true
+    }
+}
+
+pub(super) type Published = (Arc<Envelope>, Bytes);
+
+/// What one publisher publishes on one topic.
+pub(super) struct Chain {
+    pub(super) publisher: PublisherId,
+    pub(super) last: (MessageId, u64),
+}
+
+impl Chain {
+    pub(super) fn new(nonce: u128) -> Self {
+        let publisher = PublisherId::new("spiffe://example.org/ns/a/client/p", PublisherNonce(nonce));
+        Self { publisher, last: (MessageId::NONE, 0) }
+    }
+
+    pub(super) fn next(&mut self, payload: impl Into<Bytes>) -> Published {
+        let payload = payload.into();
+        let envelope = envelope(self.publisher, self.last, &payload);
+        self.last = (envelope.id(TENANT), envelope.number);
+        (Arc::new(envelope), payload)
+    }
+
+    /// A message that this publisher did not publish.
+    pub(super) fn invent(&self, number: u64, previous: MessageId) -> Published {
+        Self { publisher: self.publisher, last: (previous, number - 1) }.next(format!("invented {number} {previous}"))
+    }
+}
+
+/// The first message of publisher `n`.
+pub(super) fn message(n: u64) -> Published {
+    Chain::new(n.into()).next(format!("message {n}"))
+}
+
+/// The same on a topic.
+pub(super) fn message_on(topic: &str, n: u64) -> Published {
+    let (envelope, payload) = message(n);
+    (Arc::new(Envelope { topic: topic.parse().unwrap(), ..Arc::unwrap_or_clone(envelope) }), payload)
+}
+
+pub(super) fn records_of((envelope, payload): &Published) -> Vec<Record> {
+    let (origin, envelope) = (Origin { daemon: ORIGIN, time_ms: 0 }, Arc::clone(envelope));
+    if envelope.chunk_count() == 0 {
+        return vec![Record::Message { origin, envelope, payload: payload.clone() }];
+    }
+    let chunks = split_chunks(payload, envelope.hash).map(Record::Chunk);
+    std::iter::once(Record::Begin { origin, envelope: Arc::clone(&envelope) }).chain(chunks).collect()
+}
+
+pub(super) fn label(number: u64) -> Label {
+    Label { serial: Serial { origin: ORIGIN, number }, continues: true }
+}
+
+/// The process and name of the peer with this index.
+pub(super) fn peer(index: usize) -> (Incarnation, Name) {
+    (Incarnation(10 + index as u64), Name(10 + index as u64))
+}
+
+pub(super) struct Scripted {
+    pub(super) engine: Engine,
+    pub(super) links: Vec<LinkId>,
+    pub(super) out: RecordedOutbox,
+    pub(super) now: Millis,
+}
+
+impl Scripted {
+    /// An engine with two tenants, whose links are up and have said nothing.
+    pub(super) fn starting(links: usize, version: PeerVersion) -> Self {
+        let (config, names) = (Gossip::defaults(Profile::Micronode), (0..links).map(|index| peer(index).1).collect());
+        let engine = Engine::new((Incarnation(1), Name(1)), config, &[TENANT, OTHER], names, START);
+        let mut test = Self { engine, links: Vec::new(), out: RecordedOutbox::default(), now: START };
+        test.links = (0..links).map(|index| test.connect(peer(index), version)).collect();
+        test.run(0);
+        test
+    }
+
+    /// An engine that is current, with so many links to daemons that count.
+    pub(super) fn new(links: usize) -> Self {
+        let mut test = Self::starting(links, PeerVersion::Counting);
+        (0..links).for_each(|index| test.sync(index, peer(index)));
+        test.run(1_000);
+        assert_eq!(test.engine.doubt(), None);
+        test.out.0.clear();
+        test
+    }
+
+    pub(super) fn connect(&mut self, (daemon, name): (Incarnation, Name), version: PeerVersion) -> LinkId {
+        let link =
+            self.engine.handle_link_up(Remote { daemon, name, version, patience_ms: u64::MAX }, self.now).unwrap();
+        [TENANT, OTHER].into_iter().for_each(|tenant| self.engine.handle_tenant_up(link, tenant, self.now));
+        link
+    }
+
+    /// A new link tells its table: it has this engine as its only peer.
+    pub(super) fn sync(&mut self, link: usize, (origin, name): (Incarnation, Name)) {
+        let neighbours = vec![(Name(1), Contact::Live(Incarnation(1)))];
+        let row = Row { origin, version: 1, name, stage: Stage::Running, neighbours };
+        let items = vec![Item::Count(Count { origin, ..Count::default() }), Item::Row(row)];
+        for tenant in [TENANT, OTHER] {
+            let table = Record::Table(Table { mesh_age_ms: 0, synced: 1, items: items.clone() });
+            self.receive_for(link, tenant, table).unwrap();
+        }
+    }
+
+    pub(super) fn configure(&mut self, change: impl FnOnce(&mut Gossip)) {
+        let mut config = self.engine.config.clone();
+        change(&mut config);
+        self.engine.handle_config(&config);
+    }
+
+    pub(super) fn receive_for(&mut self, link: usize, tenant: TenantId, record: Record) -> Result<(), Reason> {
+        let frame = record.encode();
+        let result = self.engine.handle_record(self.links[link], tenant, (record, frame), self.now, &mut self.out);
+        self.engine.flush(&mut self.out);
+        result
+    }
+
+    pub(super) fn receive(&mut self, link: usize, record: Record) -> Result<(), Reason> {
+        self.receive_for(link, TENANT, record)
+    }
+
+    /// A link pushes a message without a number, so that the engine counts it.
+    pub(super) fn push(&mut self, link: usize, message: &Published) {
+        records_of(message).into_iter().for_each(|record| _ = self.receive(link, record));
+    }
+
+    /// A link pushes a message with a number of [`ORIGIN`].
+    pub(super) fn push_numbered(&mut self, link: usize, number: u64, message: &Published) {
+        let mut records = records_of(message);
+        records[0] = Record::Numbered(label(number), records[0].encode());
+        records.into_iter().for_each(|record| _ = self.receive(link, record));
+    }
+
+    pub(super) fn tell(&mut self, link: usize, items: Vec<Item>) {
+        self.receive(link, Record::Table(Table { items, ..Table::default() })).unwrap();
+    }
+
+    /// A link says that it has [`ORIGIN`] up to a number.
+    pub(super) fn offer(&mut self, link: usize, have: u64) {
+        self.tell(link, vec![Item::Count(Count { origin: ORIGIN, have, heard: have, ..Count::default() })]);
+    }
+
+    /// A link answers with these entries.
+    pub(super) fn answer(&mut self, link: usize, entries: Vec<PageEntry>) {
+        self.receive(link, Record::Page(Page { is_last: true, entries })).unwrap();
+    }
+
+    pub(super) fn run(&mut self, ms: u64) {
+        let end = self.now.after(ms);
+        while let Some(at) = self.engine.poll_timeout().filter(|at| *at <= end) {
+            self.now = at.max(self.now);
+            self.engine.handle_timeout(self.now, &mut self.out);
+        }
+        self.now = end;
+    }
+
+    /// Takes what a link was sent.
+    pub(super) fn sent(&mut self, link: usize) -> Vec<Record> {
+        self.out.0.extract_if(.., |(to, ..)| *to == self.links[link]).map(|(.., record)| record).collect()
+    }
+
+    /// Takes the ranges that a link was asked for.
+    pub(super) fn wants(&mut self, link: usize) -> Vec<(u64, u64)> {
+        let ranges =
+            self.sent(link).into_iter().filter_map(|it| if let Record::Want(all) = it { Some(all) } else { None });
+        ranges.flatten().map(|Range { after, last, .. }| (after, last)).collect()
+    }
+
+    /// Takes the messages that subscribers get.
+    pub(super) fn delivered(&mut self) -> Vec<Arc<Message>> {
+        let entries = std::iter::from_fn(|| self.engine.poll_delivery()).map(|delivery| delivery.entry);
+        let entries = entries.filter(|entry| matches!(entry.standing, Standing::InOrder | Standing::Ahead));
+        entries.filter_map(|entry| entry.message().cloned()).collect()
+    }
+
+    /// The same, by the numbers that their publishers gave them.
+    pub(super) fn numbers(&mut self) -> Vec<u64> {
+        self.delivered().iter().map(|message| message.envelope.number).collect()
+    }
+}
+
+/// A message as a part of an answer.
+pub(super) fn entry(number: u64, age_ms: u32, message: &Published) -> PageEntry {
+    PageEntry::Message { label: label(number), age_ms, record: records_of(message)[0].encode() }
+}

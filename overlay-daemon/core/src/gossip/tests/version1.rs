@@ -1,0 +1,81 @@
+//! One engine with a link to a daemon of version 1.
+
+use bytes::BufMut;
+
+use super::older::among_older;
+use super::scripted::{Scripted, message, peer};
+use super::*;
+use crate::record::version1::{Received, number};
+
+/// When the engine started, in milliseconds since 1970.
+const START: u64 = 1_700_000_000_000;
+
+impl Scripted {
+    fn receive_old(&mut self, record: &Received) {
+        let time = Time { now: self.now, unix_ms: START + self.now.since(self.engine.started_at) };
+        self.engine.handle_version1_record(self.links[0], TENANT, record, time, &mut self.out).unwrap();
+    }
+
+    fn announce_old(&mut self, message: &Received) -> MessageId {
+        let Received::Message { id, .. } = message else { panic!("no message") };
+        self.receive_old(&Received::decode([&[4], &id.0[..]].concat().into(), TENANT).unwrap());
+        *id
+    }
+
+    /// Lets time pass, and returns the numbers of what was delivered.
+    fn old_numbers(&mut self, ms: u64) -> Vec<u64> {
+        self.run(ms);
+        self.delivered().iter().map(|message| number(&message.envelope)).collect()
+    }
+}
+
+fn old_message(number: u64, time_ms: u64) -> Received {
+    let mut record = b"\0\0\0\x04news\0\x01n".to_vec();
+    [7, number, time_ms].into_iter().for_each(|field| record.put_u64(field));
+    record.put_u32(0);
+    record.put_slice(&digest(b""));
+    Received::decode(record.into(), TENANT).unwrap()
+}
+
+#[test]
+fn what_it_only_announces_is_asked_for_and_delivered_in_order() {
+    let (mut bridged, second) = (among_older(1, PeerVersion::One), old_message(2, START));
+    bridged.receive_old(&old_message(1, START));
+    let id = bridged.announce_old(&second);
+    bridged.receive_old(&old_message(3, START));
+    assert_eq!(bridged.old_numbers(1_000), [1]);
+    assert!(bridged.out.0.iter().any(|(.., record)| *record == Record::Graft { id, chunks: 0 }));
+    bridged.receive_old(&second);
+    bridged.receive_old(&second);
+    assert_eq!((bridged.old_numbers(60_000), bridged.engine.stats().lost), (vec![2, 3], 0));
+}
+
+#[test]
+fn its_history_is_not_delivered_and_no_message_waits_for_ever() {
+    let mut bridged = among_older(1, PeerVersion::One);
+    let history = old_message(90, START - 60_000);
+    bridged.announce_old(&history);
+    bridged.run(1_000);
+    bridged.receive_old(&old_message(91, START));
+    bridged.receive_old(&history);
+    bridged.receive_old(&old_message(80, START - 70_000));
+    bridged.receive_old(&old_message(93, START));
+    assert_eq!(bridged.old_numbers(0), [91]);
+    assert_eq!((bridged.old_numbers(10_000), bridged.engine.compat.memory()), (vec![93], 0));
+    assert_eq!(bridged.engine.stats().lost, 1);
+}
+
+#[test]
+fn it_is_pushed_what_it_missed_while_its_link_was_down() {
+    let mut bridged = among_older(1, PeerVersion::One);
+    let (envelope, payload) = message(1);
+    let time = Time { now: bridged.now, unix_ms: START };
+    let (id, _) = bridged.engine.publish(TENANT, (*envelope).clone(), payload, time, &mut bridged.out).unwrap();
+    assert_eq!(bridged.engine.poll_confirmation(), Some((id, true)));
+    bridged.engine.handle_link_down(bridged.links[0], &mut bridged.out);
+    bridged.run(40_000);
+    bridged.out.0.clear();
+    bridged.connect(peer(0), PeerVersion::One);
+    bridged.run(1_000);
+    assert!(matches!(bridged.out.0[..], [(_, _, Record::Message { .. })]), "{:?}", bridged.out.0);
+}

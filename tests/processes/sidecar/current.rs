@@ -1,6 +1,7 @@
 //! Whether subscriptions are current: in events, in a header, at `/readyz`, in the gauge and in the log.
 
-use overlay_tests::http;
+use overlay_tests::{http, status};
+use rustix::process::{Signal, kill_process};
 
 use super::*;
 
@@ -43,10 +44,10 @@ fn a_subscription_says_when_its_daemon_is_silent_and_when_it_is_back() -> Result
     ensure!(second.headers()["overlay-position"].to_str()?.starts_with("v2."), "{second:?}");
     ensure!(readyz()? == 200);
 
-    daemon.process.signal(rustix::process::Signal::STOP);
+    daemon.process.signal(Signal::STOP);
     let state = wait_for(&mut lines, |state| state["current"] == false);
     let during = (readyz(), subscribe(), not_current());
-    daemon.process.signal(rustix::process::Signal::CONT);
+    daemon.process.signal(Signal::CONT);
     let state = state?;
     ensure!(state["reason"] == "disconnected" && state["since"].is_string() && state["detail"].is_string(), "{state}");
     ensure!(during.0? == 503 && during.1?.headers()["overlay-current"] == "false");
@@ -58,4 +59,42 @@ fn a_subscription_says_when_its_daemon_is_silent_and_when_it_is_back() -> Result
     let log = sidecar.process.log();
     ensure!(log.contains("subscriptions are not current since") && log.contains("are current again"), "{log}");
     Ok(())
+}
+
+/// The daemon never answers again during the test, so the messages can only come from another one.
+#[test]
+fn publishers_and_subscriptions_leave_a_silent_daemon() -> Result<()> {
+    let spec = r#"replicas: 3, readiness: {minPeers: 2}, sidecar: {publish: ["*"], subscribe: ["*"]}"#;
+    let mesh = Mesh::start(&one_mesh("mesh", Profile::Micronode, spec))?;
+    let (daemons, ready) = (mesh.ready()?, mesh.event("ready")?);
+    let [url, token] = ["url", "token_file"].map(|key| ready["sidecars"][0][key].as_str().context("no sidecar"));
+    let (url, token) = (url?, format!("Bearer {}", fs::read_to_string(token?)?.trim()));
+    let request = agent().get(format!("{url}/messages?topic=news&positions=true"));
+    let response = request.header("authorization", &token).header("accept", "application/x-ndjson").call()?;
+    let mut lines = BufReader::new(response.into_body().into_reader()).lines().map(|line| Ok(line?));
+    wait_for(&mut lines, |state| state["current"] == true)?;
+    let mut deliver = |message: &str| {
+        let answer = agent().post(format!("{url}/topics/news")).header("authorization", &token).send(message)?;
+        ensure!(answer.status() == 200, "{answer:?}");
+        let is_other = |line: &Result<String>| line.as_ref().map_or(true, |line| !line.contains("overlay.position"));
+        let event: Value = lines.find(is_other).context("the response has ended")??.parse()?;
+        ensure!(event["data"] == message, "{event}");
+        Ok(())
+    };
+    deliver("before")?;
+
+    let has_streams = |session: &Value| session["kind"] == "client" && session["streams"] != 0;
+    let used = wait::until("the daemon of the sidecar", || {
+        for daemon in &daemons {
+            let report = status::report(&daemon.socket, None)?;
+            if report["sessions"].as_array().into_iter().flatten().filter(|one| has_streams(one)).count() == 2 {
+                return Ok(Poll::Ready(mesh.process_of(daemon)?));
+            }
+        }
+        Ok(Poll::Pending("none has both its sessions".to_owned()))
+    })?;
+    kill_process(used, Signal::STOP)?;
+    let result = deliver("after").and_then(|()| wait_for(&mut lines, |state| state["current"] == true));
+    kill_process(used, Signal::CONT)?;
+    result.map(drop)
 }

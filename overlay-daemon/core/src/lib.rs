@@ -54,3 +54,6 @@ pub mod readiness;
 pub mod node;
 
 pub mod subscriber;
+
+#[cfg(test)]
+mod simulator;

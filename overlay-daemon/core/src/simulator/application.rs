@@ -1,0 +1,114 @@
+//! An application that subscribes. Between two subscriptions it remembers nothing but the text of a position.
+
+use super::ledger::{Ledger, Serial};
+use super::network::Network;
+use super::witness::Witness;
+use crate::subscriber::{Doubt, Item, Position, Reader};
+
+/// The most bytes that the text of any position has.
+const MAX_POSITION_BYTES: usize = 2_048;
+
+/// How an application gets its events.
+pub(super) enum Source {
+    /// It has no subscription, and will have one at this time.
+    Away(u64),
+    /// It has the feed with this number to itself.
+    Follower(usize),
+    /// It reads the buffer of the feed with this number.
+    Buffer(usize, Box<Reader>),
+}
+
+pub(super) struct Application {
+    pub(super) witness: Witness,
+    pub(super) source: Source,
+    pub(super) subscribed_at: u64,
+    pub(super) doubt: Option<Doubt>,
+    /// It leaves after so many more events, for so many milliseconds.
+    pub(super) leaves_after: Option<(u64, u64)>,
+    /// Whether its next subscription begins at its first position.
+    pub(super) rewinds: bool,
+    first_position: Option<String>,
+    last_position: Option<String>,
+}
+
+impl Application {
+    pub(super) fn new(witness: Witness) -> Self {
+        Self {
+            witness,
+            source: Source::Away(0),
+            subscribed_at: 0,
+            doubt: None,
+            leaves_after: None,
+            rewinds: false,
+            first_position: None,
+            last_position: None,
+        }
+    }
+
+    pub(super) fn feed(&self) -> Option<usize> {
+        match self.source {
+            Source::Away(_) => None,
+            Source::Follower(feed) | Source::Buffer(feed, _) => Some(feed),
+        }
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        self.first_position.is_some()
+    }
+
+    pub(super) fn begin(&mut self, position: &Position, network: &Network, ledger: &mut Ledger) {
+        trace!(network, "{} begins at {position:?}", self.witness.name);
+        self.first_position = Some(text(position));
+        self.witness.handle_first_position(network.now, ledger);
+    }
+
+    /// Where its next subscription begins. None if it has never had a position.
+    pub(super) fn resume(&mut self, network: &Network, ledger: &mut Ledger) -> Option<Position> {
+        self.subscribed_at = network.now;
+        if std::mem::take(&mut self.rewinds) {
+            self.last_position.clone_from(&self.first_position);
+            self.witness.rewind();
+        }
+        let position = self.last_position.as_ref()?.parse().unwrap();
+        trace!(network, "{} resumes at {position:?}", self.witness.name);
+        ledger.tally.resumptions += 1;
+        Some(position)
+    }
+
+    pub(super) fn leave(&mut self, position: &Position, for_ms: u64, network: &Network, ledger: &mut Ledger) {
+        trace!(network, "{} leaves", self.witness.name);
+        self.last_position = self.has_begun().then(|| text(position));
+        self.witness.handle_end(network.now, ledger);
+        (self.source, self.leaves_after) = (Source::Away(network.now.saturating_add(for_ms)), None);
+    }
+
+    /// Returns for how long it leaves now, if it does.
+    pub(super) fn handle_item(&mut self, item: Item<Serial>, network: &Network, ledger: &mut Ledger) -> Option<u64> {
+        trace!(network, "{} gets {item:?}", self.witness.name);
+        match item {
+            Item::Message { body, .. } => self.witness.handle_message(body, network.now, ledger),
+            Item::Gap { missed, topic } => {
+                let topic = topic.map(|topic| topic.as_str().to_owned());
+                self.witness.handle_gap(topic, missed.into(), network.now, ledger);
+            }
+        }
+        let (events, for_ms) = self.leaves_after.as_mut()?;
+        *events -= 1;
+        (*events == 0).then_some(*for_ms)
+    }
+
+    pub(super) fn handle_doubt(&mut self, doubt: Option<Doubt>, network: &Network, ledger: &mut Ledger) {
+        let cause = doubt.map(|doubt| doubt.cause);
+        if cause != self.doubt.map(|doubt| doubt.cause) {
+            trace!(network, "{} has the doubt {cause:?}", self.witness.name);
+        }
+        self.doubt = doubt;
+        self.witness.handle_state(doubt.is_none(), network.now, ledger);
+    }
+}
+
+pub(super) fn text(position: &Position) -> String {
+    let text = position.to_string();
+    assert!(text.len() <= MAX_POSITION_BYTES, "a position has {} bytes", text.len());
+    text
+}

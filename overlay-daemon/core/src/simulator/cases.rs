@@ -1,0 +1,413 @@
+//! Directed scenarios, with one seed each: faults that once lost messages silently, and the hard cases of counting.
+
+use super::ledger::Gaps;
+use super::network::Host;
+use super::publisher::{Habit, LARGE, SMALL};
+use super::random::Random;
+use super::world::{ApplicationId, At, World};
+use crate::counts::Cause;
+use crate::identity::TenantId;
+
+const NEWS: &[&str] = &["news"];
+const THREE: &[Host] = &[0, 1, 2];
+const TWO: &[Host] = &[3, 4];
+
+fn seed() -> u64 {
+    std::env::var("CASE_SEED").map_or(1, |seed| seed.parse().unwrap())
+}
+
+/// Five daemons that are all peers of each other, and are not started yet.
+fn five(gaps: Gaps) -> World {
+    World::new(Random::new(seed()), 5, 6, gaps)
+}
+
+fn started(mut world: World) -> World {
+    world.start_all();
+    world.await_ready();
+    world
+}
+
+/// Two applications that have their first position: one uses the library, and one a sidecar.
+fn subscribe(world: &mut World, topics: &'static [&'static str], at: At) -> [ApplicationId; 2] {
+    let sidecar = world.add_subscriber(Some(topics), at);
+    let both = [world.add_follower(topics, at), world.add_application(sidecar, topics)];
+    world.run(2_000);
+    assert!(both.iter().all(|id| world.application(*id).witness.is_current));
+    both
+}
+
+/// Asserts how many messages each application got, and whether it got a gap.
+#[track_caller]
+fn assert_seen(world: &mut World, applications: [ApplicationId; 2], messages: usize, has_gap: bool) {
+    for id in applications {
+        let witness = &world.application(id).witness;
+        let seen = (witness.delivered.len(), !witness.gaps.is_empty());
+        assert_eq!(seen, (messages, has_gap), "{}: {:?}", witness.name, witness.gaps);
+    }
+}
+
+#[track_caller]
+fn assert_cause(world: &mut World, applications: [ApplicationId; 2], cause: Option<Cause>) {
+    assert_eq!(applications.map(|id| world.application(id).doubt.map(|doubt| doubt.cause)), [cause; 2]);
+}
+
+/// Ten messages are published on one side of a partition of a minute, while `meanwhile` happens on the other.
+fn partition_of_a_minute(meanwhile: impl Fn(&mut World, [ApplicationId; 2])) {
+    let mut world = started(five(Gaps::Never));
+    let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+    world.cut(THREE, TWO);
+    world.publish(publisher, 10, SMALL);
+    world.run(40_000);
+    assert_cause(&mut world, far, Some(Cause::Partition));
+    meanwhile(&mut world, far);
+    world.run(15_000);
+    assert_eq!(world.finish().delivered, 20);
+    assert_seen(&mut world, far, 10, false);
+}
+
+#[test]
+fn an_application_that_resumes_during_a_partition_gets_everything() {
+    partition_of_a_minute(|world, far| far.into_iter().for_each(|id| world.leave(id, 1_000)));
+}
+
+#[test]
+fn an_application_whose_daemon_restarts_during_a_partition_gets_everything() {
+    partition_of_a_minute(|world, _| {
+        world.stop(4);
+        world.start(4);
+    });
+}
+
+#[test]
+fn the_first_messages_of_a_publisher_that_moves_across_a_cut_are_delivered_or_reported() {
+    let mut world = started(five(Gaps::AfterMoves));
+    let (near, far) = (subscribe(&mut world, NEWS, At::Only(1)), subscribe(&mut world, NEWS, At::Only(4)));
+    world.cut(THREE, TWO);
+    let publisher = world.add_publisher("news", At::First(0), None);
+    world.publish(publisher, 5, SMALL);
+    world.move_client(publisher, 3);
+    world.publish(publisher, 5, SMALL);
+    world.run(14_000);
+    let tally = world.finish();
+    assert_eq!(tally.delivered + tally.reported, 40);
+    assert_seen(&mut world, near, 10, false);
+    assert!(far.iter().all(|id| world.application(*id).witness.delivered.len() >= 5));
+}
+
+/// One message is published on one side of a partition, and is gone before that heals.
+fn last_message_is_lost(mut world: World, lose: impl Fn(&mut World)) -> World {
+    let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+    world.publish(publisher, 1, SMALL);
+    world.run(2_000);
+    world.cut(&[0, 1], &[2, 3, 4]);
+    world.publish(publisher, 1, SMALL);
+    lose(&mut world);
+    let tally = world.finish();
+    assert_eq!((tally.delivered, tally.reported, tally.exempt), (2, 2, 0));
+    assert_seen(&mut world, far, 1, true);
+    world
+}
+
+#[test]
+fn a_last_message_that_expires_during_a_partition_is_reported() {
+    let world = last_message_is_lost(started(five(Gaps::Allowed)), |world| world.run(140_000));
+    assert_eq!(world.daemons[&4].node.gossip_stats().lost, 1);
+}
+
+#[test]
+fn a_last_message_that_a_full_store_evicts_during_a_partition_is_reported() {
+    let mut world = five(Gaps::Allowed);
+    world.configs.iter_mut().for_each(|config| config.gossip.store_bytes = 1 << 20);
+    last_message_is_lost(started(world), |world| {
+        let bulk = world.add_publisher("bulk", At::Only(1), None);
+        world.publish(bulk, 30, LARGE);
+        world.run(25_000);
+    });
+}
+
+#[test]
+fn a_last_message_whose_holders_are_both_killed_is_reported() {
+    last_message_is_lost(started(five(Gaps::Allowed)), |world| {
+        [0, 1].into_iter().for_each(|host| world.crash(host, false));
+        world.run(20_000);
+    });
+}
+
+#[test]
+fn a_subscriber_that_reaches_no_daemon_says_so() {
+    let mut world = started(five(Gaps::Never));
+    let (deaf, publisher) = (subscribe(&mut world, NEWS, At::First(4)), world.add_publisher("news", At::Only(0), None));
+    world.cut(&deaf.map(|(host, _)| host), &[0, 1, 2, 3, 4]);
+    world.publish(publisher, 3, SMALL);
+    world.run(90_000);
+    assert_cause(&mut world, deaf, Some(Cause::Disconnected));
+    assert!(world.finish().not_current >= 2 * 80);
+    assert_seen(&mut world, deaf, 3, false);
+}
+
+#[test]
+fn a_subscriber_leaves_a_daemon_without_peers_or_says_that_it_is_isolated() {
+    let mut world = started(five(Gaps::Never));
+    let (bound, free) = (subscribe(&mut world, NEWS, At::Only(4)), subscribe(&mut world, NEWS, At::First(4)));
+    let publisher = world.add_publisher("news", At::Only(0), None);
+    world.cut(&[4], &[0, 1, 2, 3]);
+    world.publish(publisher, 3, SMALL);
+    world.run(30_000);
+    assert_cause(&mut world, bound, Some(Cause::Isolated));
+    assert_cause(&mut world, free, None);
+    assert_seen(&mut world, free, 3, false);
+    world.run(60_000);
+    assert_eq!(world.finish().delivered, 12);
+}
+
+#[test]
+fn a_subscriber_that_follows_its_publisher_across_a_cut_gets_no_gap_for_what_it_has() {
+    let mut world = started(five(Gaps::AfterMoves));
+    let (moving, publisher) =
+        (subscribe(&mut world, NEWS, At::First(1)), world.add_publisher("news", At::First(0), None));
+    world.publish(publisher, 1, SMALL);
+    world.run(2_000);
+    world.cut(THREE, TWO);
+    world.publish(publisher, 10, SMALL);
+    world.run(2_000);
+    world.cut(&[moving[0].0, moving[1].0, publisher], THREE);
+    world.run(25_000);
+    world.publish(publisher, 1, SMALL);
+    world.run(10_000);
+    assert_eq!(world.finish().delivered, 24);
+    assert_eq!(moving.map(|id| world.application(id).witness.missed()), [0; 2]);
+}
+
+#[test]
+fn a_quiet_topic_has_no_gap_when_other_topics_fill_the_logs() {
+    let mut world = five(Gaps::Never);
+    world.configs.iter_mut().for_each(|config| config.gossip.dedupe_entries = 64);
+    let mut world = started(world);
+    let (quiet, publisher) =
+        (subscribe(&mut world, NEWS, At::First(4)), world.add_publisher("news", At::Only(0), None));
+    world.publish(publisher, 1, SMALL);
+    world.run(5_000);
+    quiet.into_iter().for_each(|id| world.leave(id, u64::MAX));
+    let bulk = world.add_publisher("bulk", At::Only(1), None);
+    world.publish(bulk, 200, SMALL);
+    world.run(150_000);
+    world.stop(4);
+    world.start(4);
+    world.await_ready();
+    quiet.into_iter().for_each(|(host, _)| world.move_client(host, 4));
+    assert_eq!(world.finish().resumptions, 2);
+    assert_seen(&mut world, quiet, 1, false);
+}
+
+#[test]
+fn resuming_at_the_first_position_brings_no_history() {
+    let mut world = started(five(Gaps::Never));
+    let publisher = world.add_publisher("news", At::Only(0), None);
+    world.publish(publisher, 5, SMALL);
+    world.run(35_000);
+    world.stop(4);
+    world.start(4);
+    let late = subscribe(&mut world, NEWS, At::First(4));
+    world.publish(publisher, 2, SMALL);
+    world.run(1_000);
+    for id in late {
+        world.move_client(id.0, 2);
+        world.application(id).rewinds = true;
+        world.leave(id, 1_000);
+    }
+    assert_eq!(world.finish().history, 10);
+    assert_seen(&mut world, late, 2, false);
+}
+
+#[test]
+fn an_origin_that_starts_on_the_other_side_of_a_partition_is_counted() {
+    let mut world = started(five(Gaps::Never));
+    let far = subscribe(&mut world, NEWS, At::Only(4));
+    world.stop(0);
+    world.cut(&[0, 1], &[2, 3, 4]);
+    world.start(0);
+    let publisher = world.add_publisher("news", At::Only(0), None);
+    world.run(5_000);
+    world.publish(publisher, 3, SMALL);
+    world.run(40_000);
+    world.assert_current(false);
+    assert_eq!(world.finish().delivered, 6);
+    assert_seen(&mut world, far, 3, false);
+}
+
+#[test]
+fn an_origin_that_starts_and_ends_while_a_subscriber_is_away_is_delivered_or_reported() {
+    for (away_ms, messages, gaps) in [(30_000, 3, Gaps::Never), (200_000, 0, Gaps::Allowed)] {
+        let mut world = started(five(gaps));
+        let (away, publisher) =
+            (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+        away.into_iter().for_each(|id| world.leave(id, u64::MAX));
+        for count in [3, 0] {
+            world.stop(0);
+            world.start(0);
+            world.await_ready();
+            world.publish(publisher, count, SMALL);
+        }
+        world.run(away_ms);
+        let tally = world.finish();
+        assert_eq!(tally.delivered + tally.reported, 6);
+        assert_seen(&mut world, away, messages, messages == 0);
+    }
+}
+
+#[test]
+fn an_ack_that_comes_late_from_a_paused_daemon_accepts_nothing_that_is_lost() {
+    for paused_ms in [1_000, 2_900, 8_000, 14_000, 20_000] {
+        let mut world = started(five(Gaps::Allowed));
+        let (far, publisher) =
+            (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+        world.publish(publisher, 1, SMALL);
+        world.run(2_000);
+        // Only daemon 1 can confirm the message, and then its origin is paused with the Ack in its socket.
+        world.cut(&[0], &[2, 3, 4]);
+        world.pause(1);
+        world.send(publisher, SMALL);
+        world.run(200);
+        world.pause(0);
+        world.run(paused_ms);
+        world.unpause(1);
+        world.run(paused_ms);
+        world.unpause(0);
+        world.run(200);
+        world.crash(0, true);
+        let tally = world.finish();
+        assert_eq!(tally.delivered, 2 * world.ledger.accepted.len() as u64, "after {paused_ms} ms");
+        assert!(far.iter().all(|id| world.application(*id).witness.missed() == 0));
+    }
+}
+
+#[test]
+fn a_small_message_that_overtakes_a_large_one_before_their_origin_crashes_causes_no_gap() {
+    let mut overtaken = 0;
+    for crash_after_ms in [50, 200, 400, 700, 1_500] {
+        let mut world = five(Gaps::Never);
+        (world.network.bytes_per_ms, world.network.max_latency_ms) = (1_000, 2);
+        let mut world = started(world);
+        subscribe(&mut world, NEWS, At::Only(4));
+        let [large, small] = [0; 2].map(|_| world.add_publisher("news", At::Only(0), None));
+        [large, small].into_iter().for_each(|publisher| world.publish(publisher, 1, SMALL));
+        let large = world.send(large, 1_000_000);
+        world.run(1_020);
+        let small = world.send(small, SMALL);
+        world.run(crash_after_ms);
+        world.crash(0, false);
+        world.run(20_000);
+        let is_accepted = |serial: usize| world.ledger.messages[serial].accepted_at.is_some();
+        overtaken += u32::from(is_accepted(small) && !is_accepted(large));
+        world.assert_current(true);
+        assert_eq!(world.finish().delivered, 2 * world.ledger.accepted.len() as u64);
+    }
+    assert!(overtaken > 0);
+}
+
+#[test]
+fn a_message_that_is_repeated_at_a_second_origin_is_delivered_once() {
+    let mut world = started(five(Gaps::Never));
+    let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::First(0), None));
+    world.publish(publisher, 1, SMALL);
+    // The first origin passes the message on, but its answer is lost. The second one has not seen it.
+    world.cut_one_way(&[0], &[publisher]);
+    world.cut(&[0, 1], &[2, 3, 4]);
+    world.cut(&[publisher], &[1]);
+    world.publish(publisher, 2, SMALL);
+    world.run(5_000);
+    world.heal();
+    world.run(20_000);
+    let near = subscribe(&mut world, NEWS, At::Only(1));
+    world.application(far[0]).rewinds = true;
+    world.leave(far[0], 0);
+    world.finish();
+    assert_seen(&mut world, far, 3, false);
+    assert!(near.iter().all(|id| world.application(*id).witness.gaps.is_empty()));
+}
+
+#[test]
+fn a_tenant_that_only_some_daemons_carry_is_complete_and_holds_up_no_other() {
+    let mut world = five(Gaps::Never);
+    world.configs[..3].iter_mut().for_each(|config| config.overlay.tenants.push(TenantId(1)));
+    world.start_all();
+    world.run(10_000);
+    let (all, news) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+    world.tenant = TenantId(1);
+    let (some, rare) = (subscribe(&mut world, &["rare"], At::Only(2)), world.add_publisher("rare", At::Only(0), None));
+    for is_cut in [false, true] {
+        if is_cut {
+            world.cut(&[0, 1], &[2, 3, 4]);
+        }
+        [rare, news, rare, news].into_iter().for_each(|publisher| world.publish(publisher, 1, SMALL));
+        world.run(20_000);
+        world.assert_current(!is_cut);
+    }
+    world.heal();
+    world.run(30_000);
+    world.stop(2);
+    world.start(2);
+    world.run(5_000);
+    world.publish(rare, 1, SMALL);
+    world.run(30_000);
+    world.assert_current(true);
+    assert_seen(&mut world, all, 4, false);
+    assert_seen(&mut world, some, 5, false);
+}
+
+#[test]
+fn a_restart_of_the_whole_mesh_is_one_gap() {
+    let mut world = started(five(Gaps::Allowed));
+    let (both, publisher) =
+        (subscribe(&mut world, NEWS, At::First(4)), world.add_publisher("news", At::First(0), None));
+    world.cut(&both.map(|(host, _)| host), &[0, 1, 2, 3, 4]);
+    world.publish(publisher, 2, SMALL);
+    world.members().into_iter().for_each(|host| world.crash(host, false));
+    world.heal();
+    world.start_all();
+    world.run(40_000);
+    assert_eq!(both.map(|id| world.application(id).witness.gaps.len()), [1; 2]);
+    let newcomer = world.add_publisher("news", At::First(0), None);
+    world.publish(newcomer, 1, SMALL);
+    let tally = world.finish();
+    assert_eq!((tally.delivered, tally.reported, tally.gaps), (2, 4, 2));
+}
+
+/// Restarts the daemons in turn. One pair of applications stays, and one is away from before the first restart.
+fn restart_many_times(restarts: usize) {
+    let mut world = five(Gaps::Allowed);
+    world.configs.iter_mut().for_each(|config| config.drain.delay_ms = 200);
+    let mut world = started(world);
+    let staying = subscribe(&mut world, NEWS, At::First(4));
+    let away = subscribe(&mut world, NEWS, At::First(4));
+    away.into_iter().for_each(|id| world.leave(id, u64::MAX));
+    world.add_publisher(
+        "news",
+        At::First(0),
+        Some(Habit { every_ms: 5_000, large_one_in: u64::MAX, sends_once: true }),
+    );
+    for host in (0..5).cycle().take(restarts) {
+        if world.random().one_in(4) {
+            world.crash(host, false)
+        } else {
+            world.stop(host)
+        }
+        world.start(host);
+        world.await_ready();
+        world.run(1_500);
+    }
+    let tally = world.finish();
+    assert!(tally.reported > 0 && tally.delivered >= restarts as u64 / 2 && tally.short_positions > 0, "{tally:?}");
+    assert_eq!(staying.map(|id| world.application(id).witness.gaps.len()), [0; 2]);
+}
+
+#[test]
+fn positions_stay_short_through_a_hundred_restarts() {
+    restart_many_times(100);
+}
+
+#[test]
+#[ignore = "takes long without optimisation"]
+fn a_position_from_before_the_oldest_retirement_gets_a_gap() {
+    restart_many_times(4_500);
+}

@@ -1,0 +1,160 @@
+//! What really happened: the messages, the faults, and how much of it was checked.
+
+use std::collections::BTreeMap;
+
+use super::network::{Heard, Host, MAX_DAEMONS};
+use crate::message::MessageId;
+
+/// A subscription that is current has everything that was accepted more than this long ago.
+pub(super) const CURRENT_MS: u64 = 10_000;
+/// This long after the network is whole, every subscription is current.
+pub(super) const RECOVERY_MS: u64 = 30_000;
+/// The mesh's delay: how long a message or a client may be on its way while the network is whole.
+pub(super) const DELAY_MS: u64 = 3_000;
+
+/// The index of a message among all of a simulation.
+pub(super) type Serial = usize;
+
+#[derive(Debug)]
+pub(super) struct Message {
+    pub(super) topic: &'static str,
+    pub(super) publisher: u64,
+    /// When it first left its publisher.
+    pub(super) sent_at: Option<u64>,
+    pub(super) accepted_at: Option<u64>,
+    /// The process that accepted it, and the one that confirmed it.
+    pub(super) holders: Heard,
+}
+
+/// How much the checker has judged.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tally {
+    /// Pairs of an application and a message that it had to have.
+    pub(super) delivered: u64,
+    pub(super) reported: u64,
+    pub(super) exempt: u64,
+    pub(super) gaps: u64,
+    /// Gaps that say how many messages were lost.
+    pub(super) counted_gaps: u64,
+    /// Old messages that a new subscription must not get, and did not.
+    pub(super) history: u64,
+    pub(super) resumptions: u64,
+    /// Times at which an application had to say that it is current, or that it is not.
+    pub(super) current: u64,
+    pub(super) not_current: u64,
+    /// Positions in a settled mesh of five.
+    pub(super) short_positions: u64,
+    pub(super) idle_pings: u64,
+}
+
+impl std::ops::AddAssign for Tally {
+    fn add_assign(&mut self, other: Self) {
+        self.delivered += other.delivered;
+        self.reported += other.reported;
+        self.exempt += other.exempt;
+        self.gaps += other.gaps;
+        self.counted_gaps += other.counted_gaps;
+        self.history += other.history;
+        self.resumptions += other.resumptions;
+        self.current += other.current;
+        self.not_current += other.not_current;
+        self.short_positions += other.short_positions;
+        self.idle_pings += other.idle_pings;
+    }
+}
+
+/// Which gaps a scenario can explain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Gaps {
+    Never,
+    /// Only on the topic of a publisher that moved across a cut.
+    AfterMoves,
+    Allowed,
+}
+
+struct Move {
+    topic: &'static str,
+    from: Host,
+    to: Host,
+    at: u64,
+}
+
+pub(super) struct Ledger {
+    pub(super) messages: Vec<Message>,
+    /// The accepted messages, in the order of their answers.
+    pub(super) accepted: Vec<Serial>,
+    pub(super) gaps: Gaps,
+    pub(super) tally: Tally,
+    /// What the living daemons have heard of, themselves included.
+    pub(super) heard_by_survivors: Heard,
+    /// When the cuts and pauses began from which the mesh may not have recovered yet.
+    pub(super) disturbed_since: Option<u64>,
+    /// The last time at which one daemon was hidden from another.
+    pub(super) hidden_at: [[Option<u64>; MAX_DAEMONS]; MAX_DAEMONS],
+    /// The bit of the latest process of each daemon.
+    processes: [Heard; MAX_DAEMONS],
+    starts: u32,
+    holders: BTreeMap<MessageId, Heard>,
+    moves: Vec<Move>,
+}
+
+impl Ledger {
+    pub(super) fn new(gaps: Gaps) -> Self {
+        Self {
+            messages: Vec::new(),
+            accepted: Vec::new(),
+            gaps,
+            tally: Tally::default(),
+            heard_by_survivors: 0,
+            disturbed_since: None,
+            hidden_at: Default::default(),
+            processes: Default::default(),
+            starts: 0,
+            holders: BTreeMap::new(),
+            moves: Vec::new(),
+        }
+    }
+
+    /// Returns the bit of a new process. Bits are used again in long runs, which only exempts fewer messages.
+    pub(super) fn handle_start(&mut self, daemon: Host) -> Heard {
+        self.processes[daemon] = 1 << (self.starts % Heard::BITS);
+        self.starts += 1;
+        self.processes[daemon]
+    }
+
+    pub(super) fn add(&mut self, topic: &'static str, publisher: u64) -> Serial {
+        self.messages.push(Message { topic, publisher, sent_at: None, accepted_at: None, holders: 0 });
+        self.messages.len() - 1
+    }
+
+    pub(super) fn handle_sent(&mut self, serial: Serial, now: u64) {
+        self.messages[serial].sent_at.get_or_insert(now);
+    }
+
+    pub(super) fn handle_holders(&mut self, id: MessageId, origin: Host, peer: Option<Host>) {
+        self.holders.insert(id, self.processes[origin] | peer.map_or(0, |peer| self.processes[peer]));
+    }
+
+    pub(super) fn handle_accepted(&mut self, serial: Serial, id: MessageId, now: u64) {
+        let message = &mut self.messages[serial];
+        (message.accepted_at, message.holders) = (Some(now), self.holders[&id]);
+        self.accepted.push(serial);
+    }
+
+    pub(super) fn handle_move(&mut self, topic: &'static str, from: Host, to: Host, at: u64) {
+        self.moves.push(Move { topic, from, to, at });
+    }
+
+    /// Whether the scenario explains a gap on a topic for which `concerns` is true.
+    pub(super) fn explains_gap(&self, concerns: impl Fn(&str) -> bool) -> bool {
+        // Daemons are apart until they have dialed each other again.
+        let is_across = |Move { from, to, at, .. }: &Move| {
+            self.hidden_at[*from][*to].max(self.hidden_at[*to][*from]).is_some_and(|hidden| *at <= hidden + RECOVERY_MS)
+        };
+        match self.gaps {
+            Gaps::Never => false,
+            Gaps::AfterMoves => self.moves.iter().any(|moved| concerns(moved.topic) && is_across(moved)),
+            Gaps::Allowed => true,
+        }
+    }
+}

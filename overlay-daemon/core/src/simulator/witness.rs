@@ -1,0 +1,163 @@
+//! Judges what one application sees: messages, gaps, and whether its subscription says that it is current.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::ledger::{CURRENT_MS, DELAY_MS, Ledger, Message, Serial};
+use super::network::Heard;
+
+/// The first position of an application.
+#[derive(Clone, Copy)]
+struct Beginning {
+    at: u64,
+    /// What was accepted before this time is history.
+    horizon: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Gap {
+    at: u64,
+    /// None stands for all topics of the subscription.
+    topic: Option<String>,
+    missed: u64,
+}
+
+impl Gap {
+    fn concerns(&self, topic: &str) -> bool {
+        self.topic.as_deref().is_none_or(|own| own == topic)
+    }
+}
+
+/// What an application has seen since it last subscribed.
+#[derive(Default)]
+struct Subscription {
+    delivered: BTreeSet<Serial>,
+    /// The last message of each publisher.
+    last: BTreeMap<u64, Serial>,
+    /// The index of its first gap.
+    first_gap: usize,
+}
+
+pub(super) struct Witness {
+    pub(super) name: String,
+    pub(super) topics: &'static [&'static str],
+    pub(super) is_current: bool,
+    pub(super) delivered: BTreeSet<Serial>,
+    pub(super) gaps: Vec<Gap>,
+    pub(super) heard: Heard,
+    beginning: Option<Beginning>,
+    subscription: Subscription,
+    /// How many of the accepted messages were judged.
+    judged: usize,
+}
+
+impl Witness {
+    pub(super) fn new(name: String, topics: &'static [&'static str]) -> Self {
+        Self {
+            name,
+            topics,
+            is_current: false,
+            delivered: BTreeSet::new(),
+            gaps: Vec::new(),
+            heard: 0,
+            beginning: None,
+            subscription: Subscription::default(),
+            judged: 0,
+        }
+    }
+
+    pub(super) fn handle_first_position(&mut self, now: u64, ledger: &mut Ledger) {
+        let horizon = ledger.disturbed_since.unwrap_or(now).saturating_sub(DELAY_MS);
+        self.beginning = Some(Beginning { at: now, horizon });
+        let is_avoided = |message: &&Message| self.topics.contains(&message.topic) && self.is_history(message);
+        ledger.tally.history += ledger.messages.iter().filter(is_avoided).count() as u64;
+    }
+
+    fn is_history(&self, message: &Message) -> bool {
+        message.accepted_at.zip(self.beginning).is_some_and(|(at, beginning)| at < beginning.horizon)
+    }
+
+    pub(super) fn handle_message(&mut self, serial: Serial, now: u64, ledger: &mut Ledger) {
+        self.judge(now, ledger);
+        let (name, message) = (&self.name, &ledger.messages[serial]);
+        assert!(self.topics.contains(&message.topic), "{now}: {name} gets a foreign message: {serial} {message:?}");
+        assert!(!self.is_history(message), "{now}: {name} gets history: {serial} {message:?}");
+        assert!(self.subscription.delivered.insert(serial), "{now}: {name} gets a message twice: {serial} {message:?}");
+        let last = self.subscription.last.insert(message.publisher, serial);
+        assert!(last < Some(serial), "{now}: {name} gets messages out of order: {serial} after {last:?}");
+        self.delivered.insert(serial);
+    }
+
+    pub(super) fn handle_gap(&mut self, topic: Option<String>, missed: u64, now: u64, ledger: &mut Ledger) {
+        self.judge(now, ledger);
+        let gap = Gap { at: now, topic, missed };
+        let is_explained = ledger.explains_gap(|topic| self.topics.contains(&topic) && gap.concerns(topic));
+        assert!(is_explained, "{now}: {} gets a gap without a cause: {gap:?}", self.name);
+        assert!(self.topics.iter().any(|topic| gap.concerns(topic)), "{now}: {} gets a foreign {gap:?}", self.name);
+        ledger.tally.gaps += 1;
+        ledger.tally.counted_gaps += u64::from(missed > 0);
+        self.gaps.push(gap);
+    }
+
+    pub(super) fn handle_state(&mut self, is_current: bool, now: u64, ledger: &mut Ledger) {
+        self.judge(now, ledger);
+        self.is_current = is_current;
+        self.judge(now, ledger);
+    }
+
+    /// While the subscription says that it is current, checks the messages that are old enough.
+    pub(super) fn judge(&mut self, now: u64, ledger: &mut Ledger) {
+        let Some(beginning) = self.beginning.filter(|_| self.is_current) else { return };
+        while let Some(serial) = ledger.accepted.get(self.judged).copied() {
+            let message = &ledger.messages[serial];
+            if message.accepted_at.unwrap() + CURRENT_MS >= now {
+                return;
+            }
+            self.judged += 1;
+            let sent_at = message.sent_at.unwrap();
+            if !self.topics.contains(&message.topic) || sent_at <= beginning.at {
+                continue;
+            }
+            if self.delivered.contains(&serial) {
+                ledger.tally.delivered += 1;
+            } else if self.gaps.iter().any(|gap| gap.at >= sent_at && gap.concerns(message.topic)) {
+                ledger.tally.reported += 1;
+            } else {
+                // The limit of the promise: both holders died before any survivor had heard of one of them.
+                let is_exempt = message.holders & (ledger.heard_by_survivors | self.heard) == 0;
+                assert!(is_exempt, "{now}: {} is current, and silently lacks {serial} {message:?}", self.name);
+                ledger.tally.exempt += 1;
+            }
+        }
+    }
+
+    /// Checks that the gaps of the subscription together count no more than the application lacks at its end.
+    pub(super) fn handle_end(&mut self, now: u64, ledger: &mut Ledger) {
+        self.handle_state(false, now, ledger);
+        let gaps = &self.gaps[self.subscription.first_gap..];
+        let scopes = self.topics.iter().map(std::slice::from_ref).chain([self.topics]);
+        for scope in scopes.filter(|_| !gaps.is_empty()) {
+            let is_within = |gap: &&Gap| gap.topic.as_deref().map_or(scope == self.topics, |own| scope.contains(&own));
+            let mut missed = 0;
+            for gap in gaps.iter().filter(is_within) {
+                missed += gap.missed;
+                let is_lost = |(serial, message): &(Serial, &Message)| {
+                    let exists = scope.contains(&message.topic) && message.sent_at.is_some_and(|at| at <= gap.at);
+                    exists && !self.delivered.contains(serial) && !self.is_history(message)
+                };
+                let lost = ledger.messages.iter().enumerate().filter(is_lost).count() as u64;
+                assert!(missed <= lost, "{now}: {} is told of {missed} losses, but has {lost}: {gaps:?}", self.name);
+            }
+        }
+        self.subscription = Subscription { first_gap: self.gaps.len(), ..Subscription::default() };
+    }
+
+    /// The application goes back to its first position, and needs everything again.
+    pub(super) fn rewind(&mut self) {
+        (self.delivered, self.gaps, self.judged) = (BTreeSet::new(), Vec::new(), 0);
+        self.subscription = Subscription::default();
+    }
+
+    pub(super) fn missed(&self) -> u64 {
+        self.gaps.iter().map(|gap| gap.missed).sum()
+    }
+}

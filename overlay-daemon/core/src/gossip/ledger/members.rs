@@ -71,9 +71,22 @@ impl View {
 
     /// Whether a row was written after `peer` had ended: it has a session with the successor, and none with `peer`.
     fn has_outlived(&self, row: &Row, peer: &Row) -> bool {
-        let sessions = || row.neighbours.iter().filter(|(name, _)| *name == peer.name).filter_map(session);
-        sessions().all(|origin| origin != peer.origin) && sessions().any(|origin| self.reachable.contains(&origin))
+        let names_another = |row: &Row, peer: &Row| {
+            sessions(row, peer.name).next().is_some() && sessions(row, peer.name).all(|origin| origin != peer.origin)
+        };
+        // The other process may be a predecessor, and the row too old. It is not if that process still runs, or if `peer`
+        // has had this origin's table, and so its row from their session. If both rows name other processes, they can't
+        // both be too old, since two processes of one name never run at once.
+        names_another(row, peer)
+            && (sessions(row, peer.name).any(|origin| self.reachable.contains(&origin))
+                || peer.neighbours.contains(&(row.name, Contact::Live(row.origin)))
+                || names_another(peer, row))
     }
+}
+
+/// The processes of a name with which a row has a session.
+fn sessions(row: &Row, name: Name) -> impl Iterator<Item = Incarnation> {
+    row.neighbours.iter().filter(move |(own, _)| *own == name).filter_map(session)
 }
 
 fn session((_, contact): &(Name, Contact)) -> Option<Incarnation> {

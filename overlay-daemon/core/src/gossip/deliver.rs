@@ -70,6 +70,25 @@ impl Engine {
         self.timers.release = self.order.firsts().next().map(|_| now.after(CHECK_MS));
     }
 
+    /// Delivers what was fetched at the start, and waits for messages that no peer has any more. Otherwise first
+    /// positions would lie before it.
+    pub(super) fn release_history(&mut self, tenant: TenantId, now: Millis) {
+        let doubt = self.ledger(tenant).and_then(|ledger| ledger.doubt());
+        if doubt.is_some_and(|doubt| doubt.cause != Cause::Behind) {
+            return;
+        }
+        let is_history = |held: &&Held| held.message.tenant == tenant && !held.is_pushed;
+        loop {
+            let firsts = self.order.firsts().filter(is_history).map(|held| Arc::clone(&held.message));
+            let mut due: Vec<_> = firsts.filter(|message| now.since(message.published_at) >= HISTORY_MS).collect();
+            if due.is_empty() {
+                return;
+            }
+            due.sort_by_key(|message| message.published_at);
+            due.iter().for_each(|message| self.release(message, now));
+        }
+    }
+
     /// Delivers the earlier messages of a publisher and topic that wait.
     pub(super) fn release_before(&mut self, message: &Message, now: Millis) {
         while let Some(first) = self.order.first_beside(message).map(|first| Arc::clone(&first.message))

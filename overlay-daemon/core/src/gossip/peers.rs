@@ -141,8 +141,9 @@ impl Engine {
                 self.timers.review_soon(now);
             }
             if was_starting && !ledger.is_starting() {
+                self.release_history(id, now);
                 self.release_due(now);
-                self.timers.review_soon(now);
+                self.timers.review_by(now);
             }
             self.log_losses(id, now);
             match self.ledger(id).map(|ledger| ledger.changes()).filter(|changes| !changes.is_empty()) {

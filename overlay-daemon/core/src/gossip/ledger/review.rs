@@ -172,7 +172,10 @@ impl Ledger {
 
     /// The daemon has what was published before its start, or will not get it soon.
     pub(in crate::gossip) fn finish_start(&mut self) {
-        self.state.has_news |= self.state.starting.take().is_some();
+        if self.state.starting.take().is_some() {
+            // To have a message was enough for the start. To be current, the daemon must have logged it.
+            (self.state.has_news, self.state.pursuit) = (true, Pursuit::default());
+        }
     }
 
     /// Whether the daemon has just started, and either has a peer or has not waited long for one.

@@ -23,6 +23,9 @@ struct Flow {
     delivered_at: u64,
     /// Since `last`, a gap has come that may stand for messages of this flow.
     follows_gap: bool,
+    /// Whether the numbers that are skipped after `last` are lost. Until a subscription is current, it may get old
+    /// messages whose successors its first position covers.
+    counts_missed: bool,
 }
 
 /// An LRU cache of flows. The next message of an evicted flow counts as its first.
@@ -31,17 +34,23 @@ pub(super) struct Flows {
     flows: LruCache<(PublisherId, Topic), Flow>,
     capacity: usize,
     known_since: u64,
+    was_current: bool,
 }
 
 impl Flows {
     pub(super) fn new(capacity: usize, now: u64) -> Self {
         // A cache with a capacity would allocate all of it at once.
-        Self { flows: LruCache::unbounded(), capacity, known_since: now }
+        Self { flows: LruCache::unbounded(), capacity, known_since: now, was_current: false }
     }
 
     /// Everything that was delivered after this time is recognised if it comes again.
     pub(super) fn known_since(&self) -> u64 {
         self.known_since
+    }
+
+    /// Notes that the subscription is current.
+    pub(super) fn handle_current(&mut self) {
+        self.was_current = true;
     }
 
     /// Notes a gap that came from upstream, so that the same messages are not reported again.
@@ -54,7 +63,8 @@ impl Flows {
 
     /// Notes a message. `is_counted` says whether the position has counts: without them, resuming brings old messages.
     pub(super) fn insert(&mut self, key: (PublisherId, Topic), number: u64, is_counted: bool, now: u64) -> Novelty {
-        let first = Flow { sure_from: number, last: number, delivered_at: now, follows_gap: false };
+        let counts_missed = self.was_current || !is_counted;
+        let first = Flow { sure_from: number, last: number, delivered_at: now, follows_gap: false, counts_missed };
         let Some(flow) = self.flows.get_mut(&key) else {
             self.flows.put(key, first);
             if self.flows.len() > self.capacity
@@ -77,7 +87,7 @@ impl Flows {
             _ if flow.follows_gap => *flow = first,
             missed => {
                 flow.last = number - 1;
-                return Novelty::Gap(missed.try_into().unwrap_or(u32::MAX));
+                return Novelty::Gap(if flow.counts_missed { missed.try_into().unwrap_or(u32::MAX) } else { 0 });
             }
         }
         Novelty::New

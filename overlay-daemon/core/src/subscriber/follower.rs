@@ -275,6 +275,9 @@ impl Follower {
         if let Some(stream) = &mut self.stream {
             stream.is_silent = false;
         }
+        if progress.doubt.is_none() {
+            self.flows.handle_current();
+        }
         self.doubt.set(progress.doubt.map(|(cause, for_ms)| (cause, for_ms.into())), time);
     }
 

@@ -141,9 +141,14 @@ impl Reader {
                 }
                 None => {}
             }
+            let mut item = item.cloned();
+            // The reader may have had from another feed what this one has missed.
+            if let Some(Item::Gap { missed, .. }) = item.as_mut().filter(|_| !self.point.floor.is_empty()) {
+                *missed = 0;
+            }
             self.skip_to(Cursor { index: self.point.cursor.index + 1, state: Arc::clone(&entry.state) });
             if let Some(item) = item {
-                return Read::Item(item.clone());
+                return Read::Item(item);
             }
         }
     }
@@ -159,6 +164,9 @@ impl Reader {
             return false;
         }
         let before = std::mem::replace(&mut self.doubt, self.point.cursor.state.doubt);
+        if self.doubt.is_none() {
+            self.flows.handle_current();
+        }
         before.map(|doubt| doubt.cause) != self.doubt.map(|doubt| doubt.cause)
     }
 }

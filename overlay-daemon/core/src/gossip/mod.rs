@@ -351,7 +351,7 @@ impl Engine {
 
     /// Whether [`Self::review_cursor`] must be called for every subscription, before the next delivery.
     pub fn poll_news(&mut self) -> bool {
-        self.tenants.values_mut().fold(false, |has_news, tenant| tenant.ledger.take_news() || has_news)
+        self.tenants.values_mut().map(|tenant| tenant.ledger.take_news()).filter(|has_news| *has_news).count() > 0
     }
 
     /// The next entry for local subscribers.

@@ -53,7 +53,8 @@ impl Confirmations {
 
     /// Gives up the messages that no peer has confirmed in time.
     pub(super) fn handle_timeout(&mut self, now: Millis) {
-        while let Some((since, id)) = self.by_age.pop_front_if(|(since, _)| now.since(*since) >= CONFIRM_MS) {
+        while let Some((since, id)) = self.by_age.front().copied().filter(|(at, _)| now.since(*at) >= CONFIRM_MS) {
+            self.by_age.pop_front();
             if self.awaited.get(&id) == Some(&since) {
                 self.awaited.remove(&id);
                 self.results.push_back((id, false));
@@ -155,7 +156,9 @@ impl Engine {
             self.links.entry(link).and_modify(|link| link.round_trip.update(now.since(since)));
             results.push_back((id, true));
         }
-        while by_age.pop_front_if(|(_, id)| !awaited.contains_key(id)).is_some() {}
+        while by_age.front().is_some_and(|(_, id)| !awaited.contains_key(id)) {
+            by_age.pop_front();
+        }
     }
 
     /// Queues the acknowledgements of everything received since the last call.

@@ -98,8 +98,9 @@ impl Engine {
         asked.retain(|it| is_open(self, it));
         let mut due: Vec<Announced> = asked.extract_if(.., |it| it.due_at <= now).collect();
         while asked.len() + due.len() < MAX_ASKED
-            && let Some(next) = queue.pop_front_if(|next| next.due_at <= now)
+            && let Some(next) = queue.front().copied().filter(|next| next.due_at <= now)
         {
+            queue.pop_front();
             due.extend(is_open(self, &next).then_some(next));
         }
         for mut next in due {

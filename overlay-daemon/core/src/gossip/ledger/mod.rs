@@ -141,13 +141,12 @@ impl Ledger {
         self.sequence(origin).map_or(0, Sequence::passed)
     }
 
-    /// Makes an origin known, also beyond [`MAX_ORIGINS`]: the caller bounds how many.
-    pub(super) fn add_origin(&mut self, origin: Incarnation) {
-        if !self.sequences.contains_key(&origin) {
-            self.sequences.insert(origin, Sequence::default());
+    fn add_origin(&mut self, origin: Incarnation) {
+        self.sequences.entry(origin).or_insert_with(|| {
             self.changes.counts.insert(origin);
             self.listed.insert(origin);
-        }
+            Sequence::default()
+        });
     }
 
     /// Whether an origin is known, or now is since there is room for it.

@@ -73,9 +73,10 @@ impl Retirements {
 
     /// Every daemon knows the retirements that came here until `until`.
     pub(super) fn settle(&mut self, until: Millis) {
-        for (key, _) in self.unsettled.extract_if(.., |_, came_at| *came_at <= until) {
-            self.by_age.entry(key).and_modify(|retirement| retirement.is_settled = true);
-        }
+        self.unsettled.retain(|key, came_at| {
+            self.by_age.entry(*key).and_modify(|retirement| retirement.is_settled = *came_at <= until);
+            *came_at > until
+        });
     }
 
     /// Lists again the origins that a position leaves out because it has passed their retirement.

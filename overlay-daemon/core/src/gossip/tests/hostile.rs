@@ -59,9 +59,9 @@ fn g3_a_new_link_inherits_nothing_of_a_closed_one() {
     test.out.0.clear();
     test.run(10_000);
     assert_eq!(test.wants(0), []);
-    test.offer(0, 1);
+    test.offer(0, 6);
     test.run(300);
-    assert_eq!(test.wants(0), [(0, 1)]);
+    assert_eq!(test.wants(0), [(5, 6)], "the first five were written off");
 }
 
 /// G3, G10: a link that asks for everything again and again is sent what the log can hold three times a minute.
@@ -89,7 +89,7 @@ fn g7_a_message_does_not_circulate() {
     let mut test = Scripted::new(3);
     test.configure(|config| config.store_bytes = 1 << 20);
     for n in 0..9 {
-        test.push_numbered(n % 3, 2 + n as u64, &message(1));
+        test.push_numbered(n % 3, 1 + n as u64, &message(1));
     }
     let pushes = test.out.0.iter().filter(|(.., record)| matches!(record, Record::Numbered(..))).count();
     assert_eq!((pushes, test.numbers()), (2, vec![1]));
@@ -152,6 +152,7 @@ fn m1_memory_for_seen_ids_is_bounded() {
     for n in 1..=5_000 {
         test.push(0, &message_on(&format!("{}{n}", "y".repeat(240)), n));
         assert_eq!(test.numbers(), [1]);
+        test.out.0.clear();
         most = most.max(test.engine.memory());
     }
     let flows = 5_000 * 450;

@@ -98,11 +98,10 @@ fn a_daemon_gets_the_whole_history_beside_one_that_starts_too() {
         mesh.restart(&[2], &mut publishers);
         mesh.publish_steadily(&mut publishers, 8_000);
         mesh.run(2_000);
-        mesh.check_without_loss(seed);
+        assert_eq!(mesh.check(seed), 0);
         let engine = &mesh.members[2].as_ref().unwrap().engine;
-        assert_eq!(engine.stats().lost, 0);
         assert!(engine.stats().grafts < 200, "{:?}", engine.stats());
-        assert!(engine.history_ms(mesh.now) > 39_000);
+        assert!(mesh.now.since(engine.log.at(engine.log.start()).unwrap().published_at()) > 39_000);
     });
 }
 

@@ -32,6 +32,11 @@ struct Report {
     ready: bool,
     #[serde(default)]
     conditions: Vec<ConditionReport>,
+    /// Daemons before version 0.3 don't say it.
+    #[serde(default)]
+    current: Option<bool>,
+    #[serde(default)]
+    doubt: Option<DoubtReport>,
     #[serde(default)]
     peers: Vec<PeerReport>,
     #[serde(default)]
@@ -61,6 +66,14 @@ struct ConditionReport {
     ok: bool,
     #[serde(default)]
     reason: Option<String>,
+}
+
+/// Why the daemon is not current.
+#[derive(Debug, Deserialize)]
+struct DoubtReport {
+    reason: String,
+    detail: String,
+    for_ms: u64,
 }
 
 /// A configured peer.
@@ -172,6 +185,9 @@ fn table(report: &Report, unix_ms: u64) -> String {
             let _ = writeln!(out, "  {name:<11}  {}", expiry(expires, unix_ms));
         }
     }
+    if let Some(currency) = currency(report) {
+        let _ = writeln!(out, "  current      {currency}");
+    }
     let _ = writeln!(out, "  messages     {} kept, {}", messages.held, bytes(messages.bytes));
     let _ = writeln!(out, "  history      {}, for subscribers that begin earlier or resume", age(messages.history_ms));
     if objects.memory_bytes > 0 {
@@ -261,6 +277,17 @@ fn columns(out: &mut String, headings: &[&str], rows: Vec<Vec<String>>) {
     }
 }
 
+/// Says whether the daemon is current, and if not, for how long and why. None if its report doesn't say.
+fn currency(report: &Report) -> Option<String> {
+    Some(match (report.current?, &report.doubt) {
+        (true, _) => "yes".to_owned(),
+        (false, None) => "no".to_owned(),
+        (false, Some(DoubtReport { reason, detail, for_ms })) => {
+            format!("no, for {} ({}): {}", age(*for_ms), printable(reason), printable(detail))
+        }
+    })
+}
+
 /// Says when a credential expires or has expired.
 fn expiry(expires_ms: u64, unix_ms: u64) -> String {
     let at = rfc3339(expires_ms).unwrap_or_else(|| "after the year 9999".to_owned());
@@ -330,6 +357,22 @@ SESSION  KIND    PEER                         STATE   DIR  TRANSPORT  GROUP   AG
 9        local   -                            active  in   unix       none    7ms   0ms    1       1        3s   local
 ";
         assert_eq!(table(&report, 1_700_000_000_000), expected);
+    }
+
+    /// [`REPORT`] is that of an older daemon, and its table has no such line.
+    #[test]
+    fn the_table_says_whether_the_daemon_is_current() {
+        let doubt = r#""current":false,"doubt":{"reason":"isolated","detail":"no peer answers","for_ms":62000}"#;
+        for (members, expected) in [
+            (r#""current":true,"doubt":null"#, "yes"),
+            (r#""current":false"#, "no"),
+            (doubt, "no, for 1m2s (isolated): no peer answers"),
+        ] {
+            let json = REPORT.replacen('{', &format!("{{{members},"), 1);
+            let report: Report = serde_json::from_str(&json).unwrap();
+            let text = table(&report, 1_700_000_000_000);
+            assert!(text.contains(&format!("\n  current      {expected}\n  messages ")), "{text}");
+        }
     }
 
     #[test]

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use overlay_core::codec;
 use overlay_core::config::{Overlay, Profile};
 use overlay_core::control::{Hello, MAX_CONTROL_BYTES, MAX_TOPICS, Operation, json};
+use overlay_core::counts::MAX_LISTED;
 use overlay_core::frame::{AppProto, CHUNK_BYTES, Flags, Frame, MAX_FRAME_BYTES, MAX_MESSAGE_BYTES, MAX_TOKEN_BYTES};
 use overlay_core::gossip::{ANNOUNCE_MS, CALM_ANNOUNCE_MS, CONFIRM_MS};
 use overlay_core::identity::{Incarnation, MAX_SPIFFE_ID_BYTES, MAX_TOPIC_BYTES, TenantId};
 use overlay_core::message::{Envelope, MAX_HEADERS_BYTES, MessageId, Origin, PublisherId, PublisherNonce};
 use overlay_core::outbox::MAX_LANE_BYTES;
-use overlay_core::record::{MAX_IHAVE_IDS, Publish, Record, VERSION};
+use overlay_core::record::{MAX_IHAVE_IDS, MAX_RANGES, Publish, Record, VERSION};
 use overlay_core::session::{MAX_PING_BYTES, MAX_STREAMS};
 use overlay_core::status::{Rejection, Status};
 
@@ -90,6 +91,8 @@ fn limits_timers_and_codes_match_the_code() {
         ("bytes of a ping", MAX_PING_BYTES),
         ("topics of a subscription", MAX_TOPICS),
         ("open streams that one side of a session may have opened", MAX_STREAMS),
+        ("origins in the counts of a subscription", MAX_LISTED),
+        ("ranges in a Want", MAX_RANGES),
         ("message ids in an IHave", MAX_IHAVE_IDS),
         ("bytes in each of the three send queues of a session", MAX_LANE_BYTES),
         (
@@ -108,7 +111,7 @@ fn limits_timers_and_codes_match_the_code() {
             "without a frame in either direction, until the session is closed (`idle_timeout_ms`)",
             ms(timers.idle_timeout_ms),
         ),
-        ("longest wait before an IHave is sent, to collect more ids", ms(ANNOUNCE_MS)),
+        ("longest wait before a Table is sent, to collect more changes", ms(ANNOUNCE_MS)),
         (
             "the same while messages are few, and none was asked for or left unpushed for 3 s, with at most `gossip.fanout` peers",
             ms(CALM_ANNOUNCE_MS),

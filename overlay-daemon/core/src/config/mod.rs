@@ -226,8 +226,8 @@ pub struct Unix {
 /// `[gossip]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Gossip {
-    /// Peers that the first messages of another daemon are sent to at once; 1 to 64 (P-5). The others get an IHAVE until
-    /// they ask to be sent messages too.
+    /// Peers that the first messages of another daemon are sent to at once; 1 to 64 (P-5). The others get only counts
+    /// until they ask to be sent messages too.
     pub fanout: u32,
     /// Frames in each lane of a session, at most; 8 to 65,536 (I-5).
     pub lane_depth_frames: u32,
@@ -235,10 +235,11 @@ pub struct Gossip {
     pub burst_frames: u32,
     /// Milliseconds for which messages are kept, for peers and subscribers that lack them; 1,000 to 3,600,000.
     pub dedupe_window_ms: u64,
-    /// Message ids that are kept to recognize duplicates, at most; 64 to 4,194,304.
+    /// Message ids that are kept to recognize duplicates, at most; 64 to 4,194,304. Each is kept for twice the window. A
+    /// message is evicted when its id is.
     pub dedupe_entries: u32,
     /// Bytes of the messages that are kept; 1 MiB to 16 GiB, and at most half of [`Overlay::memory_bytes`]. Above it, the
-    /// oldest messages are evicted.
+    /// oldest messages are evicted. Messages that wait for an earlier one may take a quarter of it in addition.
     pub store_bytes: u64,
 }
 

@@ -39,7 +39,9 @@ fn control<T: DeserializeOwned + Serialize + Debug + PartialEq>(payload: &[u8]) 
 
 fn record(payload: &[u8]) {
     let Some(record) = Record::decode(Bytes::copy_from_slice(payload)) else { return };
-    assert_eq!(record.encode(), payload, "a record has two encodings");
+    // Progress may name a cause of a later version, and origins in any order.
+    let is_lenient = matches!(record, Record::Progress(_)) && Record::decode(record.encode()).as_ref() == Some(&record);
+    assert!(is_lenient || record.encode() == payload, "a record has two encodings");
     match record {
         Record::Message { envelope, payload: body, .. } => {
             assert!(

@@ -103,7 +103,7 @@ pub(super) enum StreamKind {
         publisher: Publisher,
         upload: Upload,
     },
-    Subscribe(Box<Cursor>),
+    Subscribe(Cursor),
     /// Anything that [`crate::transfer`] handles.
     Objects,
     /// A peer's gossip.
@@ -209,7 +209,7 @@ impl SessionState {
     /// Its subscriptions, each with its stream.
     pub(super) fn cursors(&mut self) -> impl Iterator<Item = (u64, &mut Cursor)> {
         self.protocol.streams_mut().filter_map(|(corr_id, stream)| match &mut stream.kind {
-            StreamKind::Subscribe(cursor) => Some((corr_id, &mut **cursor)),
+            StreamKind::Subscribe(cursor) => Some((corr_id, cursor)),
             _ => None,
         })
     }

@@ -154,7 +154,7 @@ impl Node {
             return Err(super::admission::STOPPING);
         }
         let (cursor, progress) = self.engine.subscribe(start.tenant, request, follows, now).ok_or(FOREIGN_TENANT)?;
-        let kind = self.admit_stream(StreamKind::Subscribe(Box::new(cursor)))?;
+        let kind = self.admit_stream(StreamKind::Subscribe(cursor))?;
         if let StreamKind::Subscribe(subscription) = &kind {
             self.subscriptions.topics.add(start.tenant, subscription.topics(), (id, start.corr_id));
             if subscription.needs_reading() {

@@ -1,6 +1,7 @@
 //! Records survive encoding. Truncated, extended and oversized ones do not decode to the same record.
 
 use super::*;
+use crate::counts::{Cause, MAX_COUNT, Serial};
 use crate::identity::{MAX_TOPIC_BYTES, TenantId};
 use crate::message::{PublisherId, chunk_count};
 
@@ -22,7 +23,45 @@ fn log_frame(record: &'static [u8]) -> LogFrame {
     LogFrame { tenant: TenantId(5), logged_ms: 1, published_ms: 2, missed: 3, record }
 }
 
+const SERIAL: Serial = Serial { origin: Incarnation(7), number: 5 };
+
+fn items() -> Vec<Item> {
+    let (origin, last) = (Incarnation(8), Serial { origin: Incarnation(9), number: 0 });
+    let contacts = [Contact::None, Contact::Older, Contact::Open(origin), Contact::Live(origin)];
+    let neighbours = contacts.map(|contact| (Name(3), contact)).into();
+    vec![
+        Item::Retirement(Retirement { entry: SERIAL, last, version: 2, generation: 3, is_settled: true }),
+        Item::Count(Count { origin, base: 1, have: 2, heard: 3, sum: 4, is_retired: true }),
+        Item::Row(Row { origin, version: 6, name: "mesh-0".into(), stage: Stage::Done, neighbours }),
+    ]
+}
+
+fn entries() -> Vec<PageEntry> {
+    let trace = |topic: &str| Trace { topic: topic.parse().ok(), number: 4, age_ms: 6 };
+    let label = Label { serial: SERIAL, continues: false };
+    vec![
+        PageEntry::Message { label, age_ms: 3, record: Bytes::from_static(b"record") },
+        PageEntry::Lost(SERIAL.origin, trace("news")),
+        PageEntry::Evicted(SERIAL, vec![trace(""), trace("news")]),
+    ]
+}
+
+/// Senders fill their records by these sizes.
+#[test]
+fn items_and_entries_know_their_sizes() {
+    let table = Record::Table(Table { items: items(), ..Table::default() }).encode();
+    assert_eq!(table.len(), 13 + items().iter().map(Item::bytes).sum::<usize>());
+    let page = Record::Page(Page { is_last: false, entries: entries() }).encode();
+    assert_eq!(page.len(), MAX_RECORD_BYTES - Page::ROOM + entries().iter().map(PageEntry::bytes).sum::<usize>());
+    let range = Range { origin: SERIAL.origin, after: 0, last: MAX_COUNT };
+    assert!(Record::decode(Record::Want(vec![range; MAX_RANGES]).encode()).is_some());
+    for ranges in [vec![range; MAX_RANGES + 1], vec![Range { last: MAX_COUNT + 1, ..range }]] {
+        assert_eq!(Record::decode(Record::Want(ranges).encode()), None);
+    }
+}
+
 fn all() -> Vec<Record> {
+    let (label, counts) = (Label { serial: SERIAL, continues: true }, [SERIAL].into_iter().collect());
     let chunk = Chunk { hash: [4; 32], index: 2, bytes: Bytes::from_static(b"chunk") };
     let origin = Origin { daemon: Incarnation(7), time_ms: 1_700_000_000_000 };
     vec![
@@ -42,6 +81,14 @@ fn all() -> Vec<Record> {
         Record::ReadLog { before: u64::MAX },
         Record::AnnounceNewest,
         Record::DialTransfers,
+        Record::Numbered(label, Record::Begin { origin, envelope: envelope(65_537) }.encode()),
+        Record::Sync(3),
+        Record::Want(vec![Range { origin: origin.daemon, after: 2, last: 9 }]),
+        Record::Table(Table { mesh_age_ms: 8, synced: 3, items: items() }),
+        Record::Page(Page { is_last: true, entries: entries() }),
+        Record::Progress(Progress { doubt: None, reached: Reached::Counts { counts, is_exact: true } }),
+        Record::Progress(Progress { doubt: Some((Cause::Partition, 7)), reached: Reached::Unchanged }),
+        Record::Progress(Progress { doubt: Some((Cause::OlderPeer, 0)), reached: Reached::Uncounted }),
         Record::LogPage(LogPage {
             next: Next::Before(9),
             history_ms: 8,

@@ -61,6 +61,8 @@ impl Engine {
     pub(super) fn handle_sync(&mut self, link: LinkId, tenant: TenantId, number: u32, now: Millis) {
         if let Some(exchange) = exchange_mut(&mut self.links, link, tenant) {
             exchange.their_sync = (number, true);
+            // The peer passes on that this origin is within reach, and with that it must pass on what was accepted here.
+            self.tenants.entry(tenant).and_modify(|tenant| tenant.ledger.vouch(tenant.confirmed));
             self.announcements.handle_changed_links(now);
         }
     }

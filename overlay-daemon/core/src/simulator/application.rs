@@ -56,10 +56,11 @@ impl Application {
         self.first_position.is_some()
     }
 
-    pub(super) fn begin(&mut self, position: &Position, network: &Network, ledger: &mut Ledger) {
+    /// It has its first position, from a feed that was last up to date at `connected_at`.
+    pub(super) fn begin(&mut self, position: &Position, connected_at: u64, network: &Network, ledger: &mut Ledger) {
         trace!(network, "{} begins at {position:?}", self.witness.name);
         self.first_position = Some(text(position));
-        self.witness.handle_first_position(network.now, ledger);
+        self.witness.handle_first_position(connected_at, network.now, ledger);
     }
 
     /// Where its next subscription begins. None if it has never had a position.

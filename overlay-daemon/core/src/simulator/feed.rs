@@ -6,7 +6,7 @@ use super::ledger::Serial;
 use super::network::{Input, Network};
 use super::publisher::serial_of;
 use crate::record::VERSION;
-use crate::subscriber::{Buffer, Event, Follower, Item, Start};
+use crate::subscriber::{Buffer, Event, Follower, InvalidEvent, Item, Start};
 use crate::time::Time;
 
 /// A feed that wants another daemon has tried its present one for at least this long.
@@ -20,17 +20,30 @@ pub(super) struct Feed {
     pub(super) buffer: Option<Buffer<Serial>>,
     /// Whether any daemon has accepted the subscription.
     pub(super) has_started: bool,
+    /// When it last heard from a daemon while it was current.
+    current_at: u64,
 }
 
 impl Feed {
     pub(super) fn new(settings: Settings, number: usize, topics: &[&str], start: Start, time: Time) -> Self {
         let topics = topics.iter().map(|topic| topic.parse().unwrap()).collect();
         let follower = Follower::new(settings.tenant, topics, start, time);
-        Self { connection: Connection::new(settings, number), follower, buffer: None, has_started: false }
+        Self {
+            connection: Connection::new(settings, number),
+            follower,
+            buffer: None,
+            has_started: false,
+            current_at: 0,
+        }
     }
 
     pub(super) fn add_buffer(&mut self, time: Time) {
         self.buffer = Some(Buffer::new(self.follower.position(time), self.follower.doubt().unwrap(), BUFFER_BYTES));
+    }
+
+    /// When it last was up to date with a daemon.
+    pub(super) fn connected_at(&self, now: u64) -> u64 {
+        if self.follower.doubt().is_none() { now } else { self.current_at }
     }
 
     fn leaves_at(&self) -> Option<u64> {
@@ -53,6 +66,9 @@ impl Feed {
             }
         }
         let is_frame = matches!(input, Input::Frame(..));
+        if is_frame && self.follower.doubt().is_none() {
+            self.current_at = network.now;
+        }
         match self.connection.handle(input, true, network) {
             Some(Notice::Established(daemon)) => {
                 self.connection.start(self.follower.request(Some(daemon), VERSION, time), network);
@@ -65,7 +81,13 @@ impl Feed {
                     (None, _) => {}
                 }
             }
-            Some(Notice::Frame(frame)) => self.follower.handle_event(frame.payload, time).unwrap(),
+            Some(Notice::Frame(frame)) => {
+                if let Err(invalid) = self.follower.handle_event(frame.payload, time) {
+                    assert_eq!(invalid, InvalidEvent::Stale);
+                    self.connection.close(network);
+                    self.follower.handle_disconnected(time);
+                }
+            }
             Some(Notice::Pong(sent)) => self.follower.handle_pong(clock.at(sent).now, time),
             Some(Notice::Lost) => self.follower.handle_disconnected(time),
             None if is_frame => self.follower.handle_activity(time),

@@ -122,7 +122,8 @@ impl Subscriber {
             return;
         }
         let live = self.feeds[&LIVE].buffer.as_ref().unwrap();
-        let (feed, point) = match position.as_ref().map_or(Some(live.seek_head()), |position| live.seek(position)) {
+        let head = live.seek_head().since(self.clock.at(network.now).unix_ms);
+        let (feed, point) = match position.as_ref().map_or(Some(head), |position| live.seek(position)) {
             Some(point) => (LIVE, point),
             None => {
                 let feed = self.open_feed(topics, Start::After(position.unwrap()), network);
@@ -134,7 +135,7 @@ impl Subscriber {
         let application = &mut self.applications[index];
         trace!(network, "{} reads feed {feed}", application.witness.name);
         if !application.has_begun() {
-            application.begin(&reader.position(), network, ledger);
+            application.begin(&reader.position(), self.feeds[&feed].connected_at(network.now), network, ledger);
         }
         application.handle_doubt(reader.doubt(), network, ledger);
         application.source = Source::Buffer(feed, reader);
@@ -152,7 +153,7 @@ impl Subscriber {
         let Some(application) = self.applications.iter_mut().find(|own| own.feed() == Some(number)) else { return };
         application.witness.heard |= feed.connection.heard;
         if feed.has_started && !application.has_begun() {
-            application.begin(&feed.follower.position(time), network, ledger);
+            application.begin(&feed.follower.position(time), network.now, network, ledger);
         }
         while let Some(item) = feed.poll_item(time) {
             if let Some(for_ms) = application.handle_item(item, network, ledger) {

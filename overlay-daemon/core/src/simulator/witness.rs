@@ -65,8 +65,8 @@ impl Witness {
         }
     }
 
-    pub(super) fn handle_first_position(&mut self, now: u64, ledger: &mut Ledger) {
-        let horizon = ledger.disturbed_since.unwrap_or(now).saturating_sub(DELAY_MS);
+    pub(super) fn handle_first_position(&mut self, connected_at: u64, now: u64, ledger: &mut Ledger) {
+        let horizon = ledger.disturbed_since.unwrap_or(now).min(connected_at).saturating_sub(DELAY_MS);
         self.beginning = Some(Beginning { at: now, horizon });
         let is_avoided = |message: &&Message| self.topics.contains(&message.topic) && self.is_history(message);
         ledger.tally.history += ledger.messages.iter().filter(is_avoided).count() as u64;

@@ -73,7 +73,7 @@ struct Stream {
     reassembly: Reassembly,
     /// When the last message, chunk or gap arrived, or the subscription began.
     last_event: Millis,
-    /// The daemon was silent for too long, and has not said since how far the subscription is.
+    /// The daemon was silent for too long, so only a new session can make the subscription current.
     is_silent: bool,
 }
 
@@ -167,6 +167,8 @@ impl Follower {
         let delivery = stream.reassembly.handle_event(payload, self.tenant)?;
         if !matches!(delivery, Some(Delivery::Progress(_))) {
             stream.last_event = time.now;
+        } else if stream.is_silent {
+            return Err(InvalidEvent::Stale);
         }
         self.pending.extend(delivery);
         Ok(())
@@ -271,9 +273,6 @@ impl Follower {
             Reached::Counts { counts, is_exact } => {
                 (self.position.counts, self.position.is_exact) = (Some(counts), is_exact)
             }
-        }
-        if let Some(stream) = &mut self.stream {
-            stream.is_silent = false;
         }
         if progress.doubt.is_none() {
             self.flows.handle_current();

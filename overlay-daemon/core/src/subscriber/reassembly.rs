@@ -9,7 +9,7 @@ use crate::identity::{TenantId, Topic};
 use crate::message::{Envelope, MessageId, Origin};
 use crate::record::{Chunk, Progress, Record};
 
-/// Why an event of a subscription is not valid. A daemon that sends one cannot be trusted.
+/// Why an event of a subscription cannot be trusted, and ends its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidEvent {
     /// The payload differs from what the envelope says. It was not delivered.
@@ -18,6 +18,9 @@ pub enum InvalidEvent {
     /// The event is not a record, or is one that subscriptions do not have here.
     #[error("the daemon sent an event that is not a message")]
     Record,
+    /// The daemon tells its progress after a long silence, so that may have been on its way for just as long.
+    #[error("the daemon was silent for too long")]
+    Stale,
 }
 
 /// A message with its payload, which matches the envelope's size and hash.

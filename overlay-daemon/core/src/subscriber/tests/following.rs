@@ -187,7 +187,7 @@ fn a_quick_reconnect_says_nothing_and_a_slow_one_does() {
 }
 
 #[test]
-fn silence_lasts_until_a_progress_or_any_frame_of_an_older_daemon() {
+fn silence_lasts_until_a_new_session_or_any_frame_of_an_older_daemon() {
     for (mut follower, after_frame) in
         [(current(), Cause::Disconnected), (at_older_daemon(Start::Now), Cause::OlderPeer)]
     {
@@ -199,7 +199,9 @@ fn silence_lasts_until_a_progress_or_any_frame_of_an_older_daemon() {
         assert!(follower.wants_another_daemon() && follower.poll_timeout().is_none());
         follower.handle_activity(at(9_000));
         assert_eq!(cause_at(&mut follower, 9_000), Some(after_frame));
-        send(&mut follower, &[progress(None, Reached::Unchanged)], 9_000);
+        let held_back = follower.handle_event(progress(None, Reached::Unchanged).encode(), at(9_000));
+        assert_eq!(held_back.err(), (after_frame == Cause::Disconnected).then_some(InvalidEvent::Stale));
+        connect(&mut follower, DAEMON, &progress(None, Reached::Unchanged), 9_000);
         assert!(follower.doubt().is_none() && !follower.wants_another_daemon());
     }
 }

@@ -29,7 +29,8 @@ impl Engine {
     pub(super) fn must_wait(&self, Held { message, is_pushed, since, .. }: &Held, now: Millis) -> bool {
         let Some(ledger) = self.ledger(message.tenant) else { return false };
         let waited_ms = now.since(ledger.backlog_at().max(*since));
-        if waited_ms >= WAIT_MS || now.since(*since) >= MAX_WAIT_MS {
+        let is_overdue = waited_ms >= WAIT_MS || now.since(*since) >= MAX_WAIT_MS;
+        if is_overdue && !self.awaits_its_origin(message, *since, now) {
             return false;
         }
         // The log evicts from its front, so new messages stay behind those from before the start.
@@ -48,6 +49,17 @@ impl Engine {
         // Its publisher has changed daemons. If nothing is known of it, the last message may be long evicted.
         let is_unsure = ledger.doubt().is_some_and(|doubt| !matches!(doubt.cause, Cause::Behind | Cause::OlderPeer));
         missed.is_some() || is_unsure || self.awaits_older() || waited_ms < HISTORY_MS
+    }
+
+    /// Whether a cut has come between a message and the earlier ones of the same origin. Unless its publisher has moved
+    /// since, that cut hides the later ones too, so waiting for it to heal delays nothing else.
+    fn awaits_its_origin(&self, message: &Message, since: Millis, now: Millis) -> bool {
+        let cause = self.ledger(message.tenant).and_then(|ledger| ledger.doubt()).map(|doubt| doubt.cause);
+        let origin = message.label.serial.origin;
+        message.label.continues
+            && matches!(cause, Some(Cause::Isolated | Cause::Partition | Cause::Behind))
+            && self.order.last_beside(message).is_some_and(|last| last.message.label.serial.origin == origin)
+            && now.since(since) < self.config.dedupe_window_ms
     }
 
     pub(super) fn hold(&mut self, held: Held, entry: Entry, now: Millis) {

@@ -179,6 +179,11 @@ impl Order {
         self.waiting_beside(message)?.values().next()
     }
 
+    /// The last message that waits of the same publisher and topic.
+    pub(super) fn last_beside(&self, message: &Message) -> Option<&Held> {
+        self.waiting_beside(message)?.values().next_back()
+    }
+
     fn waiting_beside(&self, message: &Message) -> Option<&BTreeMap<(u64, MessageId), Held>> {
         (!self.waiting.is_empty()).then(|| self.waiting.get(&flow_key(message.tenant, &message.envelope)))?
     }

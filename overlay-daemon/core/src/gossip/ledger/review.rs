@@ -146,7 +146,9 @@ impl Ledger {
     fn keeps_up(&mut self, around: &Surroundings, count: fn(&Sequence) -> u64, now: Millis) -> bool {
         let known = |origin| self.sequences.get(&origin);
         let lacking = self.listed.iter().chain(around.offers.keys()).filter_map(|origin| {
-            let number = known(*origin)?.heard().max(around.offers.get(origin).copied().unwrap_or(0));
+            // An own message may wait for an earlier one too, and is accepted if a peer has it.
+            let shared = if *origin == self.own { self.shared } else { 0 };
+            let number = known(*origin)?.heard().max(shared).max(around.offers.get(origin).copied().unwrap_or(0));
             (count(known(*origin)?) < number).then_some((*origin, number))
         });
         let lacking: BTreeMap<_, _> = lacking.collect();

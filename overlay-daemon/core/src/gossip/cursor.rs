@@ -324,7 +324,8 @@ impl Engine {
         let is_behind = match cursor.stage {
             Stage::Waiting { .. } => true,
             Stage::Behind { .. } => !was_current || self.lag_ms(cursor.next, now) > MAX_LAG_MS,
-            Stage::Live => false,
+            // The table that made its position known may also show that messages are lost.
+            Stage::Live => !was_current && ledger.needs_review(),
         };
         let unknown = || ledger.has_unknown(&cursor.floor).then_some((Cause::UnknownPosition, cursor.began_at));
         let behind = || is_behind.then_some((Cause::Behind, now));

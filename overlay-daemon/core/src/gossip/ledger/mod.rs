@@ -299,6 +299,11 @@ impl Ledger {
         self.state.doubt
     }
 
+    /// Whether rows have come that [`Self::doubt`] does not reflect yet.
+    pub(super) fn needs_review(&self) -> bool {
+        self.membership.is_stale
+    }
+
     /// Whether subscriptions must be told of a change.
     pub(super) fn take_news(&mut self) -> bool {
         std::mem::take(&mut self.state.has_news)

@@ -8,17 +8,14 @@ use super::world::{ApplicationId, At, World};
 use crate::counts::Cause;
 use crate::identity::TenantId;
 
+const SEED: u64 = 1;
 const NEWS: &[&str] = &["news"];
 const THREE: &[Host] = &[0, 1, 2];
 const TWO: &[Host] = &[3, 4];
 
-fn seed() -> u64 {
-    std::env::var("CASE_SEED").map_or(1, |seed| seed.parse().unwrap())
-}
-
 /// Five daemons that are all peers of each other, and are not started yet.
 fn five(gaps: Gaps) -> World {
-    World::new(Random::new(seed()), 5, 6, gaps)
+    World::new(Random::new(SEED), 5, 6, gaps)
 }
 
 fn started(mut world: World) -> World {

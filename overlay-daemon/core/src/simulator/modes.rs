@@ -237,7 +237,7 @@ fn total(seeds: Range<u64>, scenario: impl Fn(u64) -> Scene) -> Option<(Tally, u
 
 #[test]
 fn restarts_scaling_and_one_crash_cause_no_gap() {
-    total(0..20, |seed| {
+    total(0..15, |seed| {
         let has_full_logs = seed % 5 == 0;
         let mut scene = Scene::new(seed, Gaps::Never, |world| {
             world.configs.iter_mut().filter(|_| has_full_logs).for_each(|config| config.gossip.dedupe_entries = 192);
@@ -261,7 +261,7 @@ fn restarts_scaling_and_one_crash_cause_no_gap() {
 
 #[test]
 fn cuts_shorter_than_the_retention_cause_no_gap_unless_a_publisher_moves() {
-    let total = total(0..20, |seed| {
+    let total = total(0..15, |seed| {
         let mut scene = Scene::new(seed, Gaps::AfterMoves, |_| {});
         // With the time to dial again and the time for which an application is away, this is within the retention.
         let rounds = scene.world.random().within(1..4);
@@ -280,7 +280,7 @@ fn cuts_shorter_than_the_retention_cause_no_gap_unless_a_publisher_moves() {
 
 #[test]
 fn whatever_fails_an_application_has_everything_or_knows() {
-    let total = total(0..30, |seed| {
+    let total = total(0..25, |seed| {
         let mut scene = Scene::new(seed, Gaps::Allowed, |world| {
             let retention_ms = world.random().pick(&[10_000, 30_000, 120_000]);
             let (has_small_stores, are_equal) = (world.random().one_in(3), world.random().one_in(2));

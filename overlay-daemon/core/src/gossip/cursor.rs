@@ -292,7 +292,8 @@ impl Engine {
         if ledger.is_starting() || is_isolated && counts.is_some() {
             return false;
         }
-        let (after, reports) = (after.and_then(|id| self.log.position(&id)), *reports);
+        let (after, reports) =
+            (after.filter(|id| !self.log.is_late(id)).and_then(|id| self.log.position(&id)), *reports);
         let counts = counts.take().filter(|_| ledger.is_counting());
         (cursor.stage, cursor.offered) = (Stage::Behind { missed: 0, is_slow: false }, self.log.end());
         let first = if counts.is_some() { Reached::Unchanged } else { Reached::Uncounted };
@@ -305,7 +306,7 @@ impl Engine {
             (Some(counts), None) => {
                 (cursor.floor, cursor.since, cursor.reported) = (counts, Millis(0), self.log.end());
                 let (next, gaps) = ledger.resume(&mut cursor.floor, &cursor.topics);
-                cursor.next = next.unwrap_or(self.log.end());
+                cursor.next = next.unwrap_or(self.log.end()).max(self.log.start());
                 cursor.add_gaps(gaps);
             }
             (None, None) => {

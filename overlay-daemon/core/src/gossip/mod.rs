@@ -132,7 +132,7 @@ struct Tenant {
     kinds: BTreeMap<Name, PeerKind>,
     /// The highest own number that a peer has confirmed.
     confirmed: u64,
-    /// What peers must have before this daemon stops.
+    /// What peers must have before this daemon stops. Once that is set, it confirms nothing more.
     handover: Option<Vec<Serial>>,
 }
 

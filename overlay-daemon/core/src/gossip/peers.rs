@@ -190,6 +190,7 @@ impl Engine {
         let offers = tenant.lagging.origins().map(|origin| (origin, self.offered(id, origin)));
         Surroundings {
             neighbours,
+            reads_older: self.reads_older(),
             is_connected: self.links.iter().any(|(link, it)| !it.is_silent && out.is_exchanging(*link, id)),
             offers: offers.filter(|(origin, offered)| *offered > tenant.ledger.have(*origin)).collect(),
         }
@@ -203,15 +204,19 @@ impl Engine {
         }
     }
 
-    /// The daemon accepts nothing more. It says its last word once peers have what it has, so that nobody needs to wonder
+    /// The daemon accepts and confirms nothing more. It says its last word once peers have what it has, so that nobody needs to wonder
     /// what it took with it. Returns whether it has.
     pub fn leave(&mut self, now: Millis, out: &mut impl LinkOutboxes) -> bool {
         if self.has_left() {
             return true;
         }
         self.handle_leaving();
-        for tenant in self.tenants.values_mut() {
-            tenant.handover.get_or_insert_with(|| tenant.ledger.counts());
+        for id in self.tenant_ids() {
+            if self.tenants.get(&id).is_some_and(|tenant| tenant.handover.is_none()) {
+                let peers: Vec<_> = self.links.values().map(|link| link.remote.daemon).collect();
+                peers.into_iter().for_each(|origin| self.adopt(id, origin, now));
+                self.tenants.entry(id).and_modify(|tenant| tenant.handover = Some(tenant.ledger.counts()));
+            }
         }
         if self.unconfirmed() > 0 || !self.tenants.keys().all(|tenant| self.is_handed_over(*tenant)) {
             return false;
@@ -236,7 +241,9 @@ impl Engine {
         let stays = |link: &Link| tenant.ledger.stage_of(link.remote.daemon) != Some(Stage::Done);
         let heirs = || exchanges(&self.links, id).filter(|(_, link, it)| it.contact == State::Live && stays(link));
         let has = |it: &Exchange, last: &Serial| it.offer(last.origin).map_or(0, |count| count.have) >= last.number;
-        let is_taken = |last: &Serial| heirs().any(|(.., exchange)| has(exchange, last));
+        let is_taken = |last: &Serial| {
+            !tenant.ledger.is_of_interest(last.origin, 0) || heirs().any(|(.., exchange)| has(exchange, last))
+        };
         !tenant.ledger.has_dependant() && (heirs().next().is_none() || tenant.handover.iter().flatten().all(is_taken))
     }
 }

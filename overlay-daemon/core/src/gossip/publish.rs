@@ -10,7 +10,7 @@ use super::links::LinkId;
 use super::{CONFIRM_MS, CONTROL, Engine, LinkOutboxes};
 use crate::identity::TenantId;
 use crate::message::{Envelope, MessageId, Origin};
-use crate::record::{MAX_ACK_IDS, Record, Stage, split_chunks};
+use crate::record::{MAX_ACK_IDS, Record, split_chunks};
 use crate::status::{Rejection, Status};
 use crate::time::{Millis, Time};
 
@@ -139,7 +139,7 @@ impl Engine {
     /// A message came from a link. The daemon that accepted it wants to know that another one has it.
     pub(super) fn queue_ack(&mut self, link: LinkId, (tenant, id): (TenantId, MessageId), origin: Origin) {
         let is_origin = self.links.get(&link).is_some_and(|link| link.remote.daemon == origin.daemon);
-        if is_origin && self.ledger(tenant).is_some_and(|ledger| ledger.stage() != Stage::Done) {
+        if is_origin && self.tenants.get(&tenant).is_some_and(|tenant| tenant.handover.is_none()) {
             self.confirmations.owed.entry((link, tenant)).or_default().push(id);
         }
     }

@@ -226,7 +226,8 @@ impl Node {
         let (topic, previous, publisher) = (topic.clone(), publisher.last().id, publisher.id());
         let envelope = Envelope { attributes, topic, publisher, number, previous, headers, size, hash };
         let answer = state.version1().map(|node| version1::message_id(&envelope, time.unix_ms, frame.tenant, node));
-        let (message, confirmed) = self.engine.publish(frame.tenant, envelope, payload, time, &mut self.sessions)?;
+        let published = self.engine.publish(frame.tenant, envelope, payload, time, &mut self.sessions);
+        let (message, confirmed) = published.inspect_err(|_| self.handle_gossip_output(time.now))?;
         if let Some(StreamKind::Publish { publisher, .. }) = self.sessions.stream_kind_mut(id, frame.corr_id) {
             publisher.handle_published(LastMessage { number, id: message }, answer.unwrap_or(message), confirmed);
         }

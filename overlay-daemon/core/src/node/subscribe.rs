@@ -140,13 +140,13 @@ impl Node {
         let after = SessionId(self.subscriptions.resumed.0.saturating_add(1));
         let later = self.subscriptions.behind.range(after..).filter_map(is_waiting);
         let earlier = self.subscriptions.behind.range(..after).filter_map(is_waiting);
-        let waiting: Vec<SessionId> = later.chain(earlier).take(MAX_RESUMED).collect();
-        for id in waiting {
+        let waiting: Vec<SessionId> = later.chain(earlier).take(MAX_RESUMED + 1).collect();
+        for id in waiting.iter().copied().take(MAX_RESUMED) {
             self.subscriptions.resumed = id;
             self.catch_up(id, now);
             self.finish_subscriptions(id);
         }
-        if self.subscriptions.behind.values().filter(|waiting| **waiting).count() > MAX_RESUMED {
+        if waiting.len() > MAX_RESUMED {
             let pause_ms = if self.engine.is_starting(now) { AWAIT_MS } else { RESUME_MS };
             self.subscriptions.resume_by(now.after(pause_ms));
         }

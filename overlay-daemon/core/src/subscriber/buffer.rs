@@ -96,7 +96,7 @@ pub(super) struct Entry<T> {
     /// The state right after it.
     pub(super) state: Arc<State>,
     bytes: usize,
-    received_at: u64,
+    pub(super) received_at: u64,
 }
 
 /// Bounded in bytes and age. The oldest entries are evicted whether they were read or not.

@@ -17,6 +17,8 @@ use crate::time::{Millis, Time};
 
 /// Pairs of publisher and topic whose last message is remembered.
 const MAX_FLOWS: usize = 16_384;
+/// A daemon that is current has everything that was accepted so long ago.
+const CURRENT_MS: u64 = 10_000;
 
 /// Where a subscription begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,6 +98,8 @@ pub struct Follower {
     doubt: DoubtState,
     stream: Option<Stream>,
     last_frame: Millis,
+    /// When a session ended whose counts did not cover everything that it had delivered.
+    left_inexact_at: Option<Millis>,
     /// What was received and not handed out yet: one entry at most, since the caller polls after each event.
     pending: VecDeque<Delivery>,
 }
@@ -114,6 +118,7 @@ impl Follower {
             doubt: DoubtState::new(time),
             stream: None,
             last_frame: time.now,
+            left_inexact_at: None,
             pending: VecDeque::new(),
         }
     }
@@ -215,6 +220,9 @@ impl Follower {
     pub fn handle_disconnected(&mut self, time: Time) {
         self.pending.clear();
         if self.stream.take().is_some() {
+            if self.start.is_none() && !self.position.is_exact {
+                self.left_inexact_at = Some(time.now);
+            }
             self.doubt.set(Some((Cause::Disconnected, time.now.since(self.last_frame))), time);
         }
     }
@@ -271,7 +279,10 @@ impl Follower {
             Reached::Unchanged => {}
             Reached::Uncounted => (self.position.counts, self.position.is_exact) = (None, false),
             Reached::Counts { counts, is_exact } => {
-                (self.position.counts, self.position.is_exact) = (Some(counts), is_exact)
+                // The daemon speaks of its own log. Once it is current, that has what an earlier one has delivered.
+                self.left_inexact_at.take_if(|at| progress.doubt.is_none() && time.now.since(*at) >= CURRENT_MS);
+                (self.position.counts, self.position.is_exact) =
+                    (Some(counts), is_exact && self.left_inexact_at.is_none())
             }
         }
         if progress.doubt.is_none() {

@@ -11,6 +11,8 @@ use crate::identity::Topic;
 
 /// Pairs of publisher and topic whose last message is remembered, besides one for each topic.
 const MAX_FLOWS: usize = 512;
+/// A reader whose next item has waited longer is behind.
+const MAX_WAIT_MS: u64 = 5_000;
 
 /// What [`Reader::read`] finds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,7 +120,7 @@ impl Reader {
     /// Moves past the next item for the topics that it `wants`, or to the next change of its doubt.
     pub fn read<T: Clone>(&mut self, buffer: &Buffer<T>, wants: impl Fn(&Topic) -> bool, now: u64) -> Read<T> {
         loop {
-            if self.update_doubt() {
+            if self.fall_behind(buffer, &wants, now) || self.update_doubt() {
                 return Read::Doubt;
             }
             let Some(entry) = buffer.get(&self.point.cursor) else {
@@ -156,6 +158,20 @@ impl Reader {
     fn needs<T>(&self, item: &Item<T>, wants: impl Fn(&Topic) -> bool) -> bool {
         let floor = &self.point.floor;
         item.is_for(wants) && !matches!(item, Item::Message { serial: Some(serial), .. } if floor.covers(*serial))
+    }
+
+    /// Stays behind until the buffer's head if the next item has waited too long. Returns whether it was current.
+    fn fall_behind<T>(&mut self, buffer: &Buffer<T>, wants: impl Fn(&Topic) -> bool, now: u64) -> bool {
+        let Some(entry) = buffer.get(&self.point.cursor).filter(|entry| {
+            now.saturating_sub(entry.received_at) > MAX_WAIT_MS
+                && entry.item.as_ref().is_some_and(|item| self.needs(item, &wants))
+        }) else {
+            return false;
+        };
+        self.point.head = buffer.head().index;
+        let was_current = self.doubt.is_none();
+        self.doubt.get_or_insert(Doubt { cause: Cause::Behind, since_unix_ms: entry.received_at });
+        was_current
     }
 
     /// Takes over the feed's doubt, unless that is from before the reader joined. Returns whether the cause changed.

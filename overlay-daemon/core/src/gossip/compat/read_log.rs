@@ -1,4 +1,4 @@
-//! The start of a daemon among older ones. If no peer counts, it reads the log of one of version 3, which comes with the
+//! The start of a daemon among older ones. If no counting peer has the history, it reads the log of one of version 3, which comes with the
 //! newest message first. Without such a peer, it asks for each message that is announced.
 
 use bytes::Bytes;
@@ -43,10 +43,16 @@ impl Reader {
 }
 
 impl Engine {
+    /// Whether history must come from an older daemon: there is one, and no peer that counts has been up for long.
+    pub(in crate::gossip) fn reads_older(&self) -> bool {
+        let is_young = self.ledgers().any(|ledger| ledger.mesh_age_ms(self.started_at) < OLDER_MS);
+        let has = |is_older| self.links.values().any(|link| link.older.is_some() == is_older);
+        has(true) && (is_young || !has(false))
+    }
+
     /// Takes the next step of the start. Returns whether history comes in another way than by asking for each message.
     pub(super) fn start_among_older(&mut self, now: Millis, out: &mut impl LinkOutboxes) -> bool {
-        let has = |version| self.links.values().any(|link| link.remote.version == version);
-        let (has_counting, has_pages) = (has(PeerVersion::Counting), has(PeerVersion::Three));
+        let (has_counting, has_pages) = (!self.reads_older(), self.readable().next().is_some());
         if !self.ledgers().any(|ledger| ledger.is_starting()) {
             // What is older was evicted where this daemon got its history.
             let since =

@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::identity::Incarnation;
 use crate::record::{Contact, Name, Row, Stage};
 
+/// Pairs of peers that are looked at, at most. With more, the mesh counts as split.
+const MAX_PAIRS: usize = 65_536;
+
 /// The latest row of each origin that is not retired.
 pub(super) type Rows = BTreeMap<Incarnation, Row>;
 
@@ -18,6 +21,8 @@ pub(super) struct View {
     pub(super) has_older: bool,
     /// Two peers of each other are out of reach, and may be running.
     pub(super) is_split: bool,
+    /// A peer of one of them has never been heard of.
+    pub(super) has_stranger: bool,
     /// The origins that are out of reach and replaced, or no longer anybody's peer.
     pub(super) ended: BTreeSet<Incarnation>,
     /// Those for which a peer has not told everything that it confirmed, and still may.
@@ -36,25 +41,35 @@ impl View {
         let (near, far): (Vec<&Row>, Vec<&Row>) = rows.values().partition(|row| reachable.contains(&row.origin));
         let mut far_by_name: BTreeMap<Name, Vec<&Row>> = BTreeMap::new();
         far.iter().for_each(|row| far_by_name.entry(row.name).or_default().push(row));
-        let (absent, is_split) = absent_names(&near, &far_by_name);
+        let (absent, are_peers) = absent_names(&near, &far_by_name);
+        let strangers = absent.iter().filter(|name| !far_by_name.contains_key(name)).count();
         let running = || near.iter().filter(|row| row.stage == Stage::Running).map(|row| row.origin);
         let mut view = Self {
             has_older: near.iter().flat_map(|row| &row.neighbours).any(|(_, contact)| *contact == Contact::Older),
-            is_split,
+            is_split: are_peers || strangers > 1,
+            has_stranger: strangers > 0,
             ended: far.iter().filter(|row| !absent.contains(&row.name)).map(|row| row.origin).collect(),
             rank: running().filter(|origin| *origin < own).count() as u64,
             has_dependant: rows.get(&own).is_some_and(|row| has_dependant(rows, row, running())),
             reachable,
             ..Self::default()
         };
-        for row in rows.values().filter(|_| !far.is_empty()) {
-            let far_peers = row.neighbours.iter().filter_map(|(name, _)| far_by_name.get(name)).flatten();
-            far_peers.for_each(|peer| view.add_pair(row, peer));
-        }
+        let named = rows.values().flat_map(|row| row.neighbours.iter().map(move |(name, _)| (row, name)));
+        let mut pairs =
+            named.flat_map(|(row, name)| far_by_name.get(name).into_iter().flatten().map(move |far| (row, *far)));
+        pairs.by_ref().take(MAX_PAIRS).for_each(|(row, far)| view.add_pair(row, far));
+        view.is_split |= pairs.next().is_some();
         view
     }
 
     /// `far` is out of reach, and `row` names it as a peer: either may have confirmed the other's messages.
+    ///
+    /// | The two | Result |
+    /// | --- | --- |
+    /// | one has said its last word, or has outlived the other | what they confirmed is in the counts |
+    /// | both have ended without that | `unreported`: a gap is due |
+    /// | `row` is within reach | `awaited`: it will report once it meets the successor |
+    /// | neither is within reach, and one may be running | `awaited`, and the mesh is split |
     fn add_pair(&mut self, row: &Row, far: &Row) {
         let has_reported = |row: &Row, peer: &Row| row.stage == Stage::Done || self.has_outlived(row, peer);
         if row.origin == far.origin || has_reported(row, far) || has_reported(far, row) {
@@ -129,7 +144,7 @@ fn has_dependant(rows: &Rows, own: &Row, running: impl Iterator<Item = Incarnati
     live_peers(rows, own).any(|peer| distances.get(&peer.origin) > distances.get(&own.origin))
 }
 
-/// The names that belong to the mesh although no origin within reach has them, and whether two of them may be peers. A
+/// The names that belong to the mesh although no origin within reach has them, and whether two of them are peers. A
 /// process may have started under such a name without anybody here having heard of it.
 fn absent_names(near: &[&Row], far: &BTreeMap<Name, Vec<&Row>>) -> (BTreeSet<Name>, bool) {
     let present: BTreeSet<Name> = near.iter().map(|row| row.name).collect();
@@ -146,6 +161,5 @@ fn absent_names(near: &[&Row], far: &BTreeMap<Name, Vec<&Row>>) -> (BTreeSet<Nam
             next.extend(peers);
         }
     }
-    let unknown = absent.iter().filter(|name| !far.contains_key(name)).count();
-    (absent, are_peers || unknown > 1)
+    (absent, are_peers)
 }

@@ -82,8 +82,8 @@ struct Membership {
 struct State {
     /// None once the daemon has what was published before its start.
     starting: Option<review::Start>,
-    /// The mesh has, or has just had, a daemon that does not count.
-    is_mixed: bool,
+    /// When the mesh last had a daemon that does not count, or was still recovering from that. None if it is over.
+    mixed_at: Option<Millis>,
     pursuit: Pursuit,
     doubt: Option<Doubt>,
     current_since: Millis,
@@ -112,7 +112,7 @@ impl Ledger {
             membership: Membership::default(),
             state: State {
                 starting: Some(review::Start::new(now)),
-                is_mixed: false,
+                mixed_at: None,
                 pursuit: Pursuit::default(),
                 doubt: Some(Doubt { cause: Cause::Starting, since: now }),
                 current_since: now,
@@ -291,7 +291,7 @@ impl Ledger {
     /// Whether counts say what a subscription has. With older daemons they don't: a message then has other numbers in
     /// each part of the mesh.
     pub(super) fn is_counting(&self) -> bool {
-        !self.is_starting() && !self.state.is_mixed
+        !self.is_starting() && self.state.mixed_at.is_none()
     }
 
     /// Why the daemon is not current.

@@ -107,7 +107,7 @@ impl Ledger {
     }
 
     /// Finds what counts don't cover: the first such position in the log, and the topics of what is gone. The counts are
-    /// [expanded](Self::expand), and then also cover what precedes the log.
+    /// [expanded](Self::expand).
     pub(in crate::gossip) fn resume(&self, counts: &mut Counts, topics: &[TopicFilter]) -> (Option<u64>, Gaps) {
         self.retirements.expand(counts);
         let (mut first, mut gaps) = (u64::MAX, Gaps::new());
@@ -117,7 +117,7 @@ impl Ledger {
             if count < sequence.base() {
                 let unseen = sequence.summary().iter().filter(|(_, mark)| mark.number > count);
                 unseen.for_each(|(topic, _)| add_gap(topic));
-                counts.raise(Serial { origin: *origin, number: sequence.base().min(sequence.passed()) });
+                first = sequence.skipped_after(count).map_or(first, |position| first.min(position));
             }
             for (_, slot) in sequence.slots_after(count) {
                 match slot {

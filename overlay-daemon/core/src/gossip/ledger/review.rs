@@ -17,7 +17,7 @@ pub(super) const SPREAD_MS: u64 = 5_000;
 const NOTICE_MS: u64 = 10_000;
 /// How long subscriptions wait for the messages from before the start, once there is a peer.
 const MAX_START_MS: u64 = 30_000;
-/// Up to so many lost numbers of an origin leave its earlier messages in place.
+/// Lost numbers that get a slot each in one review, so that the messages before them stay in place.
 const MAX_LOST_SLOTS: u64 = 1_024;
 
 /// When a daemon started, and when it first had a peer.
@@ -40,6 +40,8 @@ pub(in crate::gossip) struct Surroundings {
     pub(in crate::gossip) neighbours: Vec<(Name, Contact)>,
     /// Whether any peer answers.
     pub(in crate::gossip) is_connected: bool,
+    /// Whether the messages from before the start come from a peer that does not count.
+    pub(in crate::gossip) reads_older: bool,
     /// The highest count of any peer, for the origins of which this daemon has less.
     pub(in crate::gossip) offers: BTreeMap<Incarnation, u64>,
 }
@@ -104,9 +106,11 @@ impl Ledger {
                 lost.push((Serial { origin, number: sequence.heard() }, since));
             }
         }
+        let mut slots = MAX_LOST_SLOTS;
         for (last, since) in lost {
-            if last.number - self.have(last.origin) > MAX_LOST_SLOTS {
-                self.skip(last, &[Trace { topic: None, number: last.number, age_ms: 0 }], now);
+            match slots.checked_sub(last.number - self.have(last.origin)) {
+                Some(left) => slots = left,
+                None => self.skip(last, &[Trace { topic: None, number: last.number, age_ms: 0 }], now),
             }
             while self.have(last.origin) < last.number {
                 self.push_lost(last.origin, None, now);
@@ -162,8 +166,10 @@ impl Ledger {
         start.connected_at = start.connected_at.or(around.is_connected.then_some(now));
         let is_overdue = start.connected_at.is_some_and(|at| now.since(at) >= MAX_START_MS);
         // The first peer may have just started too, and know as little.
+        let view = &self.membership.view;
         let is_informed = around.neighbours.iter().any(|(_, contact)| matches!(contact, Contact::Live(_)))
-            && (!self.membership.view.is_split || now.since(start.at) >= SPREAD_MS);
+            && !around.reads_older
+            && (!view.is_split && !view.has_stranger || now.since(start.at) >= SPREAD_MS);
         if !is_informed {
             self.state.pursuit = Pursuit::default();
         }
@@ -200,14 +206,21 @@ impl Ledger {
         if cause.is_some_and(|cause| cause != Cause::Behind) && !self.is_starting() {
             self.state.pursuit = Pursuit::default();
         }
-        let (before, state) = ((self.state.doubt, self.state.is_mixed), &mut self.state);
-        state.is_mixed = has_older || state.is_mixed && cause.is_some();
+        let (before, state) = ((self.state.doubt, self.state.mixed_at.is_some()), &mut self.state);
+        // The last older daemon may have stood between two parts, which must first exchange their numbers.
+        let is_settling = cause.is_some() || around.neighbours.iter().any(|(_, it)| matches!(it, Contact::Open(_)));
+        state.mixed_at = match state.mixed_at {
+            _ if has_older => Some(now),
+            Some(_) if is_settling => Some(now),
+            at => at.filter(|at| now.since(*at) < SPREAD_MS),
+        };
+        let cause = cause.or(state.mixed_at.map(|_| Cause::OlderPeer));
         let since = state.doubt.filter(|doubt| doubt.cause != Cause::OlderPeer || cause == Some(Cause::OlderPeer));
         state.doubt = cause.map(|cause| Doubt { cause, since: since.map_or(now, |doubt| doubt.since) });
         if before.0.is_some() {
             state.current_since = now;
         }
-        state.has_news |= before != (state.doubt, state.is_mixed);
+        state.has_news |= before != (state.doubt, state.mixed_at.is_some());
     }
 
     /// Whether this daemon is about to end.

@@ -5,6 +5,8 @@
 //! ─────────┴──────────────┬───────────────────┴──────────────────┬──▶
 //!         base          passed               have              heard
 //! ```
+//!
+//! `passed` stays below `base` while a retirement there waits for its origin. `evicted` is below `base` after a skip.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -43,6 +45,8 @@ pub(in crate::gossip) struct Sequence {
     base_sum: u32,
     /// The highest number that had a slot and has none any more.
     evicted: u64,
+    /// The last number that lost its slot by a skip although the log has its message, and the first position of those.
+    skipped: Option<(u64, u64)>,
     /// Each with the checksum up to it.
     slots: VecDeque<(Slot, u32)>,
     ahead: BTreeMap<u64, Stored>,
@@ -197,12 +201,23 @@ impl Sequence {
 
     /// Gives up everything up to `base`. The caller adds to the summary what that was.
     pub(super) fn skip_to(&mut self, base: u64) {
+        let dropped = self.slots_after(self.base).take_while(|(number, _)| *number <= base);
+        let logged = dropped.filter_map(|(number, slot)| match slot {
+            Slot::Message(stored) => Some((number, stored.position?)),
+            Slot::Gone(..) | Slot::Retirement => None,
+        });
+        self.skipped = logged.chain(self.skipped).reduce(|(a, first), (b, other)| (a.max(b), first.min(other)));
         while self.base < base && !self.slots.is_empty() {
             self.pop();
         }
         self.base = self.base.max(base);
         self.ahead = self.ahead.split_off(&(self.base + 1));
         self.close_up();
+    }
+
+    /// Where the log has or had the first message after a number that lost its slot by a skip.
+    pub(super) fn skipped_after(&self, number: u64) -> Option<u64> {
+        self.skipped.filter(|(last, _)| number < *last).map(|(_, position)| position)
     }
 
     fn stored_mut(&mut self, number: u64, id: MessageId) -> Option<&mut Stored> {

@@ -183,6 +183,22 @@ fn m1_tables_are_bounded() {
     assert_eq!(test.numbers(), [1]);
 }
 
+/// M1: a link invents thousands of origins that have one name, are each other's peers, and have lost many messages.
+#[test]
+fn m1_invented_origins_cost_bounded_work() {
+    for peers in [0, 16] {
+        let mut test = Scripted::new(2);
+        for origin in (100..4_100).map(Incarnation) {
+            let neighbours = vec![(Name(7), Contact::None); peers];
+            let row = Row { origin, version: 1, name: Name(7), stage: Stage::Running, neighbours };
+            test.tell(0, vec![Item::Count(Count { origin, heard: 1_000, ..Count::default() }), Item::Row(row)]);
+        }
+        test.run(7_000);
+        let losses = std::iter::from_fn(|| test.engine.poll_delivery()).count();
+        assert!(if peers == 0 { (4_000..6_000).contains(&losses) } else { test.engine.doubt().is_some() }, "{losses}");
+    }
+}
+
 /// M1: messages that wait for one which never comes take a quarter of the log's memory at most, and not for ever.
 #[test]
 fn m1_messages_that_wait_are_bounded() {

@@ -45,6 +45,19 @@ fn a_peer_whose_log_cannot_be_read_is_replaced() {
     assert_eq!(test.engine.history_ms(test.now), 60_000);
 }
 
+/// Two daemons of this version start together, during an upgrade.
+#[test]
+fn a_counting_peer_without_history_does_not_end_the_start() {
+    let mut test = Scripted::starting(1, PeerVersion::Counting);
+    let older = test.connect(peer(1), PeerVersion::Three);
+    test.links.push(older);
+    test.sync(0, peer(0));
+    test.run(1_000);
+    assert!(test.engine.is_starting(test.now));
+    test.receive(1, page(Next::End, vec![frame(&message(1))])).unwrap();
+    assert_eq!((test.numbers(), test.engine.is_starting(test.now)), (vec![1], false));
+}
+
 /// Nothing is asked of two links at once, a silent one is not waited for, and ids of another tenant change nothing.
 #[test]
 fn what_is_announced_is_asked_for_in_turn() {

@@ -164,6 +164,26 @@ fn what_one_peer_has_evicted_is_fetched_from_another() {
 }
 
 #[test]
+fn what_the_log_has_before_an_evicted_range_is_still_delivered() {
+    let mut test = with_origin();
+    [1, 2].into_iter().for_each(|n| test.push_numbered(0, n, &message(n)));
+    test.offer(0, 9);
+    let trace = Trace { topic: "news".parse().ok(), number: 9, age_ms: 0 };
+    test.answer(0, vec![PageEntry::Evicted(Serial { origin: ORIGIN, number: 9 }, vec![trace])]);
+    assert_eq!(Follower::new(&mut test, "*", Some(counts(&[(ORIGIN, 1)]))).read(&mut test), ["gap news", "2"]);
+}
+
+#[test]
+fn a_daemon_that_leaves_hands_over_what_is_ahead_of_a_hole() {
+    let (mut test, origin) = (Scripted::new(2), peer(0).0);
+    let label = crate::record::Label { serial: Serial { origin, number: 2 }, continues: false };
+    test.receive(0, Record::Numbered(label, records_of(&message(1))[0].encode())).unwrap();
+    assert!(!test.engine.leave(test.now, &mut test.out));
+    test.tell(1, vec![Item::Count(Count { origin: OWN, have: 1, ..Count::default() })]);
+    assert!(test.engine.leave(test.now, &mut test.out));
+}
+
+#[test]
 fn a_message_that_comes_after_its_successor_is_reported() {
     let (mut test, mut chain) = (with_origin(), Chain::new(1));
     let mut follower = Follower::new(&mut test, "news", None);
@@ -276,7 +296,9 @@ fn positions_are_not_counted_beside_an_older_peer() {
         if cause.is_none() {
             test.sync(0, peer(0));
         }
-        test.run(1_000);
+        test.run(3_000);
+        assert_eq!(test.engine.doubt().map(|doubt| doubt.cause), Some(Cause::OlderPeer), "other parts may still come");
+        test.run(3_000);
         follower.read(&mut test);
         assert_eq!((follower.cause, follower.counts.is_some()), (cause, cause.is_none()));
     }

@@ -215,3 +215,16 @@ fn a_saved_position_is_not_current_until_a_daemon_says_so() {
     follower.request(DAEMON, COUNTS_SINCE, at(0));
     assert_eq!(follower.handle_answer(Bytes::new(), at(0)), Err(InvalidEvent::Record));
 }
+
+#[test]
+fn another_daemon_makes_an_inexact_position_exact_only_once_it_has_what_the_first_delivered() {
+    let mut follower = current();
+    send(&mut follower, &[message(1)], 0);
+    follower.handle_disconnected(at(1000));
+    connect(&mut follower, Some(Incarnation(2)), &progress(None, reached(&[(1, 0)])), 1000);
+    for (cause, ms, is_exact) in [(None, 10_999, false), (Some(Cause::Partition), 11_000, false), (None, 11_000, true)]
+    {
+        send(&mut follower, &[progress(cause, reached(&[(1, 0)]))], ms);
+        assert_eq!(counted(&follower).1, is_exact, "{cause:?} at {ms}");
+    }
+}

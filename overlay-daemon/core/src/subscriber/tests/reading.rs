@@ -172,3 +172,17 @@ fn a_position_without_counts_is_found_only_if_nothing_after_it_is_missing() {
     buffer.handle_resumption(EPOCH + 200);
     assert!(buffer.seek(&after(3)).is_none());
 }
+
+#[test]
+fn a_reader_whose_next_message_has_waited_too_long_is_behind_until_it_has_read_everything() {
+    let mut buffer = feed(&[(1, 0)]);
+    let mut reader = Reader::new(buffer.seek_head(), 1, EPOCH);
+    for name in 1..=3 {
+        let count = u64::from(name);
+        push(&mut buffer, name, Some(serial(1, count)), after(name, &[(1, count)], true));
+    }
+    assert!(matches!(reader.read(&buffer, |_| true, EPOCH + 5001), Read::Item(_)));
+    assert_eq!(reader.read(&buffer, |_| true, EPOCH + 5003), Read::Doubt);
+    assert_eq!(reader.doubt(), Some(Doubt { cause: Cause::Behind, since_unix_ms: EPOCH + 2 }));
+    assert_eq!(read_all(&mut reader, &buffer), "2 3 current");
+}

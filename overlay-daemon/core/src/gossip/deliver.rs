@@ -54,10 +54,10 @@ impl Engine {
     /// Whether a cut has come between a message and the earlier ones of the same origin. Unless its publisher has moved
     /// since, that cut hides the later ones too, so waiting for it to heal delays nothing else.
     fn awaits_its_origin(&self, message: &Message, since: Millis, now: Millis) -> bool {
-        let cause = self.ledger(message.tenant).and_then(|ledger| ledger.doubt()).map(|doubt| doubt.cause);
+        let cut_at = self.ledger(message.tenant).and_then(|ledger| ledger.cut_at());
         let origin = message.label.serial.origin;
         message.label.continues
-            && matches!(cause, Some(Cause::Isolated | Cause::Partition | Cause::Behind))
+            && cut_at.is_some_and(|at| now.since(at) < WAIT_MS)
             && self.order.last_beside(message).is_some_and(|last| last.message.label.serial.origin == origin)
             && now.since(since) < self.config.dedupe_window_ms
     }

@@ -87,6 +87,8 @@ struct State {
     pursuit: Pursuit,
     doubt: Option<Doubt>,
     current_since: Millis,
+    /// When it was last isolated or in a partition.
+    cut_at: Option<Millis>,
     /// Subscriptions must be told of a change.
     has_news: bool,
 }
@@ -116,6 +118,7 @@ impl Ledger {
                 pursuit: Pursuit::default(),
                 doubt: Some(Doubt { cause: Cause::Starting, since: now }),
                 current_since: now,
+                cut_at: None,
                 has_news: false,
             },
             history: History { born_at: now, gone_at: Millis(0), backlog_at: Millis(0) },
@@ -297,6 +300,11 @@ impl Ledger {
     /// Why the daemon is not current.
     pub(super) fn doubt(&self) -> Option<Doubt> {
         self.state.doubt
+    }
+
+    /// When the daemon was last isolated or in a partition.
+    pub(super) fn cut_at(&self) -> Option<Millis> {
+        self.state.cut_at
     }
 
     /// Whether rows have come that [`Self::doubt`] does not reflect yet.

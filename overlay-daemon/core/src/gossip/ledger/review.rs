@@ -220,6 +220,9 @@ impl Ledger {
         if before.0.is_some() {
             state.current_since = now;
         }
+        if matches!(cause, Some(Cause::Isolated | Cause::Partition)) {
+            state.cut_at = Some(now);
+        }
         state.has_news |= before != (state.doubt, state.mixed_at.is_some());
     }
 

@@ -86,6 +86,7 @@ fn with_origin() -> Scripted {
     let row =
         Row { origin: ORIGIN, name: Name(99), neighbours: vec![(name, Contact::Live(origin))], ..of_peer.clone() };
     test.tell(0, vec![Item::Count(Count { origin: ORIGIN, ..Count::default() }), Item::Row(of_peer), Item::Row(row)]);
+    test.run(1_000);
     test
 }
 

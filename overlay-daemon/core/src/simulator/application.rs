@@ -27,6 +27,7 @@ pub(super) struct Application {
     pub(super) leaves_after: Option<(u64, u64)>,
     /// Whether its next subscription begins at its first position.
     pub(super) rewinds: bool,
+    pub(super) has_clock_jumped: bool,
     first_position: Option<String>,
     last_position: Option<String>,
 }
@@ -40,6 +41,7 @@ impl Application {
             doubt: None,
             leaves_after: None,
             rewinds: false,
+            has_clock_jumped: false,
             first_position: None,
             last_position: None,
         }
@@ -70,7 +72,14 @@ impl Application {
             self.last_position.clone_from(&self.first_position);
             self.witness.rewind();
         }
-        let position = self.last_position.as_ref()?.parse().unwrap();
+        let position: Position = self.last_position.as_ref()?.parse().unwrap();
+        // A limit of the promise: until a daemon that has finished its start gives it counts, a position is only a time.
+        if position.counts.is_none() && self.has_clock_jumped {
+            ledger.tally.lost_by_clock += 1;
+            (self.first_position, self.last_position) = (None, None);
+            self.witness = Witness::new(self.witness.name.clone(), self.witness.topics);
+            return None;
+        }
         trace!(network, "{} resumes at {position:?}", self.witness.name);
         ledger.tally.resumptions += 1;
         Some(position)

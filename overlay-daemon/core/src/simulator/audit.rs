@@ -99,7 +99,7 @@ impl World {
                 let (name, is_current) = (&application.witness.name, application.witness.is_current);
                 let daemon = connection.daemon().filter(|_| connection.started_at + ARRIVAL_MS <= now);
                 let blind_since = daemon.and_then(|daemon| self.audit.blind_since[daemon]).unwrap_or(now);
-                if blind_since.min(connection.received_at) + CURRENT_MS <= now {
+                if self.ledger.noticed_by(blind_since).min(connection.received_at + CURRENT_MS) <= now {
                     assert!(!is_current, "{now}: {name} at daemon {daemon:?} is still current");
                     self.ledger.tally.not_current += 1;
                 }

@@ -192,7 +192,7 @@ impl Connection {
             return Some(Notice::Lost);
         }
         if frame.corr_id == STREAM_ID {
-            self.heard |= heard;
+            self.heard = heard;
         }
         match session.awaited.take() {
             Some((HELLO_ID, _)) => {

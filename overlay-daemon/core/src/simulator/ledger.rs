@@ -45,6 +45,8 @@ pub(super) struct Tally {
     /// Positions in a settled mesh of five.
     pub(super) short_positions: u64,
     pub(super) idle_pings: u64,
+    /// Resumptions that only a wall clock decides, after that has jumped.
+    pub(super) lost_by_clock: u64,
 }
 
 impl std::ops::AddAssign for Tally {
@@ -60,6 +62,7 @@ impl std::ops::AddAssign for Tally {
         self.not_current += other.not_current;
         self.short_positions += other.short_positions;
         self.idle_pings += other.idle_pings;
+        self.lost_by_clock += other.lost_by_clock;
     }
 }
 
@@ -96,6 +99,8 @@ pub(super) struct Ledger {
     starts: u32,
     holders: BTreeMap<MessageId, Heard>,
     moves: Vec<Move>,
+    /// When each cut or pause began that followed another before the mesh had recovered.
+    further_cuts: Vec<u64>,
 }
 
 impl Ledger {
@@ -112,6 +117,7 @@ impl Ledger {
             starts: 0,
             holders: BTreeMap::new(),
             moves: Vec::new(),
+            further_cuts: Vec::new(),
         }
     }
 
@@ -143,6 +149,21 @@ impl Ledger {
 
     pub(super) fn handle_move(&mut self, topic: &'static str, from: Host, to: Host, at: u64) {
         self.moves.push(Move { topic, from, to, at });
+    }
+
+    /// A cut, a pause or a silent crash begins.
+    pub(super) fn handle_cut(&mut self, now: u64) {
+        if *self.disturbed_since.get_or_insert(now) < now {
+            self.further_cuts.push(now);
+        }
+    }
+
+    /// When a subscription must have noticed what was hidden from it at `since`. A further cut can hold back the news
+    /// of the first, and is itself noticed only by its silence.
+    pub(super) fn noticed_by(&self, since: u64) -> u64 {
+        let extend =
+            |deadline: u64, cut: &u64| if *cut <= deadline { deadline.max(cut + CURRENT_MS) } else { deadline };
+        self.further_cuts.iter().fold(since + CURRENT_MS, extend)
     }
 
     /// Whether the scenario explains a gap on a topic for which `concerns` is true.

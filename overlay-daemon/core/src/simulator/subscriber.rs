@@ -134,6 +134,7 @@ impl Subscriber {
         reader.settle(self.feeds[&feed].buffer.as_ref().unwrap(), |topic| topics.contains(&topic.as_str()));
         let application = &mut self.applications[index];
         trace!(network, "{} reads feed {feed}", application.witness.name);
+        application.witness.hear(self.feeds[&feed].connection.heard);
         if !application.has_begun() {
             application.begin(&reader.position(), self.feeds[&feed].connected_at(network.now), network, ledger);
         }
@@ -151,7 +152,7 @@ impl Subscriber {
             return (0..self.applications.len()).for_each(|index| self.read(index, network, ledger));
         }
         let Some(application) = self.applications.iter_mut().find(|own| own.feed() == Some(number)) else { return };
-        application.witness.heard |= feed.connection.heard;
+        application.witness.hear(feed.connection.heard);
         if feed.has_started && !application.has_begun() {
             application.begin(&feed.follower.position(time), network.now, network, ledger);
         }
@@ -170,7 +171,7 @@ impl Subscriber {
         let wants = |topic: &Topic| topics.contains(&topic.as_str());
         while let Source::Buffer(number, reader) = &mut application.source {
             let feed = &self.feeds[number];
-            application.witness.heard |= feed.connection.heard;
+            application.witness.hear(feed.connection.heard);
             match reader.read(feed.buffer.as_ref().unwrap(), wants, unix_ms) {
                 Read::Item(mut item) => {
                     // The live feed may have counted messages on topics that this application does not want.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ledger::{CURRENT_MS, DELAY_MS, Ledger, Message, Serial};
+use super::ledger::{DELAY_MS, Ledger, Message, Serial};
 use super::network::Heard;
 
 /// The first position of an application.
@@ -11,6 +11,9 @@ struct Beginning {
     at: u64,
     /// What was accepted before this time is history.
     horizon: u64,
+    /// The processes that all daemons had heard of at which it was current. Daemons that know nothing of a process,
+    /// since all that did were gone or out of reach, can't tell its old messages from new ones.
+    heard: Heard,
 }
 
 #[derive(Debug)]
@@ -43,7 +46,9 @@ pub(super) struct Witness {
     pub(super) is_current: bool,
     pub(super) delivered: BTreeSet<Serial>,
     pub(super) gaps: Vec<Gap>,
-    pub(super) heard: Heard,
+    heard: Heard,
+    /// What its present daemon has heard of.
+    heard_by_daemon: Heard,
     beginning: Option<Beginning>,
     subscription: Subscription,
     /// How many of the accepted messages were judged.
@@ -59,21 +64,27 @@ impl Witness {
             delivered: BTreeSet::new(),
             gaps: Vec::new(),
             heard: 0,
+            heard_by_daemon: 0,
             beginning: None,
             subscription: Subscription::default(),
             judged: 0,
         }
     }
 
+    pub(super) fn hear(&mut self, heard: Heard) {
+        (self.heard, self.heard_by_daemon) = (self.heard | heard, heard);
+    }
+
     pub(super) fn handle_first_position(&mut self, connected_at: u64, now: u64, ledger: &mut Ledger) {
         let horizon = ledger.disturbed_since.unwrap_or(now).min(connected_at).saturating_sub(DELAY_MS);
-        self.beginning = Some(Beginning { at: now, horizon });
+        self.beginning = Some(Beginning { at: now, horizon, heard: Heard::MAX });
         let is_avoided = |message: &&Message| self.topics.contains(&message.topic) && self.is_history(message);
         ledger.tally.history += ledger.messages.iter().filter(is_avoided).count() as u64;
     }
 
     fn is_history(&self, message: &Message) -> bool {
-        message.accepted_at.zip(self.beginning).is_some_and(|(at, beginning)| at < beginning.horizon)
+        let is_before = |(at, first): (u64, Beginning)| at < first.horizon && message.holders & !first.heard == 0;
+        message.accepted_at.zip(self.beginning).is_some_and(is_before)
     }
 
     pub(super) fn handle_message(&mut self, serial: Serial, now: u64, ledger: &mut Ledger) {
@@ -101,6 +112,9 @@ impl Witness {
     pub(super) fn handle_state(&mut self, is_current: bool, now: u64, ledger: &mut Ledger) {
         self.judge(now, ledger);
         self.is_current = is_current;
+        if let Some(beginning) = self.beginning.as_mut().filter(|_| is_current && ledger.disturbed_since.is_some()) {
+            beginning.heard &= self.heard_by_daemon;
+        }
         self.judge(now, ledger);
     }
 
@@ -109,7 +123,7 @@ impl Witness {
         let Some(beginning) = self.beginning.filter(|_| self.is_current) else { return };
         while let Some(serial) = ledger.accepted.get(self.judged).copied() {
             let message = &ledger.messages[serial];
-            if message.accepted_at.unwrap() + CURRENT_MS >= now {
+            if ledger.noticed_by(message.accepted_at.unwrap()) >= now {
                 return;
             }
             self.judged += 1;

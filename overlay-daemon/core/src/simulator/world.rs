@@ -211,7 +211,7 @@ impl World {
     pub(super) fn crash(&mut self, host: Host, is_silent: bool) {
         trace!(self.network, "daemon {host} crashes, silently: {is_silent}");
         if is_silent {
-            self.ledger.disturbed_since.get_or_insert(self.network.now);
+            self.ledger.handle_cut(self.network.now);
         }
         self.remove(host, is_silent);
     }
@@ -231,6 +231,7 @@ impl World {
         if self.daemons.contains_key(&host) {
             trace!(self.network, "daemon {host} is paused");
             self.paused.entry(host).or_default();
+            self.ledger.handle_cut(self.network.now);
             self.network.set_paused(host, true);
             self.survey();
         }
@@ -257,6 +258,7 @@ impl World {
         trace!(self.network, "{from:?} cannot reach {to:?}");
         from.iter().for_each(|from| to.iter().for_each(|to| self.network.block(*from, *to)));
         self.is_cut = true;
+        self.ledger.handle_cut(self.network.now);
         self.survey();
     }
 
@@ -362,6 +364,9 @@ impl World {
         let daemon = self.daemons.get_mut(&host).map(|daemon| &mut daemon.clock);
         if let Some(clock) = daemon.or(self.subscribers.get_mut(&host).map(|subscriber| &mut subscriber.clock)) {
             clock.jump(&mut self.network.random);
+        }
+        for application in self.subscribers.get_mut(&host).into_iter().flat_map(|it| &mut it.applications) {
+            application.has_clock_jumped = true;
         }
     }
 }

@@ -184,7 +184,7 @@ impl Cause {
             Self::Isolated => "the daemon reaches none of its peers",
             Self::Partition => "two or more daemons are out of reach, and may be accepting messages",
             Self::OlderPeer => "a daemon of the mesh is older than version 0.3, and does not count its messages",
-            Self::Behind => "there are messages that have not arrived yet",
+            Self::Behind => "there may be messages that have not arrived yet",
             Self::UnknownPosition => "the position is from daemons that this daemon has not heard of",
             Self::Disconnected => "no daemon answers",
         }

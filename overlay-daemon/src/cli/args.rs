@@ -40,8 +40,8 @@ Output formats:
   json  One object per line, with the members topic, tenant, id, publisher, number, time,
         size, b3, and payload (text) or payload_base64 (anything else). The members origin,
         incarnation and sequence are for scripts from before there were publishers.
-        {\"gap\":N,\"topic\":\"...\"} means that N messages were lost, or that this client read too
-        slowly. N is 0 if older messages were asked for than the daemon still has.
+        {\"gap\":N,\"topic\":\"...\"} means that at least N messages were lost, or that this client
+        read too slowly. N is 0 if nobody knows how many, as after a restart of the whole mesh.
         A message with headers, such as content-type and sender, has them in headers. With a
         binary content type it always has payload_base64.
         With --state, {\"current\":false,\"reason\":...} and {\"current\":true} say whether the

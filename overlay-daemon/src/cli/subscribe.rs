@@ -196,7 +196,7 @@ impl<W: AsyncWrite + Unpin> Printer<W> {
 
 fn describe_gap(missed: u32) -> String {
     match missed {
-        0 => "there may be earlier messages that the daemon does not have".to_owned(),
+        0 => "messages may have been missed".to_owned(),
         1 => "1 message missed".to_owned(),
         _ => format!("{missed} messages missed"),
     }

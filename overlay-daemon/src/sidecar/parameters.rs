@@ -79,7 +79,11 @@ impl Parameters {
 fn position(name: &str, text: &str) -> Result<Option<Position>, Problem> {
     let position = (!text.is_empty()).then(|| text.parse()).transpose();
     position.map_err(|error| {
-        let advice = if error == PositionError::Invalid { "" } else { ": upgrade, or subscribe without it" };
+        let advice = if error == PositionError::Invalid {
+            ": send one unchanged, or subscribe without it"
+        } else {
+            ": upgrade, or subscribe without it"
+        };
         Problem::bad_request(format!("{name}: {error}{advice}"))
     })
 }

@@ -16,7 +16,8 @@ const HAS_LAST: u8 = 2;
 /// A place in what a subscription delivers.
 ///
 /// Without counts, its text is that of version 1, which released programs read: the time, and then the last message.
-/// With counts, it is `v2.` and in base64url: the time, flags, the last message unless the counts are exact, the counts.
+/// With counts, it is `v2.` and in base64url: the time, flags, the last message unless the counts are exact, the counts,
+/// and a checksum. Without that, a damaged count could skip messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
     /// Where to resume without counts, in milliseconds since 1970 by this machine's clock.
@@ -67,7 +68,9 @@ impl Position {
     }
 
     fn parse_version_2(text: &str) -> Option<Self> {
-        let mut from = Bytes::from(BASE64_URL_SAFE_NO_PAD.decode(text).ok()?);
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
+        let (content, _) = bytes.split_last_chunk().filter(|(content, sum)| checksum(content) == **sum)?;
+        let mut from = Bytes::copy_from_slice(content);
         let (unix_ms, flags) = (from.try_get_u64().ok()?, from.try_get_u8().ok()?);
         let last = match flags {
             0 | EXACT => None,
@@ -78,13 +81,18 @@ impl Position {
     }
 }
 
+fn checksum(content: &[u8]) -> [u8; 4] {
+    let [a, b, c, d, ..] = *blake3::hash(content).as_bytes();
+    [a, b, c, d]
+}
+
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(counts) = &self.counts else {
             write!(f, "{}", self.unix_ms)?;
             return self.last.map_or(Ok(()), |(daemon, message)| write!(f, ".{}.{message}", String::from(daemon)));
         };
-        let mut bytes = Vec::with_capacity(49 + 16 * counts.len());
+        let mut bytes = Vec::with_capacity(53 + 16 * counts.len());
         bytes.put_u64(self.unix_ms);
         match (self.is_exact, self.last) {
             (true, _) => bytes.put_u8(EXACT),
@@ -96,6 +104,7 @@ impl fmt::Display for Position {
             }
         }
         counts.encode(&mut bytes);
+        bytes.extend(checksum(&bytes));
         write!(f, "v2.{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
     }
 }

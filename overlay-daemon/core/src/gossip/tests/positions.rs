@@ -108,6 +108,7 @@ fn a_position_stays_before_a_hole() {
     test.push_numbered(0, 2, &message(2));
     assert_eq!(follower.read(&mut test), ["2"]);
     assert_eq!((follower.count(ORIGIN), follower.is_exact), (Some(3), true));
+    test.run(1_000);
     for (count, want) in [(0, &["1", "ahead", "2"][..]), (2, &["ahead"]), (3, &[]), (7, &[])] {
         let mut resumed = Follower::new(&mut test, "*", Some(counts(&[(ORIGIN, count)])));
         assert_eq!(resumed.cause, Some(Cause::Behind));

@@ -31,6 +31,11 @@ fn other_texts_are_refused_and_later_versions_are_named() {
     for text in ["", "x", "1.", "1.2", "v1.5", "v2.", "v2.!", "very.odd", &whole[..whole.len() - 2], &whole[..15]] {
         assert_eq!(text.parse::<Position>(), Err(PositionError::Invalid), "{text}");
     }
+    for index in 3..whole.len() {
+        let mut mistyped = whole.clone();
+        mistyped.replace_range(index..=index, if &whole[index..=index] == "A" { "Q" } else { "A" });
+        assert_eq!(mistyped.parse::<Position>(), Err(PositionError::Invalid), "{mistyped}");
+    }
     assert_eq!("v3.x".parse::<Position>(), Err(PositionError::Version(3)));
 }
 

@@ -88,7 +88,11 @@ impl Mesh {
             }
             _ => Record::Ack(vec![id, invented_id]),
         };
-        if kind <= 5 { Record::Numbered(Label { serial, continues: kind % 2 == 0 }, record.encode()) } else { record }
+        if kind <= 5 {
+            Record::Numbered(Label { serial, continues: kind.is_multiple_of(2) }, record.encode())
+        } else {
+            record
+        }
     }
 }
 

@@ -383,7 +383,7 @@ fn restart_many_times(restarts: usize) {
         At::First(0),
         Some(Habit { every_ms: 5_000, large_one_in: u64::MAX, sends_once: true }),
     );
-    for host in (0..5).cycle().take(restarts) {
+    for (index, host) in (0..5).cycle().take(restarts).enumerate() {
         if world.random().one_in(4) {
             world.crash(host, false)
         } else {
@@ -391,7 +391,8 @@ fn restart_many_times(restarts: usize) {
         }
         world.start(host);
         world.await_ready();
-        world.run(1_500);
+        // Positions become shorter only at a daemon that has been current for 10 s.
+        world.run(if index % 50 == 49 { 30_000 } else { 1_500 });
     }
     let tally = world.finish();
     assert!(tally.reported > 0 && tally.delivered >= restarts as u64 / 2 && tally.short_positions > 0, "{tally:?}");

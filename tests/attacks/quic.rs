@@ -377,7 +377,9 @@ fn m1_quic_sessions_fit_their_reservation() -> Result<()> {
     let (options, address) = (target.tls_options(CLIENT)?, target.listener(Transport::Quic)?);
     let count = scale(100, 2_000);
     let reserved = || target.metric("overlay_memory_bytes");
-    wait::until_true("no memory to be reserved", || Ok(reserved()? == 0.0))?;
+    // What remains without sessions is the daemon's table of origins.
+    wait::until_true("no session to have memory", || Ok(reserved()? < SESSION_BYTES as f64))?;
+    let idle = reserved()?;
     let before = target.resident_kib()?;
     let mut clients = Vec::new();
     for _ in 0..count {
@@ -388,7 +390,7 @@ fn m1_quic_sessions_fit_their_reservation() -> Result<()> {
     let taken = target.resident_kib()?.saturating_sub(before);
     ensure!(taken * 1_024 <= expected, "{count} sessions take {taken} KiB, {} KiB are reserved", expected / 1_024);
     drop(clients);
-    wait::until_true("the memory to be released", || Ok(reserved()? == 0.0))?;
+    wait::until_true("the memory to be released", || Ok(reserved()? <= idle))?;
     let honest = HonestClient::start(&target)?;
     target.finish("m1", honest)
 }

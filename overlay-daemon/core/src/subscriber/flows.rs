@@ -2,7 +2,8 @@
 
 use lru::LruCache;
 
-use crate::identity::Topic;
+use crate::counts::Serial;
+use crate::identity::{Incarnation, Topic};
 use crate::message::PublisherId;
 
 /// How a message follows those before it.
@@ -20,6 +21,8 @@ struct Flow {
     /// Every number from this one up to `last` was delivered or reported.
     sure_from: u64,
     last: u64,
+    /// The origin that counted `last`, if that is known.
+    origin: Option<Incarnation>,
     delivered_at: u64,
     /// Since `last`, a gap has come that may stand for messages of this flow.
     follows_gap: bool,
@@ -62,9 +65,17 @@ impl Flows {
     }
 
     /// Notes a message. `is_counted` says whether the position has counts: without them, resuming brings old messages.
-    pub(super) fn insert(&mut self, key: (PublisherId, Topic), number: u64, is_counted: bool, now: u64) -> Novelty {
+    pub(super) fn insert(
+        &mut self,
+        key: (PublisherId, Topic),
+        (number, serial): (u64, Option<Serial>),
+        is_counted: bool,
+        now: u64,
+    ) -> Novelty {
         let counts_missed = self.was_current || !is_counted;
-        let first = Flow { sure_from: number, last: number, delivered_at: now, follows_gap: false, counts_missed };
+        let origin = serial.map(|serial| serial.origin);
+        let first =
+            Flow { sure_from: number, last: number, origin, delivered_at: now, follows_gap: false, counts_missed };
         let Some(flow) = self.flows.get_mut(&key) else {
             self.flows.put(key, first);
             if self.flows.len() > self.capacity
@@ -87,7 +98,14 @@ impl Flows {
             _ if flow.follows_gap => *flow = first,
             missed => {
                 flow.last = number - 1;
-                return Novelty::Gap(if flow.counts_missed { missed.try_into().unwrap_or(u32::MAX) } else { 0 });
+                // A daemon that was frozen publishes what its publisher has long since repeated elsewhere. The messages
+                // between those and this one may have been delivered before the subscription resumed.
+                let has_moved = flow.origin.zip(origin).is_some_and(|(before, now)| before != now);
+                return Novelty::Gap(if flow.counts_missed && !has_moved {
+                    missed.try_into().unwrap_or(u32::MAX)
+                } else {
+                    0
+                });
             }
         }
         Novelty::New

@@ -294,7 +294,7 @@ impl Follower {
     fn handle_message(&mut self, message: Message, time: Time) -> Option<Event> {
         let envelope = &message.envelope;
         let (flow, is_counted) = ((envelope.publisher, envelope.topic.clone()), self.position.counts.is_some());
-        let novelty = self.flows.insert(flow, envelope.number, is_counted, time.unix_ms);
+        let novelty = self.flows.insert(flow, (envelope.number, message.serial), is_counted, time.unix_ms);
         if let Novelty::Gap(missed) = novelty {
             let topic = Some(envelope.topic.clone());
             self.position.is_exact = false;

@@ -133,9 +133,9 @@ impl Reader {
             let mut item = entry.item.as_ref().filter(|item| self.needs(item, &wants));
             match item {
                 Some(Item::Gap { topic, .. }) => self.flows.handle_gap(topic.as_ref(), now),
-                Some(Item::Message { publisher, topic, number, .. }) => {
+                Some(Item::Message { publisher, topic, number, serial, .. }) => {
                     let is_counted = entry.state.position.counts.is_some();
-                    match self.flows.insert((*publisher, topic.clone()), *number, is_counted, now) {
+                    match self.flows.insert((*publisher, topic.clone()), (*number, *serial), is_counted, now) {
                         Novelty::New => {}
                         Novelty::Repeated => item = None,
                         Novelty::Gap(missed) => return Read::Item(Item::Gap { missed, topic: Some(topic.clone()) }),

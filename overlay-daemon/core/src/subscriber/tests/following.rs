@@ -120,7 +120,7 @@ fn each_message_comes_once_or_is_reported_once() {
 #[test]
 fn the_least_recent_flow_is_evicted() {
     let mut flows = Flows::new(2, 0);
-    let mut insert = |publisher, now| flows.insert((PublisherId([publisher; 16]), news()), 1, true, now);
+    let mut insert = |publisher, now| flows.insert((PublisherId([publisher; 16]), news()), (1, None), true, now);
     let novelties = [insert(1, 10), insert(2, 20), insert(1, 30), insert(3, 40), insert(1, 50)];
     assert_eq!(novelties, [Novelty::New, Novelty::New, Novelty::Repeated, Novelty::New, Novelty::Repeated]);
     assert_eq!(flows.known_since(), 20);
@@ -227,4 +227,11 @@ fn another_daemon_makes_an_inexact_position_exact_only_once_it_has_what_the_firs
         send(&mut follower, &[progress(cause, reached(&[(1, 0)]))], ms);
         assert_eq!(counted(&follower).1, is_exact, "{cause:?} at {ms}");
     }
+}
+
+#[test]
+fn skipped_numbers_are_counted_only_while_a_publisher_stays_at_one_origin() {
+    let records = [(serial(1, 1), 1), (serial(1, 2), 4), (serial(2, 1), 9)];
+    let records = records.map(|(serial, number)| numbered(serial, &message(number)));
+    assert_eq!(send(&mut current(), &records, 0), "1 gap2 4 gap0 9");
 }

@@ -69,8 +69,10 @@ async fn doubt_comes_from_the_daemon_from_silence_and_while_reconnecting() {
     }
     assert_eq!(next_reason(&mut subscription).await, Some("disconnected"));
     daemon.push(&start, &progress(None, 4)).await;
-    assert_eq!(next_reason(&mut subscription).await, None);
-    drop((daemon, test.listener));
+    // A cut may have held that up, so it takes another session to be current.
+    let (reason, again) = tokio::join!(next_reason(&mut subscription), test.accept_follower(progress(None, 4)));
+    assert_eq!(reason, None);
+    drop((daemon, again, test.listener));
     assert_eq!(next_reason(&mut subscription).await, Some("disconnected"));
 }
 

@@ -38,9 +38,9 @@ impl Claim {
         let difference = sum.wrapping_sub(own.sum_at(have)?);
         let from_the_start = (base == 0 && own.base() == 0).then_some((0, 0));
         let (number, before) = self.compared.replace((have, difference)).or(from_the_start)?;
-        // A number that one side has skipped adds nothing to its checksum.
-        let is_comparable = base.max(own.base()) <= number && number < have;
-        (before != difference && is_comparable).then_some(Range { origin, after: number, last: have })
+        // A peer whose base has passed that number may have skipped messages, which add nothing to its checksum.
+        let after = number.max(own.evicted());
+        (before != difference && base <= number && after < have).then_some(Range { origin, after, last: have })
     }
 }
 

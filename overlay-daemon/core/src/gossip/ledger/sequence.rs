@@ -119,6 +119,11 @@ impl Sequence {
         }
     }
 
+    /// See [`Self::sum_at`]: it knows no lower number than this.
+    pub(in crate::gossip) fn evicted(&self) -> u64 {
+        self.evicted
+    }
+
     fn index(&self, number: u64) -> Option<usize> {
         usize::try_from(number.checked_sub(self.base + 1)?).ok()
     }

@@ -8,7 +8,7 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::{env, fs};
 
-const SETTINGS: [&str; 3] = [
+const SETTINGS: [&str; 4] = [
     // Each arena keeps some memory after a burst. All threads share the locks of this one, which was measured on two
     // processors only.
     "narenas:1",
@@ -16,6 +16,8 @@ const SETTINGS: [&str; 3] = [
     "tcache_max:4096",
     // Free memory returns to the system after 5 s. With 2 s, large messages cost up to twice as much.
     "dirty_decay_ms:5000",
+    // Otherwise every large block takes one more page, which is 6 % of each piece of an object.
+    "cache_oblivious:false",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
+use axum::extract::{RawQuery, Request, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER};
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
@@ -53,6 +53,7 @@ struct Readyz<'a> {
     peers: &'a str,
     conditions: Vec<Condition<'a>>,
     version: &'a str,
+    joined: bool,
 }
 
 #[derive(Serialize)]
@@ -103,7 +104,9 @@ async fn healthz() -> &'static str {
     "ok\n"
 }
 
-async fn readyz(State(admin): State<Arc<Admin>>) -> Response {
+/// With the query `joined`, a daemon that has just started also needs a session with each running peer. Earlier versions
+/// ignore the query, so a probe can have it whatever the image is.
+async fn readyz(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Response {
     let report = (admin.check_readiness)();
     let conditions = report.conditions.iter().map(|condition| Condition {
         name: condition.name,
@@ -111,11 +114,11 @@ async fn readyz(State(admin): State<Arc<Admin>>) -> Response {
         reason: &condition.reason,
         since_ms: condition.since_ms,
     });
-    let (ready, conditions) = (report.ready, conditions.collect());
+    let (ready, joined, conditions) = (report.ready, report.has_joined, conditions.collect());
     let running = admin.running.borrow().clone();
     let version = env!("CARGO_PKG_VERSION");
-    let body = Json(Readyz { ready, config: &running.config, peers: &running.peers, conditions, version });
-    if ready {
+    let body = Json(Readyz { ready, config: &running.config, peers: &running.peers, conditions, version, joined });
+    if ready && (joined || query.as_deref() != Some("joined")) {
         body.into_response()
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, [(RETRY_AFTER, RETRY_AFTER_SECONDS)], body).into_response()

@@ -114,6 +114,7 @@ impl Sources {
             ready_peers: heartbeat.ready_peers,
             has_configured_peers: heartbeat.has_configured_peers,
             is_starting: heartbeat.is_starting,
+            lacks_session: heartbeat.lacks_session,
             draining: *self.draining.borrow(),
         }
     }

@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | `POST /topics/TOPIC` | `publish` |
 //! | `GET /messages?topic=TOPIC`, `POST /messages` | `subscribe` |
-//! | `PUT /objects`; `GET`, `HEAD` and `DELETE /objects/NAME` | `objects` |
+//! | `PUT /objects`; `GET`, `HEAD`, `PATCH` and `DELETE /objects/NAME` | `objects` |
 //! | `GET /readyz` | `readiness` |
 //! | `GET /healthz`, `GET /openapi.json` | here |
 //! | `GET /metrics`, on another port | `metrics` |
@@ -47,6 +47,7 @@ mod feed;
 mod parameters;
 mod framing;
 mod subscribe;
+mod object_turns;
 mod objects;
 mod metrics;
 mod readiness;
@@ -105,7 +106,7 @@ struct Sidecar {
     idempotency: Idempotency,
     feeds: Arc<Feeds>,
     subscriptions: Subscriptions,
-    object_requests: objects::ObjectRequests,
+    object_turns: Arc<object_turns::Turns>,
     metrics: Arc<Metrics>,
     readiness: Arc<Readiness>,
 }
@@ -139,7 +140,7 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
         ),
         feeds: Arc::new(Feeds::new(client.clone(), octet_stream)),
         subscriptions: Subscriptions::new(cancel.clone()),
-        object_requests: objects::ObjectRequests::default(),
+        object_turns: object_turns::Turns::new(),
         readiness: Arc::new(Readiness::new(Arc::clone(&metrics))),
         metrics,
     });
@@ -180,7 +181,7 @@ fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
     Router::new()
         .route("/topics/{*topic}", post(publish::publish))
         .route("/objects", post(objects::put).put(objects::put))
-        .route("/objects/{name}", get(objects::get).delete(objects::remove))
+        .route("/objects/{name}", get(objects::get).patch(objects::extend).delete(objects::remove))
         // Not for subscriptions: EventSource tries again after a lost connection, but not after an error status.
         .route_layer(middleware::from_fn_with_state(drained, answer_at_stop))
         .route("/messages", get(subscribe::subscribe).post(subscribe::subscribe))

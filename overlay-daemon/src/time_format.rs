@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use overlay_core::object::TTL_MS;
+pub(crate) use overlay_service::duration::parse as parse_duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -22,28 +23,8 @@ pub(crate) fn duration(seconds: u64) -> String {
     }
 }
 
-/// Parses a whole number above 0 and its unit.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let unit_ms = match unit {
-        "ms" => Some(1),
-        "s" => Some(1_000),
-        "m" => Some(60_000),
-        "h" => Some(3_600_000),
-        "d" => Some(86_400_000),
-        _ => None,
-    };
-    let ms = unit_ms.and_then(|unit| number.parse::<u64>().ok()?.checked_mul(unit));
-    // Bounded, since adding a very long duration to an Instant panics.
-    match ms.filter(|ms| (1..=365 * 86_400_000).contains(ms)) {
-        Some(ms) => Ok(Duration::from_millis(ms)),
-        None => Err("must be a whole number of ms, s, m, h or d, such as 500ms or 10m, and at most a year".to_owned()),
-    }
-}
-
 /// Parses the lifetime of an object.
 pub(crate) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
     let is_allowed = |ttl: &Duration| u64::try_from(ttl.as_millis()).is_ok_and(|ms| TTL_MS.contains(&ms));
-    parse_duration(text).ok().filter(is_allowed).ok_or("must be 1s to 30d: a whole number of s, m, h or d")
+    parse_duration(text).ok().filter(is_allowed).ok_or("must be 1s to 30d, such as 90m, 1h30m or 7d")
 }

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::output::OutputFormat;
-use crate::api;
 use crate::build::names;
 
 /// Run the daemons of OverlayNode manifests on this machine, without a cluster
@@ -29,7 +28,7 @@ pub struct Args {
     #[arg(long)]
     pub exit_when_ready: bool,
     /// How long --exit-when-ready waits, such as 60s or 1m30s
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration, requires = "exit_when_ready")]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = overlay_service::duration::parse_any, requires = "exit_when_ready")]
     pub ready_timeout: Duration,
     /// Format of standard output [default: table on a terminal, otherwise plain]
     #[arg(long, value_name = "FORMAT", value_enum)]
@@ -40,10 +39,6 @@ pub struct Args {
     /// Trust domain of the daemons' SPIFFE IDs
     #[arg(long, value_name = "DOMAIN", default_value = names::DEFAULT_TRUST_DOMAIN, value_parser = names::trust_domain)]
     pub trust_domain: String,
-}
-
-fn duration(text: &str) -> Result<Duration, api::DurationError> {
-    text.parse().map(api::Duration::get)
 }
 
 #[cfg(test)]

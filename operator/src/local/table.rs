@@ -4,10 +4,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use overlay_service::table;
+
 use super::lifecycle::{Lifecycle, Phase};
 
 const HEADINGS: [&str; 7] = ["NAME", "STATUS", "SESSIONS", "RESTARTS", "ADDRESS", "ADMIN", "SOCKET"];
-const GAP: &str = "   ";
+const GAP: usize = 3;
 
 /// What the table shows of one daemon.
 #[derive(Debug)]
@@ -38,19 +40,8 @@ pub(super) fn render(rows: &[Row<'_>], now: Duration, width: Option<usize>) -> V
             or_dash(row.socket.map(|socket| socket.display().to_string())),
         ]
     });
-    let lines: Vec<[String; 7]> = std::iter::once(HEADINGS.map(str::to_owned)).chain(cells).collect();
-    let mut widths = [0; 7];
-    for line in &lines {
-        for (width, cell) in widths.iter_mut().zip(line) {
-            *width = (*width).max(cell.chars().count());
-        }
-    }
-    lines.iter().map(|line| fit(&join(line, &widths), width)).collect()
-}
-
-fn join(line: &[String; 7], widths: &[usize; 7]) -> String {
-    let cells: Vec<_> = line.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-    cells.join(GAP).trim_end().to_owned()
+    let lines = table::align(std::iter::once(HEADINGS.map(str::to_owned)).chain(cells), GAP);
+    lines.iter().map(|line| fit(line, width)).collect()
 }
 
 /// Cuts a line at `width`. A wrapped line would take two rows, and the table could not be redrawn in place.

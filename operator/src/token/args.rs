@@ -139,7 +139,7 @@ pub struct CreateArgs {
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {
-    let duration = text.parse().map(api::Duration::get).map_err(|error: api::DurationError| error.to_string())?;
+    let duration = overlay_service::duration::parse_any(text).map_err(|error| error.to_string())?;
     if (Duration::from_secs(1)..=MAX_LIFETIME).contains(&duration) {
         Ok(duration)
     } else {

@@ -190,6 +190,18 @@ impl Connector {
         self.connect_mesh(mesh, daemon).await.ok()
     }
 
+    /// Starts to connect to each daemon of the mesh, or to `max` of them. Nothing if there is no choice.
+    pub(super) async fn connect_to_each(&self, max: usize) -> Vec<impl Future<Output = Option<AnySession>>> {
+        let Endpoint::Mesh(mesh) = &self.endpoint else { return Vec::new() };
+        let mut addresses = lookup(&mesh.addresses).await.ok().filter(|all| all.len() > 1).unwrap_or_default();
+        fastrand::shuffle(&mut addresses);
+        let connect = |address| async move {
+            let keys = ClientKeys::read(&mesh.tls, self.clock.unix_ms()).ok()?;
+            Some(self.connect_address(mesh, &keys, address).await.ok()?.1)
+        };
+        addresses.into_iter().take(max).map(connect).collect()
+    }
+
     /// This daemon has no time for the client: tries others first.
     pub(super) fn handle_unavailable(&self, daemon: Option<Incarnation>) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);

@@ -198,6 +198,17 @@ impl Operation {
 pub enum LaterOperation {
     /// Protocol 1: receive messages, with counted positions. The payload of the answer is a Progress record.
     Follow(Follow),
+    /// Protocol 2: keep an object for at least so many milliseconds from now.
+    Extend {
+        /// Which.
+        name: ObjectName,
+        /// For how long.
+        ttl_ms: u64,
+    },
+    /// Protocol 2: ask how large an object may be at this daemon now.
+    Capacity {},
+    /// Protocol 2: list this daemon's copies.
+    List {},
 }
 
 /// A subscription whose position is counted. Without `counts`, it begins like [`Operation::Subscribe`].

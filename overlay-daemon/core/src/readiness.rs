@@ -37,6 +37,9 @@ pub struct Condition {
 pub struct ReadinessReport {
     /// Whether every condition holds.
     pub ready: bool,
+    /// Whether the daemon has once been ready with a session to every peer that runs, or has stopped waiting for that.
+    /// Until then it may depend on the very daemon that a rolling restart stops next.
+    pub has_joined: bool,
     /// All conditions.
     pub conditions: Vec<Condition>,
 }
@@ -80,12 +83,17 @@ pub struct Observations {
     pub has_configured_peers: bool,
     /// [`Node::is_starting`](crate::node::Node::is_starting).
     pub is_starting: bool,
+    /// [`Node::lacks_session`](crate::node::Node::lacks_session).
+    pub lacks_session: bool,
     /// Whether SIGTERM has come.
     pub draining: bool,
 }
 
 /// The hub is not well if it is silent for so long.
 const MAX_HUB_SILENCE_MS: u64 = 1_000;
+/// How long after its start a daemon waits for sessions with all running peers. That outlasts a DNS cache of 30 s and
+/// the longest pause between two dials.
+pub const JOIN_TIMEOUT_MS: u64 = 90_000;
 
 /// Follows the conditions over time.
 #[derive(Debug)]
@@ -95,6 +103,8 @@ pub struct ReadinessTracker {
     overloaded: bool,
     /// When too few peers were first observed: [`Millis::NEVER`] while there are enough, and none until there have been.
     peers_lost_at: Option<Millis>,
+    /// From when on the daemon counts as joined. None before the first observation.
+    joined_at: Option<Millis>,
     previous: Vec<Condition>,
 }
 
@@ -102,7 +112,7 @@ impl ReadinessTracker {
     /// Creates a tracker that has observed nothing.
     #[must_use]
     pub fn new(config: Readiness) -> Self {
-        Self { config, shedding: false, overloaded: false, peers_lost_at: None, previous: Vec::new() }
+        Self { config, shedding: false, overloaded: false, peers_lost_at: None, joined_at: None, previous: Vec::new() }
     }
 
     /// Changes the thresholds. They apply from the next observations on.
@@ -121,7 +131,12 @@ impl ReadinessTracker {
             condition.since_ms = unchanged.map_or(time.unix_ms, |previous| previous.since_ms);
         }
         self.previous.clone_from(&conditions);
-        ReadinessReport { ready: conditions.iter().all(|condition| condition.ok), conditions }
+        let ready = conditions.iter().all(|condition| condition.ok);
+        let joined_at = self.joined_at.get_or_insert(time.now.after(JOIN_TIMEOUT_MS));
+        if ready && !observed.lacks_session {
+            *joined_at = time.now.min(*joined_at);
+        }
+        ReadinessReport { ready, has_joined: *joined_at <= time.now, conditions }
     }
 
     fn update_pressure(&mut self, observed: &Observations) {

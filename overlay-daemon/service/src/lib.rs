@@ -1,14 +1,17 @@
 //! What `overlay-daemon` and `overlay-operator` both need as long-running services: an HTTP server
 //! with limits on connections, time and sizes ([`http`]), sockets for IPv4 and IPv6 ([`listen`]), and signal
-//! handling ([`signals`]). Their commands write with [`stdout`] and [`stderr`], which protect the
+//! handling ([`signals`]). Their commands read a [`duration`], format a [`table`], and write with
+//! [`stdout`] and [`stderr`], which protect the
 //! [`terminal`], and shells get [`completion`].
 //!
 //! **This crate is internal:** any version may change it. Programs use `overlay-client`.
 
 pub mod completion;
+pub mod duration;
 pub mod http;
 pub mod listen;
 pub mod signals;
 pub mod stderr;
 pub mod stdout;
+pub mod table;
 pub mod terminal;

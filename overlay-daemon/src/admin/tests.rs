@@ -96,6 +96,7 @@ async fn readyz_shows_the_report() {
     let peers = "0 of 2 peers";
     server.report.send_replace(ReadinessReport {
         ready: false,
+        has_joined: false,
         conditions: vec![condition("bus", true, ""), condition("peers", false, peers)],
     });
     let answer = server.get("/readyz").await;
@@ -104,7 +105,11 @@ async fn readyz_shows_the_report() {
     let body = format!("{body},\"version\":\"{}\"}}", env!("CARGO_PKG_VERSION"));
     assert!(answer.ends_with(&body), "{answer}");
 
-    server.report.send_replace(ReadinessReport { ready: true, conditions: vec![condition("bus", true, "")] });
+    server.report.send_replace(ReadinessReport {
+        ready: true,
+        has_joined: false,
+        conditions: vec![condition("bus", true, "")],
+    });
     let answer = server.get("/readyz").await;
     assert!(answer.starts_with("HTTP/1.1 200 ") && !answer.contains("retry-after"), "{answer}");
 }

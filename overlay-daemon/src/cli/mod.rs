@@ -39,7 +39,7 @@ pub use args::{
 };
 pub use check::CheckArgs;
 pub use inspect::InspectArgs;
-pub use objects::{GetArgs, HasArgs, ObjectArgs, PutArgs, RemoveArgs};
+pub use objects::{ExtendArgs, GetArgs, HasArgs, ListArgs, ObjectArgs, PutArgs, RemoveArgs};
 
 /// Exit code if the command failed.
 const FAILED: u8 = 1;
@@ -58,7 +58,13 @@ pub enum Command {
     /// Fetch objects by name
     Get(Box<GetArgs>),
     /// Check whether the mesh has objects
+    #[command(after_long_help = objects::HAS_HELP)]
     Has(Box<HasArgs>),
+    /// Keep objects for longer, without sending them again
+    Extend(Box<ExtendArgs>),
+    /// List the objects that take a daemon's room
+    #[command(alias = "ls")]
+    List(Box<ListArgs>),
     /// Remove objects from all daemons
     #[command(aliases = ["rm", "delete"])]
     Remove(Box<RemoveArgs>),
@@ -89,6 +95,8 @@ pub fn execute(command: Command) -> ExitCode {
         Command::Put(args) => run_async(objects::put(*args)),
         Command::Get(args) => run_async(objects::get(*args)),
         Command::Has(args) => run_async(objects::has(*args)),
+        Command::Extend(args) => run_async(objects::extend(*args)),
+        Command::List(args) => run_async(objects::list(*args)),
         Command::Remove(args) => run_async(objects::remove(*args)),
         Command::Status(args) => run_async(status::run(*args)),
         Command::Sidecar(args) => run_async(sidecar::run(*args)),

@@ -263,18 +263,9 @@ fn table(report: &Report, unix_ms: u64) -> String {
 /// Writes a table. Each column is as wide as its widest cell.
 fn columns(out: &mut String, headings: &[&str], rows: Vec<Vec<String>>) {
     let headings = headings.iter().map(|heading| (*heading).to_owned()).collect();
-    let rows: Vec<Vec<String>> =
-        std::iter::once(headings).chain(rows).map(|row| row.iter().map(|cell| printable(cell)).collect()).collect();
-    let count = rows.first().map_or(0, Vec::len);
-    let widths: Vec<usize> = (0..count)
-        .map(|n| rows.iter().map(|row| row.get(n).map_or(0, |cell| cell.chars().count())).max().unwrap_or(0))
-        .collect();
-    out.push('\n');
-    for row in rows {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
-        out.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
-        out.push('\n');
-    }
+    let rows = std::iter::once(headings).chain(rows);
+    let rows = rows.map(|row| row.iter().map(|cell| printable(cell)).collect::<Vec<_>>());
+    let _ = writeln!(out, "\n{}", overlay_service::table::align(rows, 2).join("\n"));
 }
 
 /// Says whether the daemon is current, and if not, for how long and why. None if its report doesn't say.
@@ -302,7 +293,7 @@ fn age(ms: u64) -> String {
     if ms < 1_000 { format!("{ms}ms") } else { duration(ms / 1_000) }
 }
 
-fn bytes(count: u64) -> String {
+pub(super) fn bytes(count: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let Some(unit) = (0..UNITS.len()).rev().find(|unit| count >= 1 << (10 * (unit + 1))) else {
         return format!("{count} B");

@@ -20,6 +20,8 @@ pub struct Heartbeat {
     pub has_configured_peers: bool,
     /// [`overlay_core::node::Node::is_starting`].
     pub is_starting: bool,
+    /// [`overlay_core::node::Node::lacks_session`].
+    pub lacks_session: bool,
     /// The drain has begun, and no queue holds a message.
     pub is_drained: bool,
     /// The drain has begun, and no session is left.

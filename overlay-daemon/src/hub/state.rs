@@ -288,6 +288,7 @@ impl HubState {
             ready_peers: self.node.ready_peers(),
             has_configured_peers: self.node.has_configured_peers(),
             is_starting: self.node.is_starting(now),
+            lacks_session: self.node.lacks_session(),
             is_drained: drained,
             is_empty: empty,
         };

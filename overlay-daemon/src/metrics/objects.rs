@@ -11,7 +11,7 @@ type Figure = fn(ObjectStats) -> u64;
 /// Metrics of objects.
 pub struct ObjectMetrics {
     gauges: [(IntGauge, Figure); 5],
-    counters: [(IntCounter, Figure); 3],
+    counters: [(IntCounter, Figure); 4],
 }
 
 impl ObjectMetrics {
@@ -33,6 +33,8 @@ impl ObjectMetrics {
             "overlay_object_false_pieces_total",
             "Pieces from peers or the disk that didn't match their name.",
         )?;
+        let abandoned = registry
+            .counter("overlay_objects_abandoned_total", "Objects of which a peer had the only copy when it stopped.")?;
         Ok(Self {
             gauges: [
                 (objects.with_label_values(&["kept"]), |stats| stats.kept),
@@ -45,6 +47,7 @@ impl ObjectMetrics {
                 (transferred.with_label_values(&["tx"]), |stats| stats.sent_bytes),
                 (transferred.with_label_values(&["rx"]), |stats| stats.received_bytes),
                 (false_pieces, |stats| stats.false_pieces),
+                (abandoned, |stats| stats.abandoned),
             ],
         })
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use overlay_core::config::DaemonConfig;
+use overlay_core::identity::Incarnation;
 use overlay_core::transfer::{Disk, Engine, Event, ObjectStats, Outcome};
 use overlay_transport::clock::Clock;
 use rustix::io::Errno;
@@ -22,12 +23,12 @@ mod folder;
 
 use folder::Folder;
 
-/// The engine, with the objects that are on the disk.
+/// The engine of the process `daemon` with so many configured peers, and with the objects that are on the disk.
 ///
 /// # Errors
 /// The folder of `[storage]` cannot be used.
-pub fn load(config: &DaemonConfig, has_peers: bool, clock: Clock) -> anyhow::Result<Engine> {
-    let new = |disk: Option<Box<dyn Disk>>| Engine::new(config.object_limits(), has_peers, disk, clock.time());
+pub fn load(config: &DaemonConfig, (daemon, peers): (Incarnation, usize), clock: Clock) -> anyhow::Result<Engine> {
+    let new = |disk: Option<Box<dyn Disk>>| Engine::new((daemon, peers), config.object_limits(), disk, clock.time());
     let Some(storage) = &config.storage else { return Ok(new(None)) };
     let field = |path: &std::path::Path| format!("storage.path: {}", path.display());
     let (folder, manifests) = Folder::open(&storage.path).with_context(|| field(&storage.path))?;

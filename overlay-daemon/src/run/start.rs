@@ -47,7 +47,8 @@ pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyh
     config_file::warnings(&files.config).into_iter().for_each(|warning| tracing::warn!("{warning}"));
     metrics.set_confinement(&confinement);
     let keys = Arc::new(load_keys(&config, clock)?);
-    let engine = objects::load(&config, !peers.peers.is_empty(), clock)?;
+    let incarnation = random_incarnation()?;
+    let engine = objects::load(&config, (incarnation, peers.peers.len()), clock)?;
 
     let (hub, inputs) = mpsc::channel(QUEUE_CAPACITY);
     let (subscribers, live) = ConfigSubscribers::new(&config, running, hub.clone(), log_level);
@@ -60,8 +61,8 @@ pub(super) async fn start(prepared: Prepared, runtimes: &RuntimeHandles) -> anyh
         SessionContext::new(hub, idle_writers, keys.verifier(), live.transports, clock, Arc::clone(&metrics));
     let mut starter = Starter::new(sessions, Arc::clone(&keys));
     let dialers = starter.start_dialers(&peers);
-    let mut node = new_node(&config, &peers, &keys, clock)?;
-    label.into_iter().for_each(|label| node.set_node(label, clock.now()));
+    let mut node = new_node(&config, &peers, &keys, incarnation, clock);
+    label.into_iter().for_each(|label| node.set_node(label));
     let (heartbeat, readiness) = starter.start_hub((node, engine), dialers.peers(), inputs, waiting_writers);
     let (draining, is_draining) = watch::channel(false);
     let sources = Sources {
@@ -194,12 +195,12 @@ fn load_keys(config: &DaemonConfig, clock: Clock) -> anyhow::Result<Keys> {
 }
 
 /// The state machine of the daemon, with its keys.
-fn new_node(config: &DaemonConfig, peers: &PeersConfig, keys: &Keys, clock: Clock) -> anyhow::Result<Node> {
+fn new_node(config: &DaemonConfig, peers: &PeersConfig, keys: &Keys, incarnation: Incarnation, clock: Clock) -> Node {
     let keys = keys.current();
-    let mut node = Node::new(config.clone(), peers, keys.identity().clone(), random_incarnation()?, clock.now());
+    let mut node = Node::new(config.clone(), peers, keys.identity().clone(), incarnation, clock.now());
     node.handle_keys(keys.generation(), keys.token_keys());
     node.handle_token(keys.peer_tokens());
-    Ok(node)
+    node
 }
 
 /// A random number that tells this process from earlier ones of the same daemon.

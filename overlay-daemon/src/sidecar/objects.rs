@@ -11,41 +11,63 @@ use axum::extract::{Path, RawQuery, Request, State};
 use axum::http::header::{self, HeaderName};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
+use headers::{ETag, HeaderMapExt, IfMatch, IfNoneMatch, IfRange};
 use http_range_header::{RangeUnsatisfiableError, parse_range_header};
 use overlay_client::{ObjectError, ObjectInfo, ObjectName, Objects, PutOptions};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::io::StreamReader;
 
 use super::Sidecar;
 use super::authorization::BearerToken;
 use super::digest::{self, Mismatch};
+use super::object_turns::{MAX_TURNS, Turn};
 use super::problem::Problem;
 use crate::content_type::Form;
 use crate::object_json::ObjectJson;
 use crate::time_format::parse_ttl;
 
-/// Requests for objects at the same time. Each has a session with a daemon.
-const MAX_REQUESTS: usize = 16;
-/// How long a further one waits for its turn, and any for a daemon.
+/// How long a request waits for its turn, and for a daemon.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Bounds the requests for objects.
-#[derive(Debug)]
-pub(super) struct ObjectRequests(Arc<Semaphore>);
-
-impl Default for ObjectRequests {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(MAX_REQUESTS)))
-    }
+async fn admit(sidecar: &Sidecar, token: &BearerToken) -> Result<(Objects, Turn), Problem> {
+    let Ok(Some(turn)) = timeout(TIMEOUT, sidecar.object_turns.take()).await else {
+        let detail =
+            format!("the sidecar handles {MAX_TURNS} requests for objects at a time, and none has ended in 10 s");
+        return Err(Problem::unavailable(detail));
+    };
+    Ok((sidecar.client.with_token(token.token()).objects().with_timeout(TIMEOUT), turn))
 }
 
-async fn admit(sidecar: &Sidecar, token: &BearerToken) -> Result<(Objects, OwnedSemaphorePermit), Problem> {
-    let Ok(Ok(permit)) = timeout(TIMEOUT, Arc::clone(&sidecar.object_requests.0).acquire_owned()).await else {
-        return Err(Problem::unavailable(format!("{MAX_REQUESTS} other requests for objects are under way")));
-    };
-    Ok((sidecar.client.with_token(token.token()).objects().with_timeout(TIMEOUT), permit))
+/// The conditions of a request (RFC 9110, 13.1). An object's name is its entity tag, so none needs a lookup.
+struct Conditions {
+    /// `If-None-Match` names the object.
+    is_known: bool,
+    /// There is no `If-Range`, or it names the object.
+    allows_range: bool,
+}
+
+impl Conditions {
+    fn of(headers: &HeaderMap, name: ObjectName) -> Result<Self, Problem> {
+        let tag: ETag = etag(name).parse().map_err(|_| Problem::bad_request("the name is no entity tag"))?;
+        let matches = headers.typed_get::<IfMatch>().is_some_and(|tags| tags.precondition_passes(&tag));
+        if headers.contains_key(header::IF_MATCH) && !matches {
+            return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "If-Match names another object, or a weak tag"));
+        }
+        let is_unchanged = headers.typed_get::<IfRange>().is_some_and(|it| !it.is_modified(Some(&tag), None));
+        Ok(Self {
+            is_known: headers.typed_get::<IfNoneMatch>().is_some_and(|tags| !tags.precondition_passes(&tag)),
+            allows_range: is_unchanged || !headers.contains_key(header::IF_RANGE),
+        })
+    }
+
+    /// Refuses a change that its conditions forbid.
+    fn check_change(headers: &HeaderMap, name: ObjectName) -> Result<(), Problem> {
+        match Self::of(headers, name)?.is_known {
+            true => Err(Problem::new(StatusCode::PRECONDITION_FAILED, "If-None-Match names this object")),
+            false => Ok(()),
+        }
+    }
 }
 
 fn parse_name(text: &str) -> Result<ObjectName, Problem> {
@@ -70,7 +92,7 @@ pub(super) async fn put(
     let warning = digest::warning(request.headers()).map(|warning| [("overlay-warning", warning)]);
     let body = digest::verified(request).into_body();
     let options = options.with_size(HttpBody::size_hint(&body).exact());
-    let (objects, _permit) = admit(&sidecar, &token).await?;
+    let (objects, _turn) = admit(&sidecar, &token).await?;
     let source = StreamReader::new(body.into_data_stream().map_err(|error| io::Error::other(error.into_inner())));
     let info = objects.put(source, options).await.map_err(|error| match error {
         ObjectError::Source(error) if error.get_ref().is_some_and(|cause| cause.is::<Mismatch>()) => {
@@ -105,11 +127,12 @@ fn put_options(query: &str, headers: &HeaderMap) -> Result<PutOptions, Problem> 
         ));
     }
     let options = PutOptions::default().with_content_type(content_type.unwrap_or_default());
-    form_urlencoded::parse(query.as_bytes()).try_fold(options, |options, (name, value)| match &*name {
-        "ttl" => {
-            Ok(options
-                .with_ttl(parse_ttl(&value).map_err(|error| Problem::bad_request(format!("ttl={value} {error}")))?))
-        }
+    Ok(ttl(query)?.into_iter().fold(options, PutOptions::with_ttl))
+}
+
+fn ttl(query: &str) -> Result<Option<Duration>, Problem> {
+    form_urlencoded::parse(query.as_bytes()).try_fold(None, |_, (name, value)| match &*name {
+        "ttl" => parse_ttl(&value).map(Some).map_err(|error| Problem::bad_request(format!("ttl={value} {error}"))),
         other => Err(Problem::bad_request(format!("there is no parameter {other:?}: only ttl is possible"))),
     })
 }
@@ -123,12 +146,8 @@ pub(super) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let name = parse_name(&name)?;
-    let (objects, permit) = admit(&sidecar, &token).await?;
-    let names_it = |condition| text(&headers, condition).map(|tags| tags == "*" || tags.contains(&etag(name)));
-    if names_it(header::IF_MATCH) == Some(false) {
-        return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "If-Match names another object"));
-    }
-    let is_known = names_it(header::IF_NONE_MATCH) == Some(true);
+    let Conditions { is_known, allows_range } = Conditions::of(&headers, name)?;
+    let (objects, turn) = admit(&sidecar, &token).await?;
     if is_known || method == Method::HEAD {
         let info = objects.has(name).await?.ok_or(ObjectError::NotFound)?;
         let status = if is_known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
@@ -136,7 +155,7 @@ pub(super) async fn get(
     }
     let reader = objects.get(name).await?;
     let size = reader.info().size;
-    let asked = text(&headers, header::RANGE).filter(|_| names_it(header::IF_RANGE) != Some(false));
+    let asked = text(&headers, header::RANGE).filter(|_| allows_range);
     let part = asked.and_then(|asked| range(asked, size));
     if part.as_ref().is_some_and(Range::is_empty) {
         let problem = Problem::new(StatusCode::RANGE_NOT_SATISFIABLE, format!("the object has {size} bytes"));
@@ -146,9 +165,7 @@ pub(super) async fn get(
         part.as_ref().map(|part| [(header::CONTENT_RANGE, format!("bytes {}-{}/{size}", part.start, part.end - 1))]);
     let (status, part) = part.map_or((StatusCode::OK, 0..size), |part| (StatusCode::PARTIAL_CONTENT, part));
     let described = describe(reader.info(), part.end - part.start);
-    let body = reader.with_range(part).into_stream().inspect(move |_| {
-        let _held_until_the_end = &permit;
-    });
+    let body = sidecar.object_turns.body(reader.with_range(part), turn);
     Ok((status, described, content_range, Body::from_stream(body)).into_response())
 }
 
@@ -176,12 +193,31 @@ fn describe(info: &ObjectInfo, length: u64) -> [(HeaderName, String); 7] {
     ]
 }
 
+/// PATCH lengthens the lifetime.
+pub(super) async fn extend(
+    State(sidecar): State<Arc<Sidecar>>,
+    Path(name): Path<String>,
+    RawQuery(query): RawQuery,
+    token: BearerToken,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let name = parse_name(&name)?;
+    let ttl = ttl(&query.unwrap_or_default())?;
+    let ttl = ttl.ok_or_else(|| Problem::bad_request("say how long the object is to be kept, as in ?ttl=7d"))?;
+    Conditions::check_change(&headers, name)?;
+    let (objects, _turn) = admit(&sidecar, &token).await?;
+    let info = objects.extend(name, ttl).await?.ok_or(ObjectError::NotFound)?;
+    Ok(([(header::ETAG, etag(name))], Json(ObjectJson::from(info))).into_response())
+}
+
 pub(super) async fn remove(
     State(sidecar): State<Arc<Sidecar>>,
     Path(name): Path<String>,
     token: BearerToken,
+    headers: HeaderMap,
 ) -> Result<StatusCode, Problem> {
     let name = parse_name(&name)?;
-    let (objects, _permit) = admit(&sidecar, &token).await?;
+    Conditions::check_change(&headers, name)?;
+    let (objects, _turn) = admit(&sidecar, &token).await?;
     Ok(objects.remove(name).await?.then_some(StatusCode::NO_CONTENT).ok_or(ObjectError::NotFound)?)
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use overlay_core::config::ObjectLimits;
 use overlay_core::control::Put;
 use overlay_core::identity::{Incarnation, TenantId};
-use overlay_core::object::{Description, ObjectRecord, Offer, TreeBuilder};
+use overlay_core::object::{CensusId, Counted, Description, ObjectRecord, Offer, Subject, Tally, TreeBuilder};
 use overlay_core::time::{Millis, Time};
 use overlay_core::transfer::{Command, Engine, Event, Purpose, StreamId};
 
@@ -17,7 +17,6 @@ const LIMITS: ObjectLimits = ObjectLimits {
     ttl_ms: 5_000,
     max_object_bytes: 1 << 20,
     bytes_per_second: 1 << 20,
-    confirm_on_own_node: true,
 };
 
 /// An object of three pieces, and every record that an honest sender has about it.
@@ -47,6 +46,11 @@ static HONEST: LazyLock<Option<(Description, Vec<ObjectRecord>)>> = LazyLock::ne
     }
     use ObjectRecord::{Busy, Done, Gone, Kept, NoRoom, Refuse, Relay, Release};
     records.extend([Done, Relay, Gone, Kept, Refuse, Release, Busy, NoRoom].map(|record| record(name)));
+    let census = |daemon| CensusId { daemon: Incarnation(daemon), number: 1 };
+    let subjects = [Subject::Copy, Subject::Keeper, Subject::Extension(200_000)];
+    records.extend(subjects.map(|subject| ObjectRecord::Census(census(1), name, subject)));
+    records.extend([1, 9].map(|daemon| ObjectRecord::Tally(census(daemon), Tally { found: 1, state: Counted::All })));
+    records.push(ObjectRecord::OnlyCopies(1));
     Some((description, records))
 });
 
@@ -59,7 +63,7 @@ pub fn objects(data: &[u8]) {
     assert!(HONEST.is_some());
     let Some((Description { layout, .. }, records)) = &*HONEST else { return };
     let time = |ms| Time { now: Millis(ms), unix_ms: ms };
-    let (mut engine, mut ms) = (Engine::new(LIMITS, true, None, time(0)), 0);
+    let (mut engine, mut ms) = (Engine::new((Incarnation(9), 3), LIMITS, None, time(0)), 0);
     let stream = |session| StreamId { session, corr_id: 1 };
     for &[number, step, offset, bits] in data.as_chunks().0.iter().take(256) {
         let id = stream(u64::from(number % 7));

@@ -8,17 +8,22 @@ mod writer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::control::Operation;
+use bytes::Bytes;
+use overlay_core::control::{LaterOperation, Operation, json};
 use overlay_core::identity::TenantId;
-use overlay_core::object::ObjectName;
+use overlay_core::object::{Holding, ObjectName, ObjectRecord};
 
 use crate::endpoint::Connector;
+use crate::error::SessionError;
 use crate::timeouts;
 use crate::token::Token;
 
 pub use reader::ObjectReader;
 pub use types::{ObjectError, ObjectInfo, PutOptions};
 pub use writer::ObjectWriter;
+
+/// More copies than any daemon has.
+const MAX_LISTED: usize = 65_536;
 
 /// The objects of a mesh, in a client's tenant.
 ///
@@ -55,12 +60,13 @@ impl Objects {
         Self { timeout: timeout.min(timeouts::MAX_PUBLISH), ..self }
     }
 
-    /// Looks an object up without fetching it. None after 5 s, if no daemon has all of it.
+    /// Looks an object up without fetching it. None if no daemon has all of it. While a daemon is missing or
+    /// older than 0.3, that answer takes 5 s.
     ///
     /// # Errors
     /// The token doesn't allow to get objects, or no daemon is available.
     pub async fn has(&self, name: ObjectName) -> Result<Option<ObjectInfo>, ObjectError> {
-        self.look_up(name, &Operation::Has { name }).await
+        self.look_up(name, json(&Operation::Has { name })).await
     }
 
     /// Removes an object from all daemons. Returns whether there was one. Other daemons hear of it within moments.
@@ -68,10 +74,35 @@ impl Objects {
     /// # Errors
     /// The token doesn't allow to put objects, or no daemon is available.
     pub async fn remove(&self, name: ObjectName) -> Result<bool, ObjectError> {
-        Ok(self.look_up(name, &Operation::Remove { name }).await?.is_some())
+        Ok(self.look_up(name, json(&Operation::Remove { name })).await?.is_some())
     }
 
-    async fn look_up(&self, name: ObjectName, operation: &Operation) -> Result<Option<ObjectInfo>, ObjectError> {
+    /// Keeps an object for at least `ttl` from now, without an upload. None if no daemon has it.
+    ///
+    /// # Errors
+    /// The token doesn't allow to put objects, `ttl` is not 1 second to 30 days, or the object's keepers have not
+    /// confirmed it. They and the daemon need version 0.3.
+    pub async fn extend(&self, name: ObjectName, ttl: Duration) -> Result<Option<ObjectInfo>, ObjectError> {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        self.look_up(name, json(&LaterOperation::Extend { name, ttl_ms })).await
+    }
+
+    /// The copies of one daemon and its remaining capacity, for the command line. Any version may change this.
+    #[doc(hidden)]
+    pub async fn list(&self) -> Result<(Vec<Holding>, u64), ObjectError> {
+        let (mut request, mut record) = self.open(json(&LaterOperation::List {}), &mut self.retries()).await?;
+        let mut holdings = Vec::new();
+        loop {
+            match record {
+                ObjectRecord::Holding(holding) if holdings.len() < MAX_LISTED => holdings.push(holding),
+                ObjectRecord::Capacity(bytes) => return Ok((holdings, bytes)),
+                _ => return Err(SessionError::Protocol("the daemon's list cannot be read").into()),
+            }
+            record = request.next().await?;
+        }
+    }
+
+    async fn look_up(&self, name: ObjectName, operation: Bytes) -> Result<Option<ObjectInfo>, ObjectError> {
         match self.open(operation, &mut self.retries()).await {
             Ok((request, answer)) => {
                 request.close().await;

@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use overlay_core::control::Operation;
+use overlay_core::control::{Operation, json};
 use overlay_core::object::{Layout, ObjectName, ObjectRecord, PIECE_BYTES, WINDOW_PIECES};
 use tokio::io::AsyncBufRead;
 use tokio_util::io::StreamReader;
@@ -37,9 +37,9 @@ impl Objects {
     /// Begins to read an object. The daemon fetches it if it has no copy.
     ///
     /// # Errors
-    /// No daemon has it, the token doesn't allow to get objects, or no daemon is available and has room.
+    /// No daemon has it, the token doesn't allow to get objects, or no daemon is available.
     pub async fn get(&self, name: ObjectName) -> Result<ObjectReader, ObjectError> {
-        let (request, answer) = self.open(&Operation::Get { name }, &mut self.retries()).await?;
+        let (request, answer) = self.open(json(&Operation::Get { name }), &mut self.retries()).await?;
         let info = ObjectInfo::of(name, answer)?;
         Ok(ObjectReader { objects: self.clone(), request: Some(request), rest: 0..info.size, asked: 0, info })
     }
@@ -59,6 +59,11 @@ impl ObjectReader {
         Self { rest: range.start..range.end.min(self.info.size), request, asked: 0, ..self }
     }
 
+    /// Closes the session with the daemon. The next read opens another one, and goes on where this was.
+    pub fn pause(&mut self) {
+        self.request = None;
+    }
+
     /// The next bytes, at most 64 KiB. None at the end. Cancel safe.
     ///
     /// # Errors
@@ -68,7 +73,7 @@ impl ObjectReader {
         while !self.rest.is_empty() {
             if self.request.is_none() {
                 let retries = retries.get_or_insert_with(|| self.objects.retries());
-                let (request, _) = self.objects.open(&Operation::Get { name: self.info.name }, retries).await?;
+                let (request, _) = self.objects.open(json(&Operation::Get { name: self.info.name }), retries).await?;
                 (self.request, self.asked) = (Some(request), 0);
             }
             let error = match self.read_piece().await {

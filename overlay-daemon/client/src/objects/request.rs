@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use backon::ExponentialBackoff;
-use overlay_core::control::Operation;
+use bytes::Bytes;
+use futures::future::join_all;
+use overlay_core::control::{LaterOperation, json};
 use overlay_core::frame::{AppProto, Flags};
 use overlay_core::object::ObjectRecord;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Objects;
 use super::types::ObjectError;
@@ -15,10 +17,13 @@ use crate::error::{Rejection, SessionError};
 use crate::session::StreamId;
 use crate::timeouts;
 
-/// A daemon that asks to wait so long lacks room, and not just quota.
+/// A daemon that asks to wait so long lacks capacity, and not just quota.
 const LONG_WAIT: Duration = Duration::from_secs(1);
 /// How often another daemon is tried then.
 const OTHER_DAEMONS: u8 = 2;
+/// How many daemons are asked for their capacity, and how long their answers are waited for.
+const MAX_COMPARED: usize = 8;
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A stream in a session of its own.
 pub(super) struct Request {
@@ -49,7 +54,9 @@ impl Request {
 
 /// Decides whether to try again.
 pub(super) struct Retries {
-    deadline: Instant,
+    timeout: Duration,
+    /// It counts from the first failure, since a daemon that has gone silent takes that long to fail.
+    deadline: Option<Instant>,
     backoff: ExponentialBackoff,
     other_daemons: u8,
 }
@@ -58,7 +65,7 @@ impl Retries {
     /// Waits until the next attempt, or returns the error if there is none.
     pub(super) async fn wait(&mut self, error: ObjectError) -> Result<(), ObjectError> {
         match &error {
-            _ if Instant::now() >= self.deadline => return Err(error),
+            _ if Instant::now() >= *self.deadline.get_or_insert(Instant::now() + self.timeout) => return Err(error),
             ObjectError::Unavailable(_) => {}
             ObjectError::Rejected(Rejection { retry_after: Some(wait), .. }) if *wait < LONG_WAIT => {}
             ObjectError::Rejected(Rejection { retry_after: Some(_), .. }) if self.other_daemons > 0 => {
@@ -74,7 +81,8 @@ impl Retries {
 impl Objects {
     pub(super) fn retries(&self) -> Retries {
         Retries {
-            deadline: Instant::now() + self.timeout,
+            timeout: self.timeout,
+            deadline: None,
             backoff: timeouts::reconnect_backoff(),
             other_daemons: OTHER_DAEMONS,
         }
@@ -83,24 +91,31 @@ impl Objects {
     /// Opens a stream, and returns it with its first record.
     pub(super) async fn open(
         &self,
-        operation: &Operation,
+        operation: Bytes,
         retries: &mut Retries,
     ) -> Result<(Request, ObjectRecord), ObjectError> {
         loop {
-            match self.open_once(operation).await {
+            match self.open_once(None, operation.clone()).await {
                 Ok(opened) => return Ok(opened),
                 Err(error) => retries.wait(error).await?,
             }
         }
     }
 
-    async fn open_once(&self, operation: &Operation) -> Result<(Request, ObjectRecord), ObjectError> {
-        let mut session =
-            self.connector.connect().await.map_err(|error| ObjectError::Unavailable(error.to_string()))?;
+    /// The same with a single attempt, in this session or a new one.
+    pub(super) async fn open_once(
+        &self,
+        session: Option<AnySession>,
+        operation: Bytes,
+    ) -> Result<(Request, ObjectRecord), ObjectError> {
+        let mut session = match session {
+            Some(session) => session,
+            None => self.connector.connect().await.map_err(|error| ObjectError::Unavailable(error.to_string()))?,
+        };
         let token = self.token.read().map_err(|error| ObjectError::Token(error.to_string()))?;
         let daemon = session.daemon();
         let opened = async {
-            let (stream, _) = session.open(AppProto::OBJECTS, self.tenant, &token, operation).await?;
+            let (stream, _) = session.open_encoded(AppProto::OBJECTS, self.tenant, &token, operation).await?;
             let mut request = Request { session, stream };
             let first = request.next().await?;
             Ok((request, first))
@@ -112,7 +127,20 @@ impl Objects {
         })
     }
 
-    /// A stream has failed: other daemons are tried first from now on.
+    /// Sessions with the daemons that say how much capacity they have. The last one has the most.
+    pub(super) async fn by_capacity(&self) -> Vec<AnySession> {
+        let ask = async |connecting| match self.open_once(Some(connecting?), json(&LaterOperation::Capacity {})).await {
+            Ok((request, ObjectRecord::Capacity(bytes))) => Some((bytes, request.session)),
+            _ => None,
+        };
+        let daemons = self.connector.connect_to_each(MAX_COMPARED).await.into_iter();
+        let answers = join_all(daemons.map(|daemon| timeout(COMPARE_TIMEOUT, async { ask(daemon.await).await }))).await;
+        let mut answers: Vec<_> = answers.into_iter().filter_map(|answer| answer.ok()?).collect();
+        answers.sort_by_key(|(bytes, _)| *bytes);
+        answers.into_iter().map(|(_, session)| session).collect()
+    }
+
+    /// A stream has failed, so other daemons are tried first from now on.
     pub(super) fn avoid(&self, request: &Request) {
         self.connector.handle_unavailable(request.session.daemon());
     }

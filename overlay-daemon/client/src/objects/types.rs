@@ -93,6 +93,13 @@ impl From<SessionError> for ObjectError {
             SessionError::Rejected(rejection) if rejection.message == "app_proto_id is not known" => {
                 Self::Unavailable("the daemon has version 0.1, and objects need 0.2".to_owned())
             }
+            // What version 0.2 answers to an operation that it does not know.
+            SessionError::Rejected(rejection) if rejection.message.starts_with("the START's payload is not an") => {
+                Self::Rejected(Rejection {
+                    message: "this request needs a daemon of version 0.3".to_owned(),
+                    ..rejection
+                })
+            }
             SessionError::Rejected(rejection) => Self::Rejected(rejection),
             error => Self::Unavailable(error.to_string()),
         }

@@ -3,38 +3,88 @@
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream;
-use overlay_core::control::Operation;
+use overlay_core::control::{Operation, json};
 use overlay_core::frame::CHUNK_BYTES;
-use overlay_core::object::{ObjectName, ObjectRecord};
+use overlay_core::object::{ObjectName, ObjectRecord, WINDOW_PIECES};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, duplex};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tokio_util::io::StreamReader;
 
 use super::Objects;
 use super::request::Request;
 use super::types::{ObjectError, ObjectInfo, PutOptions};
-use crate::error::SessionError;
+use crate::endpoint::AnySession;
+use crate::error::{Rejection, SessionError};
+
+/// So many pieces are kept, so that a small object can be sent again.
+const REPEATABLE_PIECES: usize = WINDOW_PIECES as usize;
+/// A daemon gives up a source that has paused for so long.
+const MAX_PAUSE: Duration = Duration::from_secs(59);
 
 impl Objects {
-    /// Stores everything that `source` has, and waits until two daemons keep it. A source may pause for a minute.
+    /// Stores everything that `source` has, and waits until two daemons keep it. A source may pause for a minute. If a
+    /// daemon fails or is full within the first MiB, the object is sent to another one.
     ///
     /// # Errors
     /// The object wasn't accepted. After [`ObjectError::Unavailable`], put it again from its beginning.
     pub async fn put(&self, source: impl AsyncRead, options: PutOptions) -> Result<ObjectInfo, ObjectError> {
-        let (mut request, first) = self.open(&Operation::Put(options.0), &mut self.retries()).await?;
-        let name = send(&mut request, credit(&first)?, pin!(source)).await?;
-        request.send(&ObjectRecord::Done(name))?;
+        let source = pin!(source);
+        let (mut upload, mut retries) = (Upload::new(source), self.retries());
+        // None until the daemons have been compared.
+        let mut sessions: Option<Vec<_>> = None;
+        let (is_sized, operation) = (options.0.size.is_some(), json(&Operation::Put(options.0)));
         loop {
-            let answer = request.next().await.inspect_err(|_| self.avoid(&request))?;
-            if credit(&answer).is_err() {
-                request.close().await;
-                return ObjectInfo::of(name, answer);
+            let may_pause = !is_sized && sessions.is_none() && self.connector.is_mesh();
+            let session = sessions.as_mut().and_then(Vec::pop);
+            let error = match self.attempt(session, operation.clone(), &mut upload, may_pause).await {
+                Ok(Some(info)) => return Ok(info),
+                Ok(None) => None,
+                Err(error) if upload.kept.is_none() || upload.read_at.elapsed() >= MAX_PAUSE => return Err(error),
+                Err(error) => Some(error),
+            };
+            let lacks_capacity = matches!(error, None | Some(ObjectError::Rejected(Rejection { code: 429, .. })));
+            if let Some(error) = error {
+                retries.wait(error).await?;
+            }
+            if lacks_capacity && sessions.is_none() {
+                sessions = Some(self.by_capacity().await);
             }
         }
+    }
+
+    /// Returns None if it `may_pause`, and the object is too large to be sent twice. One of unknown size then goes to the
+    /// daemon that has the most capacity.
+    async fn attempt(
+        &self,
+        session: Option<AnySession>,
+        operation: Bytes,
+        upload: &mut Upload<impl AsyncRead + Unpin>,
+        may_pause: bool,
+    ) -> Result<Option<ObjectInfo>, ObjectError> {
+        let (mut request, first) = self.open_once(session, operation).await?;
+        let sending = async {
+            let Some(name) = upload.send(&mut request, credit(&first)?, may_pause).await? else { return Ok(None) };
+            request.send(&ObjectRecord::Done(name))?;
+            loop {
+                let answer = request.next().await?;
+                if credit(&answer).is_err() {
+                    return ObjectInfo::of(name, answer).map(Some);
+                }
+            }
+        };
+        let result = sending.await;
+        match result {
+            Ok(_) => request.close().await,
+            Err(ObjectError::Source(_)) => {}
+            Err(_) => self.avoid(&request),
+        }
+        result
     }
 
     /// [`Self::put`] for bytes that are written. Needs a tokio runtime.
@@ -57,34 +107,62 @@ fn credit(record: &ObjectRecord) -> Result<u32, SessionError> {
     }
 }
 
-/// Sends all pieces, and returns the name of their object.
-async fn send(
-    request: &mut Request,
-    mut allowed: u32,
-    mut source: impl AsyncRead + Unpin,
-) -> Result<ObjectName, ObjectError> {
-    let (mut hasher, mut sent, mut piece) = (blake3::Hasher::new(), 0, BytesMut::new());
-    loop {
-        let missing = CHUNK_BYTES - piece.len();
-        piece.reserve(missing);
-        let mut free = (&mut piece).limit(missing);
-        let is_end = tokio::select! {
-            // First, since it also writes what is queued.
-            biased;
-            record = request.next() => {
-                allowed = credit(&record?)?;
-                false
-            }
-            read = source.read_buf(&mut free), if sent < allowed => read.map_err(ObjectError::Source)? == 0,
-        };
-        if piece.len() == CHUNK_BYTES || is_end && !piece.is_empty() {
-            hasher.update(&piece);
-            request.send(&ObjectRecord::Data(piece.split().freeze()))?;
+/// The source of an object, and what has been read of it.
+struct Upload<S> {
+    source: S,
+    hasher: blake3::Hasher,
+    /// The piece that is being read.
+    piece: BytesMut,
+    /// All whole pieces, while they are few.
+    kept: Option<Vec<Bytes>>,
+    read_at: Instant,
+    has_ended: bool,
+}
+
+impl<S: AsyncRead + Unpin> Upload<S> {
+    fn new(source: S) -> Self {
+        let (hasher, piece, kept) = (blake3::Hasher::new(), BytesMut::new(), Some(Vec::new()));
+        Self { source, hasher, piece, kept, read_at: Instant::now(), has_ended: false }
+    }
+
+    /// Sends all pieces from the first one, and returns the name of their object. Returns None if it `may_pause`, and could
+    /// not be repeated after another piece.
+    async fn send(
+        &mut self,
+        request: &mut Request,
+        mut allowed: u32,
+        may_pause: bool,
+    ) -> Result<Option<ObjectName>, ObjectError> {
+        let mut sent = 0;
+        for piece in self.kept.iter().flatten() {
+            request.send(&ObjectRecord::Data(piece.clone()))?; // the first credit covers them
             sent += 1;
         }
-        if is_end {
-            return Ok(ObjectName(hasher.finalize().into()));
+        while !self.has_ended {
+            if may_pause && sent as usize == REPEATABLE_PIECES {
+                return Ok(None);
+            }
+            let missing = CHUNK_BYTES - self.piece.len();
+            self.piece.reserve(missing);
+            let mut free = (&mut self.piece).limit(missing);
+            tokio::select! {
+                // First, since it also writes what is queued.
+                biased;
+                record = request.next() => allowed = credit(&record?)?,
+                read = self.source.read_buf(&mut free), if sent < allowed => {
+                    (self.has_ended, self.read_at) = (read.map_err(ObjectError::Source)? == 0, Instant::now());
+                }
+            }
+            if self.piece.len() == CHUNK_BYTES || self.has_ended && !self.piece.is_empty() {
+                let piece = self.piece.split().freeze();
+                self.hasher.update(&piece);
+                self.kept.take_if(|kept| kept.len() == REPEATABLE_PIECES);
+                self.kept.iter_mut().for_each(|kept| kept.push(piece.clone()));
+                request.send(&ObjectRecord::Data(piece))?;
+                sent += 1;
+            }
         }
+        Ok(Some(ObjectName(self.hasher.finalize().into())))
     }
 }
 

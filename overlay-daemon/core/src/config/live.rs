@@ -104,7 +104,6 @@ impl Overlay {
             read_timeout_ms,
             write_timeout_ms,
             idle_timeout_ms,
-            confirm_on_own_node,
         } = new;
         Self {
             clients: clients.clone(),
@@ -121,7 +120,6 @@ impl Overlay {
             read_timeout_ms: *read_timeout_ms,
             write_timeout_ms: *write_timeout_ms,
             idle_timeout_ms: *idle_timeout_ms,
-            confirm_on_own_node: *confirm_on_own_node,
             ..self.clone()
         }
     }

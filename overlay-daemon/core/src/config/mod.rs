@@ -174,10 +174,6 @@ pub struct Overlay {
     pub write_timeout_ms: u64,
     /// Milliseconds without a frame in either direction, or from a peer, after which a session ends; 300 to 3,600,000.
     pub idle_timeout_ms: u64,
-    /// Whether a peer on this daemon's own node may have the second copy of a message or object, as a last resort.
-    /// It is written only if false, since earlier versions refuse the key.
-    #[serde(skip_serializing_if = "Clone::clone")]
-    pub confirm_on_own_node: bool,
 }
 
 /// `[observability]`.
@@ -400,7 +396,6 @@ impl Overlay {
             listen_quic: None,
             tenants: vec![TenantId(0)],
             clients: None,
-            confirm_on_own_node: true,
             max_sessions: if micro { 1_024 } else { 16_384 },
             max_handshakes_in_flight: if micro { 64 } else { 256 },
             max_pending: 4_096,

@@ -39,8 +39,6 @@ pub struct ObjectLimits {
     pub ttl_ms: u64,
     pub max_object_bytes: u64,
     pub bytes_per_second: u64,
-    /// See [`super::Overlay::confirm_on_own_node`].
-    pub confirm_on_own_node: bool,
 }
 
 impl Cache {
@@ -68,7 +66,6 @@ impl DaemonConfig {
             ttl_ms: cache.ttl_ms.unwrap_or(600_000),
             max_object_bytes: cache.max_object_bytes.unwrap_or(MAX_OBJECT_BYTES),
             bytes_per_second: cache.bytes_per_second.unwrap_or(u64::MAX),
-            confirm_on_own_node: self.overlay.confirm_on_own_node,
         }
     }
 }

@@ -147,7 +147,6 @@ fn overlay(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Overlay> {
     let read_timeout_ms = t.integer("read_timeout_ms", bounds::TIMEOUT_MS.range(), d.read_timeout_ms, e);
     let write_timeout_ms = t.integer("write_timeout_ms", bounds::TIMEOUT_MS.range(), d.write_timeout_ms, e);
     let idle_timeout_ms = t.integer("idle_timeout_ms", bounds::IDLE_TIMEOUT_MS.range(), d.idle_timeout_ms, e);
-    let confirm_on_own_node = t.boolean("confirm_on_own_node", d.confirm_on_own_node, e);
     t.finish(e);
     Some(Overlay {
         profile: profile?,
@@ -169,7 +168,6 @@ fn overlay(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Overlay> {
         read_timeout_ms: read_timeout_ms?,
         write_timeout_ms: write_timeout_ms?,
         idle_timeout_ms: idle_timeout_ms?,
-        confirm_on_own_node: confirm_on_own_node?,
     })
 }
 

@@ -366,6 +366,12 @@ impl Engine {
         self.ledgers().any(|ledger| ledger.delays_readiness(now))
     }
 
+    /// Whether a peer runs, and is within reach only through others.
+    #[must_use]
+    pub fn lacks_session(&self) -> bool {
+        self.ledgers().any(Ledger::lacks_session)
+    }
+
     /// Why this daemon is not current, for the tenant with the gravest cause.
     #[must_use]
     pub fn doubt(&self) -> Option<Doubt> {

@@ -167,7 +167,9 @@ impl Engine {
 
     /// Sets this daemon's own node if no peer there may confirm its messages, and otherwise None.
     pub fn handle_excluded_node(&mut self, node: Option<Name>, now: Millis) {
-        self.confirmations.excludes_own_node = node.is_some();
+        if std::mem::replace(&mut self.confirmations.excludes_own_node, node.is_some()) == node.is_some() {
+            return;
+        }
         for tenant in self.tenants.values_mut() {
             // Whoever gets the new row must know of the messages that only this node may have.
             tenant.ledger.vouch(tenant.confirmed);

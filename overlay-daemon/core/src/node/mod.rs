@@ -66,6 +66,7 @@ mod session_state;
 mod sessions;
 mod admission;
 mod peer_health;
+mod placement;
 mod peering;
 mod streams;
 mod renewal;
@@ -274,7 +275,6 @@ impl Node {
         self.objects.push(transfer::Event::Limits(self.config.object_limits()));
         self.close_removed_clients();
         self.update_patience();
-        self.update_placement(now);
     }
 
     /// Sets the daemon's readiness, and whether it sheds writes.

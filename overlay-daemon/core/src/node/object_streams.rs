@@ -13,7 +13,7 @@ use crate::grant::{Action, Grant};
 use crate::memory::FRAME_BYTES;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::Time;
-use crate::transfer::{Command, Event, ObjectStats, Purpose, StreamId};
+use crate::transfer::{Command, Event, ObjectStats, Peers, Purpose, StreamId};
 
 /// Bytes of a session that may wait for the engine, or to be sent. Windows keep an honest one below; another is closed.
 const MAX_WAITING_BYTES: u64 = 16 << 20;
@@ -26,6 +26,7 @@ pub(super) struct ObjectQueue {
     events: VecDeque<Event>,
     bytes: u64,
     bytes_of_session: BTreeMap<u64, u64>,
+    peers: Option<Peers>,
     pub(super) stats: ObjectStats,
 }
 
@@ -36,6 +37,12 @@ impl ObjectQueue {
         self.events.push_back(event);
         self.bytes += cost;
         *self.bytes_of_session.entry(session).and_modify(|bytes| *bytes += cost).or_insert(cost)
+    }
+
+    pub(super) fn set_peers(&mut self, peers: Peers) {
+        if self.peers.replace(peers) != Some(peers) {
+            self.push(Event::Peers(peers));
+        }
     }
 
     fn pop(&mut self) -> Option<Event> {
@@ -66,31 +73,36 @@ pub(super) fn stream_id(id: SessionId, corr_id: u64) -> StreamId {
 }
 
 impl Node {
-    /// Opens and answers a stream of objects.
-    pub(super) fn open_object_stream(
-        &mut self,
-        id: SessionId,
-        (start, operation): (&Frame, Operation),
-        grant: &Grant,
-        time: Time,
-    ) -> Result<(), Rejection> {
-        let (action, purpose) = match operation {
-            _ if start.flags.has(Flags::END) => {
-                return Err(Rejection::new(Status::BadRequest, "the START of an object's stream must not have END"));
-            }
+    /// The right that an operation needs, and what the engine is to do. None if it is not about objects.
+    pub(super) fn object_request(&self, operation: Operation) -> Option<(Action<'static>, Purpose)> {
+        Some(match operation {
             Operation::Put(put) => (Action::Put, Purpose::Put(put)),
             Operation::Remove { name } => (Action::Put, Purpose::Remove(name)),
             Operation::Get { name } => (Action::Get, Purpose::Get(name)),
             Operation::Has { name } => (Action::Get, Purpose::Has(name)),
             Operation::Transfer { incarnation } => (Action::Gossip, self.link_to(incarnation)),
-            _ => return Err(super::streams::NO_SUCH_OPERATION),
-        };
+            _ => return None,
+        })
+    }
+
+    /// Opens and answers a stream of objects.
+    pub(super) fn open_object_stream(
+        &mut self,
+        id: SessionId,
+        start: &Frame,
+        (action, purpose): (Action<'_>, Purpose),
+        grant: &Grant,
+        time: Time,
+    ) -> Result<(), Rejection> {
+        if start.flags.has(Flags::END) {
+            return Err(Rejection::new(Status::BadRequest, "the START of an object's stream must not have END"));
+        }
         grant.permit(action, start.tenant)?;
         let kind = self.admit_stream(StreamKind::Objects)?;
         match purpose {
             Purpose::Link { daemon, .. } => self.accept_link(id, daemon, start.tenant)?,
             Purpose::Put(_) => self.admit_write(0)?,
-            Purpose::Get(_) | Purpose::Has(_) | Purpose::Remove(_) => {}
+            _ => {}
         }
         self.sessions.add_stream(id, start, kind);
         self.tokens.insert(id, start.corr_id, grant.expiry(), time);

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::peer_health::{PeerProblem, is_foreign_tenant};
+use super::placement::Placement;
 use super::session_state::{PeerSession, SessionKind};
 use super::{Node, Output, SessionId, StreamKind};
 use crate::config::{Peer, PeerIndex, PeerTable, PeersConfig};
@@ -16,6 +17,7 @@ use crate::record::Name;
 use crate::session::{Role, State};
 use crate::status::{ErrorBody, Reason, Status};
 use crate::time::{Millis, Time};
+use crate::transfer::Peers;
 
 /// Bytes of a daemon's name; configuration has the same limit.
 const MAX_NAME_BYTES: usize = 63;
@@ -38,6 +40,7 @@ pub(super) struct Peering {
     awaited: BTreeSet<PeerIndex>,
     /// Sessions with peers that are no longer configured, and when they are closed.
     removed: BTreeMap<SessionId, Millis>,
+    placement: Placement,
 }
 
 impl Peering {
@@ -51,6 +54,7 @@ impl Peering {
             own_names: BTreeMap::new(),
             awaited: BTreeSet::new(),
             removed: BTreeMap::new(),
+            placement: Placement::default(),
         }
     }
 
@@ -129,15 +133,16 @@ pub(super) fn wait_ms(rejection: &Frame) -> u64 {
 
 impl Node {
     /// Sets the label of the machine on which this daemon runs. Call it before the first session.
-    pub fn set_node(&mut self, label: String, now: Millis) {
+    pub fn set_node(&mut self, label: String) {
         self.peering.hello.node = Some(label);
-        self.update_placement(now);
     }
 
-    /// Tells the engine whether peers on this daemon's own node may confirm its messages.
-    pub(super) fn update_placement(&mut self, now: Millis) {
-        let node = self.peering.hello.node.as_deref().filter(|_| !self.config.overlay.confirm_on_own_node);
+    /// Tells both engines whether peers on this daemon's own node may hold a second copy.
+    fn update_placement(&mut self, now: Millis) {
+        let Peering { hello, placement, table, .. } = &self.peering;
+        let node = hello.node.as_deref().filter(|node| placement.excludes(node));
         self.engine.handle_excluded_node(node.map(Name::from), now);
+        self.objects.set_peers(Peers { count: table.iter().count(), excludes_own_node: node.is_some() });
     }
 
     /// HELLO was exchanged: makes the session a peer's if the other end is a configured one.
@@ -192,6 +197,8 @@ impl Node {
         let Some(link) = link.flatten() else { return self.sessions.close(id, Some(Reason::Quota)) };
         self.sessions.add_link(link, id, self.config.gossip.burst_frames, time.now);
         self.peering.awaited.remove(&index);
+        self.peering.placement.handle_hello(index, daemon.node.as_deref());
+        self.update_placement(time.now);
         if let Some(state) = self.sessions.get_mut(id) {
             state.protocol.expect_pongs();
             state.kind = SessionKind::Peer(PeerSession {
@@ -274,7 +281,6 @@ impl Node {
     /// stopping, and what it still accepts must find its way out. A daemon that dialed before it was
     /// configured here becomes a peer by the session that it has.
     pub fn handle_peers(&mut self, table: PeerTable, time: Time) {
-        self.objects.push(crate::transfer::Event::Peers(table.iter().next().is_some()));
         let old = std::mem::replace(&mut self.peering.table, table);
         let drain = &self.config.drain;
         let until = time.now.after(drain.delay_ms.saturating_add(drain.timeout_ms));
@@ -282,10 +288,12 @@ impl Node {
         let is_same = |index: PeerIndex| old.get(index).is_some() && old.get(index) == peering.table.get(index);
         self.health.handle_peers(is_same);
         peering.own_names.retain(|index, _| is_same(*index));
+        peering.placement.retain(is_same);
         let is_known = |peer: &Peer| old.iter().any(|(_, known)| known.name == peer.name);
         let added = peering.table.iter().filter(|(_, peer)| !is_known(peer)).map(|(index, _)| index);
         peering.awaited = added.chain(peering.awaited.iter().copied().filter(|index| is_same(*index))).collect();
         self.engine.handle_peers(peering.names(), time.now);
+        self.update_placement(time.now);
         let mut replaced = Vec::new();
         for (id, state) in self.sessions.iter_mut() {
             let Some(index) = state.peer().and_then(|peer| peer.index).or(state.dialed) else { continue };

@@ -63,6 +63,12 @@ impl Node {
         self.engine.is_starting(now)
     }
 
+    /// Whether there is no session with a peer that is known to run.
+    #[must_use]
+    pub fn lacks_session(&self) -> bool {
+        self.engine.lacks_session()
+    }
+
     /// How much of the memory budget is used, in percent: see [`crate::memory`].
     #[must_use]
     pub fn memory_utilization(&self) -> u8 {

@@ -16,12 +16,12 @@ use crate::record::{ENVELOPES_SINCE, Progress, Record};
 use crate::session::Stream;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::{Millis, Time};
+use crate::transfer::Purpose;
 
 /// A START's capability token, as its session's reader verified it.
 pub(super) type VerifiedToken = Option<Result<Grant, Rejection>>;
 
-pub(super) const NO_SUCH_OPERATION: Rejection =
-    Rejection::new(Status::BadRequest, "this app_proto_id has no such operation");
+const NO_SUCH_OPERATION: Rejection = Rejection::new(Status::BadRequest, "this app_proto_id has no such operation");
 const NO_OPERATION: Rejection = Rejection::new(
     Status::BadRequest,
     "the START's payload is not an operation within the limits: 16 KiB, 256 members, and 64 topics of a subscription",
@@ -75,10 +75,21 @@ impl Node {
         }
         self.sessions.admit_for_daemon(id, 1, time.now)?;
         let Some(operation) = parse(&start.payload) else {
-            let LaterOperation::Follow(request) = parse(&start.payload).ok_or(NO_OPERATION)?;
-            let (kind, progress) = self.subscribe(id, start, (request, true), &grant, time.now)?;
-            *answer = Record::Progress(progress).encode();
-            return Ok(Some(kind));
+            let (action, purpose) = match parse(&start.payload).ok_or(NO_OPERATION)? {
+                LaterOperation::Follow(request) => {
+                    let (kind, progress) = self.subscribe(id, start, (request, true), &grant, time.now)?;
+                    *answer = Record::Progress(progress).encode();
+                    return Ok(Some(kind));
+                }
+                _ if start.app != AppProto::OBJECTS => return Err(NO_SUCH_OPERATION),
+                LaterOperation::Extend { name, ttl_ms } => (Action::Put, Purpose::Extend(name, ttl_ms)),
+                LaterOperation::Capacity {} => (Action::Put, Purpose::Capacity),
+                LaterOperation::List {} => {
+                    grant.permit(Action::Admin, start.tenant)?;
+                    (Action::Get, Purpose::List) // a name is all that it takes to read an object
+                }
+            };
+            return self.open_object_stream(id, start, (action, purpose), &grant, time).map(|()| None);
         };
         match (start.app, operation) {
             (AppProto::PUBSUB, Operation::Publish { topic, nonce, after }) => {
@@ -98,7 +109,8 @@ impl Node {
                 if is_peer { Ok(Some(StreamKind::GossipIn)) } else { Err(NOT_A_PEER) }
             }
             (AppProto::OBJECTS, operation) => {
-                self.open_object_stream(id, (start, operation), &grant, time).map(|()| None)
+                let request = self.object_request(operation).ok_or(NO_SUCH_OPERATION)?;
+                self.open_object_stream(id, start, request, &grant, time).map(|()| None)
             }
             (_, Operation::Renew { stream }) => self.renew_stream(id, start, stream, &grant, time).map(|()| None),
             (AppProto::ADMIN, Operation::Sessions {}) => {

@@ -3,10 +3,12 @@
 
 mod name;
 mod tree;
+mod census;
 mod record;
 
+pub use census::{CensusId, Counted, Subject, Tally};
 pub use name::{InvalidObjectName, ObjectName};
-pub use record::{Description, MAX_RANGES, MAX_RECORD_BYTES, ObjectRecord, Offer, is_content_type};
+pub use record::{Description, Holding, MAX_RANGES, MAX_RECORD_BYTES, ObjectRecord, Offer, is_content_type};
 pub use tree::{Layout, PIECE_BYTES, Tree, TreeBuilder};
 
 /// The lifetime of an object, unless its `put` names one.

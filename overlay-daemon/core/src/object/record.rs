@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
 
+use super::census::{CensusId, Subject, Tally};
 use super::name::ObjectName;
 use super::tree::Layout;
 use crate::frame::CHUNK_BYTES;
@@ -34,7 +35,7 @@ pub struct Description {
     pub content_type: String,
 }
 
-/// An answer to the question where an object is.
+/// An answer to the request where an object is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
     /// The object.
@@ -45,6 +46,23 @@ pub struct Offer {
     pub is_keeper: bool,
     /// For how many milliseconds the answer holds.
     pub valid_ms: u16,
+}
+
+/// A copy that takes a daemon's capacity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Holding {
+    /// Name and size.
+    pub layout: Layout,
+    /// When its lifetime ends, in milliseconds since 1970.
+    pub expires_at_ms: u64,
+    /// Its media type; empty if it has none.
+    pub content_type: String,
+    /// Whether the daemon is one of its keepers.
+    pub is_kept: bool,
+    /// Whether it has its second keeper.
+    pub is_paired: bool,
+    /// Whether its bytes are on the disk.
+    pub is_on_disk: bool,
 }
 
 /// One record on a client's stream, or on a link between daemons.
@@ -71,7 +89,7 @@ pub enum ObjectRecord {
     Data(Bytes),
     /// The sender has all of an object. A client ends its `put` with it.
     Done(ObjectName),
-    /// Who has an object? Pass the question on for so many hops.
+    /// Who has an object? Pass the request on for so many hops.
     Find(ObjectName, u8),
     /// Fetch the object that you offered, so that its pieces can be read from you.
     Relay(ObjectName),
@@ -83,7 +101,7 @@ pub enum ObjectRecord {
         name: ObjectName,
         /// Read those pieces from it whose index leaves this remainder, and the others from each other.
         remainder: u8,
-        /// The divisor: how many neighbours read from it.
+        /// The divisor: how many peers read from it.
         readers: u8,
     },
     /// The sender has nothing of an object, and won't fetch it.
@@ -102,10 +120,20 @@ pub enum ObjectRecord {
     Remove(ObjectName, u64),
     /// The sender can't say yet whether it keeps an object: ask again.
     Busy(ObjectName),
-    /// The sender can't relay an object, because it or a daemon beyond it has no room.
+    /// The sender has version 0.2, and lacks the capacity to relay an object.
     NoRoom(ObjectName),
-    /// The sender has heard a question, and has no whole copy.
+    /// The sender has heard a request, and has no whole copy.
     NotHere(ObjectName),
+    /// Count the daemons of which this is true, together with all that you reach.
+    Census(CensusId, ObjectName, Subject),
+    /// An answer to that.
+    Tally(CensusId, Tally),
+    /// The sender drains, and has the only copy of so many objects.
+    OnlyCopies(u32),
+    /// An object of about so many bytes fits into the daemon now.
+    Capacity(u64),
+    /// An entry of the list of a daemon's copies.
+    Holding(Holding),
 }
 
 impl ObjectRecord {
@@ -151,6 +179,17 @@ impl ObjectRecord {
             17 => Self::Busy(name(from)?),
             18 => Self::NoRoom(name(from)?),
             19 => Self::NotHere(name(from)?),
+            20 => Self::Census(CensusId::decode(from)?, name(from)?, Subject::decode(from)?),
+            21 => Self::Tally(CensusId::decode(from)?, Tally::decode(from)?),
+            22 => Self::OnlyCopies(from.try_get_u32().ok()?),
+            23 => Self::Capacity(from.try_get_u64().ok()?),
+            24 => {
+                let layout = Layout { name: name(from)?, size: from.try_get_u64().ok()? };
+                let (expires_at_ms, content_type) = (from.try_get_u64().ok()?, content_type(from)?);
+                let flags = from.try_get_u8().ok()?;
+                let [is_kept, is_paired, is_on_disk] = [1, 2, 4].map(|bit| flags & bit != 0);
+                Self::Holding(Holding { layout, expires_at_ms, content_type, is_kept, is_paired, is_on_disk })
+            }
             _ => return None,
         };
         from.is_empty().then_some(record)
@@ -188,6 +227,15 @@ impl ObjectRecord {
             Self::NoRoom(name) => join(18, &[&name.0]),
             Self::NotHere(name) => join(19, &[&name.0]),
             Self::Remove(name, at_ms) => join(16, &[&name.0, &at_ms.to_be_bytes()]),
+            Self::Census(id, name, subject) => join(20, &[&id.encode(), &name.0, &subject.encode()]),
+            Self::Tally(id, tally) => join(21, &[&id.encode(), &[tally.found, tally.state as u8]]),
+            Self::OnlyCopies(count) => join(22, &[&count.to_be_bytes()]),
+            Self::Capacity(bytes) => join(23, &[&bytes.to_be_bytes()]),
+            Self::Holding(Holding { layout, expires_at_ms, content_type, is_kept, is_paired, is_on_disk }) => {
+                let flags = u8::from(*is_kept) | u8::from(*is_paired) << 1 | u8::from(*is_on_disk) << 2;
+                let (numbers, text) = ([layout.size, *expires_at_ms].map(u64::to_be_bytes), content_type.as_bytes());
+                join(24, &[&layout.name.0, numbers.as_flattened(), &length(text), text, &[flags]])
+            }
         }
     }
 }
@@ -210,7 +258,7 @@ impl Description {
             layout: Layout { name: name(from)?, size: from.try_get_u64().ok()? },
             put_at_ms: from.try_get_u64().ok()?,
             expires_at_ms: from.try_get_u64().ok()?,
-            content_type: str::from_utf8(&counted(from)?).ok().filter(|text| is_content_type(text))?.to_owned(),
+            content_type: content_type(from)?,
             // A copy, since a slice would keep the whole read buffer alive.
             size_proof: Bytes::copy_from_slice(&counted(from)?),
         };
@@ -231,6 +279,10 @@ impl Description {
 fn name(from: &mut Bytes) -> Option<ObjectName> {
     let mut name = [0; 32];
     from.try_copy_to_slice(&mut name).ok().map(|()| ObjectName(name))
+}
+
+fn content_type(from: &mut Bytes) -> Option<String> {
+    Some(str::from_utf8(&counted(from)?).ok().filter(|text| is_content_type(text))?.to_owned())
 }
 
 fn length(bytes: &[u8]) -> [u8; 2] {

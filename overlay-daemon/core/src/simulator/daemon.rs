@@ -106,7 +106,7 @@ impl Daemon {
         trace!(network, "daemon {host} starts as {incarnation:?} ({:x}) with the peers {peers:?}", incarnation.0);
         let peers = PeersConfig { format: FORMAT, name: name(host), peers: peers.iter().map(peer).collect() };
         let mut node = Node::new(config, &peers, identity(host), incarnation, clock.at(network.now).now);
-        node.handle_readiness(ReadinessReport { ready: true, conditions: Vec::new() }, false);
+        node.handle_readiness(ReadinessReport { ready: true, has_joined: false, conditions: Vec::new() }, false);
         network.listen(host, true);
         let table = PeerTable::new(&peers.peers);
         Self {
@@ -145,7 +145,10 @@ impl Daemon {
         if self.stage == Stage::Running {
             let since_ms = self.clock.at(now).unix_ms;
             let draining = Condition { name: "draining", ok: false, reason: "it is stopping".into(), since_ms };
-            self.node.handle_readiness(ReadinessReport { ready: false, conditions: vec![draining] }, false);
+            self.node.handle_readiness(
+                ReadinessReport { ready: false, has_joined: false, conditions: vec![draining] },
+                false,
+            );
             self.stage = Stage::Unready(now + self.drain.delay_ms);
         }
     }

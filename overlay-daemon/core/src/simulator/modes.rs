@@ -284,7 +284,7 @@ fn cuts_shorter_than_the_retention_cause_no_gap_unless_a_publisher_moves() {
 fn with_any_faults(seed: u64) -> Scene {
     let mut scene = Scene::new(seed, Gaps::Allowed, |world| {
         if seed.is_multiple_of(3) && world.plan.len() >= 5 {
-            world.place(&[0, 0, 1, 1, 2, 2, 0, 1, 2], false);
+            world.place(&[0, 0, 1, 1, 2, 2, 0, 1, 2]);
         }
         let retention_ms = world.random().pick(&[10_000, 30_000, 120_000]);
         let (has_small_stores, are_equal) = (world.random().one_in(3), world.random().one_in(2));

@@ -10,14 +10,14 @@ use crate::counts::Cause;
 const FIRST_NODE: &[Host] = &[0, 1];
 const OTHERS: &[Host] = &[2, 3, 4];
 
-fn on_nodes(nodes: &[usize], confirm_on_own_node: bool, gaps: Gaps) -> World {
+fn on_nodes(nodes: &[usize], gaps: Gaps) -> World {
     let mut world = five(gaps);
-    world.place(nodes, confirm_on_own_node);
+    world.place(nodes);
     started(world)
 }
 
 fn on_three_nodes() -> World {
-    on_nodes(&[0, 0, 1, 1, 2], false, Gaps::Never)
+    on_nodes(&[0, 0, 1, 1, 2], Gaps::Never)
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_message_that_is_repeated_on_its_own_node_is_accepted_only_once_another_node
 
 #[test]
 fn a_number_that_only_a_lost_node_had_keeps_nobody_in_doubt() {
-    let mut world = on_nodes(&[0, 0, 1, 1, 2], false, Gaps::Allowed);
+    let mut world = on_nodes(&[0, 0, 1, 1, 2], Gaps::Allowed);
     world.network.bytes_per_ms = 1_000;
     let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
     world.publish(publisher, 1, SMALL);
@@ -85,7 +85,7 @@ fn a_number_that_only_a_lost_node_had_keeps_nobody_in_doubt() {
 
 #[test]
 fn on_two_nodes_the_other_one_confirms_while_it_can() {
-    let mut world = on_nodes(&[0, 0, 1, 1, 1], true, Gaps::Never);
+    let mut world = on_nodes(&[0, 0, 1, 1, 1], Gaps::Never);
     let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
     world.publish(publisher, 1, SMALL);
     world.cut(FIRST_NODE, OTHERS);
@@ -106,7 +106,7 @@ fn on_two_nodes_the_other_one_confirms_while_it_can() {
 #[test]
 fn a_tree_that_begins_on_its_own_node_still_reaches_another_one() {
     let mut world = five(Gaps::Never);
-    world.place(&[0, 0, 0, 0, 1], false);
+    world.place(&[0, 0, 0, 0, 1]);
     world.configs.iter_mut().for_each(|config| config.gossip.fanout = 1);
     let mut world = started(world);
     for host in 0..4 {
@@ -116,4 +116,21 @@ fn a_tree_that_begins_on_its_own_node_still_reaches_another_one() {
         world.run(1_000);
         assert_eq!(world.ledger.accepted.len(), host + 1);
     }
+}
+
+/// With a DNS cache, two new pods dial each other's old addresses.
+#[test]
+fn a_daemon_knows_that_it_lacks_a_session_with_a_running_peer_but_not_with_a_dead_one() {
+    let mut world = started(five(Gaps::Never));
+    let lacking = |world: &World| Vec::from_iter(world.daemons.values().map(|daemon| daemon.node.lacks_session()));
+    world.crash(4, false);
+    world.run(15_000);
+    assert_eq!(lacking(&world), [false; 4]);
+    world.cut(&[3], &[4]);
+    world.start(4);
+    world.run(3_000);
+    assert_eq!(lacking(&world), [false, false, false, true, true]);
+    world.heal();
+    world.run(30_000);
+    assert_eq!(lacking(&world), [false; 5]);
 }

@@ -155,9 +155,8 @@ impl World {
     }
 
     /// Puts the daemons on nodes, before they start.
-    pub(super) fn place(&mut self, nodes: &[usize], confirm_on_own_node: bool) {
+    pub(super) fn place(&mut self, nodes: &[usize]) {
         self.nodes = nodes.to_vec();
-        self.configs.iter_mut().for_each(|config| config.overlay.confirm_on_own_node = confirm_on_own_node);
     }
 
     /// The members on a node.
@@ -165,10 +164,10 @@ impl World {
         self.members().into_iter().filter(|host| self.nodes.get(*host) == Some(&node)).collect()
     }
 
-    /// Whether a daemon lets another one confirm its messages.
+    /// Whether a daemon lets another one confirm its messages, even after it has met all its peers.
     pub(super) fn may_confirm(&self, origin: Host, peer: Host) -> bool {
         let shares_node = self.nodes.get(origin).is_some_and(|node| self.nodes.get(peer) == Some(node));
-        !shares_node || self.configs[origin].overlay.confirm_on_own_node
+        !shares_node || self.nodes.iter().max() < Some(&2)
     }
 
     pub(super) fn members(&self) -> Vec<Host> {
@@ -195,7 +194,7 @@ impl World {
             let config = self.configs[host].clone();
             let mut daemon = Daemon::start(host, config, &self.plan[host], &mut self.network, &mut self.ledger);
             if let Some(node) = self.nodes.get(host) {
-                daemon.node.set_node(format!("node-{node}"), daemon.clock.at(self.now()).now);
+                daemon.node.set_node(format!("node-{node}"));
             }
             self.daemons.insert(host, daemon);
             self.wake(host);

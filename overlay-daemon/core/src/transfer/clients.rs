@@ -1,45 +1,45 @@
-//! The streams of clients: `put`, `get`, `has` and `remove`, from their START to their answer.
+//! The streams of clients, from their START to their answer.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::events::{Command, Purpose, StreamId};
-use super::keepers::MAX_ROUNDS;
-use super::search::MAX_HOPS;
-use super::upload::Upload;
-use super::{Engine, Key, Refusal, STOPPING};
+use super::context::{Refusal, STOPPING};
+use super::events::{Command, Key, Purpose, StreamId};
+use super::keepers::{self, MAX_ROUNDS};
+use super::lookup::{Finding, Lookup, NO_PEER, unavailable};
+use super::parts::Parts;
+use super::receive::{self, ABANDONED_MS};
+use super::role::Keeping;
+use super::upload::{Upload, check_ttl};
 use crate::identity::TenantId;
-use crate::object::{ObjectName, ObjectRecord, Offer, WINDOW_PIECES};
+use crate::object::{CensusId, Counted, Description, Holding, ObjectRecord, Offer, Subject, Tally, WINDOW_PIECES};
 use crate::status::{Rejection, Status};
 use crate::time::Millis;
 
-/// Streams of clients, at most. Further ones are refused.
+/// The most streams of clients. Further ones are refused.
 const MAX_CLIENTS: usize = 256;
-/// How long only the neighbours are asked for an object, before the whole mesh is.
-const NEARBY_MS: u64 = 20;
-/// If no daemon has offered an object after so long, there is none.
-const SEARCH_MS: u64 = 5_000;
-/// A client that has neither sent nor read a piece for so long loses its stream, and the room that it holds.
+/// A client that has neither sent nor read a piece for so long loses its stream, and the capacity that it holds.
 const IDLE_MS: u64 = 60_000;
+/// A piece that is so far ahead of a fetch is not waited for, but read at once.
+const FAR_PIECES: u32 = 2 * WINDOW_PIECES;
 
 const NOT_FOUND: Rejection = Rejection::new(
     Status::NotFound,
     "no daemon has the object: it has expired, was removed, or was never put in this tenant",
 );
-const NO_PEER: Rejection = unavailable("no peer is connected, or only daemons of version 0.1, which have no objects");
+const TOO_MANY: Rejection = unavailable("the daemon serves 256 requests for objects already: send fewer at a time");
 const NO_OTHER_NODE: Rejection = unavailable("no peer on another node is connected that could keep the second copy");
 const NO_KEEPER: Rejection = Rejection::retry_after(
     Status::QuotaExhausted,
-    "no peer has room for the second copy of the object. Remove others, wait until they expire, or add room",
+    "no peer has room for the second copy of the object. Remove others, wait until they expire, or raise \
+     storage.size or cache.memory",
     5_000,
 );
+const NOT_EXTENDED: Rejection =
+    unavailable("the keepers of the object have not confirmed its new lifetime. They need version 0.3");
 const DROPPED: Rejection = unavailable("the object has expired or was removed meanwhile, or its transfer has failed");
 const ILLEGAL: Rejection = Rejection::new(Status::BadRequest, "this record is not legal on this stream now");
-
-const fn unavailable(message: &'static str) -> Rejection {
-    Rejection::retry_after(Status::Unavailable, message, 500)
-}
 
 /// What a client wants of an object, once it is found.
 #[derive(Clone, Copy, Debug)]
@@ -47,219 +47,282 @@ enum Goal {
     Get,
     Has,
     Remove,
+    /// It is to live for so many milliseconds more.
+    Extend(u64),
 }
 
 #[derive(Debug)]
 enum Stage {
-    Searching(ObjectName, Goal),
-    /// It gets the offer once the first piece is here, so that a transfer that can't begin is a rejection.
-    Fetching(Box<Offer>),
+    Searching(Lookup, Goal),
     /// It waits for these pieces, in this order.
-    Reading(ObjectName, VecDeque<u32>),
+    Reading(Box<Description>, VecDeque<u32>),
     Uploading(Box<Upload>),
     /// Its object waits for the second keeper.
-    Accepting(ObjectName),
+    Accepting(Key),
+    /// It gets this offer once the keepers have confirmed its lifetime.
+    Extending(CensusId, Box<Offer>),
 }
 
 /// The stream of a client.
 #[derive(Debug)]
-pub(super) struct Client {
+struct Client {
+    id: StreamId,
     tenant: TenantId,
     stage: Stage,
     /// When it was opened, or a piece last moved.
     active_at: Millis,
 }
 
+/// The last record of a stream, or None if the stream goes on.
+type Step = Result<Option<ObjectRecord>, Refusal>;
+
 impl Client {
-    /// The object that it reads, or waits for the acceptance of.
+    /// The object that it reads, or whose acceptance it waits for.
     fn key(&self) -> Option<Key> {
         match &self.stage {
-            Stage::Fetching(offer) => Some((self.tenant, offer.description.layout.name)),
-            Stage::Reading(name, _) | Stage::Accepting(name) => Some((self.tenant, *name)),
-            Stage::Searching(..) | Stage::Uploading(_) => None,
+            Stage::Reading(description, _) => Some((self.tenant, description.layout.name)),
+            Stage::Accepting(key) => Some(*key),
+            Stage::Searching(..) | Stage::Uploading(_) | Stage::Extending(..) => None,
+        }
+    }
+
+    fn handle_record(&mut self, parts: &mut Parts, record: Option<ObjectRecord>) -> Step {
+        self.active_at = parts.cx.time.now;
+        match (&mut self.stage, record) {
+            (Stage::Uploading(upload), Some(ObjectRecord::Data(bytes))) => {
+                let count = upload.push(parts, &bytes)? + 1;
+                if count.is_multiple_of(WINDOW_PIECES / 4) {
+                    parts.cx.links.send(self.id, &ObjectRecord::Credit(count + WINDOW_PIECES));
+                }
+            }
+            (Stage::Uploading(upload), Some(ObjectRecord::Done(name))) => {
+                let key = (self.tenant, name);
+                upload.finish(parts, key)?;
+                parts.copies.pin(key);
+                keepers::handle_put(parts, key);
+                self.stage = Stage::Accepting(key);
+            }
+            (Stage::Reading(object, pieces), Some(ObjectRecord::Read(name, ranges))) if name == object.layout.name => {
+                pieces.extend(ranges.into_iter().flatten().take(WINDOW_PIECES as usize + 1));
+                if pieces.len() > WINDOW_PIECES as usize || pieces.iter().any(|it| *it >= object.layout.pieces()) {
+                    return Err(ILLEGAL.into());
+                }
+            }
+            _ => return Err(ILLEGAL.into()),
+        }
+        Ok(None)
+    }
+
+    fn advance(&mut self, parts: &mut Parts) -> Step {
+        match &mut self.stage {
+            Stage::Searching(lookup, goal) => {
+                let (key, waited_ms, goal) = (lookup.key, parts.cx.time.now.since(lookup.began_at), *goal);
+                match lookup.advance(parts, matches!(goal, Goal::Remove | Goal::Extend(_)))? {
+                    Finding::Pending => Ok(None),
+                    Finding::Found(offer) => self.handle_offer(parts, goal, offer),
+                    Finding::Absent => {
+                        if matches!(goal, Goal::Remove) {
+                            // Its keepers may be away.
+                            parts.remove(None, key, parts.cx.time.unix_ms.saturating_sub(waited_ms));
+                        }
+                        Err(NOT_FOUND.into())
+                    }
+                }
+            }
+            Stage::Accepting(key) => accept(parts, *key),
+            Stage::Extending(census, offer) => {
+                let Tally { found, state } = parts.censuses.tally(*census);
+                parts.censuses.end(*census);
+                match (found, state) {
+                    (Tally::ENOUGH.., _) | (1, Counted::All) => Ok(Some(ObjectRecord::Offer((**offer).clone()))),
+                    (_, Counted::Pending) => Ok(None),
+                    _ => Err(NOT_EXTENDED.into()),
+                }
+            }
+            Stage::Reading(..) if parts.cx.is_draining => Err(STOPPING.into()),
+            Stage::Reading(_, pieces) if !pieces.is_empty() => self.send_pieces(parts),
+            _ if parts.cx.time.now.since(self.active_at) >= IDLE_MS => {
+                Err(unavailable("the client was idle for a minute").into())
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn handle_offer(&mut self, parts: &mut Parts, goal: Goal, mut offer: Box<Offer>) -> Step {
+        let key = (self.tenant, offer.description.layout.name);
+        match goal {
+            Goal::Has => return Ok(Some(ObjectRecord::Offer(*offer))),
+            Goal::Remove => {
+                parts.remove(None, key, parts.cx.time.unix_ms.max(offer.description.put_at_ms));
+                return Ok(Some(ObjectRecord::Offer(*offer)));
+            }
+            Goal::Get => {
+                // Without the capacity for a copy, the pieces pass through.
+                drop(receive::start(parts, key, &offer.description));
+                parts.copies.pin(key);
+                self.stage = Stage::Reading(Box::new(offer.description.clone()), VecDeque::new());
+                parts.cx.links.send(self.id, &ObjectRecord::Offer(*offer));
+            }
+            Goal::Extend(ttl_ms) => {
+                let expires_at_ms = &mut offer.description.expires_at_ms;
+                *expires_at_ms = (*expires_at_ms).max(parts.cx.time.unix_ms + ttl_ms);
+                let subject = Subject::Extension(*expires_at_ms);
+                let is_here = parts.take_part(key, subject);
+                self.stage = Stage::Extending(parts.censuses.begin(&mut parts.cx, (key, subject), is_here), offer);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Sends a reader the pieces that are here, and has those passed through that will not come soon.
+    fn send_pieces(&mut self, Parts { cx, copies, passages, .. }: &mut Parts) -> Step {
+        let Stage::Reading(description, pieces) = &mut self.stage else { return Ok(None) };
+        let (key, now) = ((self.tenant, description.layout.name), cx.time.now);
+        while let Some(piece) = pieces.front().and_then(|index| copies.read_piece(cx, key, *index)) {
+            pieces.pop_front();
+            cx.links.send(self.id, &piece);
+            self.active_at = now;
+        }
+        let copy = copies.get(key);
+        let fetch = copy.and_then(|copy| copy.fetch.as_ref());
+        let stalled_ms = now.since(self.active_at).min(fetch.map_or(u64::MAX, |fetch| fetch.stalled_ms(now)));
+        let exists = copy.is_some() || cx.links.has_peers() && cx.is_alive(key, description);
+        if !exists || stalled_ms >= ABANDONED_MS {
+            return Err(DROPPED.into());
+        }
+        let first_far = fetch.map_or(0, |fetch| fetch.first_missing().saturating_add(FAR_PIECES));
+        for index in pieces.iter().filter(|index| **index >= first_far && !copy.is_some_and(|it| it.has(**index))) {
+            passages.want((key, description.layout), *index, None, now);
+        }
+        Ok(None)
+    }
+
+    /// Ends the stream if this was its last step. Returns whether it goes on.
+    fn take_step(&mut self, parts: &mut Parts, step: Step) -> bool {
+        let Some(answer) = step.transpose() else { return true };
+        self.close(parts);
+        answer_client(parts, self.id, answer);
+        false
+    }
+
+    fn close(&mut self, parts: &mut Parts) {
+        if let Stage::Uploading(upload) = &mut self.stage {
+            upload.abandon(&mut parts.copies);
         }
     }
 }
 
-/// How a stream goes on: in this stage, or not at all since it has its answer.
-type Step = Result<Option<Stage>, Refusal>;
+fn answer_client(parts: &mut Parts, id: StreamId, answer: Result<ObjectRecord, Refusal>) {
+    parts.cx.links.push(match answer {
+        Ok(record) => Command::Finish(id, record.encode()),
+        Err(Refusal(rejection, detail)) => Command::Reject(id, rejection, detail),
+    });
+}
 
-impl Engine {
-    pub(super) fn open_client(&mut self, id: StreamId, tenant: TenantId, purpose: Purpose) {
-        let step = match purpose {
-            _ if self.is_draining => Err(STOPPING.into()),
-            _ if self.clients.len() >= MAX_CLIENTS => Err(unavailable("too many clients transfer objects").into()),
+/// Answers a `put` once two daemons have its object.
+fn accept(parts: &mut Parts, key: Key) -> Step {
+    let (copy, offer) = parts.copies.whole(key).zip(parts.offer(key)).ok_or(DROPPED)?;
+    match copy.keeping.search().filter(|_| parts.cx.links.has_peers()) {
+        None => {
+            parts.copies.get_mut(key).into_iter().for_each(|copy| copy.is_provisional = false);
+            Ok(Some(ObjectRecord::Offer(offer)))
+        }
+        Some(search) if search.failed_rounds < MAX_ROUNDS => Ok(None),
+        Some(_) => {
+            let refusal = if keepers::candidates(parts, key).is_empty() { NO_OTHER_NODE } else { NO_KEEPER };
+            if copy.is_provisional {
+                parts.copies.remove(&mut parts.cx, key);
+            }
+            Err(if parts.cx.links.is_cut_off(key.0) { NO_PEER } else { refusal }.into())
+        }
+    }
+}
+
+/// Describes each copy of a tenant.
+fn list(Parts { cx, copies, .. }: &mut Parts, id: StreamId, tenant: TenantId) {
+    for (_, copy) in copies.iter().filter(|(key, _)| key.0 == tenant) {
+        // The client has no use for the proof, which takes a kilobyte.
+        let Description { layout, expires_at_ms, content_type, .. } = copy.description.clone();
+        let (is_kept, is_on_disk) = (copy.keeping.is_keeper(), copy.is_on_disk());
+        let is_paired = matches!(copy.keeping, Keeping::With(_)) && copy.is_whole();
+        let holding = Holding { layout, expires_at_ms, content_type, is_kept, is_paired, is_on_disk };
+        cx.links.send(id, &ObjectRecord::Holding(holding));
+    }
+}
+
+/// The open streams of clients.
+#[derive(Debug, Default)]
+pub(super) struct Clients(BTreeMap<StreamId, Client>);
+
+impl Clients {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn open(&mut self, parts: &mut Parts, id: StreamId, tenant: TenantId, purpose: Purpose) {
+        let now = parts.cx.time.now;
+        let search = |name, goal| Stage::Searching(Lookup::new((tenant, name), now), goal);
+        let stage = match purpose {
+            _ if parts.cx.is_draining => Err(STOPPING.into()),
+            _ if self.0.len() >= MAX_CLIENTS => Err(TOO_MANY.into()),
             Purpose::Link { .. } => return,
-            Purpose::Get(name) => Ok(Stage::Searching(name, Goal::Get)),
-            Purpose::Has(name) => Ok(Stage::Searching(name, Goal::Has)),
-            Purpose::Remove(name) => Ok(Stage::Searching(name, Goal::Remove)),
-            Purpose::Put(put) => self.start_upload(tenant, put).map(|upload| {
-                self.links.send(id, &ObjectRecord::Credit(WINDOW_PIECES));
+            Purpose::Get(name) => Ok(search(name, Goal::Get)),
+            Purpose::Has(name) => Ok(search(name, Goal::Has)),
+            Purpose::Remove(name) => Ok(search(name, Goal::Remove)),
+            Purpose::Extend(name, ttl_ms) => check_ttl(ttl_ms).map(|ttl_ms| search(name, Goal::Extend(ttl_ms))),
+            Purpose::Put(put) => Upload::new(parts, tenant, put).map(|upload| {
+                parts.cx.links.send(id, &ObjectRecord::Credit(WINDOW_PIECES));
                 Stage::Uploading(Box::new(upload))
             }),
-        };
-        self.take_step(id, tenant, self.time.now, step.map(Some));
-    }
-
-    fn take_step(&mut self, id: StreamId, tenant: TenantId, active_at: Millis, step: Step) {
-        match step {
-            Ok(stage) => self.clients.extend(stage.map(|stage| (id, Client { tenant, stage, active_at }))),
-            Err(Refusal(rejection, detail)) => self.links.push(Command::Reject(id, rejection, detail)),
-        }
-    }
-
-    /// Gives up a stage, and the room that it holds.
-    fn abort(&mut self, stage: Stage, refusal: impl Into<Refusal>) -> Step {
-        if let Stage::Uploading(upload) = stage {
-            self.abandon_upload(*upload);
-        }
-        Err(refusal.into())
-    }
-
-    pub(super) fn close_client(&mut self, id: StreamId) {
-        if let Some(Stage::Uploading(upload)) = self.clients.remove(&id).map(|client| client.stage) {
-            self.abandon_upload(*upload);
-        }
-    }
-
-    pub(super) fn handle_client_record(&mut self, id: StreamId, payload: Bytes) {
-        let Some(Client { tenant, stage, .. }) = self.clients.remove(&id) else { return };
-        let step = match (stage, ObjectRecord::decode(payload)) {
-            (Stage::Uploading(mut upload), Some(ObjectRecord::Data(bytes))) => {
-                match self.continue_upload(&mut upload, &bytes) {
-                    Ok(index) => {
-                        if (index + 1).is_multiple_of(WINDOW_PIECES / 4) {
-                            self.links.send(id, &ObjectRecord::Credit(index + 1 + WINDOW_PIECES));
-                        }
-                        Ok(Some(Stage::Uploading(upload)))
-                    }
-                    Err(refusal) => self.abort(Stage::Uploading(upload), refusal),
+            Purpose::Capacity | Purpose::List => {
+                if purpose == Purpose::List {
+                    list(parts, id, tenant);
                 }
+                return answer_client(parts, id, Ok(ObjectRecord::Capacity(parts.copies.capacity(&parts.cx))));
             }
-            (Stage::Uploading(upload), Some(ObjectRecord::Done(name))) => {
-                self.finish_upload((tenant, name), *upload).map(|()| Some(Stage::Accepting(name)))
-            }
-            (Stage::Reading(name, mut pieces), Some(ObjectRecord::Read(of, ranges))) if of == name => {
-                let count = self.copies.get(&(tenant, name)).map_or(u32::MAX, |copy| copy.description.layout.pieces());
-                pieces.extend(ranges.into_iter().flatten().take(WINDOW_PIECES as usize + 1));
-                let is_legal = pieces.len() <= WINDOW_PIECES as usize && pieces.iter().all(|index| *index < count);
-                if is_legal { Ok(Some(Stage::Reading(name, pieces))) } else { Err(ILLEGAL.into()) }
-            }
-            (stage, _) => self.abort(stage, ILLEGAL),
         };
-        self.take_step(id, tenant, self.time.now, step);
+        match stage {
+            Ok(stage) => drop(self.0.insert(id, Client { id, tenant, stage, active_at: now })),
+            Err(refusal) => answer_client(parts, id, Err(refusal)),
+        }
+    }
+
+    pub(super) fn close(&mut self, parts: &mut Parts, id: StreamId) {
+        self.0.remove(&id).into_iter().for_each(|mut client| client.close(parts));
+        self.pin(parts);
+    }
+
+    fn pin(&self, parts: &mut Parts) {
+        parts.copies.pin_only(self.0.values().filter_map(Client::key).collect());
+    }
+
+    pub(super) fn handle_record(&mut self, parts: &mut Parts, id: StreamId, payload: Bytes) {
+        let Some(client) = self.0.get_mut(&id) else { return };
+        let step = client.handle_record(parts, ObjectRecord::decode(payload));
+        if !client.take_step(parts, step) {
+            self.0.remove(&id);
+        }
+    }
+
+    /// A piece passes through. It is not stored, so a reader that needs others first asks for it again.
+    pub(super) fn handle_piece(&mut self, parts: &mut Parts, key: Key, index: u32, piece: &ObjectRecord) {
+        for client in self.0.values_mut().filter(|client| client.key() == Some(key)) {
+            if let Stage::Reading(_, pieces) = &mut client.stage
+                && pieces.front() == Some(&index)
+            {
+                pieces.pop_front();
+                parts.cx.links.send(client.id, piece);
+                client.active_at = parts.cx.time.now;
+            }
+        }
     }
 
     /// Answers the clients as far as that is possible now.
-    pub(super) fn advance_clients(&mut self) {
-        for id in self.clients.keys().copied().collect::<Vec<_>>() {
-            let Some(Client { tenant, stage, mut active_at }) = self.clients.remove(&id) else { continue };
-            let waited_ms = self.time.now.since(active_at);
-            let step = match stage {
-                Stage::Searching(name, goal) => self.search(id, (tenant, name), goal, waited_ms),
-                Stage::Accepting(name) => self.accept(id, (tenant, name)),
-                Stage::Fetching(_) | Stage::Reading(..) if self.is_draining => Err(STOPPING.into()),
-                Stage::Fetching(offer) => self.begin_reading(id, tenant, offer),
-                Stage::Reading(name, pieces) if !pieces.is_empty() => {
-                    active_at = self.time.now;
-                    self.send_to_client(id, (tenant, name), pieces)
-                }
-                stage if waited_ms >= IDLE_MS => self.abort(stage, unavailable("the client was idle for a minute")),
-                stage => Ok(Some(stage)),
-            };
-            self.take_step(id, tenant, active_at, step);
-        }
-    }
-
-    fn search(&mut self, id: StreamId, key: Key, goal: Goal, waited_ms: u64) -> Step {
-        let is_cut_off = self.is_cut_off(key.0);
-        // A removal that no neighbour hears would remove only this copy.
-        let offer = self.offer(key).filter(|_| !(is_cut_off && matches!(goal, Goal::Remove)));
-        let is_over = !self.has_peers || waited_ms >= SEARCH_MS;
-        match (offer, goal) {
-            (Some(offer), Goal::Get) => {
-                self.start_fetch(key, &offer.description)?;
-                self.begin_reading(id, key.0, Box::new(offer))
-            }
-            (Some(offer), Goal::Has) => self.finish(id, offer),
-            (Some(offer), Goal::Remove) => {
-                self.remove(None, key, self.time.unix_ms.max(offer.description.put_at_ms));
-                self.finish(id, offer)
-            }
-            (None, _) if !is_over => {
-                self.ask(key, if waited_ms < NEARBY_MS { 0 } else { MAX_HOPS });
-                Ok(Some(Stage::Searching(key.1, goal)))
-            }
-            (None, _) if is_cut_off => Err(NO_PEER.into()),
-            (None, _) if self.has_peers && !self.is_denied_by_all(key) => {
-                Err(unavailable("a peer that may have the object doesn't answer").into())
-            }
-            (None, Goal::Remove) => {
-                self.remove(None, key, self.time.unix_ms.saturating_sub(waited_ms)); // its keepers may be away
-                Err(NOT_FOUND.into())
-            }
-            (None, Goal::Get | Goal::Has) => Err(NOT_FOUND.into()),
-        }
-    }
-
-    fn begin_reading(&mut self, id: StreamId, tenant: TenantId, offer: Box<Offer>) -> Step {
-        let name = offer.description.layout.name;
-        if self.fetches.get(&(tenant, name)).is_some_and(|fetch| !fetch.has(0)) {
-            return Ok(Some(Stage::Fetching(offer)));
-        }
-        self.copies.get(&(tenant, name)).ok_or(DROPPED)?;
-        self.links.send(id, &ObjectRecord::Offer(*offer));
-        Ok(Some(Stage::Reading(name, VecDeque::new())))
-    }
-
-    fn is_cut_off(&self, tenant: TenantId) -> bool {
-        self.has_peers && self.links.matching(|link| link.tenant == tenant && !link.is_leaving).is_empty()
-    }
-
-    fn send_to_client(&mut self, id: StreamId, key: Key, mut pieces: VecDeque<u32>) -> Step {
-        while let Some(piece) = pieces.front().and_then(|index| self.read_piece(key, *index)) {
-            pieces.pop_front();
-            self.links.send(id, &piece);
-        }
-        if self.copies.contains_key(&key) { Ok(Some(Stage::Reading(key.1, pieces))) } else { Err(DROPPED.into()) }
-    }
-
-    /// Answers a `put` once two daemons have its object.
-    fn accept(&mut self, id: StreamId, key: Key) -> Step {
-        let (copy, offer) = self.whole(key).zip(self.offer(key)).ok_or(DROPPED)?;
-        match copy.keeping.search().filter(|_| self.has_peers) {
-            None => {
-                self.copies.entry(key).and_modify(|copy| copy.is_provisional = false);
-                self.finish(id, offer)
-            }
-            Some(search) if search.failed_rounds < MAX_ROUNDS => Ok(Some(Stage::Accepting(key.1))),
-            Some(_) => {
-                if copy.is_provisional {
-                    self.drop_copy(key);
-                }
-                let refusal = if self.candidates(key).is_empty() { NO_OTHER_NODE } else { NO_KEEPER };
-                Err(if self.is_cut_off(key.0) { NO_PEER } else { refusal }.into())
-            }
-        }
-    }
-
-    fn finish(&mut self, id: StreamId, offer: Offer) -> Step {
-        self.links.push(Command::Finish(id, ObjectRecord::Offer(offer).encode()));
-        Ok(None)
-    }
-
-    /// The objects that clients read, or wait for the acceptance of.
-    pub(super) fn clients_keys(&self) -> BTreeSet<Key> {
-        self.clients.values().filter_map(Client::key).collect()
-    }
-
-    /// An object that is being fetched won't come.
-    pub(super) fn reject_readers(&mut self, key: Key, rejection: &Rejection) {
-        self.clients.retain(|id, client| {
-            if client.key() == Some(key) {
-                self.links.push(Command::Reject(*id, rejection.clone(), String::new()));
-            }
-            client.key() != Some(key)
+    pub(super) fn advance(&mut self, parts: &mut Parts) {
+        self.0.retain(|_, client| {
+            let step = client.advance(parts);
+            client.take_step(parts, step)
         });
+        self.pin(parts);
     }
 }

@@ -7,6 +7,9 @@ use crate::identity::{Incarnation, TenantId};
 use crate::object::ObjectName;
 use crate::status::Rejection;
 
+/// An object of a tenant. The same bytes in another tenant are another object.
+pub(super) type Key = (TenantId, ObjectName);
+
 /// A stream of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId {
@@ -19,7 +22,7 @@ pub struct StreamId {
 /// What a stream is for. Its token allows that.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// It is the link to a neighbour.
+    /// It is the link to a peer.
     Link {
         /// Its process.
         daemon: Incarnation,
@@ -34,6 +37,21 @@ pub enum Purpose {
     Has(ObjectName),
     /// A client removes one from all daemons.
     Remove(ObjectName),
+    /// A client has one kept for so many milliseconds more.
+    Extend(ObjectName, u64),
+    /// A client asks how large an object may be here now.
+    Capacity,
+    /// An administrator asks what takes the capacity.
+    List,
+}
+
+/// The configured peers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Peers {
+    /// How many there are. With any, an object is accepted only when one of them has it.
+    pub count: usize,
+    /// Whether a peer on this daemon's own node is not enough for that.
+    pub excludes_own_node: bool,
 }
 
 /// Something that happened.
@@ -47,8 +65,8 @@ pub enum Event {
     Closed(StreamId),
     /// The configuration has changed.
     Limits(ObjectLimits),
-    /// Whether peers are configured.
-    Peers(bool),
+    /// The peers have changed.
+    Peers(Peers),
     /// The daemon is about to stop.
     Drain,
 }
@@ -67,7 +85,7 @@ pub enum Command {
 /// Something for the log. None has the name of an object: that is all it takes to read it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Warning {
-    /// A neighbour sent a false piece.
+    /// A peer sent a false piece.
     #[error("the peer with the incarnation {} sent a false piece of an object, and isn't asked again", String::from(*.0))]
     FalsePiece(Incarnation),
     /// The disk failed, or returned other bytes than were written.
@@ -77,8 +95,11 @@ pub enum Warning {
     #[error("storage.path: no room for an object, although storage.size_bytes has it: {0}")]
     VolumeFull(String),
     /// A manifest could not be written.
-    #[error("storage.path: an object won't outlast this process: {0}")]
+    #[error("storage.path: cannot write the manifest of an object, so this daemon promises nothing new for it: {0}")]
     NotSaved(String),
+    /// A peer has stopped before it could hand its objects over.
+    #[error("a peer has stopped with the only copy of {0} objects: they are lost, unless it returns with its disk")]
+    Abandoned(u32),
 }
 
 /// The state of the engine, for metrics, the memory budget and the drain.
@@ -86,7 +107,7 @@ pub enum Warning {
 pub struct ObjectStats {
     /// Objects that this daemon keeps for their lifetime.
     pub kept: u64,
-    /// Those of them that aren't whole at two keepers.
+    /// Those of them that were accepted, and are not whole at two keepers.
     pub unpaired: u64,
     /// Other objects, whole or not.
     pub cached: u64,
@@ -100,7 +121,10 @@ pub struct ObjectStats {
     pub received_bytes: u64,
     /// Pieces from peers or from the disk that didn't match their name.
     pub false_pieces: u64,
-    /// Whether the drain must wait: an upload is under way, or a neighbour may still take over an object.
+    /// Objects of which a peer had the only copy when it stopped.
+    #[serde(default)]
+    pub abandoned: u64,
+    /// Whether the drain must wait: an upload is under way, or a peer may still take over an object.
     #[serde(skip)]
     pub delays_drain: bool,
 }

@@ -1,5 +1,5 @@
 //! What a daemon does with [objects](crate::object): it takes them from clients, finds them in the mesh, fetches them
-//! piece by piece, passes them on, and keeps them together with a neighbour.
+//! piece by piece, passes them on, and keeps them together with a peer.
 //!
 //! This engine stands beside the [`Node`](crate::node::Node), and the shell runs it on a thread of its own, so that no
 //! message waits for a hash or a disk. The node owns sessions and tokens. It passes on what happens on the streams of
@@ -7,59 +7,55 @@
 //!
 //! | Module | Decides |
 //! | --- | --- |
-//! | `clients`, `upload` | what a client's stream gets next |
-//! | `search` | where an object is |
-//! | `room`, `store`, `disk`, `copies` | whether it fits, and where its bytes are |
-//! | `swarm`, `receive`, `send` | which pieces cross which link |
-//! | `role`, `keepers` | which two daemons keep it |
-//! | `removal` | that it is gone everywhere |
+//! | `links`, `removal`, `context` | which peers there are, and which objects are gone everywhere |
+//! | `copies` | whether an object fits, and where its bytes are |
+//! | `search`, `census` | where an object is, and what all daemons say about it |
+//! | `swarm`, `receive`, `send`, `passage` | which pieces cross which link |
+//! | `role`, `keepers`, `audit` | which two daemons keep it |
+//! | `lookup`, `upload`, `clients` | what a client's stream gets next |
 
 mod events;
 mod links;
-mod clients;
-mod upload;
-mod search;
-mod room;
-mod store;
-mod disk;
-mod copies;
+mod removal;
+mod context;
 mod pieces;
 mod swarm;
+mod role;
+mod copies;
+mod search;
+mod census;
+mod passage;
+mod parts;
 mod receive;
 mod send;
-mod role;
 mod keepers;
-mod removal;
+mod audit;
+mod lookup;
+mod upload;
+mod clients;
 
-use std::collections::BTreeMap;
-
+use self::audit::Audits;
+use self::census::Censuses;
+use self::clients::Clients;
+use self::context::Context;
+use self::copies::{Copies, LocalCopy};
+use self::events::Key;
+use self::links::{Link, Links};
+use self::parts::Parts;
+use self::receive::Arrival;
+use self::role::{Keeping, LISTEN_MS, RETURN_MS};
+use self::send::SendQueue;
 use crate::config::ObjectLimits;
-use crate::identity::TenantId;
-use crate::object::{ObjectName, ObjectRecord};
-use crate::status::{Rejection, Status};
+use crate::identity::{Incarnation, TenantId};
+use crate::object::ObjectRecord;
 use crate::time::{Millis, Time};
 
-pub use disk::{Disk, LaterFormat};
-pub use events::{Command, Event, ObjectStats, Purpose, StreamId, Warning};
+pub use copies::{Disk, LaterFormat};
+pub use events::{Command, Event, ObjectStats, Peers, Purpose, StreamId, Warning};
 
 /// How often deadlines are looked at while somebody waits, and otherwise.
 const BUSY_TICK_MS: u64 = 20;
 const IDLE_TICK_MS: u64 = 250;
-
-const STOPPING: Rejection = Rejection::retry_after(Status::Unavailable, "the daemon is stopping", 100);
-
-/// An object of a tenant. The same bytes in another tenant are another object.
-type Key = (TenantId, ObjectName);
-
-/// A rejection, and the text after its message.
-#[derive(Debug)]
-struct Refusal(Rejection, String);
-
-impl From<Rejection> for Refusal {
-    fn from(rejection: Rejection) -> Self {
-        Self(rejection, String::new())
-    }
-}
 
 /// What came of some events.
 #[derive(Debug)]
@@ -76,191 +72,263 @@ pub struct Outcome {
 /// events or [`Self::poll_timeout`] is due.
 #[derive(Debug)]
 pub struct Engine {
-    limits: ObjectLimits,
-    /// Peers are configured, so that an object is accepted only when one of them has it.
-    has_peers: bool,
-    is_draining: bool,
-    /// The time of the current call.
-    time: Time,
+    parts: Parts,
+    send_queue: SendQueue,
+    audits: Audits,
+    clients: Clients,
     ticked_at: Millis,
     is_scrubbing: bool,
-    links: links::Links,
-    clients: BTreeMap<StreamId, clients::Client>,
-    questions: BTreeMap<Key, search::Question>,
-    store: store::Store,
-    copies: BTreeMap<Key, copies::LocalCopy>,
-    fetches: BTreeMap<Key, swarm::Fetch>,
-    send_queue: send::SendQueue,
-    removals: removal::Removals,
-    warnings: Vec<Warning>,
-    /// The counters among the statistics.
-    totals: ObjectStats,
 }
 
 impl Engine {
-    /// An engine without objects and links.
+    /// An engine without objects and links, for the process `daemon` with so many configured peers.
     #[must_use]
-    pub fn new(limits: ObjectLimits, has_peers: bool, disk: Option<Box<dyn Disk>>, time: Time) -> Self {
-        Self {
-            limits,
-            has_peers,
-            is_draining: false,
+    pub fn new(
+        (daemon, peers): (Incarnation, usize),
+        limits: ObjectLimits,
+        disk: Option<Box<dyn Disk>>,
+        time: Time,
+    ) -> Self {
+        let cx = Context {
             time,
-            ticked_at: time.now,
-            is_scrubbing: disk.is_some(),
-            links: links::Links::default(),
-            clients: BTreeMap::new(),
-            questions: BTreeMap::new(),
-            store: store::Store::new(disk),
-            copies: BTreeMap::new(),
-            fetches: BTreeMap::new(),
-            send_queue: send::SendQueue::default(),
+            limits,
+            is_draining: false,
+            links: Links::new(Peers { count: peers, excludes_own_node: false }),
             removals: removal::Removals::default(),
             warnings: Vec::new(),
             totals: ObjectStats::default(),
+        };
+        Self {
+            is_scrubbing: disk.is_some(),
+            parts: Parts {
+                cx,
+                copies: Copies::new(disk),
+                search: search::Search::default(),
+                censuses: Censuses::new(daemon),
+                passages: passage::Passages::default(),
+            },
+            send_queue: SendQueue::default(),
+            audits: Audits::default(),
+            clients: Clients::default(),
+            ticked_at: time.now,
         }
+    }
+
+    /// Adds an object that is on the disk at the start. Its files are removed if the manifest is damaged.
+    ///
+    /// # Errors
+    /// A later version wrote it.
+    pub fn load(&mut self, file: u64, manifest: &[u8]) -> Result<(), LaterFormat> {
+        self.parts.copies.load(file, manifest, self.parts.cx.time.now)
     }
 
     /// Handles events, and whatever is due. Many at once cost fewer records than one at a time.
     pub fn handle(&mut self, events: impl IntoIterator<Item = Event>, time: Time) -> Outcome {
-        self.time = time;
+        self.parts.cx.time = time;
         if time.now.since(self.ticked_at) >= BUSY_TICK_MS {
-            self.ticked_at = time.now;
-            self.expire_questions();
-            self.expire_copies();
-            self.shrink_to_limits();
-            self.is_scrubbing = self.is_scrubbing && self.scrub();
+            self.tick(time.now);
         }
         events.into_iter().for_each(|event| self.handle_event(event));
-        self.advance_fetches();
-        self.send_pieces();
-        self.find_partners();
-        self.advance_clients();
-        Outcome {
-            commands: self.links.take_commands(),
-            warnings: std::mem::take(&mut self.warnings),
-            stats: self.stats(),
+        let parts = &mut self.parts;
+        receive::advance(parts).into_iter().for_each(|key| keepers::handle_whole(parts, key));
+        self.send_queue.advance(parts);
+        self.audits.advance(parts);
+        keepers::find_partners(parts);
+        self.clients.advance(parts);
+        parts.passages.advance(&mut parts.cx, &mut parts.search);
+        if parts.cx.is_draining {
+            let only_copies = parts.copies.matching(|_, copy| keepers::is_only_copy(copy));
+            parts.cx.links.tell_only_copies(&only_copies);
         }
+        let (commands, warnings) = (parts.cx.links.take_commands(), std::mem::take(&mut parts.cx.warnings));
+        Outcome { commands, warnings, stats: self.stats() }
+    }
+
+    fn tick(&mut self, now: Millis) {
+        let Parts { cx, copies, search, censuses, passages } = &mut self.parts;
+        self.ticked_at = now;
+        search.expire(now);
+        censuses.expire(now);
+        passages.expire(now);
+        copies.expire(cx);
+        copies.shrink_to_limits(cx);
+        self.is_scrubbing = self.is_scrubbing && copies.scrub(cx);
     }
 
     /// When [`Self::handle`] has something to do next. Never in a daemon that has nothing to do with objects.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
-        let is_busy = !self.clients.is_empty() || !self.fetches.is_empty() || self.is_scrubbing;
-        let has_deadlines = is_busy || !self.copies.is_empty() || !self.questions.is_empty();
-        let tick = has_deadlines.then(|| self.ticked_at.after(if is_busy { BUSY_TICK_MS } else { IDLE_TICK_MS }));
-        tick.into_iter().chain(self.send_queue.poll_timeout()).min()
+        let Parts { copies, search, censuses, passages, .. } = &self.parts;
+        let is_busy = !self.clients.is_empty() || self.is_scrubbing || copies.iter().any(|(_, copy)| !copy.is_whole());
+        let is_empty =
+            copies.iter().next().is_none() && search.is_empty() && censuses.is_empty() && passages.is_empty();
+        let tick = (is_busy || !is_empty).then(|| if is_busy { BUSY_TICK_MS } else { IDLE_TICK_MS });
+        tick.map(|ms| self.ticked_at.after(ms)).into_iter().chain(self.send_queue.poll_timeout()).min()
     }
 
     fn handle_event(&mut self, event: Event) {
+        let parts = &mut self.parts;
         match event {
             Event::Opened(id, tenant, Purpose::Link { daemon, shares_node }) => {
-                self.handle_link(id, links::Link { tenant, daemon, shares_node, is_leaving: false });
+                self.handle_link(id, Link::new(tenant, daemon, shares_node));
             }
-            Event::Opened(id, tenant, purpose) => self.open_client(id, tenant, purpose),
-            Event::Record(id, payload) => match self.links.get(id) {
+            Event::Opened(id, tenant, purpose) => self.clients.open(parts, id, tenant, purpose),
+            Event::Record(id, payload) => match parts.cx.links.get(id) {
                 // A later version may have more kinds of records.
-                Some(link) => {
-                    ObjectRecord::decode(payload).map_or((), |record| self.handle_record(id, link.tenant, record))
-                }
-                None => self.handle_client_record(id, payload),
+                Some(link) => ObjectRecord::decode(payload).map_or((), |it| self.handle_record(id, link.tenant, it)),
+                None => self.clients.handle_record(parts, id, payload),
             },
             Event::Closed(id) => self.handle_closed(id),
-            Event::Limits(limits) => self.limits = limits,
-            Event::Peers(has_peers) => self.has_peers = has_peers,
-            Event::Drain => self.handle_drain(),
+            Event::Limits(limits) => parts.cx.limits = limits,
+            Event::Peers(peers) => parts.cx.links.set_peers(peers),
+            Event::Drain => {
+                parts.cx.is_draining = true;
+                let links = &mut parts.cx.links;
+                links.matching(|_| true).into_iter().for_each(|link| links.send(link, &ObjectRecord::Leaving));
+                keepers::retry_soon(parts);
+            }
         }
     }
 
-    fn handle_link(&mut self, link: StreamId, state @ links::Link { tenant, shares_node, .. }: links::Link) {
-        if !self.links.insert(link, state) {
-            return self.links.send(link, &ObjectRecord::Leaving);
+    fn handle_link(&mut self, link: StreamId, state @ Link { tenant, shares_node, .. }: Link) {
+        let parts = &mut self.parts;
+        let is_trusted = parts.cx.links.insert(link, state);
+        if !is_trusted || parts.cx.is_draining {
+            parts.cx.links.send(link, &ObjectRecord::Leaving);
         }
-        if self.is_draining {
-            self.links.send(link, &ObjectRecord::Leaving);
+        if !is_trusted {
+            return;
         }
-        self.tell_removals(link, tenant);
-        self.ask_link(link, tenant);
-        let fetched: Vec<Key> = self.fetches.keys().copied().filter(|key| key.0 == tenant).collect();
-        fetched.into_iter().for_each(|key| self.tell_pieces(link, key));
+        for (name, at_ms) in parts.cx.removals.of(tenant) {
+            parts.cx.links.send(link, &ObjectRecord::Remove(name, at_ms));
+        }
+        parts.search.handle_link(&mut parts.cx, link, tenant);
+        for key in parts.copies.matching(|key, copy| key.0 == tenant && !copy.is_whole()) {
+            receive::tell_pieces(parts, link, key);
+        }
         if !shares_node {
-            self.part_on_own_node(tenant);
+            keepers::part_on_own_node(parts, tenant);
         }
-        self.retry_partners();
+        keepers::retry_soon(parts);
     }
 
     fn handle_record(&mut self, link: StreamId, tenant: TenantId, record: ObjectRecord) {
+        let parts = &mut self.parts;
+        let Parts { cx, copies, search, censuses, .. } = parts;
         match record {
-            ObjectRecord::Find(name, hops) => self.handle_find(link, (tenant, name), hops),
-            ObjectRecord::Offer(offer) => self.handle_offer(link, (tenant, offer.description.layout.name), offer),
-            ObjectRecord::NotHere(name) => self.handle_not_here(link, (tenant, name)),
-            ObjectRecord::Relay(name) => self.handle_relay(link, (tenant, name)),
-            ObjectRecord::Have(name, ranges) => self.handle_have(link, (tenant, name), ranges),
+            ObjectRecord::Find(name, hops) => search.handle_find(cx, copies, link, ((tenant, name), hops)),
+            ObjectRecord::Offer(offer) => {
+                search.handle_offer(cx, link, (tenant, offer.description.layout.name), &offer)
+            }
+            ObjectRecord::NotHere(name) => search.handle_not_here(link, (tenant, name), cx.time.now),
+            ObjectRecord::Census(id, name, subject) => {
+                let is_here = !censuses.knows(id) && parts.take_part((tenant, name), subject);
+                parts.censuses.handle_census(&mut parts.cx, (link, id), ((tenant, name), subject), is_here);
+            }
+            ObjectRecord::Tally(id, tally) => censuses.handle_tally(cx, link, id, tally),
+            ObjectRecord::Relay(name) => receive::handle_relay(parts, link, (tenant, name)),
+            ObjectRecord::Have(name, ranges) => {
+                if !receive::handle_have(parts, link, (tenant, name), ranges) {
+                    send::set_reader(parts, link, (tenant, name), true);
+                }
+            }
             ObjectRecord::Stripe { name, remainder, readers } => {
                 let stripe = Some((remainder.into(), readers.into()));
-                self.fetches.entry((tenant, name)).and_modify(|fetch| fetch.handle_whole(link, stripe));
+                copies.fetch_mut((tenant, name)).into_iter().for_each(|fetch| fetch.handle_whole(link, stripe));
             }
             ObjectRecord::Read(name, ranges) => {
-                self.extend_patience(link, (tenant, name));
+                keepers::handle_read(parts, link, (tenant, name));
                 self.send_queue.push(link, (tenant, name), ranges);
             }
-            ObjectRecord::Piece { name, index, proof, bytes } => {
-                self.handle_piece(link, (tenant, name), index, (&proof, &bytes));
+            ObjectRecord::Piece { name, index, .. } => {
+                match receive::handle_piece(parts, link, (tenant, name), &record) {
+                    Arrival::Handled => {}
+                    Arrival::Passing => self.clients.handle_piece(parts, (tenant, name), index, &record),
+                    Arrival::False => self.distrust(link),
+                }
             }
             ObjectRecord::Done(name) => {
-                self.fetches.entry((tenant, name)).and_modify(|fetch| fetch.handle_whole(link, None));
-                self.set_reader(link, (tenant, name), false);
+                copies.fetch_mut((tenant, name)).into_iter().for_each(|fetch| fetch.handle_whole(link, None));
+                if copies.get((tenant, name)).is_none() {
+                    search.handle_done(cx, link, (tenant, name));
+                }
+                send::set_reader(parts, link, (tenant, name), false);
             }
-            ObjectRecord::Gone(name) => self.handle_gone(link, (tenant, name), role::LISTEN_MS),
-            ObjectRecord::Keep(description) => self.handle_keep(link, (tenant, description.layout.name), &description),
-            ObjectRecord::Kept(name) => self.handle_kept(link, (tenant, name)),
-            ObjectRecord::Refuse(name) => self.lose_partner(link, (tenant, name), role::LISTEN_MS),
-            ObjectRecord::Busy(name) => self.handle_busy(link, (tenant, name)),
-            ObjectRecord::NoRoom(name) => self.handle_no_room(link, (tenant, name)),
-            ObjectRecord::Release(name) => self.handle_release(link, (tenant, name)),
-            ObjectRecord::Leaving => self.handle_leaving(link),
-            ObjectRecord::Remove(name, at_ms) => self.remove(Some(link), (tenant, name), at_ms),
-            ObjectRecord::Credit(_) | ObjectRecord::Data(_) => {}
+            ObjectRecord::Gone(name) => self.handle_gone(link, (tenant, name), LISTEN_MS),
+            ObjectRecord::Keep(object) => keepers::handle_keep(parts, link, (tenant, object.layout.name), &object),
+            ObjectRecord::Kept(name) => keepers::handle_kept(parts, link, (tenant, name)),
+            ObjectRecord::Refuse(name) => keepers::lose_partner(parts, link, (tenant, name), LISTEN_MS),
+            ObjectRecord::Busy(name) => keepers::handle_busy(parts, link, (tenant, name)),
+            ObjectRecord::Release(name) => keepers::handle_release(parts, link, (tenant, name)),
+            ObjectRecord::Leaving => keepers::handle_leaving(parts, link),
+            ObjectRecord::OnlyCopies(count) => cx.links.set_only_copies(link, count),
+            ObjectRecord::Remove(name, at_ms) => parts.remove(Some(link), (tenant, name), at_ms),
+            // After NoRoom from a daemon of version 0.2, the fetch stalls and turns to another peer.
+            ObjectRecord::NoRoom(_)
+            | ObjectRecord::Credit(_)
+            | ObjectRecord::Data(_)
+            | ObjectRecord::Capacity(_)
+            | ObjectRecord::Holding(_) => {}
         }
     }
 
-    /// A neighbour has nothing of an object any more.
+    /// A peer has sent a false piece. Until it restarts, it is no part of any transfer.
+    fn distrust(&mut self, link: StreamId) {
+        let cx = &mut self.parts.cx;
+        let Some(daemon) = cx.links.get(link).map(|link| link.daemon) else { return };
+        cx.totals.false_pieces += 1;
+        cx.warnings.push(Warning::FalsePiece(daemon));
+        cx.links.distrust(daemon);
+        for link in cx.links.matching(|link| link.daemon == daemon) {
+            self.parts.cx.links.send(link, &ObjectRecord::Leaving); // or it would go on counting on this daemon
+            self.handle_closed(link);
+        }
+    }
+
+    /// A peer has nothing of an object any more.
     fn handle_gone(&mut self, link: StreamId, key: Key, listen_ms: u64) {
-        self.questions.entry(key).and_modify(|question| question.forget_answer(link));
-        self.fetches.entry(key).and_modify(|fetch| fetch.remove_link(link));
-        self.set_reader(link, key, false);
-        self.lose_partner(link, key, listen_ms);
+        let parts = &mut self.parts;
+        parts.search.forget_answer(key, link);
+        parts.passages.remove_source(link, Some(key));
+        parts.copies.fetch_mut(key).into_iter().for_each(|fetch| fetch.remove_link(link));
+        send::set_reader(parts, link, key, false);
+        keepers::lose_partner(parts, link, key, listen_ms);
     }
 
     fn handle_closed(&mut self, id: StreamId) {
-        if !self.links.remove(id) {
-            return self.close_client(id);
+        let parts = &mut self.parts;
+        let Some(link) = parts.cx.links.remove(id) else { return self.clients.close(parts, id) };
+        if link.only_copies > 0 {
+            parts.cx.totals.abandoned += u64::from(link.only_copies);
+            parts.cx.warnings.push(Warning::Abandoned(link.only_copies));
         }
         self.send_queue.remove_link(id);
-        self.questions.values_mut().for_each(|question| question.remove_link(id));
-        self.copies
-            .keys()
-            .copied()
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|key| self.handle_gone(id, key, role::RETURN_MS));
+        parts.search.remove_link(id);
+        parts.censuses.remove_link(&mut parts.cx, id);
+        parts.passages.remove_source(id, None);
+        self.audits.restart(parts);
+        parts.copies.matching(|_, _| true).into_iter().for_each(|key| self.handle_gone(id, key, RETURN_MS));
     }
 
     fn stats(&self) -> ObjectStats {
-        let count = |counts: fn(&role::Keeping) -> bool| {
-            self.copies.values().filter(|copy| counts(&copy.keeping)).count() as u64
-        };
-        let kept = count(role::Keeping::is_keeper);
-        let arriving = self.fetches.keys().filter_map(|key| self.copies.get(key));
-        let promised = arriving.filter(|copy| matches!(copy.keeping, role::Keeping::With(_))).count() as u64;
+        let Parts { cx, copies, .. } = &self.parts;
+        let count = |counts: fn(&LocalCopy) -> bool| copies.iter().filter(|(_, copy)| counts(copy)).count() as u64;
+        let kept = count(|copy| copy.keeping.is_keeper());
+        let unpaired = count(|copy| match copy.keeping {
+            Keeping::No | Keeping::Unsure => false,
+            Keeping::Alone(_) => !copy.is_provisional,
+            Keeping::With(_) => !copy.is_whole(),
+        });
+        let may_hand_over = !cx.is_draining || !cx.links.matching(|link| !link.is_leaving).is_empty();
+        let (memory_bytes, disk_bytes) = copies.used();
         ObjectStats {
             kept,
-            unpaired: if self.has_peers { count(|keeping| keeping.search().is_some()) + promised } else { 0 },
-            cached: self.copies.len() as u64 - kept,
-            memory_bytes: self.store.used().memory,
-            disk_bytes: self.store.used().disk,
-            delays_drain: !self.clients.is_empty() || if self.is_draining { self.may_hand_over() } else { kept > 0 },
-            ..self.totals
+            unpaired: if cx.links.has_peers() { unpaired } else { 0 },
+            cached: count(|_| true) - kept,
+            memory_bytes,
+            disk_bytes,
+            delays_drain: !self.clients.is_empty() || kept > 0 && may_hand_over,
+            ..cx.totals
         }
     }
 }

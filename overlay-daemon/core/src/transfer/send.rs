@@ -1,10 +1,10 @@
-//! Sends neighbours the pieces that they ask for, in the order of their questions and within `cache.rate`.
+//! Sends peers the pieces that they ask for, in the order of their requests and within `cache.rate`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use super::events::StreamId;
-use super::{Engine, Key};
+use super::events::{Key, StreamId};
+use super::parts::Parts;
 use crate::object::ObjectRecord;
 use crate::time::Millis;
 
@@ -13,7 +13,7 @@ const MAX_WAITING: usize = 128;
 /// How much unused time of the rate may be caught up with, in microseconds.
 const BURST_US: u64 = 100_000;
 
-/// The pieces that neighbours wait for.
+/// The pieces that peers wait for.
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
     waiting: VecDeque<(StreamId, Key, u32)>,
@@ -26,7 +26,7 @@ impl SendQueue {
     pub(super) fn push(&mut self, link: StreamId, key: Key, ranges: Vec<Range<u32>>) {
         let count = self.counts.entry(link).or_default();
         for index in ranges.into_iter().flatten().take(MAX_WAITING - *count) {
-            // At a low rate, a neighbour asks again for what it still waits for.
+            // At a low rate, a peer asks again for what it still waits for.
             if !self.waiting.contains(&(link, key, index)) {
                 *count += 1;
                 self.waiting.push_back((link, key, index));
@@ -43,6 +43,25 @@ impl SendQueue {
         (!self.waiting.is_empty()).then(|| Millis(self.next_at_us.div_ceil(1_000)))
     }
 
+    /// Sends what the rate allows. A piece that is not here is passed through.
+    pub(super) fn advance(&mut self, parts: &mut Parts) {
+        let now = parts.cx.time.now;
+        while let Some((link, key, index)) = self.pop(now) {
+            let copy = parts.copies.get(key);
+            let known = copy.map(|copy| copy.description.layout).or_else(|| parts.passages.layout(key));
+            let Some(layout) = known.or_else(|| Some(parts.offer(key)?.description.layout)) else { continue };
+            let (is_here, bytes) = (copy.is_some_and(|copy| copy.has(index)), layout.piece(index).count() as u64);
+            self.count(bytes, parts.cx.limits.bytes_per_second, now);
+            if !is_here {
+                parts.search.forget_answer(key, link);
+                parts.passages.want((key, layout), index, Some(link), now);
+            } else if let Some(piece) = parts.copies.read_piece(&mut parts.cx, key, index) {
+                parts.cx.totals.sent_bytes += bytes;
+                parts.cx.links.send(link, &piece);
+            }
+        }
+    }
+
     fn pop(&mut self, now: Millis) -> Option<(StreamId, Key, u32)> {
         self.poll_timeout().filter(|at| *at <= now)?;
         let next = self.waiting.pop_front()?;
@@ -56,25 +75,12 @@ impl SendQueue {
     }
 }
 
-impl Engine {
-    pub(super) fn send_pieces(&mut self) {
-        while let Some((link, key, index)) = self.send_queue.pop(self.time.now) {
-            let Some(piece) = self.read_piece(key, index) else { continue };
-            if let ObjectRecord::Piece { bytes, .. } = &piece {
-                self.totals.sent_bytes += bytes.len() as u64;
-                self.send_queue.count(bytes.len() as u64, self.limits.bytes_per_second, self.time.now);
-            }
-            self.links.send(link, &piece);
-        }
-    }
-
-    /// A neighbour begins or ends to read a whole copy: the stripes are dealt anew.
-    pub(super) fn set_reader(&mut self, link: StreamId, key: Key, reads: bool) {
-        let Some(copy) = self.copies.get_mut(&key) else { return };
-        let has_changed = if reads { copy.readers.insert(link) } else { copy.readers.remove(&link) };
-        let readers = u8::try_from(copy.readers.len()).unwrap_or(u8::MAX);
-        for (remainder, reader) in (0..readers).zip(&copy.readers).filter(|_| has_changed) {
-            self.links.send(*reader, &ObjectRecord::Stripe { name: key.1, remainder, readers });
-        }
+/// A peer begins or ends to read a whole copy, so the stripes are dealt anew.
+pub(super) fn set_reader(parts: &mut Parts, link: StreamId, key: Key, reads: bool) {
+    let Some(copy) = parts.copies.get_mut(key) else { return };
+    let has_changed = if reads { copy.readers.insert(link) } else { copy.readers.remove(&link) };
+    let readers = u8::try_from(copy.readers.len()).unwrap_or(u8::MAX);
+    for (remainder, reader) in (0..readers).zip(&copy.readers).filter(|_| has_changed) {
+        parts.cx.links.send(*reader, &ObjectRecord::Stripe { name: key.1, remainder, readers });
     }
 }

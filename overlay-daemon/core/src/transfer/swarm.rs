@@ -1,8 +1,8 @@
-//! Which pieces of an object to read from which neighbour.
+//! Which pieces of an object to read from which peer.
 //!
-//! Neighbours that fetch the same object tell each other what they have, and read it from each other. A neighbour with
+//! Peers that fetch the same object tell each other what they have, and read it from each other. A peer with
 //! a whole copy gives each of its readers another stripe, so that it sends each piece about once. Only pieces that a
-//! neighbour has are ever read from it, so no two daemons wait for each other.
+//! peer has are ever read from it, so no two daemons wait for each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,7 +13,7 @@ use crate::time::Millis;
 
 /// How far beyond its first missing piece a daemon reads: 32 MiB. Its clients read in order meanwhile.
 const LOOKAHEAD: u32 = 512;
-/// Pieces that are under way from all neighbours together, and the bounds for each of them.
+/// Pieces that are under way from all peers together, and the bounds for each of them.
 const UNDER_WAY: usize = 32;
 const UNDER_WAY_PER_LINK: (usize, usize) = (4, 16);
 /// Objects with so few pieces are read without regard to stripes.
@@ -21,12 +21,12 @@ const SMALL_PIECES: u32 = 16;
 /// After so long with nothing to read, the other stripes count as out of reach. Each time, four times as many pieces
 /// are then read from whole copies.
 const STARVED_MS: u64 = 250;
-/// A piece that hasn't come after so long is read from another neighbour.
+/// A piece that hasn't come after so long is read from another peer.
 const OVERDUE_MS: u64 = 2_000;
 /// After so long, the first one may be asked again.
 const FORGOTTEN_MS: u64 = 8_000;
 
-/// A neighbour that has pieces.
+/// A peer that has pieces.
 #[derive(Debug)]
 struct Supplier {
     has: PieceSet,
@@ -47,7 +47,7 @@ impl Supplier {
 pub(super) struct Fetch {
     pieces: u32,
     have: PieceSet,
-    /// Pieces that neighbours haven't been told of.
+    /// Pieces that peers haven't been told of.
     untold: BTreeSet<u32>,
     suppliers: BTreeMap<StreamId, Supplier>,
     /// Pieces that are read from whole copies, whatever their stripe.
@@ -55,10 +55,8 @@ pub(super) struct Fetch {
     /// When a piece last arrived or was under way.
     busy_at: Millis,
     progress_at: Millis,
-    /// The neighbours that were asked to relay it, and when.
+    /// The peers that were asked to relay it, and when.
     pub(super) relays: BTreeMap<StreamId, Millis>,
-    /// One of them has had no room since the last new piece.
-    pub(super) is_refused: bool,
 }
 
 impl Fetch {
@@ -72,12 +70,15 @@ impl Fetch {
             busy_at: now,
             progress_at: now,
             relays: BTreeMap::new(),
-            is_refused: false,
         }
     }
 
     pub(super) fn has(&self, index: u32) -> bool {
         self.have.contains(index)
+    }
+
+    pub(super) fn first_missing(&self) -> u32 {
+        self.have.first_missing()
     }
 
     pub(super) fn ranges(&self) -> Vec<Range<u32>> {
@@ -93,7 +94,7 @@ impl Fetch {
         now.since(self.progress_at)
     }
 
-    /// A neighbour has more pieces. Returns whether it is new.
+    /// A peer has more pieces. Returns whether it is new.
     pub(super) fn handle_have(&mut self, link: StreamId, ranges: Vec<Range<u32>>) -> bool {
         let is_new = !self.suppliers.contains_key(&link);
         let supplier = self.supplier(link);
@@ -101,7 +102,7 @@ impl Fetch {
         is_new
     }
 
-    /// A neighbour has all pieces. One that got them beside this daemon names no stripe.
+    /// A peer has all pieces. One that got them beside this daemon names no stripe.
     pub(super) fn handle_whole(&mut self, link: StreamId, stripe: Option<(u32, u32)>) {
         let supplier = self.supplier(link);
         supplier.has.insert(0..u32::MAX);
@@ -118,7 +119,7 @@ impl Fetch {
         self.relays.remove(&link);
     }
 
-    /// A neighbour sent a piece. Returns whether it was asked for that, and it is still missing.
+    /// A peer sent a piece. Returns whether it was asked for that, and it is still missing.
     pub(super) fn handle_answer(&mut self, link: StreamId, index: u32) -> bool {
         self.suppliers.get_mut(&link).and_then(|supplier| supplier.asked.remove(&index)).is_some() && !self.has(index)
     }
@@ -127,10 +128,10 @@ impl Fetch {
     pub(super) fn insert(&mut self, index: u32, now: Millis) {
         self.have.insert(index..index + 1);
         self.untold.insert(index);
-        (self.progress_at, self.busy_at, self.is_refused) = (now, now, false);
+        (self.progress_at, self.busy_at) = (now, now);
     }
 
-    /// The new pieces that each neighbour lacks.
+    /// The new pieces that each peer lacks.
     pub(super) fn poll_news(&mut self) -> Vec<(StreamId, Vec<Range<u32>>)> {
         let untold = std::mem::take(&mut self.untold);
         let lacking = |other: &Supplier| ranges(untold.iter().copied().filter(|index| !other.has.contains(*index)));
@@ -138,7 +139,7 @@ impl Fetch {
         news.filter(|(_, ranges)| !ranges.is_empty()).collect()
     }
 
-    /// The pieces to read from each neighbour now. So many `fetches` share the links.
+    /// The pieces to read from each peer now. So many `fetches` share the links.
     pub(super) fn poll_reads(&mut self, fetches: usize, now: Millis) -> Vec<(StreamId, Vec<Range<u32>>)> {
         let mut under_way = BTreeSet::<u32>::new();
         for supplier in self.suppliers.values_mut() {
@@ -166,7 +167,7 @@ impl Fetch {
         reads
     }
 
-    /// The missing pieces that may be read from a neighbour. `fellows` is what those without a stripe have.
+    /// The missing pieces that may be read from a peer. `fellows` is what those without a stripe have.
     fn wanted_of(&self, supplier: &Supplier, fellows: &[&PieceSet]) -> impl Iterator<Item = u32> {
         let stripe = supplier.stripe.filter(|_| !fellows.is_empty());
         let preferred = if stripe.is_some() { fellows } else { &[] };

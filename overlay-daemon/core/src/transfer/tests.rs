@@ -5,6 +5,7 @@ mod memory_disk;
 
 mod spreading;
 mod keeping;
+mod operations;
 mod bounds;
 mod hostile;
 mod crashes;

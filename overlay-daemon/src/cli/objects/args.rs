@@ -12,7 +12,7 @@ use crate::time_format::{parse_duration, parse_ttl};
 const PUT_HELP: &str = "\
 Prints the object's name once two daemons have all of it. With several files, each line also has
 the file's path. The name is 'b3:' and the BLAKE3 of the bytes: the same bytes have the same name,
-and putting them again can only lengthen their lifetime.
+and putting them again can only lengthen their lifetime. 'extend' does that without an upload.
 
 If the daemon fails on the way, a file is sent again. Standard input can't be: repeat the command.
 It may pause for a minute at most.
@@ -27,7 +27,7 @@ Exit code: 0 all objects are kept; 1 one is not, or there is no connection; 2 wr
 
 const GET_HELP: &str = "\
 Every byte is verified against the name before it is written. If the connection fails, get goes on
-where it was. If no daemon has the object, get says so after 5 s.
+where it was. A file changes only once the object is whole, and keeps its owner and permissions.
 
 Examples:
   overlay-daemon get $name > model.bin
@@ -37,11 +37,33 @@ Examples:
 Exit code: 0 all objects were written, or the reader of the output is gone; 1 one was not, or there
 is no connection; 2 wrong usage.";
 
-const HAS_HELP: &str = "\
-Prints name, size in bytes, end of the lifetime and content type, and fetches nothing. If no daemon
-has all of the object, has says so after 5 s.
+pub(in crate::cli) const HAS_HELP: &str = "\
+Prints name, size in bytes, end of the lifetime and content type, and fetches nothing. While a
+daemon of the mesh is missing, it takes 5 s to say that an object does not exist.
 
 Exit code: 0 all objects exist; 1 one does not, or there is no connection; 2 wrong usage.";
+
+const EXTEND_HELP: &str = "\
+Sends no bytes, and never shortens a lifetime. Prints what 'has' prints, once the keepers of the
+object have confirmed it. Needs a token that allows to put objects.
+
+Example:
+  overlay-daemon extend $name --ttl 7d
+
+Exit code: 0 all objects are kept for that long; 1 one is not, or there is no connection; 2 wrong
+usage.";
+
+const LIST_HELP: &str = "\
+Lists the objects of one daemon and tenant, the largest first. Those that are kept or unpaired take
+its room until they expire or are removed. An unpaired one has no second keeper. Cached ones make
+way by themselves. Needs a token that allows the action admin and to get objects, as that beside
+the socket does.
+
+Example:
+  kubectl exec mesh-0 -- overlay-daemon list
+
+Exit code: 0 the list was printed; 1 the daemon rejected the request, or there is no connection;
+2 wrong usage.";
 
 const REMOVE_HELP: &str = "\
 Needs a token that allows to put objects. The same bytes may be put again afterwards.
@@ -92,12 +114,35 @@ pub struct GetArgs {
 
 /// Arguments of `overlay-daemon has`.
 #[derive(Debug, Args)]
-#[command(after_long_help = HAS_HELP)]
 pub struct HasArgs {
     /// The objects: 'b3:' and 64 hexadecimal digits
     #[arg(required = true, value_name = "NAME")]
     pub names: Vec<ObjectName>,
     /// The output format, for one line each
+    #[arg(long, short = 'o', value_enum, default_value_t = StatusFormat::Table)]
+    pub output: StatusFormat,
+    /// The daemon.
+    #[command(flatten)]
+    pub common: ObjectArgs,
+}
+
+/// Arguments of `overlay-daemon extend`.
+#[derive(Debug, Args)]
+#[command(after_long_help = EXTEND_HELP)]
+pub struct ExtendArgs {
+    /// The objects.
+    #[command(flatten)]
+    pub objects: HasArgs,
+    /// How long the objects are kept from now on, 1s to 30d
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    pub ttl: Duration,
+}
+
+/// Arguments of `overlay-daemon list`.
+#[derive(Debug, Args)]
+#[command(after_long_help = LIST_HELP)]
+pub struct ListArgs {
+    /// The output format. JSON has one line for each object
     #[arg(long, short = 'o', value_enum, default_value_t = StatusFormat::Table)]
     pub output: StatusFormat,
     /// The daemon.
@@ -117,7 +162,7 @@ pub struct RemoveArgs {
     pub common: ObjectArgs,
 }
 
-/// Arguments of all four.
+/// Arguments of all these commands.
 #[derive(Debug, Args)]
 pub struct ObjectArgs {
     /// The tenant: 0, a UUID, a ULID or 32 hexadecimal digits

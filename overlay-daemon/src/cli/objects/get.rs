@@ -1,16 +1,15 @@
 //! `overlay-daemon get`.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use overlay_client::ObjectName;
-use overlay_service::signals::{Signals, TERMINATION};
+use overlay_client::{ObjectName, ObjectReader};
 
 use super::Target;
 use super::args::GetArgs;
+use super::output_file::OutputFile;
 use crate::cli::error::CliError;
 
 pub(in crate::cli) async fn get(args: GetArgs) -> Result<(), CliError> {
@@ -24,33 +23,25 @@ pub(in crate::cli) async fn get(args: GetArgs) -> Result<(), CliError> {
     let fills_terminal = output.is_none() && args.output_dir.is_none() && io::stdout().is_terminal();
     let target = Target::connect(&args.common, args.quiet || fills_terminal).await?;
     let get = async |name: &ObjectName| {
+        let reader = target.objects.get(*name).await?;
         match (&args.output_dir, output) {
             (Some(folder), _) => {
                 fs::create_dir_all(folder).map_err(cannot_write(folder))?;
-                save(&target, *name, &folder.join(blake3::Hash::from(name.0).to_hex().as_str())).await?;
+                save(&target, reader, &folder.join(blake3::Hash::from(name.0).to_hex().as_str())).await?;
             }
             (None, Some(path)) if is_special(path) => {
-                copy(&target, *name, &File::create(path).map_err(cannot_write(path))?, cannot_write(path)).await?;
+                copy(&target, reader, &File::create(path).map_err(cannot_write(path))?, cannot_write(path)).await?;
             }
-            (None, Some(path)) => save(&target, *name, path).await?,
+            (None, Some(path)) => save(&target, reader, path).await?,
             (None, None) => {
                 // Not through `Stdout`, which writes line by line.
                 let stdout = io::stdout().as_fd().try_clone_to_owned().map_err(CliError::Output)?;
-                copy(&target, *name, &stdout.into(), CliError::output).await?;
+                copy(&target, reader, &stdout.into(), CliError::output).await?;
             }
         }
         Ok(String::new())
     };
-    let getting = target.for_each(&args.names, get);
-    if args.output_dir.is_none() && output.is_none_or(is_special) {
-        return getting.await;
-    }
-    // Caught, so that unfinished files are removed.
-    let mut signals = Signals::catch(&TERMINATION).map_err(|error| CliError::Failed(error.to_string()))?;
-    tokio::select! {
-        result = getting => result,
-        () = signals.next() => Err(CliError::Failed("interrupted".to_owned())),
-    }
+    target.for_each(&args.names, get).await
 }
 
 /// Whether something is there that must not be replaced, such as a device or a pipe.
@@ -62,26 +53,19 @@ fn cannot_write(path: &Path) -> impl Fn(io::Error) -> CliError {
     move |error| CliError::Failed(format!("cannot write {}: {error}", path.display()))
 }
 
-/// Writes an object beside `path`, and then renames it. A file that is there keeps its permissions and symbolic links.
-async fn save(target: &Target, name: ObjectName, path: &Path) -> Result<(), CliError> {
-    let failed = cannot_write(path);
-    let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path)).map_err(&failed)?;
-    let folder = fs::canonicalize(path.parent().unwrap_or(&path)).map_err(&failed)?;
-    let permissions = fs::metadata(&path).map_or(Permissions::from_mode(0o666), |metadata| metadata.permissions());
-    let file =
-        tempfile::Builder::new().prefix(".overlay-").permissions(permissions).tempfile_in(folder).map_err(&failed)?;
-    copy(target, name, file.as_file(), &failed).await?;
-    file.as_file().sync_data().map_err(&failed)?;
-    file.persist(path).map(drop).map_err(|error| failed(error.error))
+async fn save(target: &Target, reader: ObjectReader, path: &Path) -> Result<(), CliError> {
+    let output = OutputFile::create(path).map_err(cannot_write(path))?;
+    copy(target, reader, output.file(), cannot_write(path)).await?;
+    output.finish().map_err(cannot_write(path))
 }
 
 async fn copy(
     target: &Target,
-    name: ObjectName,
+    mut reader: ObjectReader,
     mut to: &File,
     failed: impl Fn(io::Error) -> CliError,
 ) -> Result<(), CliError> {
-    let mut reader = target.objects.get(name).await?;
+    let name = reader.info().name;
     let (bar, is_terminal) = (target.progress.bar(name.to_string(), Some(reader.info().size)), to.is_terminal());
     let mut previous = 0;
     let mut is_control = |byte: &u8| {

@@ -1,15 +1,17 @@
-//! `put`, `get`, `has` and `remove`.
+//! The commands for objects.
 
 mod args;
 mod progress;
 mod put;
+mod output_file;
 mod get;
+mod list;
 
 use std::fmt::Display;
 use std::io;
 
 use futures::{StreamExt, stream};
-use overlay_client::{ObjectError, Objects, TokenFile};
+use overlay_client::{ObjectError, ObjectInfo, Objects, TokenFile};
 use overlay_service::stdout::write_text;
 
 use super::args::StatusFormat;
@@ -19,8 +21,10 @@ use crate::object_json::ObjectJson;
 use crate::stderr;
 use progress::Progress;
 
-pub use args::{GetArgs, HasArgs, ObjectArgs, PutArgs, RemoveArgs};
+pub(super) use args::HAS_HELP;
+pub use args::{ExtendArgs, GetArgs, HasArgs, ListArgs, ObjectArgs, PutArgs, RemoveArgs};
 pub(super) use get::get;
+pub(super) use list::list;
 pub(super) use put::put;
 
 /// Objects that a command deals with at the same time.
@@ -68,17 +72,23 @@ impl Target {
     }
 }
 
+fn describe(info: Option<ObjectInfo>, format: StatusFormat) -> Result<String, CliError> {
+    let info = ObjectJson::from(info.ok_or(ObjectError::NotFound)?);
+    let ObjectJson { name, size, content_type, expires } = &info;
+    Ok(match format {
+        StatusFormat::Json => format!("{}\n", serde_json::json!(info)),
+        StatusFormat::Table => format!("{name}  {size}  {expires}  {content_type}\n"),
+    })
+}
+
 pub(super) async fn has(args: HasArgs) -> Result<(), CliError> {
     let target = Target::connect(&args.common, true).await?;
-    let describe = async |name: &_| {
-        let info = ObjectJson::from(target.objects.has(*name).await?.ok_or(ObjectError::NotFound)?);
-        let ObjectJson { name, size, content_type, expires } = &info;
-        Ok(match args.output {
-            StatusFormat::Json => format!("{}\n", serde_json::json!(info)),
-            StatusFormat::Table => format!("{name}  {size}  {expires}  {content_type}\n"),
-        })
-    };
-    target.for_each(&args.names, describe).await
+    target.for_each(&args.names, async |name| describe(target.objects.has(*name).await?, args.output)).await
+}
+
+pub(super) async fn extend(ExtendArgs { ttl, objects: args }: ExtendArgs) -> Result<(), CliError> {
+    let target = Target::connect(&args.common, true).await?;
+    target.for_each(&args.names, async |name| describe(target.objects.extend(*name, ttl).await?, args.output)).await
 }
 
 pub(super) async fn remove(args: RemoveArgs) -> Result<(), CliError> {

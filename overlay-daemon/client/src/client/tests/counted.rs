@@ -22,7 +22,7 @@ impl Test {
         let mut daemon = ScriptedDaemon::new(self.listener.accept().await.unwrap().0);
         daemon.answer_hello_with(4, COUNTS_SINCE).await;
         let start = daemon.receive().await.unwrap();
-        let LaterOperation::Follow(follow) = parse(&start.payload).unwrap();
+        let LaterOperation::Follow(follow) = parse(&start.payload).unwrap() else { panic!("another operation") };
         daemon.ok(&start, answer.encode()).await;
         (daemon, start, follow)
     }

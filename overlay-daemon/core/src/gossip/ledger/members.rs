@@ -36,6 +36,8 @@ pub(super) struct View {
     pub(super) rank: u64,
     /// Whether a peer that is stopping too needs this daemon to pass on its last word.
     pub(super) has_dependant: bool,
+    /// Whether a peer runs, and is within reach only through others.
+    pub(super) lacks_session: bool,
 }
 
 impl View {
@@ -56,6 +58,7 @@ impl View {
             stranded: missing.iter().filter(|row| row.excluded_node.is_some()).map(|row| row.origin).collect(),
             rank: running().filter(|origin| *origin < own).count() as u64,
             has_dependant: rows.get(&own).is_some_and(|row| has_dependant(rows, row, running())),
+            lacks_session: rows.get(&own).is_some_and(|row| lacks_session(row, &near)),
             reachable,
             ..Self::default()
         };
@@ -138,6 +141,11 @@ fn distances(rows: &Rows, starts: impl IntoIterator<Item = Incarnation>) -> BTre
         }
     }
     found
+}
+
+fn lacks_session(own: &Row, near: &[&Row]) -> bool {
+    let is_running = |name: &Name| near.iter().any(|row| row.name == *name && row.stage == Stage::Running);
+    own.neighbours.iter().any(|(name, contact)| *contact == Contact::None && *name != own.name && is_running(name))
 }
 
 /// When many daemons stop at once, those farthest from a running one go first.

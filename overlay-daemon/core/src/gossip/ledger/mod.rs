@@ -307,6 +307,11 @@ impl Ledger {
         self.state.cut_at
     }
 
+    /// Whether a peer runs, and is within reach only through others.
+    pub(super) fn lacks_session(&self) -> bool {
+        self.membership.view.lacks_session
+    }
+
     /// Whether rows have come that [`Self::doubt`] does not reflect yet.
     pub(super) fn needs_review(&self) -> bool {
         self.membership.is_stale

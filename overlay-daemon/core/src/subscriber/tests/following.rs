@@ -19,7 +19,9 @@ fn new(start: Start) -> Follower {
 }
 
 fn connect(follower: &mut Follower, daemon: Option<Incarnation>, answer: &Record, ms: u64) -> Follow {
-    let LaterOperation::Follow(follow) = parse(&follower.request(daemon, COUNTS_SINCE, at(ms))).unwrap();
+    let LaterOperation::Follow(follow) = parse(&follower.request(daemon, COUNTS_SINCE, at(ms))).unwrap() else {
+        panic!("another operation")
+    };
     follower.handle_answer(answer.encode(), at(ms)).unwrap();
     follow
 }

@@ -45,17 +45,29 @@ fn caches_make_way_and_kept_objects_do_not() {
 }
 
 #[test]
-fn a_full_daemon_on_the_way_is_passed_by_or_named() {
-    for (full, want) in [(1, 200), (2, 429)] {
+fn pieces_pass_through_daemons_that_are_full() {
+    // Which of the daemons are full, in the order of their distance from the keepers.
+    for full in [2..3, 2..4, 2..6, 6..8, 2..8] {
         let mut mesh = Mesh::new((8, 2), 1, LIMITS);
-        let name = mesh.put(0, 1_500_000);
+        let name = mesh.put(0, 3_000_000);
         let mut by_distance = Vec::from_iter(0..8);
         by_distance.sort_by_cached_key(|member| mesh.request(*member, Purpose::Has(name)).unwrap().distance);
-        by_distance[2..][..full].iter().for_each(|member| mesh.tell(*member, 1, Event::Limits(SMALL)));
-        for member in &by_distance[4..] {
-            assert_eq!(code(mesh.request(*member, Purpose::Get(name))), want);
-        }
+        by_distance[full.clone()].iter().for_each(|member| mesh.tell(*member, 1, Event::Limits(SMALL)));
+        assert!(mesh.get([by_distance[7]], name) < 500, "{full:?}");
+        let clients = [0, 20, 0].map(|first| mesh.open_at(by_distance[6], name, first));
+        assert_eq!(clients.map(|id| code(mesh.answer(id))), [200; 3]);
+        mesh.get(0..8, name);
+        assert!(by_distance[full].iter().all(|member| mesh.stats(*member).memory_bytes == 0));
+        mesh.run(11_000);
+        assert!((0..8).all(|member| mesh.engine(member).parts.passages.is_empty()), "I-1");
     }
+}
+
+#[test]
+fn an_object_of_unknown_size_may_be_repeated_at_a_full_daemon() {
+    let mut mesh = Mesh::new((2, 6), 1, SMALL);
+    assert_eq!(mesh.put(0, 900_000), mesh.put(0, 900_000));
+    assert_eq!(code(mesh.try_put(0, 899_999, Put::default())), 429);
 }
 
 #[test]

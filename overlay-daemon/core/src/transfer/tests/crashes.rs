@@ -3,6 +3,7 @@
 use super::mesh::{LIMITS, Mesh, code};
 use crate::config::ObjectLimits;
 use crate::control::Put;
+use crate::identity::Incarnation;
 use crate::time::Time;
 use crate::transfer::{Engine, Purpose};
 
@@ -58,6 +59,43 @@ fn a_disk_that_fails_accepts_nothing_and_recovers() {
     mesh.put(1, 200_000);
 }
 
+#[test]
+fn nothing_is_promised_that_a_full_volume_would_forget() {
+    for full in 0..2 {
+        let mut mesh = Mesh::new((2, 6), 1, ON_DISK);
+        let name = mesh.put(0, 200_000);
+        let week = Put { ttl_ms: Some(7 * 86_400_000), ..Put::default() };
+        mesh.disks[full].files().fails_manifests = true;
+        for size in [200_000, 200_001] {
+            let (code, text) = mesh.try_put(0, size, week.clone()).unwrap_err();
+            assert!(code == 429 && text.contains("storage.size"), "{full}, {size}: {code} {text}");
+        }
+        assert_eq!(code(mesh.request(0, Purpose::Extend(name, 8 * 86_400_000))), 503);
+        mesh.run(1_000);
+        (0..2).for_each(|member| mesh.kill(member));
+        (0..2).for_each(|member| mesh.start(member));
+        assert_eq!(mesh.keepers(name), [0, 1], "what was accepted before stays");
+    }
+}
+
+#[test]
+fn an_object_stays_on_the_disk_when_it_is_put_again_and_goes_there_whatever_its_size() {
+    let mut mesh = Mesh::new((2, 6), 1, ObjectLimits { memory_bytes: 8 << 20, disk_bytes: 1 << 20, ..LIMITS });
+    let on_disk = [mesh.put(0, 700_000), mesh.put(0, 0), mesh.put(0, 100)];
+    let before = mesh.stats(0);
+    for (member, size) in [(0, None), (0, Some(700_000)), (1, None)] {
+        mesh.try_put(member, 700_000, Put { size, ..Put::default() }).unwrap();
+    }
+    assert_eq!(mesh.stats(0), before);
+    let in_memory = mesh.put(0, 2_000_000); // it begins on the disk
+    mesh.get(0..2, in_memory);
+    assert_eq!(mesh.stats(0).disk_bytes, before.disk_bytes);
+    assert_eq!(mesh.stats(0).memory_bytes, mesh.stats(1).memory_bytes);
+    (0..2).for_each(|member| mesh.kill(member));
+    (0..2).for_each(|member| mesh.start(member));
+    assert!(on_disk.iter().all(|name| mesh.keepers(*name) == [0, 1]));
+}
+
 /// The bytes are spelled out: a change of the format must raise its version, and still read these.
 #[test]
 fn format_1_is_read_and_a_later_one_is_named() {
@@ -75,7 +113,7 @@ fn format_1_is_read_and_a_later_one_is_named() {
         ];
         [&parts.concat()[..], blake3::hash(&parts.concat()).as_bytes()].concat()
     };
-    let mut engine = Engine::new(ON_DISK, false, None, Time::default());
+    let mut engine = Engine::new((Incarnation(1), 0), ON_DISK, None, Time::default());
     engine.load(1, &manifest(1)).unwrap();
     assert_eq!(engine.stats().kept, 1);
     assert!(engine.load(2, &manifest(2)).unwrap_err().to_string().starts_with("has format 2"));

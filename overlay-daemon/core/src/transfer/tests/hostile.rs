@@ -16,7 +16,7 @@ fn despite(seed: u64, change: fn(ObjectRecord) -> Vec<ObjectRecord>) -> Mesh {
         ObjectRecord::Piece { .. } if from == 0 => change(record).into_iter().map(|record| (0, record)).collect(),
         record => vec![(0, record)],
     }));
-    mesh.get(mesh.neighbours[0].clone().into_iter().take(1).map(|member| member as usize), name);
+    mesh.get(mesh.peers[0].clone().into_iter().take(1).map(|member| member as usize), name);
     mesh.get(0..12, name);
     assert_eq!(mesh.sum(|stats| stats.received_bytes), 11 * SIZE as u64);
     mesh
@@ -33,7 +33,7 @@ fn a_false_piece_stops_at_the_first_hop_and_its_sender_is_not_asked_again() {
         });
         assert!(mesh.sum(|stats| stats.false_pieces) > 0);
         for member in 0..12 {
-            assert!(mesh.stats(member as usize).false_pieces <= mesh.neighbours[0].contains(&member).into());
+            assert!(mesh.stats(member as usize).false_pieces <= mesh.peers[0].contains(&member).into());
         }
     }
 }

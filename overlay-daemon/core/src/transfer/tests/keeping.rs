@@ -22,8 +22,8 @@ fn a_put_is_answered_once_two_daemons_have_it() {
 }
 
 /// A mesh whose members are on these nodes.
-fn on_nodes(nodes: &[usize], seed: u64, confirm_on_own_node: bool) -> Mesh {
-    let mut mesh = Mesh::new((nodes.len() as u32, 6), seed, ObjectLimits { confirm_on_own_node, ..LIMITS });
+fn on_nodes(nodes: &[usize], seed: u64) -> Mesh {
+    let mut mesh = Mesh::new((nodes.len() as u32, 6), seed, LIMITS);
     mesh.nodes = nodes.to_vec();
     (0..nodes.len()).for_each(|member| mesh.kill(member));
     (0..nodes.len()).for_each(|member| mesh.start(member));
@@ -42,7 +42,7 @@ fn assert_kept_on_two_nodes(mesh: &Mesh, names: &[ObjectName]) {
 #[test]
 fn the_keepers_of_an_object_are_on_two_nodes_through_restarts() {
     for (seed, nodes) in (0..8).zip([&[0, 0, 1, 1, 2][..], &[0, 0, 1]].into_iter().cycle()) {
-        let mut mesh = on_nodes(nodes, seed, nodes.len() == 3);
+        let mut mesh = on_nodes(nodes, seed);
         let names = put_many(&mut mesh, nodes.len());
         assert_kept_on_two_nodes(&mesh, &names);
         for member in 0..nodes.len() {
@@ -57,10 +57,10 @@ fn the_keepers_of_an_object_are_on_two_nodes_through_restarts() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_accepts_an_object_only_if_it_may_keep_both_copies() {
-    for (confirm_on_own_node, status) in [(true, None), (false, Some(503))] {
-        let mut mesh = on_nodes(&[0, 0, 1], 1, confirm_on_own_node);
-        mesh.disconnect(2);
+fn a_node_that_is_cut_off_accepts_an_object_only_in_a_mesh_on_two_nodes() {
+    for (nodes, status) in [([0, 0, 1, 1], None), ([0, 0, 1, 2], Some(503))] {
+        let mut mesh = on_nodes(&nodes, 1);
+        (2..4).for_each(|member| mesh.disconnect(member));
         assert_eq!(mesh.try_put(0, 10, Put::default()).err().map(|(status, _)| status), status);
     }
 }
@@ -170,6 +170,65 @@ fn caches_end_before_the_lifetime_which_another_put_extends() {
             (0..3).all(|member| mesh.stats(member).memory_bytes == 0 && mesh.engine(member).poll_timeout().is_none())
         );
     }
+}
+
+#[test]
+fn a_put_at_a_third_daemon_makes_no_more_keepers() {
+    let mut mesh = Mesh::new((7, 6), 1, LIMITS);
+    let name = mesh.put(0, 100_000);
+    (0..7).for_each(|member| assert_eq!(mesh.put(member, 100_000), name));
+    assert_eq!(mesh.keepers(name).len(), 2);
+}
+
+#[test]
+fn an_extension_reaches_the_keepers_and_their_disks_without_a_transfer() {
+    let mut mesh = Mesh::new((12, 2), 1, ObjectLimits { disk_bytes: 1 << 30, ..LIMITS });
+    let name = mesh.try_put(0, 100_000, Put { ttl_ms: Some(2_000), ..Put::default() }).unwrap().description.layout.name;
+    let expiries =
+        [(6, 20_000), (0, 1_000)].map(|(at, ttl_ms)| mesh.request(at, Purpose::Extend(name, ttl_ms)).unwrap());
+    assert_eq!(expiries[0].description.expires_at_ms, expiries[1].description.expires_at_ms, "it is never shortened");
+    assert_eq!(mesh.sum(|stats| stats.sent_bytes), 100_000);
+    let keepers = mesh.keepers(name);
+    keepers.iter().for_each(|member| mesh.kill(*member));
+    keepers.iter().for_each(|member| mesh.start(*member));
+    mesh.run(19_000);
+    assert_eq!(mesh.keepers(name), keepers);
+    mesh.run(2_000);
+    assert_eq!(code(mesh.request(6, Purpose::Extend(name, 1_000))), 404);
+    assert_eq!(code(mesh.request(6, Purpose::Extend(name, 999))), 400);
+}
+
+#[test]
+fn the_last_copy_is_kept_after_both_keepers_have_crashed() {
+    for (members, fanout) in [(3, 6), (7, 6), (12, 2)] {
+        let mut mesh = Mesh::new((members, fanout), 1, ObjectLimits { ttl_ms: 3_000, ..LIMITS });
+        let name = mesh.put(0, 100_000);
+        let (keepers, last) = (mesh.keepers(name), members as usize / 2 + 1);
+        let reader = (0..=last).rev().find(|member| !keepers.contains(member)).unwrap();
+        mesh.get([reader], name);
+        // In a ring, the daemons on the way have caches too.
+        let others =
+            Vec::from_iter((0..members as usize).filter(|it| *it != reader && mesh.stats(*it).memory_bytes > 0));
+        others.iter().for_each(|member| mesh.kill(*member));
+        others.iter().for_each(|member| mesh.start(*member));
+        mesh.run(10_000);
+        assert_eq!(mesh.keepers(name).len(), 2, "{members}");
+    }
+}
+
+#[test]
+fn a_cache_whose_distant_keepers_have_crashed_does_not_expire() {
+    let mut mesh = Mesh::new((12, 2), 1, ObjectLimits { ttl_ms: 3_000, ..LIMITS });
+    let name = mesh.put(0, 100_000);
+    let reader = (0..12).max_by_key(|member| mesh.request(*member, Purpose::Has(name)).unwrap().distance).unwrap();
+    for _ in 0..5 {
+        mesh.get([reader], name);
+        mesh.run(1_000);
+    }
+    assert_eq!(mesh.sum(|stats| stats.cached), 1, "the other caches have found the keepers, and expired");
+    mesh.keepers(name).into_iter().for_each(|member| mesh.kill(member));
+    mesh.run(5_000);
+    assert!(mesh.keepers(name).contains(&reader));
 }
 
 #[test]

@@ -15,6 +15,8 @@ pub(super) struct Files {
     pub(super) manifests: BTreeMap<u64, Vec<u8>>,
     /// Allocations succeed and writes don't, as on a thin volume.
     pub(super) fails_writes: bool,
+    /// The volume has room for the bytes of an object, but not for its manifest.
+    pub(super) fails_manifests: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -47,6 +49,9 @@ impl Disk for MemoryDisk {
     }
 
     fn save(&mut self, file: u64, manifest: &[u8]) -> io::Result<()> {
+        if self.files().fails_manifests {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         self.files().manifests.insert(file, manifest.to_vec());
         Ok(())
     }

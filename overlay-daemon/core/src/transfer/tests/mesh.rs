@@ -13,7 +13,7 @@ use crate::identity::{Incarnation, TenantId};
 use crate::object::{ObjectName, ObjectRecord, Offer, WINDOW_PIECES};
 use crate::time::{Millis, Time};
 use crate::topology;
-use crate::transfer::{Command, Disk, Engine, Event, ObjectStats, Purpose, StreamId};
+use crate::transfer::{Command, Disk, Engine, Event, ObjectStats, Peers, Purpose, StreamId};
 
 pub(super) const LIMITS: ObjectLimits = ObjectLimits {
     memory_bytes: 256 << 20,
@@ -21,7 +21,6 @@ pub(super) const LIMITS: ObjectLimits = ObjectLimits {
     ttl_ms: 600_000,
     max_object_bytes: u64::MAX,
     bytes_per_second: 20_000_000,
-    confirm_on_own_node: true,
 };
 
 /// What becomes of a record that a member sends: any number of records, each with a further delay.
@@ -33,13 +32,15 @@ pub(super) type Answer = Result<Offer, (u16, String)>;
 struct Client {
     offer: Option<Offer>,
     answer: Option<Answer>,
+    /// The first piece that it reads.
+    first: u32,
 }
 
 pub(super) struct Mesh {
     engines: BTreeMap<usize, (Incarnation, Engine)>,
     pub(super) limits: ObjectLimits,
     pub(super) disks: Vec<MemoryDisk>,
-    pub(super) neighbours: Vec<BTreeSet<u32>>,
+    pub(super) peers: Vec<BTreeSet<u32>>,
     /// The node of each member, for links that are opened from now on.
     pub(super) nodes: Vec<usize>,
     /// The ends of each link, and its delay.
@@ -71,7 +72,7 @@ impl Mesh {
             engines: BTreeMap::new(),
             limits,
             disks: (0..members).map(|_| MemoryDisk::default()).collect(),
-            neighbours: topology::plan(members, fanout),
+            peers: topology::plan(members, fanout),
             nodes: (0..members as usize).collect(),
             links: BTreeMap::new(),
             clients: BTreeMap::new(),
@@ -101,16 +102,29 @@ impl Mesh {
 
     pub(super) fn start(&mut self, member: usize) {
         let disk: Box<dyn Disk> = Box::new(self.disks[member].clone());
-        let mut engine = Engine::new(self.limits, self.neighbours.len() > 1, Some(disk), self.time());
+        let daemon = Incarnation(self.random.below(u64::MAX));
+        let mut engine = Engine::new((daemon, self.peers[member].len()), self.limits, Some(disk), self.time());
         let manifests = self.disks[member].files().manifests.clone();
         self.disks[member].files().bytes.retain(|file, _| manifests.contains_key(file));
         manifests.iter().for_each(|(file, manifest)| engine.load(*file, manifest).unwrap());
-        self.engines.insert(member, (Incarnation(self.random.below(u64::MAX)), engine));
+        self.engines.insert(member, (daemon, engine));
+        self.tell_peers(member);
         self.connect(member);
     }
 
+    fn tell_peers(&mut self, member: usize) {
+        let excludes_own_node = self.nodes.iter().collect::<BTreeSet<_>>().len() >= 3;
+        self.tell(member, 1, Event::Peers(Peers { count: self.peers[member].len(), excludes_own_node }));
+    }
+
+    /// Plans the mesh for fewer members, whose last ones have stopped.
+    pub(super) fn shrink(&mut self, members: u32) {
+        self.peers = topology::plan(members, 6);
+        (0..members as usize).for_each(|member| self.tell_peers(member));
+    }
+
     pub(super) fn connect(&mut self, member: usize) {
-        for other in self.neighbours[member].clone().into_iter().map(|other| other as usize) {
+        for other in self.peers[member].clone().into_iter().map(|other| other as usize) {
             let Some((theirs, own)) = self.engines.get(&other).map(|other| (other.0, self.engines[&member].0)) else {
                 continue;
             };
@@ -146,6 +160,15 @@ impl Mesh {
         });
     }
 
+    /// Stops a member as a kubelet does: after its drain, or at the end of this time.
+    pub(super) fn stop(&mut self, member: usize, timeout_ms: u64) {
+        self.tell(member, 1, Event::Drain);
+        let end = self.now.after(timeout_ms);
+        self.until("it stops", timeout_ms + 1, |mesh| mesh.now >= end || !mesh.stats(member).delays_drain);
+        self.run(5);
+        self.kill(member);
+    }
+
     pub(super) fn engine(&self, member: usize) -> &Engine {
         &self.engines[&member].1
     }
@@ -161,7 +184,7 @@ impl Mesh {
     /// The members that keep a whole copy.
     pub(super) fn keepers(&self, name: ObjectName) -> Vec<usize> {
         let keeps = |member: &usize| {
-            self.engine(*member).whole((self.tenant, name)).is_some_and(|copy| copy.keeping.is_keeper())
+            self.engine(*member).parts.copies.whole((self.tenant, name)).is_some_and(|copy| copy.keeping.is_keeper())
         };
         self.engines.keys().copied().filter(keeps).collect()
     }
@@ -169,7 +192,7 @@ impl Mesh {
     pub(super) fn run(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now = self.now.after(1);
-            for member in 0..self.neighbours.len() {
+            for member in 0..self.peers.len() {
                 let (time, events) = (self.time(), self.events.remove(&(self.now, member)));
                 let Some((_, engine)) = self.engines.get_mut(&member) else { continue };
                 if events.is_some() || engine.poll_timeout().is_some_and(|at| at <= time.now) {
@@ -219,7 +242,7 @@ impl Mesh {
         let (read, next) = match ObjectRecord::decode(payload).unwrap() {
             ObjectRecord::Offer(offer) => {
                 client.offer = Some(offer);
-                (0, 0)
+                (client.first, client.first)
             }
             ObjectRecord::Piece { index, proof, bytes, .. } => {
                 assert!(client.offer.as_ref().unwrap().description.layout.verify(index, &proof, &bytes).is_some());
@@ -241,6 +264,13 @@ impl Mesh {
         let id = self.new_stream();
         self.clients.insert(id, Client::default());
         self.tell(at, 1, Event::Opened(id, self.tenant, purpose));
+        id
+    }
+
+    /// Gets an object from this piece on.
+    pub(super) fn open_at(&mut self, at: usize, name: ObjectName, first: u32) -> StreamId {
+        let id = self.open(at, Purpose::Get(name));
+        self.clients.get_mut(&id).unwrap().first = first;
         id
     }
 

@@ -1,8 +1,9 @@
 //! Finding an object, and getting it to one daemon or to all.
 
 use super::mesh::{LIMITS, Mesh, code};
+use crate::config::ObjectLimits;
 use crate::identity::TenantId;
-use crate::object::ObjectName;
+use crate::object::{ObjectName, ObjectRecord};
 use crate::transfer::Purpose;
 
 #[test]
@@ -17,7 +18,7 @@ fn objects_of_any_size_cross_a_ring_and_leave_no_way_behind() {
         assert_eq!(mesh.request(farthest, Purpose::Has(name)).unwrap().distance, 0);
     }
     mesh.run(5_000);
-    assert!((0..12).all(|member| mesh.engine(member).questions.is_empty()), "I-1");
+    assert!((0..12).all(|member| mesh.engine(member).parts.search.is_empty()), "I-1");
 }
 
 #[test]
@@ -38,17 +39,40 @@ fn what_nobody_has_in_a_tenant_is_not_found_however_many_ask() {
         mesh.tenant = TenantId(tenant);
         let (start, clients) = (mesh.now, Vec::from_iter((0..16).map(|member| mesh.open(member, Purpose::Get(name)))));
         clients.into_iter().for_each(|id| assert_eq!(code(mesh.answer(id)), 404));
-        assert!((5_000..5_100).contains(&mesh.now.since(start)));
+        assert!(mesh.now.since(start) < 200, "all daemons have answered");
     }
     assert_eq!(code(mesh.request(0, Purpose::Remove(name))), 404);
     mesh.tenant = TenantId(0);
     mesh.get([9], name);
     let keepers = mesh.keepers(name);
-    let neighbour = mesh.neighbours[0].iter().map(|member| *member as usize).find(|member| !keepers.contains(member));
+    let peer = mesh.peers[0].iter().map(|member| *member as usize).find(|member| !keepers.contains(member));
     mesh.tamper = Some(Box::new(|from, record| if from == 0 { Vec::new() } else { vec![(0, record)] }));
-    assert_eq!(code(mesh.request(neighbour.unwrap(), Purpose::Has(ObjectName::of(b"x")))), 503, "one is frozen");
+    assert_eq!(code(mesh.request(peer.unwrap(), Purpose::Has(ObjectName::of(b"x")))), 503, "one is frozen");
+    mesh.tamper = None;
     mesh.disconnect(3);
+    let start = mesh.now;
+    assert_eq!(code(mesh.request(11, Purpose::Has(ObjectName::of(b"y")))), 404);
+    assert!(mesh.now.since(start) >= 5_000, "a daemon that is missing may return with it");
     assert_eq!(code(mesh.request(3, Purpose::Get(ObjectName::of(b"other")))), 503, "it can't know");
+}
+
+#[test]
+fn an_object_is_not_denied_while_its_offer_is_on_a_slow_way() {
+    let mut mesh = Mesh::new((12, 2), 1, LIMITS);
+    let name = mesh.put(0, 100);
+    let is_offer = |record: &ObjectRecord| matches!(record, ObjectRecord::Offer(_));
+    mesh.tamper = Some(Box::new(move |_, record| vec![(if is_offer(&record) { 300 } else { 0 }, record)]));
+    mesh.get((0..12).rev(), name);
+}
+
+#[test]
+fn the_end_of_an_object_comes_without_what_is_before_it() {
+    let mut mesh = Mesh::new((8, 2), 1, ObjectLimits { bytes_per_second: 2_000_000, ..LIMITS });
+    let name = mesh.put(0, 200 << 16);
+    let reader = (0..8).max_by_key(|member| mesh.request(*member, Purpose::Has(name)).unwrap().distance).unwrap();
+    let client = mesh.open_at(reader, name, 199);
+    mesh.answer(client).unwrap();
+    assert!(mesh.stats(reader).received_bytes < 60 << 16, "{:?}", mesh.stats(reader));
 }
 
 /// In virtual time, with each daemon held to 20 MB/s.
@@ -69,7 +93,7 @@ fn everybody_at_once_takes_little_longer_than_one() {
 
 #[test]
 fn a_source_without_a_rate_sends_about_one_copy() {
-    let mut mesh = Mesh::new((12, 6), 2, crate::config::ObjectLimits { bytes_per_second: u64::MAX, ..LIMITS });
+    let mut mesh = Mesh::new((12, 6), 2, ObjectLimits { bytes_per_second: u64::MAX, ..LIMITS });
     let name = mesh.put(0, 20_000_000);
     mesh.get(0..12, name);
     assert!(mesh.stats(0).sent_bytes < 20_000_000 + 25_000_000, "{:?}", mesh.stats(0));
@@ -80,15 +104,15 @@ fn a_source_without_a_rate_sends_about_one_copy() {
 fn stripes_that_are_out_of_reach_come_from_the_source() {
     let mut mesh = Mesh::new((7, 6), 1, LIMITS);
     (0..7).for_each(|member| mesh.kill(member));
-    let neighbours: [&[u32]; 7] = [&[1, 2, 3, 4, 5, 6], &[0, 2], &[0, 1], &[0, 4], &[0, 3], &[0, 6], &[0, 5]];
-    mesh.neighbours = neighbours.iter().map(|of_one| of_one.iter().copied().collect()).collect();
+    let peers: [&[u32]; 7] = [&[1, 2, 3, 4, 5, 6], &[0, 2], &[0, 1], &[0, 4], &[0, 3], &[0, 6], &[0, 5]];
+    mesh.peers = peers.iter().map(|of_one| of_one.iter().copied().collect()).collect();
     (0..7).for_each(|member| mesh.start(member));
     let name = mesh.put(0, 10_000_000);
     assert!(mesh.get(0..7, name) < 4_000);
 }
 
 #[test]
-fn a_broken_transfer_resumes_at_another_neighbour() {
+fn a_broken_transfer_resumes_at_another_peer() {
     for seed in 0..6 {
         let mut mesh = Mesh::new((8, 2), seed, LIMITS);
         let name = mesh.put(0, 8_000_000);

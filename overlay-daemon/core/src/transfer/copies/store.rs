@@ -1,4 +1,4 @@
-//! The bytes of objects, in memory or on the disk, and how much room they take.
+//! The bytes of objects, in memory or on the disk, and how much capacity they take.
 
 use std::io;
 use std::ops::Range;
@@ -7,10 +7,11 @@ use bytes::Bytes;
 
 use super::disk::Disk;
 use crate::config::ObjectLimits;
+use crate::frame::CHUNK_BYTES;
 use crate::object::PIECE_BYTES;
 
-/// Objects and uploads, at most.
-const MAX_OBJECTS: u64 = 4_096;
+/// The most objects and uploads.
+pub(super) const MAX_OBJECTS: u64 = 4_096;
 /// Bytes that an object takes besides its pieces: its description and entries, or its manifest.
 const OBJECT_BYTES: u64 = 4_096;
 /// Bytes that a piece takes besides its own: its hashes and entries.
@@ -25,13 +26,13 @@ pub(super) enum Medium {
 
 /// An amount of each thing that objects take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Room {
+pub(super) struct Capacity {
     pub(super) memory: u64,
     pub(super) disk: u64,
-    objects: u64,
+    pub(super) objects: u64,
 }
 
-impl Room {
+impl Capacity {
     /// What an object takes. Its hashes are always in memory.
     pub(super) fn of(medium: Medium, size: u64) -> Self {
         let entries = OBJECT_BYTES + size.div_ceil(PIECE_BYTES) * PIECE_ENTRY_BYTES;
@@ -67,61 +68,65 @@ impl Room {
     }
 }
 
-/// The bytes of one object. Its room is taken until [`Store::release`].
+/// The bytes of one object. Its capacity is taken until [`Store::release`].
 #[derive(Debug)]
 #[must_use]
-pub(super) struct Body {
+pub(in crate::transfer) struct Body {
     /// The number of its file, or none if it is in memory.
     file: Option<u64>,
     pieces: Vec<Bytes>,
     size: u64,
-    room: Room,
+    capacity: Capacity,
 }
 
 impl Body {
+    pub(super) fn file(&self) -> Option<u64> {
+        self.file
+    }
+
     pub(super) fn medium(&self) -> Medium {
         if self.file.is_some() { Medium::Disk } else { Medium::Memory }
     }
 
-    /// Bytes that there is room for.
+    /// The bytes for which it has the capacity.
     pub(super) fn size(&self) -> u64 {
         self.size
     }
 
-    pub(super) fn room(&self) -> Room {
-        self.room
+    pub(super) fn capacity(&self) -> Capacity {
+        self.capacity
     }
 }
 
-/// Reads and writes bodies, and counts their room. What fits is decided in `room`.
+/// Reads and writes bodies, and counts their capacity. What fits is decided in `capacity`.
 #[derive(Debug)]
 pub(super) struct Store {
     disk: Option<Box<dyn Disk>>,
     next_file: u64,
-    used: Room,
+    used: Capacity,
 }
 
 impl Store {
     pub(super) fn new(disk: Option<Box<dyn Disk>>) -> Self {
-        Self { disk, next_file: 0, used: Room::default() }
+        Self { disk, next_file: 0, used: Capacity::default() }
     }
 
-    pub(super) fn used(&self) -> Room {
+    pub(super) fn used(&self) -> Capacity {
         self.used
     }
 
-    /// A body without room.
+    /// An empty body.
     pub(super) fn create(&mut self, medium: Medium) -> Body {
         self.next_file = self.next_file.wrapping_add(1);
         let file = (medium == Medium::Disk).then_some(self.next_file);
-        Body { file, pieces: Vec::new(), size: 0, room: Room::default() }
+        Body { file, pieces: Vec::new(), size: 0, capacity: Capacity::default() }
     }
 
     /// The body in a file from before the start.
     pub(super) fn adopt(&mut self, file: u64, size: u64) -> Body {
-        let room = Room::of(Medium::Disk, size);
-        (self.next_file, self.used) = (self.next_file.max(file), self.used.plus(room));
-        Body { file: Some(file), pieces: Vec::new(), size, room }
+        let capacity = Capacity::of(Medium::Disk, size);
+        (self.next_file, self.used) = (self.next_file.max(file), self.used.plus(capacity));
+        Body { file: Some(file), pieces: Vec::new(), size, capacity }
     }
 
     pub(super) fn grow(&mut self, body: &mut Body, size: u64) -> io::Result<()> {
@@ -129,9 +134,9 @@ impl Store {
             Some((disk, file)) => disk.allocate(file, body.size..size)?,
             None => body.pieces.resize(slot(size.next_multiple_of(PIECE_BYTES)), Bytes::new()),
         }
-        let room = Room::of(body.medium(), size);
-        self.used = self.used.minus(body.room).plus(room);
-        (body.size, body.room) = (size, room);
+        let capacity = Capacity::of(body.medium(), size);
+        self.used = self.used.minus(body.capacity).plus(capacity);
+        (body.size, body.capacity) = (size, capacity);
         Ok(())
     }
 
@@ -150,13 +155,29 @@ impl Store {
         }
     }
 
+    /// Takes the bytes out of `body`, and counts their capacity as free.
+    pub(super) fn forget(&mut self, body: &mut Body) -> Body {
+        self.used = self.used.minus(std::mem::take(&mut body.capacity));
+        std::mem::replace(body, self.create(Medium::Memory))
+    }
+
+    /// Moves the pieces of a body that has only whole ones.
+    pub(super) fn move_pieces(&mut self, from: &mut Body, to: &mut Body) -> io::Result<()> {
+        for (index, start) in (0..).zip((0..from.size).step_by(CHUNK_BYTES)) {
+            let piece = self.read(from, start..start + PIECE_BYTES)?;
+            from.pieces.get_mut(slot(start)).map(std::mem::take);
+            self.write(to, index, piece)?;
+        }
+        Ok(())
+    }
+
     /// Writes the manifest of a body on the disk.
-    pub(super) fn save(&mut self, body: &Body, manifest: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
-        self.file(body).map_or(Ok(()), |(disk, file)| disk.save(file, &manifest()))
+    pub(super) fn save(&mut self, file: u64, manifest: &[u8]) -> io::Result<()> {
+        self.disk.as_mut().map_or(Ok(()), |disk| disk.save(file, manifest))
     }
 
     pub(super) fn release(&mut self, body: Body) {
-        self.used = self.used.minus(body.room);
+        self.used = self.used.minus(body.capacity);
         if let Some((disk, file)) = self.file(&body) {
             disk.remove(file);
         }

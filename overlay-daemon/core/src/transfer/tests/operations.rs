@@ -1,0 +1,92 @@
+//! Planned operations and single crashes lose no object, also with slow links and little capacity.
+
+use super::mesh::{LIMITS, Mesh, code};
+use crate::config::ObjectLimits;
+use crate::control::Put;
+use crate::object::ObjectName;
+use crate::transfer::Purpose;
+
+/// Copying what one daemon keeps takes several times longer than a drain.
+const TIGHT: ObjectLimits = ObjectLimits { memory_bytes: 1 << 20, bytes_per_second: 400_000, ..LIMITS };
+const DRAIN_MS: u64 = 400;
+
+/// Puts objects until this share of the mesh's capacity is taken, in percent. Returns those that were accepted.
+fn fill(mesh: &mut Mesh, percent: u64) -> Vec<ObjectName> {
+    let (members, mut names) = (mesh.peers.len() as u64, Vec::new());
+    while mesh.sum(|stats| stats.memory_bytes) * 100 < TIGHT.memory_bytes * members * percent {
+        let (at, size) = (mesh.random.below(members) as usize, mesh.random.below(300_000) as usize);
+        names.extend(mesh.try_put(at, size, Put::default()).map(|offer| offer.description.layout.name));
+    }
+    assert!(names.len() >= 3);
+    names
+}
+
+/// What the operator waits for before it stops a daemon. Returns false if that does not come.
+fn passes_gate(mesh: &mut Mesh, member: usize) -> bool {
+    (0..200).any(|_| {
+        mesh.run(100);
+        mesh.stats(member).unpaired == 0
+    })
+}
+
+#[track_caller]
+fn assert_readable_everywhere(mesh: &mut Mesh, names: &[ObjectName], case: &str) {
+    for member in 0..mesh.peers.len() {
+        let clients = Vec::from_iter(names.iter().map(|name| mesh.open(member, Purpose::Get(*name))));
+        assert!(clients.into_iter().all(|id| code(mesh.answer(id)) == 200), "{case}, at {member}");
+    }
+}
+
+#[test]
+fn restarts_behind_the_gate_and_single_crashes_lose_nothing() {
+    for (seed, (members, fanout)) in (0..8).zip([(2, 6), (3, 6), (5, 6), (8, 2)].into_iter().cycle()) {
+        let (mut mesh, case) = (Mesh::new((members, fanout), seed, TIGHT), format!("seed {seed}"));
+        let names = fill(&mut mesh, 55);
+        let mut waited = 0;
+        for member in (0..members as usize).rev() {
+            waited += mesh.stats(member).unpaired;
+            assert!(passes_gate(&mut mesh, member), "{case}");
+            mesh.stop(member, DRAIN_MS);
+            mesh.start(member);
+        }
+        assert!(waited > 0, "{case}: the gate was never needed");
+        assert_readable_everywhere(&mut mesh, &names, &case);
+        for _ in 0..2 {
+            mesh.until("all objects have two keepers", 60_000, |mesh| mesh.sum(|stats| stats.unpaired) == 0);
+            let member = mesh.random.below(members.into()) as usize;
+            mesh.kill(member);
+            mesh.run(500);
+            mesh.start(member);
+            assert_readable_everywhere(&mut mesh, &names, &case);
+        }
+        assert_eq!(mesh.sum(|stats| stats.abandoned), 0, "{case}");
+    }
+}
+
+#[test]
+fn scaling_down_behind_the_gate_ends_where_the_capacity_does() {
+    for (seed, percent) in (0..4).zip([20, 70].into_iter().cycle()) {
+        let (mut mesh, mut members) = (Mesh::new((7, 6), seed, TIGHT), 7);
+        let names = fill(&mut mesh, percent);
+        while members > 2 && passes_gate(&mut mesh, members - 1) {
+            members -= 1;
+            mesh.stop(members, DRAIN_MS);
+            mesh.shrink(members as u32);
+        }
+        assert_eq!(members == 2, percent == 20, "seed {seed}: {members} are left");
+        assert_readable_everywhere(&mut mesh, &names, &format!("seed {seed}"));
+    }
+}
+
+#[test]
+fn peers_count_what_a_daemon_takes_with_it() {
+    let mut mesh = Mesh::new((2, 6), 1, TIGHT);
+    let name = mesh.put(0, 900_000);
+    mesh.kill(1);
+    mesh.start(1);
+    mesh.run(10);
+    mesh.stop(0, DRAIN_MS);
+    mesh.start(0);
+    assert_ne!(code(mesh.request(1, Purpose::Get(name))), 200);
+    assert_eq!(mesh.stats(1).abandoned, 1);
+}

@@ -1,0 +1,57 @@
+//! `overlay-daemon list`: what takes a daemon's capacity.
+
+use std::cmp::Reverse;
+use std::io;
+
+use overlay_core::object::Holding;
+use overlay_service::stdout::write_text;
+use overlay_service::table;
+use serde_json::json;
+
+use super::Target;
+use super::args::ListArgs;
+use crate::cli::args::StatusFormat;
+use crate::cli::error::CliError;
+use crate::cli::status::bytes;
+use crate::time_format::rfc3339;
+
+pub(in crate::cli) async fn list(args: ListArgs) -> Result<(), CliError> {
+    let target = Target::connect(&args.common, true).await?;
+    let listed = target.objects.list().await;
+    let (mut holdings, capacity) = listed.map_err(|error| CliError::from(error).with_token_file(&target.token_file))?;
+    holdings.sort_by_key(|holding| (Reverse(holding.is_kept), Reverse(holding.layout.size)));
+    let text = match args.output {
+        StatusFormat::Json => holdings.iter().map(json_line).collect(),
+        StatusFormat::Table => {
+            let rows = holdings.iter().map(|holding| {
+                let (role, medium, expires) = describe(holding);
+                let (size, name) = (bytes(holding.layout.size), holding.layout.name.to_string());
+                [size, role.to_owned(), medium.to_owned(), expires, name, holding.content_type.clone()]
+            });
+            let headings = ["SIZE", "ROLE", "MEDIUM", "EXPIRES", "NAME", "TYPE"].map(str::to_owned);
+            let lines = table::align(std::iter::once(headings).chain(rows), 2);
+            format!("{}\n\nThere is room for an object of about {}.\n", lines.join("\n"), bytes(capacity))
+        }
+    };
+    write_text(&mut io::stdout(), &text).map_err(CliError::output)
+}
+
+/// Its role, its medium, and the end of its lifetime.
+fn describe(holding: &Holding) -> (&'static str, &'static str, String) {
+    let role = match (holding.is_kept, holding.is_paired) {
+        (true, true) => "kept",
+        (true, false) => "unpaired",
+        (false, _) => "cached",
+    };
+    let expires = rfc3339(holding.expires_at_ms / 1_000 * 1_000).unwrap_or_default();
+    (role, if holding.is_on_disk { "disk" } else { "memory" }, expires)
+}
+
+fn json_line(holding: &Holding) -> String {
+    let ((role, medium, expires), Holding { layout, content_type, .. }) = (describe(holding), holding);
+    let line = json!({
+        "name": layout.name, "size": layout.size, "content_type": content_type, "expires": expires,
+        "role": role, "medium": medium, "format": 1,
+    });
+    format!("{line}\n")
+}

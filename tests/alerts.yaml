@@ -214,6 +214,17 @@ tests:
         exp_samples: [] # well
       - { expr: *ObjectsAtRisk, eval_time: 25m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *ObjectsAtRisk, eval_time: 40m, exp_samples: [] } # gone
+  - name: OverlayObjectsLost
+    interval: 1m
+    input_series:
+      - series: overlay_objects_abandoned_total{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x10 3+0x80
+    promql_expr_test:
+      - expr: &ObjectsLost count(ALERTS{alertname="OverlayObjectsLost",alertstate="firing",namespace!=""})
+        eval_time: 10m
+        exp_samples: [] # well
+      - { expr: *ObjectsLost, eval_time: 12m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *ObjectsLost, eval_time: 40m, exp_samples: [] } # gone
   - name: OverlaySubscriberGaps
     interval: 1m
     input_series:

@@ -20,6 +20,8 @@ use crate::trust::{Ca, PublicKey, Rotation, RotationInput, TokenRoot, TrustError
 
 /// Annotation of a desired key's Secret. While it has the id of that key, no other one is trusted.
 pub(crate) const TRUST_ONLY: &str = "overlay.rustyonions.io/trust-only";
+/// The same, but the other keys stay until the daemons with their certificates have been replaced, one at a time.
+pub(crate) const TRUST_ONLY_SOON: &str = "overlay.rustyonions.io/trust-only-soon";
 /// The entry of `overlay-trust` with the [`Rotations`].
 const ROTATIONS: &str = "rotation.json";
 const FORMAT: u32 = 1;
@@ -81,7 +83,8 @@ impl KeyKind {
             }
         };
         let is_urgent = secret.annotations().get(TRUST_ONLY) == Some(&public.id);
-        Ok(DesiredKey { kind: self, public, private: private.to_owned().into(), is_urgent })
+        let is_hurried = secret.annotations().get(TRUST_ONLY_SOON) == Some(&public.id);
+        Ok(DesiredKey { kind: self, public, private: private.to_owned().into(), is_urgent, is_hurried })
     }
 }
 
@@ -92,6 +95,8 @@ pub(crate) struct DesiredKey {
     private: Zeroizing<String>,
     /// See [`TRUST_ONLY`].
     pub(crate) is_urgent: bool,
+    /// See [`TRUST_ONLY_SOON`].
+    pub(crate) is_hurried: bool,
 }
 
 /// The content of `overlay-trust`. No `Debug`: it contains private keys.
@@ -123,11 +128,25 @@ pub(crate) struct InstallationKeys {
     pub(crate) status: TrustStatus,
     /// See [`Rotation::revoked_before`].
     pub(crate) revoked_before: Option<Timestamp>,
+    /// Pods from before this time are to be replaced, so that the old CAs can be dropped.
+    pub(crate) renew_before: Option<Timestamp>,
     /// Why a desired key cannot be used, while the previous one goes on signing.
     pub(crate) rejection: Option<String>,
 }
 
+impl InstallationKeys {
+    /// The CA that signs, and [`Self::renew_before`].
+    pub(crate) fn renewal(&self) -> Option<(&str, Timestamp)> {
+        Some((&self.status.ca.signing, self.renew_before?))
+    }
+}
+
 impl TrustState {
+    /// See [`Rotation::renew_before`].
+    pub(crate) fn renew_before(&self, now: Timestamp) -> Option<Timestamp> {
+        self.rotations.ca.renew_before(now)
+    }
+
     /// Trusts only these keys.
     pub(crate) fn new(ca: &DesiredKey, root: &DesiredKey) -> Self {
         let only = |key: &DesiredKey| Rotation::new(key.public.clone());
@@ -193,6 +212,7 @@ impl TrustState {
             token_keys: key_set(token_root.trusted().map(|key| key.text.as_str()))?,
             status: self.status(),
             revoked_before: ca.revoked_before(),
+            renew_before: None,
             rejection: None,
         })
     }

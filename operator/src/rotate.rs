@@ -14,9 +14,10 @@ use overlay_service::stdout::write_text;
 use crate::api::{KeyStatus, RotationPhase};
 use crate::build::{TLS_CERTIFICATE, names};
 use crate::cluster;
-use crate::key_secrets::{DesiredKey, KeyKind, TRUST_ONLY, TrustState, text};
+use crate::key_secrets::{DesiredKey, KeyKind, TRUST_ONLY, TRUST_ONLY_SOON, TrustState, text};
 use crate::trust::{Ca, TrustError};
 
+const ONCE_REPLACED: &str = "once it has replaced the daemons that have pod certificates of an old one";
 const BACK_UP: &str = "Save it: see \"Back up and restore\" in the chart's README";
 
 /// Rotate the CA and the token root of a cluster
@@ -44,8 +45,14 @@ enum Command {
         #[arg(long)]
         leaked: bool,
     },
-    /// End a rotation at once: trust only the newest keys. Whoever still uses an old one is interrupted
-    DropOld,
+    /// End a rotation early: trust only the newest keys. Clients that still use an old one are interrupted
+    ///
+    /// Daemons that have a pod certificate of the old CA are first replaced, one at a time, so that nothing is lost.
+    DropOld {
+        /// Don't wait for that. These daemons are replaced together, and lose their messages and objects
+        #[arg(long)]
+        leaked: bool,
+    },
     /// Show how far a rotation is
     Status,
 }
@@ -67,7 +74,7 @@ enum RotateError {
     )]
     OwnCa,
     #[error(
-        "the CA in Secret overlay-ca is your own, and is still trusted: put the next one there, or let cert-manager renew it. Then run `overlay-operator trust drop-old --only ca`"
+        "the CA in Secret overlay-ca is your own, and is still trusted: put the next one there, or let cert-manager renew it. Then run `overlay-operator trust drop-old --leaked --only ca`"
     )]
     OwnCaLeaked,
     #[error("no key was dropped")]
@@ -107,12 +114,20 @@ async fn execute(args: &Args) -> Result<(), RotateError> {
         let report = match args.command {
             Command::Status => describe(&key, kind.status(&status)),
             Command::Rotate { leaked: false } => format!("the operator now rotates to key {id}. {BACK_UP}"),
-            Command::DropOld if key.is_urgent || kind.status(&status).trusted.iter().all(|other| other == id) => {
+            Command::DropOld { .. }
+                if key.is_urgent || kind.status(&status).trusted.iter().all(|other| other == id) =>
+            {
                 let report = format!("nothing to drop, and key {id} stays trusted. If it has leaked, replace it first");
                 write_text(&mut io::stdout(), &format!("{name}: {report}\n"))?;
                 continue;
             }
-            Command::Rotate { leaked: true } | Command::DropOld => {
+            Command::DropOld { leaked: false } if kind == KeyKind::Ca => {
+                secret.annotations_mut().insert(TRUST_ONLY_SOON.to_owned(), id.clone());
+                format!(
+                    "the operator now drops every key but {id}, {ONCE_REPLACED}. If one has leaked, add --leaked. {BACK_UP}"
+                )
+            }
+            Command::Rotate { leaked: true } | Command::DropOld { .. } => {
                 secret.annotations_mut().insert(TRUST_ONLY.to_owned(), id.clone());
                 format!("the operator now drops every key but {id}. {BACK_UP}")
             }
@@ -123,7 +138,7 @@ async fn execute(args: &Args) -> Result<(), RotateError> {
         }
         write_text(&mut io::stdout(), &format!("{name}: {report}\n"))?;
     }
-    if matches!(args.command, Command::DropOld) && !has_written {
+    if matches!(args.command, Command::DropOld { .. }) && !has_written {
         return Err(RotateError::NothingToDrop);
     }
     Ok(())
@@ -146,6 +161,9 @@ fn describe(desired: &DesiredKey, KeyStatus { phase, signing, trusted, until }: 
         }
         (RotationPhase::Distributing, Some(time)) => {
             format!("Distributing: {signing} signs until {}, then {id}", time.0)
+        }
+        (RotationPhase::Retiring, _) if desired.is_hurried => {
+            format!("Retiring: {signing} signs, and the operator drops the old keys {ONCE_REPLACED}")
         }
         (RotationPhase::Retiring, Some(time)) => {
             format!("Retiring: {signing} signs, old keys are trusted until {}", time.0)

@@ -153,6 +153,17 @@ groups:
         annotations:
           summary: Objects of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} have only one keeper.
           description: They are lost if that daemon stops.
+      - alert: OverlayObjectsLost
+        expr: |
+          max by (namespace, overlay_rustyonions_io_name) (
+            increase(overlay_objects_abandoned_total[10m]) > 0
+            or last_over_time(overlay_objects_abandoned_total[10m]) > 0
+            unless last_over_time(overlay_objects_abandoned_total[10m]) == last_over_time(overlay_objects_abandoned_total[1h] offset 10m)
+          )
+        labels: { severity: warning }
+        annotations:
+          summary: A daemon of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} has stopped with the only copy of objects.
+          description: They are lost, unless its pod has kept its disk. Put them again.
       - alert: OverlaySubscriberGaps
         expr: |
           sum by (namespace, pod) (

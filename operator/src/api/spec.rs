@@ -129,7 +129,8 @@ pub struct OverlayNodeSpec {
     pub amnesia: bool,
     /// Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is away.
     /// Default: 3. Range: 0 to 1000. More than 100 need daemons of version 0.2 or later, a `gossip.fanout` of 4 to 16,
-    /// and no `peers.static`. Scaling does not restart the pods that stay.
+    /// and no `peers.static`. Scaling does not restart the pods that stay. Scaling down waits until these
+    /// have the objects of the others, except to 0.
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 0, max = overlay_core::topology::MAX_MEMBERS))]
     pub replicas: i32,
@@ -139,6 +140,11 @@ pub struct OverlayNodeSpec {
     /// restarts pods only if their CA is dropped early.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
+    /// If true, restarts and scaling go on although the mesh is not whole without the next daemon, or that daemon has
+    /// the only copy of an object, and evictions don't wait for objects. Publishing may then pause, and objects may be
+    /// lost. Set it while the status says WaitingForMesh, and remove it afterwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stop_regardless: bool,
     /// The daemon's image. What is left out comes from the operator's own setting (the chart's value
     /// `daemonImage`). A change restarts the pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -276,6 +282,7 @@ impl Default for OverlayNodeSpec {
             amnesia: default_amnesia(),
             replicas: default_replicas(),
             paused: false,
+            stop_regardless: false,
             image: None,
             image_pull_secrets: Vec::new(),
             transports: Transports::default(),

@@ -24,6 +24,8 @@ pub const NO_SIDECAR_ON_HOST_NETWORK: &str = "none, because the pod uses hostNet
 pub const CLIENT_SECRETS: &str = "overlay.rustyonions.io/client-secrets";
 /// Annotation of the ConfigMap: the name of the OverlayNode's NetworkPolicy, for the same purpose.
 pub const NETWORK_POLICY: &str = "overlay.rustyonions.io/network-policy";
+/// Annotation of the StatefulSet while old CAs are to be dropped: the CA that has certified all of its pods.
+pub const CERTIFIED_BY: &str = "overlay.rustyonions.io/certified-by";
 /// Kubernetes' standard label for the program that manages an object.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The value of [`MANAGED_BY`], and the field manager for server-side apply.

@@ -149,7 +149,7 @@ fn container(inputs: &Inputs<'_>) -> Container {
         // A restart does not help a daemon without peers, so only readiness depends on them.
         startup_probe: Some(probe("/healthz", 1, STARTUP_SECONDS)),
         liveness_probe: Some(probe("/healthz", 10, 3)),
-        readiness_probe: Some(probe("/readyz", 2, 2)),
+        readiness_probe: Some(probe("/readyz?joined", 2, 2)),
         resources: inputs.node.spec.resources.as_ref().map(Resources::to_container),
         security_context: Some(security_context()),
         volume_mounts: Some(vec![

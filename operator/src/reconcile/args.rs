@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
+use overlay_service::duration;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 
-use crate::api::{Duration, PullPolicy};
+use crate::api::PullPolicy;
 use crate::build::{labels, names};
 
 /// `overlay-operator run`.
@@ -19,7 +21,7 @@ pub struct Args {
     #[arg(long, env = "OVERLAY_WATCH_NAMESPACES", value_delimiter = ',', value_name = "NAMESPACES")]
     pub watch_namespaces: Vec<String>,
     /// Time in which a changed Secret reaches every pod. A new CA or token root is trusted for so long before it signs
-    #[arg(long, env = "OVERLAY_TRUST_PROPAGATION", default_value = "5m", value_name = "DURATION")]
+    #[arg(long, env = "OVERLAY_TRUST_PROPAGATION", default_value = "5m", value_name = "DURATION", value_parser = duration::parse_any)]
     pub trust_propagation: Duration,
     /// Elect a leader among several operators by a Lease; false if only one runs
     #[arg(

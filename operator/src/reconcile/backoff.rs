@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use kube::runtime::reflector::{ObjectRef, Store};
 
 use crate::api::OverlayNode;
@@ -46,7 +47,8 @@ impl Backoff {
 
 /// `first`, doubled `times` times, but at most `longest`.
 pub(super) fn doubled(first: Duration, times: u32, longest: Duration) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(times)).min(longest)
+    let delays = ExponentialBuilder::new().with_min_delay(first).with_max_delay(longest).without_max_times().build();
+    delays.take_while(|delay| *delay < longest).nth(times as usize).unwrap_or(longest)
 }
 
 #[cfg(test)]

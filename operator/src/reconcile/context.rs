@@ -7,7 +7,7 @@ use super::capabilities::CapabilityCache;
 use super::dereference::Reader;
 use super::diagnose::Diagnoses;
 use super::installation::Installation;
-use super::rollout::RolloutChecks;
+use super::rolling::rollout::RolloutChecks;
 use super::server::metrics::Metrics;
 use crate::api::PullPolicy;
 

@@ -22,7 +22,7 @@ use super::diagnose::Diagnoses;
 use super::events::Events;
 use super::installation::Installation;
 use super::problem::describe;
-use super::rollout::RolloutChecks;
+use super::rolling::rollout::RolloutChecks;
 use super::scope::{self, Scope};
 use super::server::health::Health;
 use super::server::metrics::{Metrics, ReconcileResult};
@@ -61,7 +61,7 @@ pub(super) async fn run(
     let reader = Reader { client: client.clone(), scope, caches };
     let events = Arc::new(Events::new(client.clone(), args.pod_name, metrics.clone()));
     let writer = Writer::new(client.clone(), metrics.clone(), events);
-    let (namespace, propagation) = (args.namespace, args.trust_propagation.get());
+    let (namespace, propagation) = (args.namespace, args.trust_propagation);
     let installation = Arc::new(Installation::new(reader.clone(), writer.clone(), namespace.clone(), propagation));
     let signer = Signer {
         reader: reader.clone(),

@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use futures::channel::mpsc;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
 use tokio::time::{Instant, sleep};
 
 use super::apply::Writer;
@@ -19,8 +20,9 @@ use super::dereference::Reader;
 use super::problem::{Problem, Reason, describe};
 use super::server::metrics::Metrics;
 use super::status::whole_seconds;
-use crate::api::OverlayNode;
-use crate::build::names::TRUST_SECRET;
+use crate::api::{OverlayNode, TlsSource, TlsStatus};
+use crate::build::labels;
+use crate::build::names::{self, TRUST_SECRET};
 use crate::key_secrets::{DesiredKey, InstallationKeys, KeyKind, TrustState};
 use crate::trust::{LeafInfo, RotationInput, TrustError, try_ca};
 
@@ -42,6 +44,15 @@ pub(super) struct Installation {
     latest: Mutex<Option<(Instant, Arc<InstallationKeys>)>>,
 }
 
+/// The stored state, and what the desired keys say.
+struct Advanced {
+    state: TrustState,
+    /// Why a desired key was left out.
+    rejection: Option<Problem>,
+    /// The old CAs are to be dropped as soon as no daemon needs them.
+    is_hurried: bool,
+}
+
 impl Installation {
     /// The installation whose operator runs in `namespace`.
     #[must_use]
@@ -60,8 +71,9 @@ impl Installation {
                 return Ok(keys);
             }
             let started = Instant::now();
-            let Some((state, rejection)) = self.advance().await? else { continue };
-            let keys = Arc::new(self.signing_keys(&state, rejection)?);
+            let Some(Advanced { state, rejection, is_hurried }) = self.advance().await? else { continue };
+            let renew_before = state.renew_before(Timestamp::now()).filter(|_| is_hurried);
+            let keys = Arc::new(InstallationKeys { renew_before, ..self.signing_keys(&state, rejection)? });
             let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
             // A slow reader must not bring back keys that a later one has replaced.
             latest.take_if(|(at, _)| *at <= started);
@@ -85,15 +97,15 @@ impl Installation {
     /// Keeps rotations going, and tells `changed` whenever the meshes need other credentials. Reports when the
     /// CA expires.
     pub(super) async fn follow(&self, mut changed: mpsc::Sender<()>, metrics: &Metrics) -> Infallible {
-        let (mut announced, mut rejection) = (None, None);
+        let (mut announced, mut details) = (None, (None, None));
         loop {
             sleep(INTERVAL).await;
             // Reconciliations report the problems.
             let Ok(keys) = self.keys_if_needed().await else { continue };
             let expiry = LeafInfo::parse(keys.ca.cert_pem()).ok().and_then(|ca| Timestamp::try_from(ca.not_after).ok());
             metrics.ca_expiry.set(expiry.map_or(0, Timestamp::as_second));
-            if rejection != keys.rejection {
-                rejection.clone_from(&keys.rejection);
+            if details != (keys.rejection.clone(), keys.renew_before) {
+                details = (keys.rejection.clone(), keys.renew_before);
                 let _is_pending_already = changed.try_send(());
             }
             let is_behind = |node: &OverlayNode| {
@@ -120,9 +132,8 @@ impl Installation {
         latest.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE).map(|(_, keys)| keys.clone())
     }
 
-    /// Brings the stored state up to date, and says why a desired key was left out. None if a Secret has changed
-    /// meanwhile.
-    async fn advance(&self) -> Result<Option<(TrustState, Option<Problem>)>, Problem> {
+    /// Brings the stored state up to date. None if a Secret has changed meanwhile.
+    async fn advance(&self) -> Result<Option<Advanced>, Problem> {
         // Check before reading: another reconciliation may create the keys and issue the
         // first certificate in between.
         let in_use = self.reader.caches.any_has_certificate();
@@ -150,20 +161,31 @@ impl Installation {
             if !is_state_in_use {
                 state.reset_if_unknown(key);
             }
-            state.advance(key, self.rotation_input(key));
+            let input = self.rotation_input(key, &state);
+            state.advance(key, input);
         }
+        let is_hurried = desired.iter().any(|key| key.kind == KeyKind::Ca && key.is_hurried);
         let written = match &secret {
-            _ if stored.as_ref() == Some(&state) => return Ok(Some((state, rejection))),
+            _ if stored.as_ref() == Some(&state) => return Ok(Some(Advanced { state, rejection, is_hurried })),
             Some(old) => self.writer.update_secret(old, &state.to_secret()).await,
             None => self.writer.create_secret(&self.namespace, &state.to_secret()).await,
         };
         let is_written = written.map_err(|error| self.request_failed("write", TRUST_SECRET, &error))?;
-        Ok(is_written.then_some((state, rejection)).inspect(|(state, _)| {
+        Ok(is_written.then_some(Advanced { state, rejection, is_hurried }).inspect(|Advanced { state, .. }| {
             tracing::info!(trust = %serde_json::json!(state.status()), "the keys of the installation have changed");
         }))
     }
 
-    fn rotation_input<'a>(&self, key: &'a DesiredKey) -> RotationInput<'a> {
+    fn rotation_input<'a>(&self, key: &'a DesiredKey, state: &TrustState) -> RotationInput<'a> {
+        let needs_old_ca = |node: &OverlayNode| {
+            let set = self.reader.caches.stateful_set(names::namespace(node), names::name(node));
+            let has_pod_certificates = |tls: &TlsStatus| tls.source == TlsSource::PodCertificate;
+            node.status.as_ref().is_some_and(|it| it.replicas > 0 && it.tls.as_ref().is_some_and(has_pod_certificates))
+                && set.is_none_or(|set| set.annotations().get(labels::CERTIFIED_BY) != Some(&key.public.id))
+        };
+        let are_renewed = state.status().ca.signing == key.public.id && state.renew_before(Timestamp::now()).is_none();
+        let may_drop =
+            || key.kind != KeyKind::Ca || are_renewed || self.reader.caches.nodes.find(needs_old_ca).is_none();
         let lacks_key = |node: &OverlayNode| {
             let status = node.status.as_ref().filter(|s| s.tls.is_some() && node.metadata.deletion_timestamp.is_none());
             status
@@ -171,7 +193,7 @@ impl Installation {
         };
         RotationInput {
             desired: &key.public,
-            is_urgent: key.is_urgent,
+            is_urgent: key.is_urgent || key.is_hurried && may_drop(),
             is_distributed: self.reader.caches.nodes.find(lacks_key).is_none(),
             propagation: Duration::from_secs(self.propagation.as_secs()),
             now: whole_seconds(Timestamp::now()).0,

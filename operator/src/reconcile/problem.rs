@@ -11,6 +11,8 @@ pub(super) enum Reason {
     Paused,
     /// Pods are being created, updated or deleted.
     Progressing,
+    /// The next daemon is not stopped until the mesh is whole without it.
+    WaitingForMesh,
     /// All daemons are ready, but some still run an older configuration.
     ConfigPending,
     /// As [`Self::ConfigPending`], and the operator gets no answer from some daemons.
@@ -72,6 +74,7 @@ impl Reason {
             Self::ScaledToZero => "ScaledToZero",
             Self::Paused => "Paused",
             Self::Progressing => "Progressing",
+            Self::WaitingForMesh => "WaitingForMesh",
             Self::ConfigPending => "ConfigPending",
             Self::DaemonUnreachable => "DaemonUnreachable",
             Self::DaemonsNotReady => "DaemonsNotReady",
@@ -124,6 +127,7 @@ impl Reason {
                 | Self::ScaledToZero
                 | Self::Paused
                 | Self::Progressing
+                | Self::WaitingForMesh
                 | Self::ConfigPending
                 | Self::AwaitingCollection
                 | Self::Issued

@@ -13,7 +13,7 @@ use super::dereference::{ExistingSecrets, PodCounts, is_controlled_by};
 use super::diff::DesiredObject;
 use super::distributed::Distributed;
 use super::distribution::distribute;
-use super::earlier_daemons;
+use super::rolling::earlier_daemons;
 use super::kind::ObjectKind;
 use super::problem::{Problem, Reason};
 use super::tls_source::{CertificateMode, source_of_set};

@@ -10,7 +10,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::dereference::PodCounts;
 use super::distributed::Distributed;
 use super::problem::{Problem, Reason, truncate};
-use super::rollout::Rollout;
+use super::rolling::rollout::Rollout;
 use crate::api::{Effective, OverlayNodeStatus, SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase, Versions};
 
 /// Longest message of a condition, in bytes. Errors of the API server can be much longer.
@@ -74,6 +74,8 @@ pub(super) struct Facts<'a> {
     pub warnings: Vec<String>,
     /// Why daemons are not ready, if known.
     pub cause: Option<Problem>,
+    /// Why the next daemon is not stopped yet.
+    pub waiting: Option<String>,
     /// Which daemons run their target configuration. None if the previous status confirms all.
     pub rollout: Option<Rollout>,
     /// The current time.
@@ -272,7 +274,8 @@ fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
 /// Whether exactly the desired pods exist, up to date and ready.
 fn is_complete(facts: &Facts<'_>) -> bool {
     let (pods, replicas) = (facts.pods, facts.replicas);
-    pods.settled && pods.ready == replicas && pods.existing == replicas && pods.updated == replicas
+    let are_updated = pods.settled && pods.updated == replicas && facts.waiting.is_none();
+    are_updated && pods.ready == replicas && pods.existing == replicas
 }
 
 /// Whether daemons are missing that were ready before, with the same spec and without a rolling
@@ -321,12 +324,12 @@ fn progress(facts: &Facts<'_>) -> String {
     }
 }
 
-/// Adds the diagnosed cause, if there is one, and uses its reason.
+/// Adds the diagnosed cause and what the gate waits for, and uses the reason of the first of these.
 fn with_cause(facts: &Facts<'_>, reason: Reason, message: String) -> (Reason, String) {
-    match &facts.cause {
-        Some(cause) => (cause.reason, format!("{message}; {}", cause.message)),
-        None => (reason, message),
-    }
+    let waiting = facts.waiting.as_ref().map(|text| (Reason::WaitingForMesh, text));
+    let details: Vec<_> = facts.cause.iter().map(|cause| (cause.reason, &cause.message)).chain(waiting).collect();
+    let reason = details.first().map_or(reason, |(reason, _)| *reason);
+    (reason, details.iter().fold(message, |message, (_, detail)| format!("{message}; {detail}")))
 }
 
 #[cfg(test)]

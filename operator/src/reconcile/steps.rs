@@ -22,12 +22,13 @@ use super::events::Notice;
 use super::kind::ObjectKind;
 use super::problem::{Problem, Reason, describe};
 use super::renewal::{credentials_for, renew};
-use super::rollout::TargetConfig;
+use super::rolling::rollout::TargetConfig;
+use super::rolling::{Notes, earlier_daemons, restart, scale, upgrade};
+use super::scope;
 use super::sidecars::{count_pods, handed_out};
 use super::status::{Built, Facts, Held, status, transition};
 use super::tls_source::{self, CertificateMode, uses_pod_identities};
 use super::validate::validate;
-use super::{earlier_daemons, restart, scope, upgrade};
 use crate::api::{OverlayNode, SidecarStatus, TlsSource, TlsStatus, Upgrade};
 use crate::build::{self, BuildError, Inputs, Layout, Objects, labels, names};
 
@@ -50,7 +51,7 @@ struct Progress {
     next_upgrade_step: Option<Duration>,
     target: Option<TargetConfig>,
     renew_after: Option<Duration>,
-    next_restart_step: Option<Duration>,
+    gate: Notes,
     warnings: Vec<String>,
 }
 
@@ -94,7 +95,7 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
     let requeue_after = [
         distributed.as_ref().and_then(Distributed::retry_after),
         progress.renew_after,
-        progress.next_restart_step,
+        progress.gate.next,
         progress.next_upgrade_step,
         diagnosis.next,
         next_check.flatten(),
@@ -116,6 +117,7 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         distributed,
         warnings: progress.warnings,
         cause: diagnosis.cause,
+        waiting: progress.gate.waiting,
         rollout,
         now: Timestamp::now(),
     };
@@ -143,6 +145,9 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     }
     let source = choose_tls_source(context, node, &image, stateful_set, cluster_assigns_user).await?;
     let keys = context.installation.keys().await?;
+    let (interim, notes) = scale::step(&context.reader, node, stateful_set).await?;
+    let node = interim.as_ref().unwrap_or(node);
+    progress.gate = notes;
 
     // Validate.
     let mode = CertificateMode::new(source, stateful_set);
@@ -180,7 +185,8 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     let objects = build::objects(&inputs).map_err(|error| build_problem(&error))?;
 
     // Diff and apply.
-    apply_objects(context, node, &existing, objects, progress).await?;
+    let renewal = keys.renewal().filter(|_| mode != CertificateMode::Shared);
+    apply_objects(context, node, &existing, (objects, renewal), progress).await?;
     progress.distributed = Some(distribute(context, node, &keys, subject, true).await?);
     progress.built = Some(Built { sidecar: sidecar(context, &inputs, &valid.identity, progress.pods)?, ..built });
     Ok(())
@@ -222,10 +228,10 @@ async fn apply_objects(
     Context { reader, writer, .. }: &Context,
     node: &OverlayNode,
     existing: &Existing,
-    mut objects: Objects,
+    (mut objects, renewal): (Objects, Option<(&str, Timestamp)>),
     progress: &mut Progress,
 ) -> Result<(), Problem> {
-    let step = restart::pace(reader, existing.stateful_set.as_deref(), &mut objects.stateful_set).await?;
+    let step = restart::pace(reader, node, existing.stateful_set.as_deref(), renewal, &mut objects).await?;
     let mut desired = DesiredObject::all(&objects)?;
     let pod_labels = objects.stateful_set.spec.and_then(|spec| spec.template.metadata?.labels).unwrap_or_default();
     if let Some(other) = reader.foreign_budget(node, &pod_labels).await? {
@@ -242,7 +248,12 @@ async fn apply_objects(
             tracing::warn!(pod = pod.metadata.name, "cannot delete an outdated pod: {}", describe(&error));
         }
     }
-    progress.next_restart_step = step.next;
+    progress.gate = std::mem::take(&mut progress.gate).and(step.notes);
+    if let Some(note) = &progress.gate.loss {
+        tracing::warn!(namespace = names::namespace(node), name = names::name(node), "{note}");
+        let notice = Notice { type_: EventType::Warning, action: "Reconcile", reason: "ObjectsLost", note };
+        writer.events.publish(&node.object_ref(&()), notice).await;
+    }
     Ok(())
 }
 

@@ -90,10 +90,17 @@ impl Rotation {
             self.retired.retain(|retired| retired.key != *desired);
             self.retired.push(RetiredKey { key: std::mem::replace(&mut self.signing, desired.clone()), since: now });
         }
-        if is_urgent && let Some(last) = std::mem::take(&mut self.retired).pop() {
-            let is_in_use = now < after(last.since, POD_RENEWAL);
-            self.revoked_before = is_in_use.then(|| after(last.since, Duration::from_secs(1)));
+        if is_urgent && !self.retired.is_empty() {
+            self.revoked_before = self.renew_before(now);
+            self.retired.clear();
         }
+    }
+
+    /// Pods from before this time may have a certificate of an old key. None once every kubelet has renewed those.
+    #[must_use]
+    pub fn renew_before(&self, now: Timestamp) -> Option<Timestamp> {
+        let last = self.retired.last().filter(|last| now < after(last.since, POD_RENEWAL))?;
+        Some(after(last.since, Duration::from_secs(1)))
     }
 
     /// Drops the old keys whose time is over.

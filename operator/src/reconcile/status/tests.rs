@@ -43,6 +43,7 @@ fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) ->
         built: Some(built("h1")),
         problem: None,
         cause: None,
+        waiting: None,
         rollout: None,
         now: at(seconds),
     }

@@ -5,37 +5,27 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use futures::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;
-use tokio::time::{Instant, timeout, timeout_at};
 
-use super::apply::Writer;
-use super::backoff::Backoff;
-use super::dereference::{PodCounts, Reader};
-use super::problem::describe;
-use crate::admin_client;
+use super::survey;
 use crate::api::{OverlayNode, Release};
-use crate::build::{ADMIN_PORT, Inputs, labels, names};
+use crate::build::{Inputs, labels, names};
+use crate::reconcile::apply::Writer;
+use crate::reconcile::backoff::Backoff;
+use crate::reconcile::dereference::{PodCounts, Reader};
+use crate::reconcile::problem::describe;
 
 /// Longest time between two checks of the same OverlayNode.
 const LONGEST_DELAY: Duration = Duration::from_secs(30);
-/// Daemons that are queried at the same time.
-const CONCURRENCY: usize = 32;
-/// Time limit for one daemon's response.
-const DAEMON_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time limit for the responses of all daemons, or of each [`DAEMONS_PER_TIMEOUT`] of a large mesh.
-const TOTAL_TIMEOUT: Duration = Duration::from_secs(4);
-const DAEMONS_PER_TIMEOUT: usize = 250;
 /// Bytes of a response that are read, ten times what a daemon sends.
 const MAX_RESPONSE: usize = 16 * 1024;
 
 /// The hashes of the configuration that the daemons of an OverlayNode should run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct TargetConfig {
+pub(in crate::reconcile) struct TargetConfig {
     config: String,
     /// What daemons of the first and the second release report instead.
     earlier: [String; 2],
@@ -50,33 +40,34 @@ impl TargetConfig {
     ///
     /// # Errors
     /// One of them cannot be written as TOML.
-    pub(super) fn new(inputs: &Inputs<'_>, oldest: Release) -> Result<Self, toml::ser::Error> {
+    pub(in crate::reconcile) fn new(inputs: &Inputs<'_>, oldest: Release) -> Result<Self, toml::ser::Error> {
         let peers = inputs.peers.iter().map(|peers| peers.hash().map(|hash| (peers.name.clone(), hash)));
         let earlier = [inputs.earlier_config.first_release_hash()?, inputs.earlier_config.hash()?];
         Ok(Self { config: inputs.config.hash()?, earlier, oldest, peers: peers.collect::<Result<_, _>>()? })
     }
 
-    /// Compares what the daemon `name` runs with the target.
-    fn state_of(&self, name: &str, running: &RunningConfig<'_>) -> DaemonState {
+    /// Compares what the daemon `name` runs with the target. None if `readyz` is not the answer of a daemon.
+    fn state_of(&self, name: &str, readyz: &str) -> Option<DaemonState> {
+        let running: RunningConfig<'_> = serde_json::from_str(readyz).ok()?;
         let release = match (&running.version, &self.earlier) {
             (Some(_), _) if running.config == self.config => Release::Later,
             (None, [first, _]) if running.config == *first => Release::First,
             (None, [_, second]) if running.config == *second => Release::Second,
-            _ => return DaemonState::Outdated,
+            _ => return Some(DaemonState::Outdated),
         };
         let has_peers = self.peers.get(name).is_some_and(|peers| running.peers == *peers);
-        if has_peers { DaemonState::Current(release) } else { DaemonState::Outdated }
+        Some(if has_peers { DaemonState::Current(release) } else { DaemonState::Outdated })
     }
 
     /// The hash of the common configuration.
     #[must_use]
-    pub(super) fn config_hash(&self) -> &str {
+    pub(in crate::reconcile) fn config_hash(&self) -> &str {
         &self.config
     }
 
     /// One hash of everything, as 16 hexadecimal digits.
     #[must_use]
-    pub(super) fn hash(&self) -> String {
+    pub(in crate::reconcile) fn hash(&self) -> String {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.config.as_bytes()).update(self.earlier.concat().as_bytes());
         hasher.update(&[u8::from(self.oldest == Release::First)]); // its tokens differ
@@ -93,7 +84,7 @@ impl TargetConfig {
 
 /// How many daemons run their target configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Rollout {
+pub(in crate::reconcile) struct Rollout {
     /// Daemons that run it.
     pub current: usize,
     /// All daemons.
@@ -109,27 +100,27 @@ pub(super) struct Rollout {
 impl Rollout {
     /// Whether all daemons run their target configuration.
     #[must_use]
-    pub(super) fn is_complete(&self) -> bool {
+    pub(in crate::reconcile) fn is_complete(&self) -> bool {
         self.current == self.total && !self.is_for_other_release
     }
 }
 
 /// Checks rollouts, less often the longer they take.
-pub(super) struct RolloutChecks {
+pub(in crate::reconcile) struct RolloutChecks {
     backoff: Backoff,
 }
 
 impl RolloutChecks {
     /// No rollout was checked yet.
     #[must_use]
-    pub(super) fn new() -> Self {
+    pub(in crate::reconcile) fn new() -> Self {
         Self { backoff: Backoff::new(LONGEST_DELAY) }
     }
 
     /// Checks whether the daemons of `node` run `target`, and updates pods that do not. Returns the
     /// result with the delay before the next check, if one is needed. Returns None if the status
     /// already confirms `target`, and no pods are being replaced: new ones may be of another release.
-    pub(super) async fn check(
+    pub(in crate::reconcile) async fn check(
         &self,
         reader: &Reader,
         writer: &Writer,
@@ -202,27 +193,8 @@ async fn update_pods(reader: &Reader, writer: &Writer, node: &OverlayNode, targe
 
 /// Queries the daemons of all running pods.
 async fn query(pods: &[Pod], target: &TargetConfig) -> BTreeMap<String, DaemonState> {
-    let running = pods.iter().filter_map(|pod| Some((pod.metadata.name.clone()?, admin_address(pod)?)));
-    let running: Vec<(String, SocketAddr)> = running.collect();
-    let mut states: BTreeMap<_, _> = running.iter().map(|(name, _)| (name.clone(), DaemonState::Unreachable)).collect();
-    let queries = futures::stream::iter(running).map(|(name, admin)| async move {
-        let state = query_daemon(admin, target, &name).await;
-        (name, state)
-    });
-    let mut queries = queries.buffer_unordered(CONCURRENCY);
-    let deadline =
-        Instant::now() + TOTAL_TIMEOUT * u32::try_from(states.len().div_ceil(DAEMONS_PER_TIMEOUT)).unwrap_or(1);
-    while let Ok(Some((name, state))) = timeout_at(deadline, queries.next()).await {
-        states.insert(name, state);
-    }
-    states
-}
-
-async fn query_daemon(admin: SocketAddr, target: &TargetConfig, name: &str) -> DaemonState {
-    let response = timeout(DAEMON_TIMEOUT, admin_client::get(admin, "/readyz", MAX_RESPONSE)).await.ok().flatten();
-    let Some((_, body)) = response else { return DaemonState::Unreachable };
-    let Ok(running) = serde_json::from_str::<RunningConfig<'_>>(&body) else { return DaemonState::Unreachable };
-    target.state_of(name, &running)
+    let answers = survey::query(pods, "/readyz", MAX_RESPONSE, |name, _, body| target.state_of(name, body)).await;
+    answers.into_iter().map(|(name, state)| (name, state.unwrap_or(DaemonState::Unreachable))).collect()
 }
 
 fn summarize(target: &TargetConfig, states: &BTreeMap<String, DaemonState>) -> Rollout {
@@ -260,15 +232,6 @@ fn updates_requested(pod: &Pod, hash: &str) -> u32 {
 
 fn is_terminating(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
-}
-
-/// The address of the daemon's admin server, once its container has started.
-fn admin_address(pod: &Pod) -> Option<SocketAddr> {
-    let status = pod.status.as_ref().filter(|_| !is_terminating(pod))?;
-    let mut containers = status.container_statuses.iter().flatten();
-    let has_started = containers.any(|c| c.name == names::CONTAINER && c.started == Some(true));
-    let ip: IpAddr = status.pod_ip.as_ref().filter(|_| has_started)?.parse().ok()?;
-    Some(SocketAddr::new(ip, ADMIN_PORT))
 }
 
 #[cfg(test)]
@@ -342,7 +305,9 @@ mod tests {
                 assert!(tokio::io::AsyncReadExt::read(&mut stream, &mut request).await.unwrap() > 0);
                 tokio::io::AsyncWriteExt::write_all(&mut stream, response.as_bytes()).await.ok();
             };
-            let (state, ()) = tokio::join!(query_daemon(admin, &target, "m-0"), serve);
+            let (response, ()) = tokio::join!(crate::admin_client::get(admin, "/readyz", MAX_RESPONSE), serve);
+            let state =
+                response.and_then(|(_, body)| target.state_of("m-0", &body)).unwrap_or(DaemonState::Unreachable);
             assert_eq!(state, want, "{}", &body[..body.len().min(40)]);
         }
     }

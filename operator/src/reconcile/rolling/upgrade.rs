@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
-use super::dereference::PodCounts;
 use crate::api::{OverlayNode, Upgrade, UpgradePhase};
 use crate::build::{self, names};
+use crate::reconcile::dereference::PodCounts;
 
 /// How often the first meshes in the queue look for their turn. Later ones look less often.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The image of a mesh for now.
 #[derive(Debug, PartialEq)]
-pub(super) struct Decision {
+pub(in crate::reconcile) struct Decision {
     /// The image to apply.
     pub image: String,
     /// The new `status.upgrade`.
@@ -30,7 +30,7 @@ pub(super) struct Decision {
 /// Decides whether `node`, which has the StatefulSet `set`, follows the `default` image now. At most `limit` of `all`
 /// OverlayNodes do at a time.
 #[must_use]
-pub(super) fn decide(
+pub(in crate::reconcile) fn decide(
     node: &OverlayNode,
     set: Option<&StatefulSet>,
     default: &str,
@@ -86,7 +86,7 @@ fn outdated_image<'a>(node: &'a OverlayNode, wanted: &str) -> Option<&'a str> {
 
 /// `status.upgrade` of a paused mesh. It gives up its turn, and joins the queue when it is resumed.
 #[must_use]
-pub(super) fn while_paused(node: &OverlayNode, default: &str) -> Option<Upgrade> {
+pub(in crate::reconcile) fn while_paused(node: &OverlayNode, default: &str) -> Option<Upgrade> {
     let image = build::image(node, default);
     (!is_pinned(node) && outdated_image(node, &image).is_some())
         .then_some(Upgrade { phase: UpgradePhase::Waiting, image })

@@ -4,15 +4,15 @@
 
 use overlay_core::config::{DaemonConfig, MAX_PEERS, bounds};
 
-use super::credentials::stored_token_version;
-use super::dereference::Existing;
-use super::problem::{Problem, Reason};
 use crate::api::{MAX_SMALL_MESH, OverlayNode, Release};
 use crate::build::names;
+use crate::reconcile::credentials::stored_token_version;
+use crate::reconcile::dereference::Existing;
+use crate::reconcile::problem::{Problem, Reason};
 
 /// The oldest release that runs. Until a daemon has answered, what an earlier operator left behind decides.
 #[must_use]
-pub(super) fn oldest(node: &OverlayNode, existing: &Existing) -> Release {
+pub(in crate::reconcile) fn oldest(node: &OverlayNode, existing: &Existing) -> Release {
     let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
     // Pinned daemons of the first release do that on the file that the second one's operator wrote.
     let is_crashing = conditions.any(|condition| condition.reason == Reason::CrashLooping.as_str());
@@ -29,7 +29,7 @@ pub(super) fn oldest(node: &OverlayNode, existing: &Existing) -> Release {
 ///
 /// # Errors
 /// The mesh is large, and such daemons run.
-pub(super) fn check_size(oldest: Release, node: &OverlayNode, pods: u32) -> Result<(), Problem> {
+pub(in crate::reconcile) fn check_size(oldest: Release, node: &OverlayNode, pods: u32) -> Result<(), Problem> {
     // Until a daemon has answered, a new mesh with clients looks like one of the second release. A real one of that
     // release already has 1 to 100 pods.
     let has_answered = node.status.as_ref().is_some_and(|status| status.oldest_daemon.is_some());
@@ -45,7 +45,7 @@ pub(super) fn check_size(oldest: Release, node: &OverlayNode, pods: u32) -> Resu
 
 /// The only version of tokens that `release` reads. None if it reads all.
 #[must_use]
-pub(super) fn token_version(release: Release) -> Option<u16> {
+pub(in crate::reconcile) fn token_version(release: Release) -> Option<u16> {
     match release {
         Release::First => Some(1),
         Release::Second => Some(2),
@@ -55,7 +55,7 @@ pub(super) fn token_version(release: Release) -> Option<u16> {
 
 /// Their `overlay.toml`. While none of them runs, an empty list of clients is left out, so that either can start.
 #[must_use]
-pub(super) fn config(oldest: Release, config: &DaemonConfig) -> DaemonConfig {
+pub(in crate::reconcile) fn config(oldest: Release, config: &DaemonConfig) -> DaemonConfig {
     let mut config =
         DaemonConfig { applications: Vec::new(), cache: Default::default(), storage: None, ..config.clone() };
     config
@@ -69,7 +69,7 @@ pub(super) fn config(oldest: Release, config: &DaemonConfig) -> DaemonConfig {
 /// connects them so too. A message crosses between their records and later ones only once, so the daemons of each kind
 /// must reach each other.
 #[must_use]
-pub(super) fn fully_connected(oldest: Release, node: &OverlayNode) -> Option<OverlayNode> {
+pub(in crate::reconcile) fn fully_connected(oldest: Release, node: &OverlayNode) -> Option<OverlayNode> {
     let statics = node.spec.peers.static_peers.len();
     let fits = statics == 0 || names::replicas(node) as usize + statics <= MAX_PEERS + 1;
     (oldest == Release::First && fits).then(|| {

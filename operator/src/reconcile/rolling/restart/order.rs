@@ -1,0 +1,185 @@
+//! Whose turn it is in a rolling restart, and which partition keeps Kubernetes from stopping anybody else. Performs no I/O.
+
+use crate::reconcile::rolling::gate::{self, Gate, Notes, Wait};
+use crate::reconcile::rolling::survey::Member;
+
+/// A StatefulSet whose template Kubernetes has seen.
+pub(super) struct Restart<'a> {
+    /// Its members, and after them those that it is scaled away from.
+    pub members: &'a [Member],
+    /// For each member that stays, whether it has the latest template, or is being replaced by a pod that has.
+    pub updated: Vec<bool>,
+    pub partition: usize,
+    /// Somebody else is known to have begun this restart.
+    pub is_foreign: bool,
+    pub fanout: u32,
+    /// `spec.stopRegardless`
+    pub regardless: bool,
+}
+
+/// The next step.
+#[derive(Debug, Default)]
+pub(super) struct Turn {
+    /// The ordinals of the pods to replace now.
+    pub due: Vec<usize>,
+    pub partition: usize,
+    pub is_foreign: bool,
+    /// No pod is outdated.
+    pub is_done: bool,
+    /// Some daemon has the only copy of an object.
+    pub holds_evictions: bool,
+    pub notes: Notes,
+}
+
+impl Restart<'_> {
+    pub(super) fn turn(&self) -> Turn {
+        let count = self.updated.len();
+        let has_only_copy = |member: &Member| member.report.is_some_and(|report| report.only_copies > 0);
+        // A single daemon always has the only copies, and no drain could ever evict it.
+        let holds_evictions = !self.regardless && count > 1 && self.members.iter().any(has_only_copy);
+        let notes = Notes { next: holds_evictions.then_some(gate::INTERVAL), ..Notes::default() };
+        let turn = Turn { holds_evictions, notes, ..Turn::default() };
+        let Some((next, member)) = self.outdated().next_back() else {
+            // A foreign restart goes on until its last pod is ready. The next one must not begin at an only copy.
+            let is_foreign = self.is_foreign && self.members.iter().any(|member| member.is_changing);
+            let partition = if holds_evictions && !is_foreign { self.raised(count) } else { 0 };
+            return Turn { partition, is_foreign, is_done: true, ..turn };
+        };
+        let turn = Turn { is_foreign: self.is_foreign || self.partition == 0, ..turn };
+        let lowered =
+            |due: &[usize]| if turn.is_foreign { 0 } else { due.iter().copied().fold(self.partition, usize::min) };
+        let down = self.down();
+        if !down.is_empty() {
+            return Turn { partition: lowered(&down), due: down, ..turn };
+        }
+        let Some(wait) = self.wait(next, member) else {
+            let notes = Notes { loss: gate::loss(std::slice::from_ref(member)), ..turn.notes.clone() };
+            return Turn { partition: lowered(&[next]), due: vec![next], notes, ..turn };
+        };
+        let is_starting = self.members.iter().take(count).skip(next + 1).any(|member| member.is_starting);
+        let is_left_to_kubernetes = turn.is_foreign && is_starting && !holds_evictions;
+        let is_ordinary =
+            matches!(wait, Wait::Pod(_)) && self.members.iter().any(|it| it.is_changing && !it.is_overdue);
+        let notes = Notes::waiting(member, &wait);
+        Turn {
+            partition: if is_left_to_kubernetes { 0 } else { self.raised(next + 1) },
+            notes: Notes { waiting: notes.waiting.filter(|_| !is_ordinary), ..notes },
+            ..turn
+        }
+    }
+
+    fn outdated(&self) -> impl DoubleEndedIterator<Item = (usize, &Member)> {
+        let members = self.members.iter().zip(&self.updated).enumerate();
+        members.filter(|(_, (_, is_updated))| !**is_updated).map(|(ordinal, (member, _))| (ordinal, member))
+    }
+
+    /// The partition that spares the pods below `end`. It stays below a pod that is being replaced, which would otherwise
+    /// come back as it was.
+    fn raised(&self, end: usize) -> usize {
+        let is_replaced = |ordinal: &usize| self.members.get(*ordinal).is_some_and(|member| member.pod.is_none());
+        (self.partition..end).find(is_replaced).unwrap_or(end)
+    }
+
+    /// The outdated pods that are down. They hold nothing, and go first.
+    fn down(&self) -> Vec<usize> {
+        // The partition then includes the pods above it. Kubernetes spares those only if they are ready.
+        let may_go_first = |(ordinal, member): &(usize, &Member)| {
+            let mut above = self.outdated().filter(|(other, above)| other > ordinal && above.is_running);
+            !member.is_running && above.all(|(_, above)| above.is_ready && !member.is_changing)
+        };
+        self.outdated().filter(may_go_first).map(|(ordinal, _)| ordinal).collect()
+    }
+
+    /// Why the highest outdated pod is not replaced yet.
+    fn wait(&self, next: usize, member: &Member) -> Option<Wait> {
+        let holds_up = |(ordinal, other): &(usize, &Member)| match self.updated.get(*ordinal) {
+            _ if *ordinal == next => false,
+            None => other.is_running || other.is_changing && !other.is_overdue,
+            Some(_) if self.regardless => other.is_changing && !other.is_overdue,
+            // Updated daemons that are not ready may be waiting for this one, if that is not ready either.
+            Some(is_updated) => {
+                other.is_changing || *is_updated && !other.is_ready && (member.is_ready || !other.is_running)
+            }
+        };
+        let pod = self.members.iter().enumerate().find(holds_up).map(|(_, other)| Wait::Pod(other.name.clone()));
+        let mesh = self.members.get(..self.updated.len()).filter(|_| !self.regardless);
+        pod.or_else(|| Gate::new(mesh?, self.fanout).check(&(next..next + 1)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reconcile::rolling::survey::tests::mesh;
+
+    /// Members whose letter is a capital are updated.
+    fn turn(words: &str, partition: usize, change: impl FnOnce(&mut Restart<'_>)) -> Turn {
+        let updated = words.split_whitespace().map(|word| word.starts_with(char::is_uppercase)).collect();
+        let members = &mesh(words);
+        let mut restart = Restart { members, updated, partition, is_foreign: false, fanout: 6, regardless: false };
+        change(&mut restart);
+        restart.turn()
+    }
+
+    #[test]
+    fn running_daemons_are_replaced_one_at_a_time() {
+        for (pods, expected, case) in [
+            ("r r r", Some(2), "the highest begins"),
+            ("r r S", None, "it starts"),
+            ("r r R", Some(1), "it is ready"),
+            ("u u u", Some(2), "all are overloaded"),
+            ("u u S", None, "the others became unready meanwhile"),
+            ("s r r", None, "another pod has just restarted"),
+            ("r r D", None, "the new template doesn't start"),
+            ("D r r", None, "the same, in a pod that was down before"),
+            ("u u D", None, "the same, under load"),
+            ("r r U", None, "the new template doesn't become ready"),
+            ("r2 R1 R1", None, "the new daemons reach each other only through the last old one"),
+            ("r2 r211 R2", None, "the next one has an only copy"),
+        ] {
+            assert_eq!(turn(pods, 3, |_| ()).due, expected.as_slice(), "{case}");
+        }
+        assert_eq!(turn("r r r", 2, |restart| restart.updated.truncate(2)).due, [0; 0], "one is scaled away");
+    }
+
+    #[test]
+    fn broken_pods_go_first_and_do_not_block_what_would_mend_them() {
+        for (pods, expected) in [
+            ("d d d", &[0, 1, 2][..]),
+            ("d d U", &[0, 1]),
+            ("u u U", &[1]),
+            ("d r", &[0]),
+            ("R r", &[1]),
+            ("d u u", &[2]),
+            ("", &[]),
+        ] {
+            assert_eq!(turn(pods, 3, |_| ()).due, expected, "{pods}");
+        }
+    }
+
+    #[test]
+    fn a_foreign_restart_is_held_only_for_what_readiness_does_not_cover() {
+        for (pods, before, after, case) in [
+            ("r1 r1 T", 0, 0, "Kubernetes waits for the new pod"),
+            ("r1 r111 T", 0, 2, "an object has one keeper"),
+            ("r2 r21 S2", 2, 0, "it has two again"),
+            ("r2 R1 U1", 0, 1, "a new daemon will soon stop waiting for its sessions"),
+            ("r2 R1 R1", 0, 1, "it has"),
+            ("r2 R2 R2", 1, 0, "the mesh is whole"),
+            ("T R111 R1", 0, 0, "the last pod is being replaced"),
+            ("R2 R211 R2", 0, 3, "the next restart must not begin"),
+            ("R2 R21 R2", 3, 0, "now it may"),
+        ] {
+            assert_eq!(turn(pods, before, |restart| restart.is_foreign = true).partition, after, "{case}");
+        }
+        assert_eq!(turn("r1 r1 T", 2, |_| ()).partition, 2, "the operator's own restart is always held");
+    }
+
+    #[test]
+    fn regardless_goes_on_and_says_what_may_be_lost() {
+        let (pods, regardless) = ("r1 r122 D", |restart: &mut Restart<'_>| restart.regardless = true);
+        let (held, forced) = (turn(pods, 2, |_| ()), turn(pods, 2, regardless));
+        assert!(held.due.is_empty() && held.holds_evictions && held.notes.waiting.unwrap().contains("m-2"));
+        assert!(forced.due == [1] && !forced.holds_evictions && forced.notes.loss.unwrap().contains("m-1"));
+    }
+}

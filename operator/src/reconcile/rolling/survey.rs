@@ -1,0 +1,198 @@
+//! What the pods of a mesh are doing, and what their daemons say about sessions and objects.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use futures::StreamExt;
+use hyper::StatusCode;
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::admin_client;
+use crate::build::{ADMIN_PORT, names};
+use crate::reconcile::dereference::Reader;
+use crate::reconcile::problem::Problem;
+
+/// How many daemons are queried at the same time.
+const CONCURRENCY: usize = 32;
+/// The time limit for one daemon's response.
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit for the responses of all daemons, or of each [`DAEMONS_PER_TIMEOUT`] of a large mesh.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(4);
+const DAEMONS_PER_TIMEOUT: usize = 250;
+/// How many bytes of metrics are read: several times what a daemon sends.
+const MAX_METRICS: usize = 1 << 20;
+/// How long a pod is waited for, before it counts as one that doesn't become ready or end by itself. It is shorter than
+/// the time for which a new daemon waits for its sessions.
+const START_TIME: SignedDuration = SignedDuration::from_secs(60);
+
+/// What a daemon's metrics say. Unlike its other answers, they have had the same names since version 0.2.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Report {
+    /// With how many peers it has a session. Daemons of version 0.1 don't say that.
+    pub sessions: Option<usize>,
+    /// How many objects it keeps.
+    pub kept: usize,
+    /// How many of these have no other keeper.
+    pub only_copies: usize,
+}
+
+impl Report {
+    fn parse(metrics: &str) -> Self {
+        let value =
+            |series| metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
+        let kept = value("overlay_objects{role=\"kept\"}").unwrap_or(0);
+        let is_alone = value("overlay_peers_configured") == Some(0);
+        let only_copies = if is_alone { kept } else { value("overlay_objects_unpaired").unwrap_or(0) };
+        Self { sessions: value("overlay_peers_connected"), kept, only_copies }
+    }
+}
+
+/// One ordinal of a StatefulSet.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Member {
+    pub name: String,
+    /// None if there is no pod, or it is being deleted.
+    pub pod: Option<Pod>,
+    /// Its daemon runs, and may hold messages.
+    pub is_running: bool,
+    /// Its daemon is ready, which includes that it has the recent messages of its peers.
+    pub is_ready: bool,
+    /// It is stopping, or has just been created and is not ready yet.
+    pub is_changing: bool,
+    /// It should have ended a while ago, as on a lost node.
+    pub is_overdue: bool,
+    /// It is not ready, and its daemon has not run for long.
+    pub is_starting: bool,
+    /// None if its daemon has an address, and does not answer.
+    pub report: Option<Report>,
+}
+
+impl Member {
+    fn new(name: String, pod: Option<Pod>, now: Timestamp) -> Self {
+        let is_recent = |at: Timestamp| now.duration_since(at) < START_TIME;
+        let absent = Self { name, is_starting: true, report: Some(Report::default()), ..Self::default() };
+        let Some(pod) = pod else { return absent };
+        if let Some(due) = &pod.metadata.deletion_timestamp {
+            return Self { is_changing: true, is_overdue: !is_recent(due.0), ..absent };
+        }
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let is_ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
+        let running = container(&pod).and_then(|daemon| daemon.state.as_ref()?.running.as_ref());
+        Self {
+            is_running: is_ready || running.is_some(),
+            is_ready,
+            is_changing: !is_ready && pod.creation_timestamp().is_some_and(|at| is_recent(at.0)),
+            is_starting: !is_ready && running.and_then(|it| it.started_at.as_ref()).is_none_or(|at| is_recent(at.0)),
+            pod: Some(pod),
+            ..absent
+        }
+    }
+
+    /// Whether its daemon takes part in the mesh. One on a lost node still counts as running in Kubernetes.
+    pub(super) fn is_alive(&self) -> bool {
+        self.is_running && (self.is_ready || self.report.is_some())
+    }
+}
+
+/// The members of the StatefulSet `name` by ordinal: `count` of them, and those beyond that still have a pod.
+///
+/// # Errors
+/// The pods cannot be listed.
+pub(super) async fn members(
+    reader: &Reader,
+    namespace: &str,
+    name: &str,
+    count: usize,
+) -> Result<Vec<Member>, Problem> {
+    let pods = reader.pods(namespace, name).await.map_err(|e| Problem::request_failed("StatefulSet", name, &e))?;
+    let mut reports = query(&pods, "/metrics", MAX_METRICS, |_, status, body| {
+        (status == StatusCode::OK).then(|| Report::parse(body))
+    })
+    .await;
+    let ordinal = |pod: &Pod| pod.name_any().strip_prefix(name)?.strip_prefix('-')?.parse::<u16>().ok();
+    let mut pods: BTreeMap<usize, Pod> =
+        pods.into_iter().filter_map(|pod| Some((ordinal(&pod)?.into(), pod))).collect();
+    let (end, now) = (pods.last_key_value().map_or(0, |(last, _)| last + 1).max(count), Timestamp::now());
+    let member = |ordinal| {
+        let member = Member::new(format!("{name}-{ordinal}"), pods.remove(&ordinal), now);
+        Member { report: reports.remove(&member.name).unwrap_or(member.report), ..member }
+    };
+    Ok((0..end).map(member).collect())
+}
+
+/// Gets `path` from the daemons of all started pods, by their names. `read` keeps what matters of a response, since a pod
+/// may run any image. A daemon without a usable response has None.
+pub(super) async fn query<T>(
+    pods: &[Pod],
+    path: &str,
+    max_bytes: usize,
+    read: impl Fn(&str, StatusCode, &str) -> Option<T>,
+) -> BTreeMap<String, Option<T>> {
+    let running: Vec<_> = pods.iter().filter_map(|pod| Some((pod.name_any(), admin_address(pod)?))).collect();
+    let mut answers: BTreeMap<_, _> = running.iter().map(|(name, _)| (name.clone(), None)).collect();
+    let queries = futures::stream::iter(running).map(|(name, admin)| async move {
+        (name, timeout(DAEMON_TIMEOUT, admin_client::get(admin, path, max_bytes)).await.ok().flatten())
+    });
+    let mut queries = queries.buffer_unordered(CONCURRENCY);
+    let rounds = u32::try_from(answers.len().div_ceil(DAEMONS_PER_TIMEOUT)).unwrap_or(1);
+    let deadline = Instant::now() + TOTAL_TIMEOUT * rounds;
+    while let Ok(Some((name, response))) = timeout_at(deadline, queries.next()).await {
+        let answer = response.and_then(|(status, body)| read(&name, status, &body));
+        answers.insert(name, answer);
+    }
+    answers
+}
+
+fn container(pod: &Pod) -> Option<&ContainerStatus> {
+    pod.status.as_ref()?.container_statuses.iter().flatten().find(|container| container.name == names::CONTAINER)
+}
+
+/// The address of the daemon's admin server, once its container has started.
+fn admin_address(pod: &Pod) -> Option<SocketAddr> {
+    let has_started = pod.metadata.deletion_timestamp.is_none() && container(pod)?.started == Some(true);
+    let ip: IpAddr = pod.status.as_ref()?.pod_ip.as_ref().filter(|_| has_started)?.parse().ok()?;
+    Some(SocketAddr::new(ip, ADMIN_PORT))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// A word for each member. Its letter says that it is ready, unready, starting, down, terminating, lost with its node
+    /// or mute. Digits may follow for its sessions, its objects, and how many of these are only copies.
+    pub(in crate::reconcile::rolling) fn mesh(words: &str) -> Vec<Member> {
+        let member = |(ordinal, word): (usize, &str)| {
+            let is = |letters: &str| letters.contains(word.to_ascii_lowercase().chars().next().unwrap());
+            let digit = |at| word.chars().nth(at).and_then(|it| it.to_digit(10)).map(|it| it as usize);
+            let report = Report { sessions: digit(1), kept: digit(2).unwrap_or(0), only_copies: digit(3).unwrap_or(0) };
+            Member {
+                name: format!("m-{ordinal}"),
+                pod: (!is("t")).then(Pod::default),
+                is_running: !is("dt"),
+                is_ready: is("rm"),
+                is_changing: is("st"),
+                is_overdue: false,
+                is_starting: is("sdt"),
+                report: (!is("lm")).then_some(report),
+            }
+        };
+        words.split_whitespace().enumerate().map(member).collect()
+    }
+
+    #[test]
+    fn a_daemon_without_peers_has_the_only_copy_of_all_that_it_keeps() {
+        let metrics = |peers| {
+            format!(
+                "# TYPE overlay_objects gauge\noverlay_objects{{role=\"cached\"}} 9\noverlay_objects{{role=\"kept\"}} 5\n\
+                 overlay_objects_unpaired 1\noverlay_peers_configured {peers}\noverlay_peers_connected {peers}\n"
+            )
+        };
+        assert_eq!(Report::parse(&metrics(2)), Report { sessions: Some(2), kept: 5, only_copies: 1 });
+        assert_eq!(Report::parse(&metrics(0)).only_copies, 5);
+        assert_eq!(Report::parse("overlay_peers_connected_other 3\n"), Report::default());
+    }
+}

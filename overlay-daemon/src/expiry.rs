@@ -6,7 +6,7 @@ use overlay_core::grant::PeerTokens;
 use overlay_core::node::CredentialExpiry;
 
 use crate::metrics::ReloadMetrics;
-use crate::time_format::{duration, rfc3339};
+use overlay_sidecar::format::time::{duration, rfc3339};
 use overlay_transport::credentials::KeySet;
 
 const HOUR_MS: u64 = 3_600_000;

@@ -31,11 +31,6 @@
 pub mod confine;
 pub mod config_file;
 pub mod logging;
-mod time_format;
-mod doubt;
-mod json_line;
-mod content_type;
-mod object_json;
 pub mod runtime;
 
 pub mod metrics;
@@ -51,7 +46,7 @@ pub mod reload;
 pub mod admin;
 pub mod run;
 
-pub mod sidecar;
 pub mod cli;
 
 pub use overlay_service::stderr;
+pub use overlay_sidecar as sidecar;

@@ -13,7 +13,6 @@ use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::certificate_request::PodCertificateRequest;
 use super::dereference::{ExistingSecrets, PodCounts, Reader, is_controlled_by};
 use super::diff::{Change, DIGEST, DesiredObject, Owner, changed_in_spec, conflict_problem, diff, is_subset, removed};
 use super::events::{Events, Notice};
@@ -21,6 +20,7 @@ use super::foreign_fields;
 use super::kind::ObjectKind;
 use super::problem::Problem;
 use super::server::metrics::{Metrics, WriteKind};
+use super::trust::certificate_request::PodCertificateRequest;
 use crate::api::{API_VERSION, KIND, OverlayNode, OverlayNodeStatus};
 use crate::build::{labels, names};
 

@@ -10,7 +10,7 @@ use kube::api::{Api, ListParams, PostParams};
 use kube::{Client, Resource};
 use tokio::time::Instant;
 
-use super::certificate_request::PodCertificateRequest;
+use super::trust::certificate_request::PodCertificateRequest;
 use crate::build::names::SIGNER;
 
 /// How long an answer is reused. Reconciliations that start before the first answer each send a query.

@@ -6,9 +6,9 @@ use super::apply::Writer;
 use super::capabilities::CapabilityCache;
 use super::dereference::Reader;
 use super::diagnose::Diagnoses;
-use super::installation::Installation;
 use super::rolling::rollout::RolloutChecks;
 use super::server::metrics::Metrics;
+use super::trust::installation::Installation;
 use crate::api::PullPolicy;
 
 /// The installation's settings, its clients and its caches.

@@ -8,9 +8,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
 use super::dereference::PodCounts;
-use super::distributed::Distributed;
 use super::problem::{Problem, Reason, truncate};
 use super::rolling::rollout::Rollout;
+use super::trust::distributed::Distributed;
 use crate::api::{Effective, OverlayNodeStatus, SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase, Versions};
 
 /// Longest message of a condition, in bytes. Errors of the API server can be much longer.

@@ -9,9 +9,9 @@ use clap::{Args, ValueEnum};
 use overlay_core::config::KeyExchange;
 use overlay_core::identity::{SpiffeId, TenantId, Topic, TopicFilter};
 
-use crate::content_type::Form;
-use crate::sidecar::OctetStream;
-use crate::time_format::parse_duration;
+use overlay_sidecar::OctetStream;
+use overlay_sidecar::format::content_type::Form;
+use overlay_sidecar::format::time::parse_duration;
 
 const PUBLISH_HELP: &str = "\
 Prints the id of each accepted message (64 hexadecimal digits), one per line.

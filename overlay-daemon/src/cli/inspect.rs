@@ -14,9 +14,9 @@ use serde::Deserialize;
 use zeroize::Zeroizing;
 
 use crate::stderr;
-use crate::time_format::{duration, rfc3339};
 use overlay_client::printable;
 use overlay_service::stdout::write_text;
+use overlay_sidecar::format::time::{duration, rfc3339};
 use overlay_transport::credentials::{self, KmsError};
 
 /// Maximum input that is read, in bytes. A longer token is rejected by its length.

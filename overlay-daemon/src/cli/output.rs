@@ -12,11 +12,11 @@ use overlay_service::terminal::escape;
 use serde::Serialize;
 
 use super::args::OutputFormat;
-use crate::content_type::Form;
-use crate::doubt::State;
-use crate::json_line;
-use crate::time_format::rfc3339;
 use overlay_client::{ApplicationName, Headers, ReceivedMessage};
+use overlay_sidecar::format::content_type::Form;
+use overlay_sidecar::format::doubt::State;
+use overlay_sidecar::format::json_line;
+use overlay_sidecar::format::time::rfc3339;
 
 /// How a message is written to standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! `overlay-daemon sidecar`: starts the HTTP server of [`crate::sidecar`], or checks that one answers.
+//! `overlay-daemon sidecar`: starts the HTTP server of [`overlay_sidecar`], or checks that one answers.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

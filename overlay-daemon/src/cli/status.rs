@@ -15,9 +15,9 @@ use super::args::{StatusArgs, StatusFormat};
 use super::connect::connect_local;
 use super::error::CliError;
 use super::locate::read_token;
-use crate::time_format::{duration, rfc3339};
 use overlay_client::{Rejection, Session, SessionError, printable};
 use overlay_service::stdout::write_text;
+use overlay_sidecar::format::time::{duration, rfc3339};
 use overlay_transport::clock::Clock;
 
 /// How long to wait for each part of a report.

@@ -18,8 +18,8 @@ use super::args::SubscribeArgs;
 use super::connect::connect;
 use super::error::CliError;
 use super::output::{self, Format};
-use crate::doubt::describe;
 use crate::stderr;
+use overlay_sidecar::format::doubt::describe;
 
 pub(super) async fn run(args: SubscribeArgs) -> Result<(), CliError> {
     if args.topics.len() > MAX_TOPICS {

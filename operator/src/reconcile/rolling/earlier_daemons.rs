@@ -6,9 +6,9 @@ use overlay_core::config::{DaemonConfig, MAX_PEERS, bounds};
 
 use crate::api::{MAX_SMALL_MESH, OverlayNode, Release};
 use crate::build::names;
-use crate::reconcile::credentials::stored_token_version;
 use crate::reconcile::dereference::Existing;
 use crate::reconcile::problem::{Problem, Reason};
+use crate::reconcile::trust::credentials::stored_token_version;
 
 /// The oldest release that runs. Until a daemon has answered, what an earlier operator left behind decides.
 #[must_use]

@@ -7,7 +7,7 @@ use clap::Args;
 use overlay_client::{ObjectName, TenantId};
 
 use crate::cli::args::{StatusFormat, TargetArgs, content_type};
-use crate::time_format::{parse_duration, parse_ttl};
+use overlay_sidecar::format::time::{parse_duration, parse_ttl};
 
 const PUT_HELP: &str = "\
 Prints the object's name once two daemons have all of it. With several files, each line also has

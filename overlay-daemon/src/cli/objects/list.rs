@@ -13,7 +13,7 @@ use super::args::ListArgs;
 use crate::cli::args::StatusFormat;
 use crate::cli::error::CliError;
 use crate::cli::status::bytes;
-use crate::time_format::rfc3339;
+use overlay_sidecar::format::time::rfc3339;
 
 pub(in crate::cli) async fn list(args: ListArgs) -> Result<(), CliError> {
     let target = Target::connect(&args.common, true).await?;

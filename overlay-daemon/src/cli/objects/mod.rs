@@ -17,8 +17,8 @@ use overlay_service::stdout::write_text;
 use super::args::StatusFormat;
 use super::connect::connect;
 use super::error::CliError;
-use crate::object_json::ObjectJson;
 use crate::stderr;
+use overlay_sidecar::format::object_json::ObjectJson;
 use progress::Progress;
 
 pub(super) use args::HAS_HELP;

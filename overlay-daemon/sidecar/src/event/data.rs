@@ -1,0 +1,96 @@
+//! The data of an event: JSON, text or base64, as its content type says.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use encoding_rs::UTF_8;
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::attributes::Attributes;
+use super::portable_json;
+use crate::format::content_type::{Form, essence};
+
+pub(super) const CONTENT_TYPE: &str = "datacontenttype";
+
+/// How subscribers get text that was published under a binary content type, and with that, the form of all messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum OctetStream {
+    /// As version 0.1: whatever is UTF-8 arrives in data, and a CloudEvent is the data of another event
+    Text,
+    /// The content type decides between data and data_base64, and a CloudEvent arrives as itself
+    #[value(alias = "")]
+    Base64,
+}
+
+/// The member of an event that has its data.
+#[derive(Debug, Serialize)]
+pub(super) enum Data {
+    #[serde(rename = "data")]
+    Json(Box<RawValue>),
+    #[serde(rename = "data")]
+    Text(String),
+    #[serde(rename = "data_base64")]
+    Base64(String),
+}
+
+impl Data {
+    /// A payload in the form of its content type. Corrects that attribute where it would not describe the data.
+    pub(super) fn of(payload: &[u8], attributes: &mut Attributes) -> Self {
+        let Some(declared) = content_type(attributes) else {
+            let Ok(text) = str::from_utf8(payload) else { return Self::base64(payload) };
+            // Without a content type, `data` would be JSON.
+            redeclare(attributes, "text/plain; charset=utf-8");
+            return Self::Text(text.to_owned());
+        };
+        let data = match Form::of(declared) {
+            Some(Form::Json) => portable_json::parse(payload).map(Self::Json),
+            Some(Form::Binary) => Some(Self::base64(payload)),
+            Some(Form::Text(encoding)) if encoding == UTF_8 => {
+                str::from_utf8(payload).ok().map(|text| Self::Text(text.to_owned()))
+            }
+            Some(Form::Text(encoding)) => {
+                let (text, _, has_errors) = encoding.decode(payload);
+                if !has_errors && text.as_bytes() != payload {
+                    redeclare(attributes, &format!("{}; charset=utf-8", essence(declared)));
+                }
+                (!has_errors).then(|| Self::Text(text.into_owned()))
+            }
+            None => None,
+        };
+        data.unwrap_or_else(|| Self::opaque(payload, attributes))
+    }
+
+    /// A payload as [`OctetStream::Text`] has it: the bytes decide, and the content type only tells JSON from text.
+    pub(super) fn by_content(payload: &[u8], content_type: Option<&str>) -> Self {
+        let is_json = content_type.map(essence).is_some_and(|essence| {
+            essence.split_once('/').is_some_and(|(_, subtype)| subtype == "json" || subtype.ends_with("+json"))
+        });
+        let data = match str::from_utf8(payload) {
+            Ok(text) if is_json => RawValue::from_string(text.replace(['\n', '\r'], " ")).ok().map(Self::Json),
+            Ok(text) => Some(Self::Text(text.to_owned())),
+            Err(_) => None,
+        };
+        data.unwrap_or_else(|| Self::base64(payload))
+    }
+
+    /// A payload that can't be read as its content type says.
+    pub(super) fn opaque(payload: &[u8], attributes: &mut Attributes) -> Self {
+        redeclare(attributes, "application/octet-stream");
+        Self::base64(payload)
+    }
+
+    pub(super) fn base64(payload: &[u8]) -> Self {
+        Self::Base64(STANDARD.encode(payload))
+    }
+}
+
+pub(super) fn content_type(attributes: &Attributes) -> Option<&str> {
+    attributes.get(CONTENT_TYPE)?.as_str()
+}
+
+/// Sets the content type, and keeps the publisher's beside it.
+fn redeclare(attributes: &mut Attributes, content_type: &str) {
+    if let Some(declared) = attributes.insert(CONTENT_TYPE.to_owned(), content_type.into()) {
+        attributes.insert("declaredcontenttype".to_owned(), declared);
+    }
+}

@@ -1,0 +1,125 @@
+//! Writes messages and the sidecar's own notices as events.
+
+use overlay_client::{Headers, ReceivedMessage, TenantId};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::attributes::{self, Attributes, CARRIED, EVENT_ID, Notice, POSITION};
+use super::data::{CONTENT_TYPE, Data, OctetStream, content_type};
+use super::{portable_json, structured};
+use crate::format::content_type::{Form, essence};
+use crate::format::json_line;
+use crate::format::time::rfc3339;
+
+/// The attribute that names the application that published a message.
+const APPLICATION: &str = "overlayapplication";
+
+/// An event in the JSON format, with the required attributes first.
+#[derive(Serialize)]
+struct CloudEvent<T> {
+    specversion: Value,
+    id: Value,
+    source: Value,
+    r#type: Value,
+    #[serde(flatten)]
+    others: T,
+    #[serde(flatten)]
+    data: Option<Data>,
+}
+
+/// A message as one line of JSON. Its id is the same wherever it is received, and whenever it is repeated.
+pub(crate) fn message(message: &ReceivedMessage, octet_stream: OctetStream) -> String {
+    let ReceivedMessage { origin, envelope, payload } = message;
+    let headers = Headers::decode(&envelope.headers);
+    let (topic, time) = (envelope.topic.as_str(), rfc3339(origin.time_ms));
+    let (mut others, data) = match octet_stream {
+        OctetStream::Base64 => published(&headers, payload),
+        OctetStream::Text => wrapped(&headers, payload, topic),
+    };
+    let defaults = [("subject", Some(topic).filter(|topic| !topic.trim().is_empty())), ("time", time.as_deref())];
+    for (name, value) in defaults.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+        others.entry(name.to_owned()).or_insert_with(|| value.into());
+    }
+    for (_, header, name) in CARRIED {
+        // An event's trace context is that of its creation. Everything else is about this message.
+        let is_kept = name.starts_with("trace") && others.contains_key(name);
+        if let Some(value) = headers.get(header).filter(|_| !is_kept) {
+            others.insert(name.to_owned(), attribute(value));
+        }
+    }
+    if let Some(Value::String(content_type)) = others.get_mut(CONTENT_TYPE)
+        && octet_stream == OctetStream::Base64
+    {
+        // The Go SDK recognises JSON only in lower case, and without spaces before a semicolon.
+        let parameters = content_type.find(';').unwrap_or(content_type.len());
+        *content_type = format!("{}{}", essence(content_type), &content_type[parameters..]);
+    }
+    // An event that was received and published again has these three from its earlier way.
+    others.insert("overlaytopic".to_owned(), topic.into());
+    others.remove(POSITION);
+    others.remove(APPLICATION);
+    others.extend(message.application().map(|name| (APPLICATION.to_owned(), name.as_str().into())));
+    let id = headers.get(EVENT_ID).filter(|id| is_id(id));
+    let id = id.map_or_else(|| envelope.id(TenantId(0)).to_string(), ToOwned::to_owned);
+    let mut take = |name: &str, default: &str| others.remove(name).unwrap_or_else(|| default.into());
+    json_line::to_string(&CloudEvent {
+        specversion: take("specversion", "1.0"),
+        id: take("id", &id),
+        source: take("source", "/messages"),
+        r#type: take("type", "io.rustyonions.overlay.message"),
+        others,
+        data,
+    })
+}
+
+/// A notice with the members of the object `others`, as one line of JSON.
+pub(crate) fn notice(notice: Notice, id: String, others: Value) -> String {
+    let (source, r#type) = (format!("/{}s", notice.name()).into(), notice.event_type().into());
+    json_line::to_string(&CloudEvent { specversion: "1.0".into(), id: id.into(), source, r#type, others, data: None })
+}
+
+/// The attributes and data of [`OctetStream::Text`], where every message is the data of an event of the sidecar.
+fn wrapped(headers: &Headers, payload: &[u8], topic: &str) -> (Attributes, Option<Data>) {
+    let declared = headers.get("content-type");
+    let attributes = [("subject", Some(topic)), (CONTENT_TYPE, declared)].into_iter();
+    let attributes = attributes.filter_map(|(name, value)| Some((name.to_owned(), value?.into())));
+    (attributes.collect(), Some(Data::by_content(payload, declared)))
+}
+
+/// The publisher's attributes and data. An event that is not valid counts as a message like any other.
+fn published(headers: &Headers, payload: &[u8]) -> (Attributes, Option<Data>) {
+    let declared = headers.get("content-type");
+    if declared.is_some_and(|declared| essence(declared) == structured::MEDIA_TYPE)
+        && headers.get("content-encoding").is_none()
+        && let Ok(event) = structured::parse(payload)
+    {
+        return event;
+    }
+    let attributes = attributes::from_headers(headers).unwrap_or_default();
+    let (is_event, mut attributes) = (attributes.is_some(), attributes.unwrap_or_default());
+    attributes.extend(declared.map(|declared| (CONTENT_TYPE.to_owned(), attribute(declared))));
+    let declared = content_type(&attributes);
+    let data = if headers.get("content-encoding").is_some() {
+        Some(Data::opaque(payload, &mut attributes))
+    } else if is_event && payload.is_empty() && declared.is_none_or(|declared| Form::of(declared).is_some()) {
+        None
+    } else if is_event
+        && declared.is_none()
+        && let Some(json) = portable_json::parse(payload)
+    {
+        // The Python SDK sends JSON without a content type.
+        Some(Data::Json(json))
+    } else {
+        Some(Data::of(payload, &mut attributes))
+    };
+    (attributes, data)
+}
+
+/// The value of a header as that of an attribute, which has no control characters.
+fn attribute(header: &str) -> Value {
+    header.replace(char::is_control, " ").into()
+}
+
+fn is_id(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}

@@ -1,0 +1,177 @@
+//! The last events of a feed, and the readers that wait for the next one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use bytes::Bytes;
+use overlay_core::subscriber::{self, Cursor, Doubt, Position, Read, Reader};
+
+use super::topics::Topics;
+use crate::problem::Problem;
+
+/// A gap, or a message as JSON. Clones share their memory.
+pub(crate) type Item = subscriber::Item<Bytes>;
+
+/// Why a reader gets nothing more from a buffer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// What it needs next is only at the daemon.
+    Evicted,
+    Failed(Problem),
+}
+
+/// A reader that has read everything. It is woken only for its own topics and for doubt, and other topics don't make it fall behind.
+#[derive(Debug)]
+struct Waiter {
+    topics: Arc<Topics>,
+    waker: Waker,
+    /// Its next entry, once that has come.
+    next: Option<Cursor>,
+}
+
+/// The events of a feed, and who waits for them.
+#[derive(Debug)]
+pub(super) struct Buffer {
+    pub(super) events: subscriber::Buffer<Bytes>,
+    /// At most one for each reader, by its id.
+    waiters: BTreeMap<u64, Waiter>,
+    /// The token has a newer live feed, to which the readers should move.
+    is_superseded: bool,
+    end: Option<End>,
+}
+
+impl Buffer {
+    /// The buffer of a feed that begins at `start`.
+    pub(super) fn new(start: Position, doubt: Doubt, max_bytes: usize) -> Self {
+        let events = subscriber::Buffer::new(start, doubt, max_bytes);
+        Self { events, waiters: BTreeMap::new(), is_superseded: false, end: None }
+    }
+
+    /// The feed has reached `position`, with an item or without. Returns the bytes added.
+    pub(super) fn advance(&mut self, item: Option<Item>, position: Position, doubt: Option<Doubt>, now: u64) -> usize {
+        let concerns_all = doubt.map(|doubt| doubt.cause) != self.events.doubt().map(|doubt| doubt.cause);
+        if concerns_all || item.is_some() {
+            for waiter in self.waiters.values_mut().filter(|waiter| waiter.next.is_none()) {
+                if concerns_all || item.as_ref().is_some_and(|item| item.is_for(|topic| waiter.topics.contains(topic)))
+                {
+                    waiter.next = Some(self.events.head().clone());
+                    waiter.waker.wake_by_ref();
+                }
+            }
+        }
+        let bytes = if let Some(Item::Message { body, .. }) = &item { body.len() } else { 0 };
+        self.events.advance(item.map(|item| (item, bytes)), position, doubt, now)
+    }
+
+    /// Nothing more comes. Readers get what is here first, unless that is evicted too.
+    pub(super) fn close(&mut self, end: End) {
+        if end == End::Evicted {
+            self.events.clear();
+        }
+        self.end = Some(end);
+        self.waiters.values().for_each(|waiter| waiter.waker.wake_by_ref());
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.end.is_some()
+    }
+
+    /// Notes whether there is a newer live feed. Waiting readers are woken when one appears.
+    pub(super) fn set_superseded(&mut self, is_superseded: bool) {
+        if is_superseded && !self.is_superseded {
+            self.waiters.values().for_each(|waiter| waiter.waker.wake_by_ref());
+        }
+        self.is_superseded = is_superseded;
+    }
+
+    pub(super) fn is_superseded(&self) -> bool {
+        self.is_superseded
+    }
+
+    /// Moves a reader past its next item, or to a change of its doubt, which is `None`. If there is neither yet, the
+    /// reader waits.
+    pub(super) fn poll_read(
+        &mut self,
+        (id, reader): (u64, &mut Reader),
+        topics: &Arc<Topics>,
+        waker: &Waker,
+        now: u64,
+    ) -> Poll<Result<Option<Item>, End>> {
+        if let Some(waiter) = self.waiters.remove(&id) {
+            reader.skip_to(waiter.next.unwrap_or_else(|| self.events.head().clone()));
+        }
+        Poll::Ready(match (reader.read(&self.events, |topic| topics.contains(topic), now), &self.end) {
+            (Read::Item(item), _) => Ok(Some(item)),
+            (Read::Doubt, _) => Ok(None),
+            (Read::Evicted, _) => Err(End::Evicted),
+            (Read::CaughtUp, Some(end)) => Err(end.clone()),
+            (Read::CaughtUp, None) => {
+                self.waiters.insert(id, Waiter { topics: Arc::clone(topics), waker: waker.clone(), next: None });
+                return Poll::Pending;
+            }
+        })
+    }
+
+    /// Whether a reader waits for more.
+    pub(super) fn has_demand(&self) -> bool {
+        self.waiters.values().any(|waiter| waiter.next.is_none())
+    }
+
+    pub(super) fn remove_reader(&mut self, reader: u64) {
+        self.waiters.remove(&reader);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::counts::Cause;
+    use overlay_core::identity::Incarnation;
+    use overlay_core::message::{MessageId, PublisherId};
+
+    use super::*;
+
+    const DOUBT: Doubt = Doubt { cause: Cause::OlderPeer, since_unix_ms: 100 };
+
+    fn after(number: u8) -> Position {
+        Position::uncounted(100, Some((Incarnation(1), MessageId([number; 32]))))
+    }
+
+    fn push(buffer: &mut Buffer, topic: &str, number: u8) -> Poll<Result<Option<Item>, End>> {
+        let (publisher, topic) = (PublisherId([1; 16]), topic.parse().unwrap());
+        let item = Item::Message { publisher, topic, number: number.into(), serial: None, body: Bytes::new() };
+        buffer.advance(Some(item.clone()), after(number), Some(DOUBT), 100);
+        Poll::Ready(Ok(Some(item)))
+    }
+
+    fn read(buffer: &mut Buffer, reader: &mut Reader) -> Poll<Result<Option<Item>, End>> {
+        buffer.poll_read((1, reader), &Arc::new(["a".parse().unwrap()].into_iter().collect()), Waker::noop(), 100)
+    }
+
+    fn waiting_reader() -> (Buffer, Reader) {
+        let mut buffer = Buffer::new(after(0), DOUBT, 1_024);
+        let mut reader = Reader::new(buffer.events.seek_head(), 1, 100);
+        assert!(read(&mut buffer, &mut reader).is_pending());
+        (buffer, reader)
+    }
+
+    #[test]
+    fn a_reader_falls_behind_only_on_its_own_topics() {
+        let (mut buffer, mut reader) = waiting_reader();
+        (1..9).for_each(|number| drop(push(&mut buffer, "b", number)));
+        assert!(buffer.has_demand());
+        assert_eq!(push(&mut buffer, "a", 9), read(&mut buffer, &mut reader));
+        assert!(read(&mut buffer, &mut reader).is_pending());
+        (10..13).for_each(|number| drop(push(&mut buffer, "a", number)));
+        assert!(!buffer.has_demand());
+        assert_eq!((read(&mut buffer, &mut reader), reader.position()), (Poll::Ready(Err(End::Evicted)), after(9)));
+    }
+
+    #[test]
+    fn a_change_of_doubt_wakes_a_reader() {
+        let (mut buffer, mut reader) = waiting_reader();
+        buffer.advance(None, after(0), None, 100);
+        assert!(!buffer.has_demand());
+        assert_eq!((read(&mut buffer, &mut reader), reader.doubt()), (Poll::Ready(Ok(None)), None));
+    }
+}

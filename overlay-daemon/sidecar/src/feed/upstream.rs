@@ -1,0 +1,271 @@
+//! A feed: one subscription to the mesh, and the task that receives it into a buffer.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use backon::{BackoffBuilder, ExponentialBuilder};
+use overlay_client::{Client, Event, SessionError, SubscribeError, Subscription, TopicFilter, Update};
+use overlay_core::counts::{Cause, Serial};
+use overlay_core::subscriber::{Doubt, JoinPoint, Position, Start};
+use overlay_transport::clock::Clock;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{sleep, timeout};
+
+use super::buffer::{Buffer, End, Item};
+use super::topics::Topics;
+use crate::event::{self, OctetStream};
+use crate::problem::Problem;
+
+/// Sessions with the mesh for each kind of feed. One more live feed is refused; one more replay waits.
+const MAX_SESSIONS: usize = 128;
+const LIVE_BYTES: usize = 4 << 20;
+const REPLAY_BYTES: usize = 1 << 20;
+/// In a burst, readers take their turn after so many bytes: it evicts nothing that they had no chance to read, and each
+/// of them writes several small messages at once.
+const TURN_BYTES: usize = 16 << 10;
+/// A replay that nobody has read for this long gives up its session, if sessions are scarce.
+const STALLED: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+const LOG_INTERVAL_MS: u64 = 30_000;
+
+/// What all feeds have in common.
+#[derive(Debug)]
+pub(super) struct Sessions {
+    pub(super) clock: Clock,
+    octet_stream: OctetStream,
+    live: Arc<Semaphore>,
+    replays: Arc<Semaphore>,
+    /// When the log last said that the mesh is away.
+    logged_at: AtomicU64,
+}
+
+impl Sessions {
+    pub(super) fn new(octet_stream: OctetStream) -> Self {
+        let [live, replays] = [MAX_SESSIONS; 2].map(|permits| Arc::new(Semaphore::new(permits)));
+        Self { clock: Clock::start(), octet_stream, live, replays, logged_at: AtomicU64::new(0) }
+    }
+
+    fn log_delay(&self, error: &dyn std::fmt::Display) {
+        let now = self.clock.now().0;
+        if now >= self.logged_at.load(Ordering::Relaxed) + LOG_INTERVAL_MS {
+            self.logged_at.store(now, Ordering::Relaxed);
+            overlay_service::stderr::print_line(format_args!("warning: subscriptions wait for the mesh: {error}"));
+        }
+    }
+}
+
+/// What the mesh has said to a feed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Admission {
+    Unanswered,
+    /// The first attempt has failed, or can't be made yet.
+    Delayed,
+    Accepted,
+    Refused(Problem),
+}
+
+/// What a feed's task and its readers both use.
+#[derive(Debug)]
+struct State {
+    buffer: Mutex<Buffer>,
+    demand: Notify,
+    admission: watch::Sender<Admission>,
+}
+
+impl State {
+    fn buffer(&self) -> MutexGuard<'_, Buffer> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A subscription to the mesh. It ends when this is dropped.
+#[derive(Debug)]
+pub(super) struct Feed {
+    pub(super) topics: Topics,
+    /// Where a replay begins. `None` for a live feed.
+    pub(super) replay_from: Option<Position>,
+    state: Arc<State>,
+    _task: JoinSet<()>,
+}
+
+impl Feed {
+    /// Starts a feed. It has `doubt` until a daemon answers. Also returns the place at its start.
+    pub(super) fn open(
+        sessions: &Arc<Sessions>,
+        client: Client,
+        topics: Topics,
+        start: Start,
+        doubt: Doubt,
+    ) -> Result<(Self, JoinPoint), Problem> {
+        let (is_live, position) = (start == Start::Now, start.position(sessions.clock.unix_ms()));
+        let permit = Arc::clone(if is_live { &sessions.live } else { &sessions.replays }).try_acquire_owned().ok();
+        if is_live && permit.is_none() {
+            let detail = format!(
+                "all {MAX_SESSIONS} sessions with the mesh are in use: subscriptions with the same token share one"
+            );
+            return Err(Problem::unavailable(detail));
+        }
+        let mut buffer = Buffer::new(position.clone(), doubt, if is_live { LIVE_BYTES } else { REPLAY_BYTES });
+        if is_live {
+            buffer.events.handle_start(u64::MAX); // not before the mesh accepts it
+        }
+        let (point, admission) = (buffer.events.seek_head(), watch::Sender::new(Admission::Unanswered));
+        let state = Arc::new(State { buffer: Mutex::new(buffer), demand: Notify::new(), admission });
+        let replay_from = (!is_live).then(|| position.clone());
+        let in_doubt_since =
+            if doubt.cause == Cause::OlderPeer { sessions.clock.unix_ms() } else { doubt.since_unix_ms };
+        let receiver =
+            Receiver { state: Arc::clone(&state), sessions: Arc::clone(sessions), start, position, in_doubt_since };
+        let mut task = JoinSet::new();
+        task.spawn(receiver.run(client, topics.iter().cloned().collect(), permit));
+        Ok((Self { topics, replay_from, state, _task: task }, point))
+    }
+
+    pub(super) fn is_live(&self) -> bool {
+        self.replay_from.is_none()
+    }
+
+    pub(super) fn buffer(&self) -> MutexGuard<'_, Buffer> {
+        self.state.buffer()
+    }
+
+    /// A reader has begun to wait.
+    pub(super) fn handle_demand(&self) {
+        self.state.demand.notify_one();
+    }
+
+    /// Whether the mesh accepts the feed within `patience`. The first attempt may take longer.
+    pub(super) async fn is_accepted(&self, patience: Duration) -> Result<bool, Problem> {
+        let mut admission = self.state.admission.subscribe();
+        let _ = timeout(patience, admission.wait_for(|now| matches!(now, Admission::Accepted | Admission::Refused(_))))
+            .await;
+        let _ = admission.wait_for(|now| *now != Admission::Unanswered).await;
+        match &*admission.borrow() {
+            Admission::Refused(problem) => Err(problem.clone()),
+            other => Ok(*other == Admission::Accepted),
+        }
+    }
+}
+
+/// The task of a feed.
+struct Receiver {
+    state: Arc<State>,
+    sessions: Arc<Sessions>,
+    start: Start,
+    /// The position of the feed until a daemon accepts it.
+    position: Position,
+    /// Since when its first reader is not current, in milliseconds since 1970.
+    in_doubt_since: u64,
+}
+
+impl Receiver {
+    async fn run(self, client: Client, topics: Vec<TopicFilter>, mut permit: Option<OwnedSemaphorePermit>) {
+        if permit.is_none() {
+            self.sessions.log_delay(&"all sessions that read the log are in use");
+            self.state.admission.send_replace(Admission::Delayed);
+            permit = Arc::clone(&self.sessions.replays).acquire_owned().await.ok();
+        }
+        let end = match self.subscribe(&client, topics).await {
+            Ok(subscription) => {
+                if self.start == Start::Now {
+                    self.state.buffer().events.handle_start(self.sessions.clock.unix_ms());
+                }
+                self.advance(None, &subscription);
+                self.state.admission.send_replace(Admission::Accepted);
+                self.receive(subscription).await
+            }
+            Err(problem) => {
+                self.state.admission.send_replace(Admission::Refused(problem.clone()));
+                End::Failed(problem)
+            }
+        };
+        self.state.buffer().close(end);
+        drop(permit);
+    }
+
+    /// Tries until a daemon accepts the subscription, or rejects it for good.
+    async fn subscribe(&self, client: &Client, topics: Vec<TopicFilter>) -> Result<Subscription, Problem> {
+        let backoff = ExponentialBuilder::new().with_jitter().with_min_delay(Duration::from_millis(50));
+        let mut backoff = backoff.with_max_delay(MAX_RETRY_DELAY).without_max_times().build();
+        loop {
+            let start = match self.start {
+                // Once the application may have its answer, the start must not move any more.
+                Start::Since(_) if *self.state.admission.borrow() != Admission::Unanswered => {
+                    Start::After(self.position.clone())
+                }
+                _ => self.start.clone(),
+            };
+            let error = match client.follow(topics.clone(), start).await {
+                Ok(subscription) => return Ok(subscription),
+                Err(error) => error,
+            };
+            let wait = match &error {
+                SubscribeError::Session(SessionError::Rejected(rejection)) => {
+                    rejection.retry_after.ok_or_else(|| rejection.clone())?
+                }
+                _ => Duration::ZERO,
+            };
+            // `connection_log` reports these, if they last.
+            if !matches!(error, SubscribeError::Connect(_)) {
+                self.sessions.log_delay(&error);
+            }
+            let doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms: self.in_doubt_since });
+            self.state.buffer().advance(None, self.position.clone(), doubt, self.sessions.clock.unix_ms());
+            self.state.admission.send_replace(Admission::Delayed);
+            sleep(wait.max(backoff.next().unwrap_or(MAX_RETRY_DELAY))).await;
+        }
+    }
+
+    async fn receive(&self, mut subscription: Subscription) -> End {
+        let mut turn_bytes = 0;
+        loop {
+            while self.start != Start::Now && !self.state.buffer().has_demand() {
+                let is_stalled = timeout(STALLED, self.state.demand.notified()).await.is_err();
+                if is_stalled && self.sessions.replays.available_permits() == 0 {
+                    return End::Evicted;
+                }
+            }
+            let item = match subscription.next_update().await {
+                Some(Ok(Update::Event(event))) => self.handle_event(event, subscription.state().serial),
+                Some(Ok(_)) => None,
+                Some(Err(error)) => return End::Failed(error.into()),
+                None => return End::Failed(Problem::unavailable("the subscription has ended")),
+            };
+            turn_bytes += self.advance(item, &subscription);
+            if turn_bytes >= TURN_BYTES {
+                turn_bytes = 0;
+                yield_now().await;
+            }
+        }
+    }
+
+    /// Puts the subscription's state into the buffer, after an item or without. Returns the bytes added.
+    fn advance(&self, item: Option<Item>, subscription: &Subscription) -> usize {
+        let state = subscription.state();
+        self.state.buffer().advance(item, state.position.clone(), state.doubt, self.sessions.clock.unix_ms())
+    }
+
+    fn handle_event(&self, event: Event, serial: Option<Serial>) -> Option<Item> {
+        match event {
+            Event::Message(message) => {
+                // Without spare capacity, which the buffer would not count.
+                let body = event::message(&message, self.sessions.octet_stream).into_bytes().into_boxed_slice().into();
+                let envelope = &message.envelope;
+                Some(Item::Message {
+                    publisher: envelope.publisher,
+                    topic: envelope.topic.clone(),
+                    number: envelope.number,
+                    serial,
+                    body,
+                })
+            }
+            Event::Gap { missed, topic } => Some(Item::Gap { missed, topic }),
+            Event::Disconnected(_) | Event::Resumed => {
+                self.state.buffer().events.handle_resumption(self.sessions.clock.unix_ms());
+                None
+            }
+        }
+    }
+}

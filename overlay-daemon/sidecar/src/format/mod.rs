@@ -1,0 +1,7 @@
+//! How the sidecar writes and reads things. The command line uses the same forms.
+
+pub mod time;
+pub mod content_type;
+pub mod json_line;
+pub mod doubt;
+pub mod object_json;

@@ -1,0 +1,213 @@
+//! Writes the events of a subscription as server-sent events, or as lines of JSON.
+
+use std::io::Write;
+
+use bytes::Bytes;
+use overlay_core::subscriber::{Doubt, Position};
+use serde_json::{Value, json};
+
+use super::event::{self, Notice, POSITION};
+use super::feed::Item;
+use super::problem::Problem;
+use crate::format::content_type::essence;
+use crate::format::doubt::State;
+use crate::format::json_line;
+
+const EVENT_STREAM: &str = "text/event-stream";
+const JSON_LINES: [&str; 4] = ["application/x-ndjson", "application/ndjson", "application/jsonl", "application/json"];
+/// A larger event is not copied for each of its subscribers.
+const MAX_COPIED_BYTES: usize = 16 * 1_024;
+/// Room for what surrounds an event's JSON, most of which is the position.
+const FRAMING_BYTES: usize = 224;
+
+/// How a client learns its position while there is no message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Positions {
+    /// From events of the type `position`. Some libraries fail on an event without data, and others ignore its id.
+    Events,
+    /// From server-sent events that have only an id. Scripts take every line with data for a message.
+    Ids,
+    Never,
+}
+
+/// The format of one response. Its methods return the bytes to send, in parts.
+#[derive(Debug)]
+pub(super) struct Framing {
+    is_lines: bool,
+    positions: Positions,
+    /// Makes the ids of notices at one position differ.
+    notices: u64,
+}
+
+impl Framing {
+    /// Lines are for a client whose `Accept` names a kind of JSON, but not server-sent events.
+    pub(super) fn new(accept: &str, positions: Option<bool>) -> Self {
+        let names = |wanted: &[&str]| accept.split(',').any(|part| wanted.contains(&essence(part).as_str()));
+        let is_lines = names(&JSON_LINES) && !names(&[EVENT_STREAM]);
+        let positions = match positions {
+            Some(true) => Positions::Events,
+            None if names(&[EVENT_STREAM]) => Positions::Events,
+            None if !is_lines => Positions::Ids,
+            Some(false) | None => Positions::Never,
+        };
+        Self { is_lines, positions, notices: 0 }
+    }
+
+    pub(super) fn content_type(&self) -> &'static str {
+        if self.is_lines { JSON_LINES[0] } else { EVENT_STREAM }
+    }
+
+    /// The beginning: with its position, a client that loses its connection before the first message misses none.
+    pub(super) fn start(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
+        let is_silent = self.positions == Positions::Never && (self.is_lines || doubt.is_none());
+        if is_silent { Vec::new() } else { self.heartbeat(position, doubt) }
+    }
+
+    pub(super) fn heartbeat(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
+        match (self.positions, doubt) {
+            (Positions::Ids, None) => vec![format!("id: {position}\n\n").into()],
+            (Positions::Never, None) if !self.is_lines => vec![":\n".into()],
+            _ => self.state(position, doubt),
+        }
+    }
+
+    /// Says whether the subscription is current, as far as the format can.
+    pub(super) fn state(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
+        let state = State::from(doubt);
+        match self.positions {
+            Positions::Events => self.notice(Notice::Position, json!({ "data": state }), position),
+            Positions::Ids => vec![format!("id: {position}\n: {}\n\n", json_line::to_string(&state)).into()],
+            // JSON may begin with spaces, but an empty line is no JSON.
+            Positions::Never if self.is_lines => vec![" ".into()],
+            // With an empty line after the comment, some libraries would report an event.
+            Positions::Never => vec![format!(": {}\n", json_line::to_string(&state)).into()],
+        }
+    }
+
+    pub(super) fn item(&mut self, item: Item, position: &Position) -> Vec<Bytes> {
+        match item {
+            Item::Message { body, .. } => self.frame("data: ", body, position),
+            Item::Gap { missed, topic } => {
+                let mut members = json!({ "data": { "missed": missed } });
+                if let Some(topic) = topic {
+                    members["subject"] = topic.as_str().into();
+                }
+                self.notice(Notice::Gap, members, position)
+            }
+        }
+    }
+
+    /// The problem is the data. Its members are attributes too, so that the event can be read as a problem.
+    pub(super) fn error(&mut self, problem: &Problem, position: &Position) -> Vec<Bytes> {
+        let mut members = json!(problem);
+        members["data"] = json!(problem);
+        self.notice(Notice::Error, members, position)
+    }
+
+    /// The last event before the sidecar stops.
+    pub(super) fn stop(&mut self, position: &Position, doubt: Option<Doubt>) -> Vec<Bytes> {
+        match self.positions {
+            Positions::Never => self.error(&Problem::unavailable("the sidecar is stopping: subscribe again"), position),
+            Positions::Events | Positions::Ids => self.heartbeat(position, doubt),
+        }
+    }
+
+    fn notice(&mut self, notice: Notice, members: Value, position: &Position) -> Vec<Bytes> {
+        self.notices += 1;
+        let json = event::notice(notice, format!("{position}.{}", self.notices), members);
+        // The space is optional. Programs that look for "data: " and know no position events, such as copies of the
+        // released examples, see only an id without it.
+        let space = if matches!(notice, Notice::Position) { "" } else { " " };
+        self.frame(&format!("event: {}\ndata:{space}", notice.name()), json.into(), position)
+    }
+
+    /// Adds the position to a JSON object. In a server-sent event, `fields` stand before the object.
+    fn frame(&self, fields: &str, json: Bytes, position: &Position) -> Vec<Bytes> {
+        let is_large = json.len() > MAX_COPIED_BYTES;
+        let object = if self.is_lines { &json[..json.len().saturating_sub(1)] } else { &json[..] };
+        let mut parts = Vec::new();
+        // Writing to a vector cannot fail.
+        let mut text = Vec::with_capacity(FRAMING_BYTES + if is_large { 0 } else { object.len() });
+        if !self.is_lines {
+            let _ = write!(text, "id: {position}\n{fields}");
+        }
+        if is_large {
+            parts.extend((!text.is_empty()).then(|| std::mem::take(&mut text).into()));
+            parts.push(json.slice_ref(object));
+        } else {
+            text.extend_from_slice(object);
+        }
+        let _ =
+            if self.is_lines { writeln!(text, ",\"{POSITION}\":\"{position}\"}}") } else { text.write_all(b"\n\n") };
+        parts.push(text.into());
+        parts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(parts: &[Bytes]) -> String {
+        String::from_utf8(parts.concat()).unwrap()
+    }
+
+    #[test]
+    fn every_format_has_a_sign_of_life() {
+        let event = r#"{"specversion":"1.0","id":"5.1","source":"/positions","type":"io.rustyonions.overlay.position","data":{"current":true}"#;
+        for (accept, positions, want) in [
+            ("text/event-stream, application/json", None, &*format!("id: 5\nevent: position\ndata:{event}}}\n\n")),
+            ("text/event-stream", Some(false), ":\n"),
+            ("*/*", None, "id: 5\n\n"),
+            ("application/problem+json", None, "id: 5\n\n"),
+            ("Application/JSON; q=0.9, */*", None, " "),
+            ("application/x-ndjson", Some(true), &format!("{event},\"overlayposition\":\"5\"}}\n")),
+        ] {
+            assert_eq!(text(&Framing::new(accept, positions).heartbeat(&Position::uncounted(5, None), None)), want);
+        }
+    }
+
+    #[test]
+    fn doubt_is_told_so_that_no_program_takes_it_for_a_message() {
+        let doubt = Doubt { cause: overlay_core::counts::Cause::Disconnected, since_unix_ms: 0 };
+        let state =
+            r#"{"current":false,"detail":"no daemon answers","reason":"disconnected","since":"1970-01-01T00:00:00Z"}"#;
+        let told = |accept, positions, doubt| {
+            text(&Framing::new(accept, positions).state(&Position::uncounted(5, None), doubt))
+        };
+        let event = told(EVENT_STREAM, None, Some(doubt));
+        let event: Value = event.strip_prefix("id: 5\nevent: position\ndata:").unwrap().parse().unwrap();
+        assert_eq!(event["data"], state.parse::<Value>().unwrap());
+        assert_eq!(told(JSON_LINES[0], Some(true), Some(doubt)).parse::<Value>().unwrap()["data"], event["data"]);
+        assert!(told("*/*", None, Some(doubt)).starts_with("id: 5\n: {\"current\":false,\"reason\":\"disconnected\""));
+        assert_eq!(told(EVENT_STREAM, Some(false), None), ": {\"current\":true}\n");
+        assert_eq!(told(JSON_LINES[0], None, Some(doubt)), " ");
+    }
+
+    #[test]
+    fn a_large_event_is_framed_like_a_small_one_but_not_copied() {
+        for bytes in [1, MAX_COPIED_BYTES] {
+            let members = format!(r#""data":"{}""#, "x".repeat(bytes));
+            let json = Bytes::from(format!("{{{members}}}"));
+            for (accept, want) in [
+                (EVENT_STREAM, format!("id: 5\ndata: {{{members}}}\n\n")),
+                (JSON_LINES[0], format!("{{{members},\"overlayposition\":\"5\"}}\n")),
+            ] {
+                let parts = Framing::new(accept, None).frame("data: ", json.clone(), &Position::uncounted(5, None));
+                assert_eq!(text(&parts), want);
+                assert_eq!(parts.iter().any(|part| part.as_ptr() == json.as_ptr()), bytes > 1);
+            }
+        }
+    }
+
+    #[test]
+    fn gaps_and_errors_have_a_position() {
+        let (mut framing, position) = (Framing::new(EVENT_STREAM, None), &Position::uncounted(5, None));
+        let gap = text(&framing.item(Item::Gap { missed: 12, topic: "news".parse().ok() }, position));
+        let gap: Value = gap.strip_prefix("id: 5\nevent: gap\ndata: ").unwrap().parse().unwrap();
+        assert!(gap["source"] == "/gaps" && gap["subject"] == "news" && gap["data"]["missed"] == 12, "{gap}");
+        let error = text(&framing.error(&Problem::unavailable("why"), position));
+        let error: Value = error.strip_prefix("id: 5\nevent: error\ndata: ").unwrap().parse().unwrap();
+        assert!(error["specversion"] == "1.0" && error["detail"] == "why" && error["status"] == 503, "{error}");
+    }
+}

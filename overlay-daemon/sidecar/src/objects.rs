@@ -1,0 +1,223 @@
+//! `/objects`: bodies stream through, so the sidecar holds about a megabyte of each, whatever its size.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::{Body, HttpBody};
+use axum::extract::{Path, RawQuery, Request, State};
+use axum::http::header::{self, HeaderName};
+use axum::http::{HeaderMap, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use futures::TryStreamExt;
+use headers::{ETag, HeaderMapExt, IfMatch, IfNoneMatch, IfRange};
+use http_range_header::{RangeUnsatisfiableError, parse_range_header};
+use overlay_client::{ObjectError, ObjectInfo, ObjectName, Objects, PutOptions};
+use tokio::time::timeout;
+use tokio_util::io::StreamReader;
+
+use super::Sidecar;
+use super::authorization::BearerToken;
+use super::digest::{self, Mismatch};
+use super::object_turns::{MAX_TURNS, Turn};
+use super::problem::Problem;
+use crate::format::content_type::Form;
+use crate::format::object_json::ObjectJson;
+use crate::format::time::parse_ttl;
+
+/// How long a request waits for its turn, and for a daemon.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+async fn admit(sidecar: &Sidecar, token: &BearerToken) -> Result<(Objects, Turn), Problem> {
+    let Ok(Some(turn)) = timeout(TIMEOUT, sidecar.object_turns.take()).await else {
+        let detail =
+            format!("the sidecar handles {MAX_TURNS} requests for objects at a time, and none has ended in 10 s");
+        return Err(Problem::unavailable(detail));
+    };
+    Ok((sidecar.client.with_token(token.token()).objects().with_timeout(TIMEOUT), turn))
+}
+
+/// The conditions of a request (RFC 9110, 13.1). An object's name is its entity tag, so none needs a lookup.
+struct Conditions {
+    /// `If-None-Match` names the object.
+    is_known: bool,
+    /// There is no `If-Range`, or it names the object.
+    allows_range: bool,
+}
+
+impl Conditions {
+    fn of(headers: &HeaderMap, name: ObjectName) -> Result<Self, Problem> {
+        let tag: ETag = etag(name).parse().map_err(|_| Problem::bad_request("the name is no entity tag"))?;
+        let matches = headers.typed_get::<IfMatch>().is_some_and(|tags| tags.precondition_passes(&tag));
+        if headers.contains_key(header::IF_MATCH) && !matches {
+            return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "If-Match names another object, or a weak tag"));
+        }
+        let is_unchanged = headers.typed_get::<IfRange>().is_some_and(|it| !it.is_modified(Some(&tag), None));
+        Ok(Self {
+            is_known: headers.typed_get::<IfNoneMatch>().is_some_and(|tags| !tags.precondition_passes(&tag)),
+            allows_range: is_unchanged || !headers.contains_key(header::IF_RANGE),
+        })
+    }
+
+    /// Refuses a change that its conditions forbid.
+    fn check_change(headers: &HeaderMap, name: ObjectName) -> Result<(), Problem> {
+        match Self::of(headers, name)?.is_known {
+            true => Err(Problem::new(StatusCode::PRECONDITION_FAILED, "If-None-Match names this object")),
+            false => Ok(()),
+        }
+    }
+}
+
+fn parse_name(text: &str) -> Result<ObjectName, Problem> {
+    text.parse().map_err(|error| Problem::bad_request(format!("the name of an object {error}")))
+}
+
+fn etag(name: ObjectName) -> String {
+    format!("\"{name}\"")
+}
+
+fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+pub(super) async fn put(
+    State(sidecar): State<Arc<Sidecar>>,
+    RawQuery(query): RawQuery,
+    token: BearerToken,
+    request: Request,
+) -> Result<Response, Problem> {
+    let options = put_options(&query.unwrap_or_default(), request.headers())?;
+    let warning = digest::warning(request.headers()).map(|warning| [("overlay-warning", warning)]);
+    let body = digest::verified(request).into_body();
+    let options = options.with_size(HttpBody::size_hint(&body).exact());
+    let (objects, _turn) = admit(&sidecar, &token).await?;
+    let source = StreamReader::new(body.into_data_stream().map_err(|error| io::Error::other(error.into_inner())));
+    let info = objects.put(source, options).await.map_err(|error| match error {
+        ObjectError::Source(error) if error.get_ref().is_some_and(|cause| cause.is::<Mismatch>()) => {
+            Problem::bad_request(error.to_string())
+        }
+        error => error.into(),
+    })?;
+    let headers = [
+        (header::LOCATION, format!("/objects/{}", info.name)),
+        (header::ETAG, etag(info.name)),
+        (HeaderName::from_static("want-content-digest"), digest::WANTED.to_owned()),
+    ];
+    Ok((StatusCode::CREATED, headers, warning, Json(ObjectJson::from(info))).into_response())
+}
+
+fn put_options(query: &str, headers: &HeaderMap) -> Result<PutOptions, Problem> {
+    if text(headers, header::CONTENT_ENCODING).is_some_and(|coding| !coding.eq_ignore_ascii_case("identity")) {
+        let detail = "an object has no Content-Encoding: say it in its Content-Type, such as application/gzip";
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
+    }
+    if headers.contains_key(header::CONTENT_RANGE) {
+        return Err(Problem::bad_request("an object is put as a whole, without Content-Range"));
+    }
+    let content_type = text(headers, header::CONTENT_TYPE);
+    if content_type.is_some_and(|text| Form::of(text).is_none()) {
+        return Err(Problem::bad_request("Content-Type must be a media type, such as application/json"));
+    }
+    if content_type.is_some_and(|text| text.starts_with(mime::MULTIPART_FORM_DATA.as_ref())) {
+        return Err(Problem::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "send the file itself as the body, as curl -T does, not a form",
+        ));
+    }
+    let options = PutOptions::default().with_content_type(content_type.unwrap_or_default());
+    Ok(ttl(query)?.into_iter().fold(options, PutOptions::with_ttl))
+}
+
+fn ttl(query: &str) -> Result<Option<Duration>, Problem> {
+    form_urlencoded::parse(query.as_bytes()).try_fold(None, |_, (name, value)| match &*name {
+        "ttl" => parse_ttl(&value).map(Some).map_err(|error| Problem::bad_request(format!("ttl={value} {error}"))),
+        other => Err(Problem::bad_request(format!("there is no parameter {other:?}: only ttl is possible"))),
+    })
+}
+
+/// GET and HEAD. Only a response with a body makes the daemon fetch the object.
+pub(super) async fn get(
+    State(sidecar): State<Arc<Sidecar>>,
+    Path(name): Path<String>,
+    method: Method,
+    token: BearerToken,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let name = parse_name(&name)?;
+    let Conditions { is_known, allows_range } = Conditions::of(&headers, name)?;
+    let (objects, turn) = admit(&sidecar, &token).await?;
+    if is_known || method == Method::HEAD {
+        let info = objects.has(name).await?.ok_or(ObjectError::NotFound)?;
+        let status = if is_known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
+        return Ok((status, describe(&info, info.size)).into_response());
+    }
+    let reader = objects.get(name).await?;
+    let size = reader.info().size;
+    let asked = text(&headers, header::RANGE).filter(|_| allows_range);
+    let part = asked.and_then(|asked| range(asked, size));
+    if part.as_ref().is_some_and(Range::is_empty) {
+        let problem = Problem::new(StatusCode::RANGE_NOT_SATISFIABLE, format!("the object has {size} bytes"));
+        return Ok(([(header::CONTENT_RANGE, format!("bytes */{size}"))], problem).into_response());
+    }
+    let content_range =
+        part.as_ref().map(|part| [(header::CONTENT_RANGE, format!("bytes {}-{}/{size}", part.start, part.end - 1))]);
+    let (status, part) = part.map_or((StatusCode::OK, 0..size), |part| (StatusCode::PARTIAL_CONTENT, part));
+    let described = describe(reader.info(), part.end - part.start);
+    let body = sidecar.object_turns.body(reader.with_range(part), turn);
+    Ok((status, described, content_range, Body::from_stream(body)).into_response())
+}
+
+/// The offsets that a `Range` asks for; empty if the object has none of them. None for a header that is malformed or
+/// has several ranges, which a server may ignore (RFC 9110, 14.2).
+fn range(header: &str, size: u64) -> Option<Range<u64>> {
+    match parse_range_header(header).and_then(|ranges| ranges.validate(size)).as_deref() {
+        Ok([range]) => Some(*range.start()..size.min(range.end() + 1)),
+        Err(RangeUnsatisfiableError::Unsatisfiable) => Some(0..0),
+        Ok(_) | Err(_) => None,
+    }
+}
+
+fn describe(info: &ObjectInfo, length: u64) -> [(HeaderName, String); 7] {
+    let ObjectJson { name, content_type, expires, .. } = info.clone().into();
+    [
+        (header::CONTENT_LENGTH, length.to_string()),
+        (header::CONTENT_TYPE, content_type),
+        (header::ETAG, etag(name)),
+        (header::ACCEPT_RANGES, "bytes".to_owned()),
+        (HeaderName::from_static("overlay-expires"), expires),
+        // Whoever put it chose its type, and it must not run in a browser.
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
+        (header::CONTENT_SECURITY_POLICY, "sandbox".to_owned()),
+    ]
+}
+
+/// PATCH lengthens the lifetime.
+pub(super) async fn extend(
+    State(sidecar): State<Arc<Sidecar>>,
+    Path(name): Path<String>,
+    RawQuery(query): RawQuery,
+    token: BearerToken,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let name = parse_name(&name)?;
+    let ttl = ttl(&query.unwrap_or_default())?;
+    let ttl = ttl.ok_or_else(|| Problem::bad_request("say how long the object is to be kept, as in ?ttl=7d"))?;
+    Conditions::check_change(&headers, name)?;
+    let (objects, _turn) = admit(&sidecar, &token).await?;
+    let info = objects.extend(name, ttl).await?.ok_or(ObjectError::NotFound)?;
+    Ok(([(header::ETAG, etag(name))], Json(ObjectJson::from(info))).into_response())
+}
+
+pub(super) async fn remove(
+    State(sidecar): State<Arc<Sidecar>>,
+    Path(name): Path<String>,
+    token: BearerToken,
+    headers: HeaderMap,
+) -> Result<StatusCode, Problem> {
+    let name = parse_name(&name)?;
+    Conditions::check_change(&headers, name)?;
+    let (objects, _turn) = admit(&sidecar, &token).await?;
+    Ok(objects.remove(name).await?.then_some(StatusCode::NO_CONTENT).ok_or(ObjectError::NotFound)?)
+}

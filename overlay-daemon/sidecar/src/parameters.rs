@@ -1,0 +1,125 @@
+//! What a request for messages asks for.
+
+use axum::http::HeaderMap;
+use overlay_client::TopicFilter;
+use overlay_core::subscriber::{Position, PositionError, Start};
+use percent_encoding::percent_decode;
+
+use super::feed::Topics;
+use super::problem::Problem;
+use crate::format::time::parse_duration;
+
+const MAX_TOPICS: usize = 65_536;
+/// Libraries add these by themselves: `padding` for old browsers, the others against caches. Any other unknown
+/// parameter is refused, since a misspelt `since` or `after` would lose messages silently.
+const IGNORED: [&str; 3] = ["padding", "_", "r"];
+
+/// The parameters of a subscription.
+#[derive(Debug)]
+pub(super) struct Parameters {
+    pub(super) topics: Topics,
+    pub(super) start: Start,
+    /// Whether to send events that only have a position. The default depends on the format.
+    pub(super) positions: Option<bool>,
+    /// If not, a topic has U+FFFD in it. That is no error, since version 0.1 served the other topics.
+    pub(super) is_utf8: bool,
+}
+
+impl Parameters {
+    /// Reads `topic=…&topic=…&since=…`. Libraries add `Last-Event-ID` or `lastEventId` to their first request when
+    /// they connect again, so these override the start.
+    pub(super) fn parse(form: &[u8], headers: &HeaderMap) -> Result<Self, Problem> {
+        let mut last_event = None;
+        let (mut topics, mut start, mut after, mut positions) = (Vec::new(), Start::Now, None, None);
+        for (name, value) in form_urlencoded::parse(form) {
+            match &*name {
+                "topic" => {
+                    let topic = TopicFilter::from_input(&value);
+                    topics.push(topic.map_err(|error| Problem::bad_request(format!("the topic {value:?}: {error}")))?);
+                }
+                "since" => {
+                    let since = parse_duration(&value)
+                        .map_err(|error| Problem::bad_request(format!("since={value} {error}")))?;
+                    start = Start::Since(since.as_millis().try_into().unwrap_or(u64::MAX));
+                }
+                "after" => after = position("after", &value)?,
+                "lastEventId" => last_event = position("lastEventId", &value)?,
+                "positions" => {
+                    positions = Some(
+                        value
+                            .to_ascii_lowercase()
+                            .parse()
+                            .map_err(|_| Problem::bad_request("positions is true or false"))?,
+                    );
+                }
+                other if IGNORED.contains(&other) => {}
+                other => {
+                    let detail = format!(
+                        "there is no parameter {other:?}: topic, since, after, lastEventId and positions are possible"
+                    );
+                    return Err(Problem::bad_request(detail));
+                }
+            }
+        }
+        if topics.is_empty() || topics.len() > MAX_TOPICS {
+            let detail =
+                format!("name 1 to {MAX_TOPICS} topics, not {}, such as ?topic=news&topic=orders.*", topics.len());
+            return Err(Problem::bad_request(detail));
+        }
+        if let Some(id) = headers.get("last-event-id") {
+            last_event = position("Last-Event-ID", &String::from_utf8_lossy(id.as_bytes()))?.or(last_event);
+        }
+        let (start, is_utf8) =
+            (last_event.or(after).map_or(start, Start::After), percent_decode(form).decode_utf8().is_ok());
+        Ok(Self { topics: topics.into_iter().collect(), start, positions, is_utf8 })
+    }
+}
+
+/// An empty text says that the client has no position yet.
+fn position(name: &str, text: &str) -> Result<Option<Position>, Problem> {
+    let position = (!text.is_empty()).then(|| text.parse()).transpose();
+    position.map_err(|error| {
+        let advice = if error == PositionError::Invalid {
+            ": send one unchanged, or subscribe without it"
+        } else {
+            ": upgrade, or subscribe without it"
+        };
+        Problem::bad_request(format!("{name}: {error}{advice}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_latest_start_counts() {
+        let after = |unix_ms| Start::After(Position::uncounted(unix_ms, None));
+        for (query, id, want) in [
+            ("topic=a&after=", "", Start::Now),
+            ("topic=a&since=10m", "", Start::Since(600_000)),
+            ("topic=a&after=1&since=10m", "", after(1)),
+            ("topic=a&after=1", "2", after(2)),
+            ("topic=a&lastEventId=3&after=1&padding=true&_=17", "", after(3)),
+            ("topic=a&lastEventId=3", "2", after(2)),
+            ("topic=a&topic=%ff&lastEventId=", "", Start::Now),
+        ] {
+            let headers = HeaderMap::from_iter([("last-event-id".parse().unwrap(), id.parse().unwrap())]);
+            assert_eq!(Parameters::parse(query.as_bytes(), &headers).unwrap().start, want, "{query}");
+        }
+    }
+
+    #[test]
+    fn wrong_queries_are_explained() {
+        for (query, part) in [
+            ("", "?topic=news"),
+            ("topics=news", "\"topics\""),
+            ("topic=w/%23", "news.*"),
+            ("topic=news&since=10", "500ms"),
+            ("topic=news&after=v3.1", "version 3"),
+        ] {
+            let problem = serde_json::json!(Parameters::parse(query.as_bytes(), &HeaderMap::new()).unwrap_err());
+            assert!(problem["detail"].as_str().unwrap().contains(part), "{query}: {problem}");
+        }
+    }
+}

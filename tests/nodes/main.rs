@@ -3,6 +3,7 @@
 
 mod scheduling;
 mod check;
+mod gate;
 mod load;
 mod losses;
 
@@ -19,6 +20,8 @@ const CASES: &[Case<World>] = &[
     ("scheduling_daemons_spread_with_and_without_zones", scheduling::daemons_spread_with_and_without_zones),
     ("scheduling_a_node_gets_no_more_storage_than_it_has", scheduling::a_node_gets_no_more_storage_than_it_has),
     ("check_reads_daemons_behind_a_network_policy", check::reads_daemons_behind_a_network_policy),
+    ("gate_restarts_and_rotations_wait_for_slow_copies", gate::restarts_and_rotations_wait_for_slow_copies),
+    ("gate_scaling_down_waits_for_room_or_tells_of_the_loss", gate::scaling_down_waits_for_room_or_tells_of_the_loss),
     ("three_micronodes_hide_every_fault_of_one_node", |world| losses::three_daemons(world, Micronode)),
     ("three_macronodes_hide_every_fault_of_one_node", |world| losses::three_daemons(world, Macronode)),
     ("five_micronodes_lose_nothing_with_any_node", |world| losses::five_daemons(world, Micronode)),

@@ -18,6 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 mod restarts;
 mod disk;
+mod choice;
 
 on_both_profiles!(an_object_reaches_daemons_that_are_no_neighbours);
 
@@ -63,7 +64,15 @@ fn the_commands_deal_with_several_objects_and_explain_failures() -> Result<()> {
     ensure!(run("put a empty - --content-type a/b")? == format!("{a}  a\n{empty}  empty\n{empty}  -\n"));
     let has = run(&format!("has {a}"))?;
     ensure!(has.starts_with(&format!("{a}  600000  20")) && has.ends_with("Z  a/b\n"), "{has}");
+    let extended = run(&format!("extend {a} --ttl 1d12h"))?;
+    ensure!(extended > has && extended == run(&format!("has {a}"))?, "{extended}");
+    let list = run("list")?;
+    let first: Vec<_> = list.lines().nth(1).context("no row")?.split_whitespace().collect();
+    ensure!(first.contains(&"kept") && first.ends_with(&[&a.to_string(), "a/b"]), "{list}");
+    ensure!(run("list -o json")?.lines().count() == 2);
     for (line, code, part) in [
+        (&format!("extend {absent} --ttl 1h")[..], 1, "no daemon has the object"),
+        (&format!("extend {a}"), 2, "--ttl"),
         ("put b", 1, "no room for the object"),
         ("put huge", 1, "1 MiB of cache.memory"),
         ("put missing empty", 1, "1 of 2 failed"),
@@ -148,6 +157,10 @@ async fn tokens_allow_get_and_put_by_tenant() -> Result<()> {
             code(objects.remove(name).await),
         ];
         ensure!(got == want, "{claims:?}: {got:?}");
+        ensure!((code(objects.extend(name, Duration::from_secs(1)).await) == 403) != put, "{claims:?}");
+        ensure!((code(objects.list().await) == 200) == get, "{claims:?}");
+        let user = objects_of(&daemon, &Claims { admin: false, ..claims })?;
+        ensure!(code(user.list().await) == 403, "only an administrator learns names");
     }
     ensure!(objects_of(&daemon, &all)?.has(name).await?.is_none());
     Ok(())

@@ -45,13 +45,13 @@ fn report(daemon: &Daemon) -> Result<Value> {
 }
 
 /// Waits for a line of the log about a peer whose reason contains `text`.
-fn wait_for_problem(daemon: &Daemon, peer: &str, text: &str) -> Result<()> {
+fn wait_for_problem(daemon: &Daemon, level: &str, peer: &str, text: &str) -> Result<()> {
     wait::until(&format!("a line about {peer}: {text}"), || {
         let log = daemon.process.log();
         let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let is_problem = |line: &Value| {
             let reason = line["reason"].as_str().or(line["error"].as_str()).unwrap_or_default();
-            line["peer"] == peer && reason.contains(text)
+            line["level"] == level && line["peer"] == peer && reason.contains(text)
         };
         Ok(if lines.any(|line| is_problem(&line)) { Poll::Ready(()) } else { Poll::Pending(daemon.process.log_tail()) })
     })
@@ -79,8 +79,8 @@ fn peers_find_each_other_by_address_and_report_their_loss(profile: Profile) -> R
         ensure!(shown as f64 / 1_000.0 == left.metric(metric)?, "{member}: {shown}");
     }
     right.process.kill()?;
-    wait_for_problem(&left, "far", "the session ended")?;
-    wait_for_problem(&left, "far", "cannot connect to")?;
+    wait_for_problem(&left, "INFO", "far", "the session ended")?;
+    wait_for_problem(&left, "INFO", "far", "cannot connect to")?;
     let peer = report(&left)?["peers"][0].clone();
     ensure!(peer["ready"] == false && peer["problem"].is_string(), "{peer}");
     Ok(())
@@ -94,7 +94,7 @@ fn a_refused_certificate_is_reported_by_the_daemon_that_dialed(profile: Profile)
     replace(&dialer.folder().join("ca.crt"), format!("{}{}", unknown.ca_pem(), trusted.ca_pem()))?;
     wait::until_true("the dialer to trust the target", || Ok(dialer.metric("overlay_key_reloads_total")? > 0.0))?;
     add_peers(&dialer, "dialer", &[("tcp", &target, Transport::Tcp), ("quic", &target, Transport::Quic)])?;
-    wait_for_problem(&dialer, "tcp", "refuses this daemon's certificate")?;
+    wait_for_problem(&dialer, "WARN", "tcp", "refuses this daemon's certificate")?;
     // Over QUIC the alert may come in time for the handshake, which then quotes it.
-    wait_for_problem(&dialer, "quic", "certificate")
+    wait_for_problem(&dialer, "WARN", "quic", "certificate")
 }

@@ -4137,7 +4137,7 @@ spec:
                   rule: self.recoverAtPercent < self.shedAtPercent
               replicas:
                 default: 3
-                description: "Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is away. Default: 3. Range: 0 to 1000. More than 100 need daemons of version 0.2 or later, a `gossip.fanout` of 4 to 16, and no `peers.static`. Scaling does not restart the pods that stay."
+                description: "Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is away. Default: 3. Range: 0 to 1000. More than 100 need daemons of version 0.2 or later, a `gossip.fanout` of 4 to 16, and no `peers.static`. Scaling does not restart the pods that stay. Scaling down waits until these have the objects of the others, except to 0."
                 format: int32
                 maximum: 1000
                 minimum: 0
@@ -4433,6 +4433,13 @@ spec:
                     (has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) &&
                     size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0) ||
                     (has(self.applications) && size(self.applications) > 0)
+              stopRegardless:
+                description: >-
+                  If true, restarts and scaling go on although the mesh is not whole without the
+                  next daemon, or that daemon has the only copy of an object, and evictions don't
+                  wait for objects. Publishing may then pause, and objects may be lost. Set it while
+                  the status says WaitingForMesh, and remove it afterwards.
+                type: boolean
               storage:
                 description: "Room for objects on a disk. Needs profile Macronode and amnesia: false. A change restarts the pods."
                 properties:

@@ -102,7 +102,7 @@ async fn readyz_shows_the_report() {
     let answer = server.get("/readyz").await;
     assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("\r\nretry-after: 1\r\n"), "{answer}");
     let body = "{\"ready\":false,\"config\":\"0123456789abcdef\",\"peers\":\"fedcba98\",\"conditions\":[{\"name\":\"bus\",\"ok\":true,\"reason\":\"\",\"since_ms\":7},{\"name\":\"peers\",\"ok\":false,\"reason\":\"0 of 2 peers\",\"since_ms\":7}]";
-    let body = format!("{body},\"version\":\"{}\"}}", env!("CARGO_PKG_VERSION"));
+    let body = format!("{body},\"version\":\"{}\",\"joined\":false}}", env!("CARGO_PKG_VERSION"));
     assert!(answer.ends_with(&body), "{answer}");
 
     server.report.send_replace(ReadinessReport {
@@ -110,6 +110,10 @@ async fn readyz_shows_the_report() {
         has_joined: false,
         conditions: vec![condition("bus", true, "")],
     });
+    assert!(server.get("/readyz?joined").await.starts_with("HTTP/1.1 503 "));
+    server.report.send_modify(|report| report.has_joined = true);
+    assert!(server.get("/readyz?joined").await.starts_with("HTTP/1.1 200 "));
+    server.report.send_modify(|report| report.has_joined = false);
     let answer = server.get("/readyz").await;
     assert!(answer.starts_with("HTTP/1.1 200 ") && !answer.contains("retry-after"), "{answer}");
 }

@@ -379,7 +379,7 @@ mod tests {
             ("sub news --count 0", "--count"),
             ("sub news --output xml", "--output"),
             ("sub news --timeout 5", "500ms"),
-            ("sub news --timeout 0s", "500ms"),
+            ("sub news --timeout 0s", "1ms"),
             ("sub news --timeout 999999999999h", "a year"),
             ("sidecar", "--connect"),
             ("sidecar --connect h:1 --certificate c --key k --ca a --listen 80", "--listen"),

@@ -42,6 +42,10 @@ impl Outages {
     pub(super) fn handle_problem(&mut self, peer: &str, problem: &PeerProblem, now: Millis) {
         let reason = problem.to_string();
         match problem {
+            // No restart or scaling causes that.
+            PeerProblem::Unreachable(error) if error.contains("certificate") => {
+                return tracing::warn!(peer, error, "cannot connect to peer, will keep trying");
+            }
             PeerProblem::Unreachable(error) => tracing::info!(peer, error, "cannot connect to peer, will keep trying"),
             PeerProblem::SessionEnded(_) => tracing::info!(peer, reason, "lost the session with peer"),
             _ if may_pass(problem) => tracing::info!(peer, reason, "peer and this daemon cannot exchange messages"),

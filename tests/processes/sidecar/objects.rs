@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use overlay_client::ObjectName;
 use overlay_core::config::Profile;
-use overlay_tests::status;
+use overlay_tests::{objects, status};
 use serde_json::Value;
 
 use super::{Target, validate};
@@ -27,8 +27,12 @@ fn objects_are_answered_as_documented() -> Result<()> {
     let (path, etag) = (&format!("/objects/{name}")[..], &format!("\"{name}\"")[..]);
     let mut created = send("PUT", "/objects?ttl=2h", &content, &[("content-type", "text/csv")])?;
     ensure!(created.status() == 201 && created.headers()["location"] == path, "{created:?}");
-    validate(&document, "StoredObject", &created.body_mut().read_json()?)?;
-    let problem = ("content-type", "application/problem+json");
+    let stored = created.body_mut().read_json()?;
+    validate(&document, "StoredObject", &stored)?;
+    let extended: Value = send("PATCH", &format!("{path}?ttl=1d12h"), "", &[])?.body_mut().read_json()?;
+    ensure!(extended["expires"].as_str() > stored["expires"].as_str(), "{extended}");
+    ensure!(send("HEAD", path, "", &[])?.headers()["overlay-expires"].to_str().ok() == extended["expires"].as_str());
+    let (problem, weak) = (("content-type", "application/problem+json"), &format!("W/{etag}")[..]);
     for (method, path, headers, status, (header, value), body) in [
         ("GET", path, &[][..], 200, ("content-type", "text/csv"), &content[..]),
         ("HEAD", path, &[], 200, ("content-length", "2000000"), ""),
@@ -39,6 +43,13 @@ fn objects_are_answered_as_documented() -> Result<()> {
         ("GET", path, &[("range", "bytes=0-1,5-6")], 200, ("accept-ranges", "bytes"), &content),
         ("GET", path, &[("range", "bytes=2000000-")], 416, ("content-range", "bytes */2000000"), "2000000 bytes"),
         ("GET", path, &[("if-none-match", etag)], 304, ("etag", etag), ""),
+        ("GET", path, &[("if-none-match", "\"a\""), ("if-none-match", weak)], 304, ("etag", etag), ""),
+        ("GET", path, &[("range", "bytes=0-1"), ("if-range", weak)], 200, ("etag", etag), &content),
+        ("GET", path, &[("if-match", weak)], 412, problem, "If-Match"),
+        ("GET", path, &[("if-match", "\"a\""), ("if-match", etag)], 200, ("etag", etag), &content),
+        ("DELETE", path, &[("if-match", "\"other\"")], 412, problem, "If-Match"),
+        ("DELETE", path, &[("if-none-match", "*")], 412, problem, "If-None-Match"),
+        ("PATCH", path, &[], 400, problem, "ttl=7d"),
         ("GET", "/objects/model.bin", &[], 400, problem, "b3:"),
         ("PUT", "/objects?ttl=1", &[], 400, problem, "30d"),
         ("PUT", "/objects", &[("content-encoding", "gzip")], 415, problem, "Content-Type"),
@@ -52,6 +63,19 @@ fn objects_are_answered_as_documented() -> Result<()> {
     }
     for (method, status) in [("PUT", 405), ("DELETE", 204), ("DELETE", 404), ("HEAD", 404), ("GET", 404)] {
         ensure!(send(method, path, "", &[])?.status() == status, "{method}");
+    }
+    Ok(())
+}
+
+#[test]
+fn responses_that_nobody_reads_make_way_and_go_on_later() -> Result<()> {
+    let target = Target::start(Profile::Micronode)?;
+    let (token, name) = (target.token()?, objects::put(&target.daemon.socket, 24 << 20)?);
+    let get = || target.sidecar.send("GET", &format!("/objects/{name}"), "", &[("authorization", &token)]);
+    let unread: Vec<_> = (0..18).map(|_| get()).collect::<Result<_>>()?;
+    ensure!(unread.iter().all(|response| response.status() == 200));
+    for response in unread.into_iter().take(2) {
+        ensure!(objects::name_of(response.into_body().into_reader())? == name);
     }
     Ok(())
 }

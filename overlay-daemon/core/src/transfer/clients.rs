@@ -36,8 +36,9 @@ const NO_KEEPER: Rejection = Rejection::retry_after(
      storage.size or cache.memory",
     5_000,
 );
-const NOT_EXTENDED: Rejection =
-    unavailable("the keepers of the object have not confirmed its new lifetime. They need version 0.3");
+const NOT_EXTENDED: Rejection = unavailable(
+    "the new lifetime is not confirmed: a keeper is missing, older than version 0.3, or its volume is full",
+);
 const DROPPED: Rejection = unavailable("the object has expired or was removed meanwhile, or its transfer has failed");
 const ILLEGAL: Rejection = Rejection::new(Status::BadRequest, "this record is not legal on this stream now");
 
@@ -133,9 +134,10 @@ impl Client {
             Stage::Extending(census, offer) => {
                 let Tally { found, state } = parts.censuses.tally(*census);
                 parts.censuses.end(*census);
-                match (found, state) {
-                    (Tally::ENOUGH.., _) | (1, Counted::All) => Ok(Some(ObjectRecord::Offer((**offer).clone()))),
-                    (_, Counted::Pending) => Ok(None),
+                let needed = if parts.cx.links.has_peers() { Tally::ENOUGH } else { 1 };
+                match state {
+                    _ if found >= needed => Ok(Some(ObjectRecord::Offer((**offer).clone()))),
+                    Counted::Pending => Ok(None),
                     _ => Err(NOT_EXTENDED.into()),
                 }
             }

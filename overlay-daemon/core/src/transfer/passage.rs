@@ -16,8 +16,10 @@ const MAX_OBJECTS: usize = 512;
 const MAX_WANTED: usize = 8_192;
 /// How many pieces of all objects are under way, and at least one of each.
 const UNDER_WAY: usize = 32;
-/// After so long without a piece, the object is searched for again, and read from another peer if there is one.
+/// After so long without a piece, the object is searched for again, and the requests are repeated.
 const STALLED_MS: u64 = 1_000;
+/// After so long, it is read from another peer, although that may be a longer way.
+const SWITCH_MS: u64 = 8_000;
 /// A piece or an object that nobody has asked for within this time is forgotten. A peer repeats its request sooner.
 const UNUSED_MS: u64 = 10_000;
 
@@ -38,30 +40,46 @@ struct Passage {
     asked: usize,
     /// When a piece last arrived, or the first one was asked for.
     progress_at: Millis,
+    /// When the requests were last repeated.
+    asked_at: Millis,
     used_at: Millis,
 }
 
 impl Passage {
     fn advance(&mut self, cx: &mut Context, search: &mut Search, key: Key, window: usize) {
         let now = cx.time.now;
-        let is_stalled = self.asked > 0 && now.since(self.progress_at) >= STALLED_MS;
+        if self.asked == 0 && self.source.is_some() {
+            (self.progress_at, self.asked_at) = (now, now);
+        }
+        let is_stalled = now.since(self.progress_at.max(self.asked_at)) >= STALLED_MS;
         if is_stalled || self.source.is_none() {
             search.ask(cx, key, MAX_HOPS);
-            let is_upstream = |link| self.wanted.values().all(|wanted| !wanted.peers.contains(&link));
-            let other = search.nearest(key, |link| is_upstream(link) && Some(link) != self.source);
-            (self.source, self.asked) = (other.or(self.source), 0);
+            self.choose_source(search, key, now);
+            (self.asked, self.asked_at) = (0, now);
         }
         let Some(source) = self.source else { return };
         if is_stalled {
             cx.links.send(source, &ObjectRecord::Relay(key.1)); // daemons of version 0.2 pass on only what they fetch
         }
-        if self.asked == 0 {
-            self.progress_at = now;
-        }
         let next = self.queue.iter().take(window).skip(self.asked).copied();
         for range in ranges(next) {
             self.asked += range.len();
             cx.links.send(source, &ObjectRecord::Read(key.1, vec![range]));
+        }
+    }
+
+    /// Takes the nearest peer, unless that has sent nothing for long. One that waits for this daemon comes last.
+    fn choose_source(&mut self, search: &Search, key: Key, now: Millis) {
+        let is_upstream = |link| self.wanted.values().all(|wanted| !wanted.peers.contains(&link));
+        let has_failed = now.since(self.progress_at) >= SWITCH_MS;
+        if self.source.is_some_and(|source| !has_failed && is_upstream(source) && search.answer(key, source).is_some())
+        {
+            return;
+        }
+        let other = search.nearest(key, |link| is_upstream(link) && Some(link) != self.source.filter(|_| has_failed));
+        self.source = other.or_else(|| search.nearest(key, |_| true)).or(self.source);
+        if has_failed {
+            self.progress_at = now;
         }
     }
 
@@ -91,6 +109,10 @@ impl Passages {
         self.0.get(&key).is_some_and(|passage| passage.wanted.contains_key(&index))
     }
 
+    pub(super) fn is_wanted_by(&self, key: Key, index: u32, peer: StreamId) -> bool {
+        self.0.get(&key).and_then(|passage| passage.wanted.get(&index)).is_some_and(|it| it.peers.contains(&peer))
+    }
+
     /// A peer, or else a client, waits for a piece. A client says so each time that it looks.
     pub(super) fn want(&mut self, (key, layout): (Key, Layout), index: u32, peer: Option<StreamId>, now: Millis) {
         let is_full = || self.0.values().map(|passage| passage.queue.len()).sum::<usize>() >= MAX_WANTED;
@@ -105,6 +127,7 @@ impl Passages {
             queue: VecDeque::new(),
             asked: 0,
             progress_at: now,
+            asked_at: now,
             used_at: now,
         });
         let wanted = passage.wanted.entry(index).or_insert_with(|| {
@@ -113,8 +136,6 @@ impl Passages {
         });
         wanted.peers.extend(peer);
         (wanted.at, passage.used_at) = (now, now);
-        // The way to the object does not lead back through a peer that asks for it.
-        passage.source.take_if(|source| Some(*source) == peer);
     }
 
     /// A true piece has arrived. It goes to the peers that wait for it.

@@ -51,9 +51,11 @@ impl SendQueue {
             let known = copy.map(|copy| copy.description.layout).or_else(|| parts.passages.layout(key));
             let Some(layout) = known.or_else(|| Some(parts.offer(key)?.description.layout)) else { continue };
             let (is_here, bytes) = (copy.is_some_and(|copy| copy.has(index)), layout.piece(index).count() as u64);
-            self.count(bytes, parts.cx.limits.bytes_per_second, now);
+            // A piece that passes through is sent once, however often it is asked for meanwhile.
+            if is_here || !parts.passages.is_wanted_by(key, index, link) {
+                self.count(bytes, parts.cx.limits.bytes_per_second, now);
+            }
             if !is_here {
-                parts.search.forget_answer(key, link);
                 parts.passages.want((key, layout), index, Some(link), now);
             } else if let Some(piece) = parts.copies.read_piece(&mut parts.cx, key, index) {
                 parts.cx.totals.sent_bytes += bytes;

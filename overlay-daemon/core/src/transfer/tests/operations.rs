@@ -33,13 +33,15 @@ fn passes_gate(mesh: &mut Mesh, member: usize) -> bool {
 fn assert_readable_everywhere(mesh: &mut Mesh, names: &[ObjectName], case: &str) {
     for member in 0..mesh.peers.len() {
         let clients = Vec::from_iter(names.iter().map(|name| mesh.open(member, Purpose::Get(*name))));
-        assert!(clients.into_iter().all(|id| code(mesh.answer(id)) == 200), "{case}, at {member}");
+        for id in clients {
+            assert_eq!(mesh.answer(id).err(), None, "{case}, at {member}");
+        }
     }
 }
 
 #[test]
 fn restarts_behind_the_gate_and_single_crashes_lose_nothing() {
-    for (seed, (members, fanout)) in (0..8).zip([(2, 6), (3, 6), (5, 6), (8, 2)].into_iter().cycle()) {
+    for (seed, (members, fanout)) in (0..16).zip([(2, 6), (3, 6), (5, 6), (8, 2)].into_iter().cycle()) {
         let (mut mesh, case) = (Mesh::new((members, fanout), seed, TIGHT), format!("seed {seed}"));
         let names = fill(&mut mesh, 55);
         let mut waited = 0;

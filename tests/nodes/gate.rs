@@ -11,7 +11,7 @@ use overlay_tests::wait::{self, Poll};
 use crate::with_mesh;
 
 /// Copying one of these objects takes much longer than a daemon drains.
-const SLOW: &str = "cache: {memory: 8Mi, rate: 300k}, drain: {delay: 1s, timeout: 1s}";
+const SLOW: &str = "cache: {memory: 24Mi, rate: 1Mi}, drain: {delay: 1s, timeout: 1s}";
 
 fn put(world: &World, pod: &str, size: u64) -> Result<String> {
     let file = world.cluster.folder().join("object");
@@ -64,7 +64,7 @@ pub(crate) fn restarts_and_rotations_wait_for_slow_copies(world: &World) -> Resu
     ])?;
     with_mesh(world, &format!("{{replicas: 2, {SLOW}}}"), || {
         world.wait_ready(APPS, "mesh")?;
-        let names = [put(world, "mesh-0", 6_000_000)?];
+        let names = [put(world, "mesh-0", 20_000_000)?];
         replaces_all(world, || world.kubectl(&format!("rollout restart -n {APPS} statefulset/mesh")).map(drop))?;
         has_all(world, &names)?;
         replaces_all(world, || patch(world, r#"{"podMetadata":{"annotations":{"restart":"1"}}}"#))?;
@@ -79,9 +79,9 @@ pub(crate) fn restarts_and_rotations_wait_for_slow_copies(world: &World) -> Resu
 
 /// Three daemons can keep four objects twice, two can keep them once, and one cannot.
 pub(crate) fn scaling_down_waits_for_room_or_tells_of_the_loss(world: &World) -> Result<()> {
-    with_mesh(world, &format!("{{replicas: 5, {}}}", SLOW.replace("300k", "10M")), || {
+    with_mesh(world, &format!("{{replicas: 5, {}}}", SLOW.replace("1Mi}", "30Mi}")), || {
         world.wait_ready(APPS, "mesh")?;
-        let names = (0..4).map(|n| put(world, &format!("mesh-{n}"), 2_600_000 + n)).collect::<Result<Vec<_>>>()?;
+        let names = (0..4).map(|n| put(world, &format!("mesh-{n}"), 7_800_000 + n)).collect::<Result<Vec<_>>>()?;
         patch(world, r#"{"replicas":1}"#)?;
         world.until("the status to say what it waits for", || {
             let [_, reason, message] = world.condition(APPS, "mesh", "Ready")?;

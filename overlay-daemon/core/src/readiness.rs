@@ -37,7 +37,8 @@ pub struct Condition {
 pub struct ReadinessReport {
     /// Whether every condition holds.
     pub ready: bool,
-    /// Whether the daemon has once been ready with a session to every peer that runs, or has stopped waiting for that.
+    /// Whether the daemon has once been ready with a session to some peer and to each that is known to run, or has
+    /// stopped waiting for that.
     /// Until then it may depend on the very daemon that a rolling restart stops next.
     pub has_joined: bool,
     /// All conditions.
@@ -133,7 +134,8 @@ impl ReadinessTracker {
         self.previous.clone_from(&conditions);
         let ready = conditions.iter().all(|condition| condition.ok);
         let joined_at = self.joined_at.get_or_insert(time.now.after(JOIN_TIMEOUT_MS));
-        if ready && !observed.lacks_session {
+        let is_alone = observed.has_configured_peers && observed.ready_peers == 0;
+        if ready && !observed.lacks_session && !is_alone {
             *joined_at = time.now.min(*joined_at);
         }
         ReadinessReport { ready, has_joined: *joined_at <= time.now, conditions }

@@ -1,6 +1,8 @@
 //! Whether a session, stream or write may start. Cheap limits are checked first, then the memory budget.
 
-use super::{NewSession, Node, SessionId, StreamKind};
+use super::context::Context;
+use super::events::{NewSession, SessionId};
+use super::session_state::StreamKind;
 use crate::grant::Principal;
 use crate::memory::SESSION_BYTES;
 use crate::message::chunk_count;
@@ -40,113 +42,111 @@ const SHORT_OF_MEMORY: Rejection = Rejection::retry_after(
 /// The answer of a daemon that drains.
 pub const STOPPING: Rejection = Rejection::retry_after(Status::Unavailable, "the daemon is stopping", 1_000);
 
-impl Node {
-    /// Admits a session. If there is no room, closes an idle client to make some.
-    ///
-    /// # Errors
-    /// The answer to its HELLO.
-    pub(super) fn admit_session(&mut self, new: &NewSession, now: Millis) -> Result<(), Rejection> {
-        let rejection = match self.check_session(new) {
-            Ok(()) => return Ok(()),
-            Err(rejection) => rejection,
-        };
-        let needed = match &rejection {
-            _ if rejection == TOO_MANY_SESSIONS => 0,
-            _ if rejection == OUT_OF_MEMORY => SESSION_BYTES + new.transport_bytes(),
-            _ => return Err(rejection),
-        };
-        // HELLO takes no token: without this, anyone with a certificate could hold every session.
-        let mut idle = self.sessions.idle_clients(self.config.overlay.handshake_timeout_ms, now);
-        let Some(oldest) = idle.find(|(_, _, memory)| *memory >= needed).map(|(id, ..)| id) else {
-            return Err(rejection);
-        };
-        drop(idle);
-        self.sessions.close(oldest, Some(Reason::Quota));
-        Ok(())
-    }
+/// Admits a session. If there is no room, closes an idle client to make some.
+///
+/// # Errors
+/// The answer to its HELLO.
+pub(super) fn admit_session(cx: &mut Context, new: &NewSession, now: Millis) -> Result<(), Rejection> {
+    let rejection = match check_session(cx, new) {
+        Ok(()) => return Ok(()),
+        Err(rejection) => rejection,
+    };
+    let needed = match &rejection {
+        _ if rejection == TOO_MANY_SESSIONS => 0,
+        _ if rejection == OUT_OF_MEMORY => SESSION_BYTES + new.transport_bytes(),
+        _ => return Err(rejection),
+    };
+    // HELLO takes no token: without this, anyone with a certificate could hold every session.
+    let mut idle = cx.sessions.idle_clients(cx.config.overlay.handshake_timeout_ms, now);
+    let Some(oldest) = idle.find(|(_, _, memory)| *memory >= needed).map(|(id, ..)| id) else {
+        return Err(rejection);
+    };
+    drop(idle);
+    cx.sessions.close(oldest, Some(Reason::Quota));
+    Ok(())
+}
 
-    fn check_session(&self, new: &NewSession) -> Result<(), Rejection> {
-        if self.load.draining {
-            return Err(STOPPING);
-        }
-        if !self.accepts(&new.principal) {
-            return Err(UNKNOWN_CLIENT);
-        }
-        // Configured peers are few, and clients must not keep them out.
-        let is_peer = match &new.principal {
-            _ if new.dialed_peer.is_some() => true,
-            Principal::Certificate(identity) => self.expects_peer(identity),
-            Principal::Local => false,
-        };
-        if is_peer {
-            return Ok(());
-        }
-        if !self.sessions.has_memory_for(SESSION_BYTES + new.transport_bytes(), 100) {
-            return Err(OUT_OF_MEMORY);
-        }
-        let max = self.config.overlay.max_sessions as usize;
-        if self.sessions.admitted() + self.missing_peers().len() < max { Ok(()) } else { Err(TOO_MANY_SESSIONS) }
+fn check_session(cx: &Context, new: &NewSession) -> Result<(), Rejection> {
+    if cx.is_draining {
+        return Err(STOPPING);
     }
+    if !accepts(cx, &new.principal) {
+        return Err(UNKNOWN_CLIENT);
+    }
+    // Configured peers are few, and clients must not keep them out.
+    let is_peer = match &new.principal {
+        _ if new.dialed_peer.is_some() => true,
+        Principal::Certificate(identity) => cx.expects_peer(identity),
+        Principal::Local => false,
+    };
+    if is_peer {
+        return Ok(());
+    }
+    if !cx.sessions.has_memory_for(SESSION_BYTES + new.transport_bytes(), 100) {
+        return Err(OUT_OF_MEMORY);
+    }
+    let max = cx.config.overlay.max_sessions as usize;
+    if cx.sessions.admitted() + cx.missing_peers().len() < max { Ok(()) } else { Err(TOO_MANY_SESSIONS) }
+}
 
-    fn accepts(&self, principal: &Principal) -> bool {
-        match principal {
-            Principal::Local => true,
-            Principal::Certificate(identity) => self.config.overlay.accepts(identity),
-        }
+fn accepts(cx: &Context, principal: &Principal) -> bool {
+    match principal {
+        Principal::Local => true,
+        Principal::Certificate(identity) => cx.config.overlay.accepts(identity),
     }
+}
 
-    /// Closes the sessions of clients that the configuration no longer lists. Nothing more is sent to them: when
-    /// they connect again, they get the reason.
-    pub(super) fn close_removed_clients(&mut self) {
-        let removed = self.sessions.iter().filter(|(id, state)| {
-            !self.accepts(&state.principal) && state.rejection.is_none() && !self.sessions.is_closing(*id)
-        });
-        let removed: Vec<SessionId> = removed.map(|(id, _)| id).collect();
-        removed.into_iter().for_each(|id| self.sessions.close(id, Some(Reason::Auth)));
-    }
+/// Closes the sessions of clients that the configuration no longer lists. Nothing more is sent to them: when
+/// they connect again, they get the reason.
+pub(super) fn close_removed_clients(cx: &mut Context) {
+    let removed = cx.sessions.iter().filter(|(id, state)| {
+        !accepts(cx, &state.principal) && state.rejection.is_none() && !cx.sessions.is_closing(*id)
+    });
+    let removed: Vec<SessionId> = removed.map(|(id, _)| id).collect();
+    removed.into_iter().for_each(|id| cx.sessions.close(id, Some(Reason::Auth)));
+}
 
-    /// Closes idle QUIC clients, the oldest first, while memory is so short that writes are shed
-    /// (I-6). Each takes so much memory that clients without a token could stop the daemon.
-    pub(super) fn close_idle_under_pressure(&mut self, now: Millis) {
-        let percent = self.config.readiness.shed_at_percent;
-        if self.sessions.memory_utilization() < percent {
-            return;
-        }
-        let enough = self.sessions.memory_limit() / 100 * u64::from(percent);
-        let mut used = self.sessions.memory_used().saturating_sub(self.sessions.closing_memory());
-        let idle = self.sessions.idle_clients(self.config.overlay.handshake_timeout_ms, now);
-        let mut closing = Vec::new();
-        for (id, _, memory) in idle.filter(|(_, state, _)| state.transport == Some(Transport::Quic)) {
-            if used < enough {
-                break;
-            }
-            used = used.saturating_sub(memory);
-            closing.push(id);
-        }
-        closing.into_iter().for_each(|id| self.sessions.close(id, Some(Reason::Quota)));
+/// Closes idle QUIC clients, the oldest first, while memory is so short that writes are shed
+/// (I-6). Each takes so much memory that clients without a token could stop the daemon.
+pub(super) fn close_idle_under_pressure(cx: &mut Context, now: Millis) {
+    let percent = cx.config.readiness.shed_at_percent;
+    if cx.sessions.memory_utilization() < percent {
+        return;
     }
+    let enough = cx.sessions.memory_limit() / 100 * u64::from(percent);
+    let mut used = cx.sessions.memory_used().saturating_sub(cx.sessions.closing_memory());
+    let idle = cx.sessions.idle_clients(cx.config.overlay.handshake_timeout_ms, now);
+    let mut closing = Vec::new();
+    for (id, _, memory) in idle.filter(|(_, state, _)| state.transport == Some(Transport::Quic)) {
+        if used < enough {
+            break;
+        }
+        used = used.saturating_sub(memory);
+        closing.push(id);
+    }
+    closing.into_iter().for_each(|id| cx.sessions.close(id, Some(Reason::Quota)));
+}
 
-    /// Admits a request with a payload of `bytes` by all quotas (I-9). For its application, each chunk counts.
-    pub(super) fn admit_request(&mut self, id: SessionId, bytes: u64, time: Time) -> Result<(), Rejection> {
-        self.sessions.admit_for_session(id, time.now)?;
-        let chunks = chunk_count(u32::try_from(bytes).unwrap_or(u32::MAX));
-        self.sessions.admit_for_daemon(id, chunks.max(1), time.now)
-    }
+/// Admits a request with a payload of `bytes` by all quotas (I-9). For its application, each chunk counts.
+pub(super) fn admit_request(cx: &mut Context, id: SessionId, bytes: u64, time: Time) -> Result<(), Rejection> {
+    cx.sessions.admit_for_session(id, time.now)?;
+    let chunks = chunk_count(u32::try_from(bytes).unwrap_or(u32::MAX));
+    cx.sessions.admit_for_daemon(id, chunks.max(1), time.now)
+}
 
-    /// Admits a write of `bytes`: writes are the first to fail under pressure (I-6). Memory is looked
-    /// at here too, since much can be used up between two updates of readiness.
-    pub(super) fn admit_write(&self, bytes: u64) -> Result<(), Rejection> {
-        if self.load.draining {
-            return Err(STOPPING);
-        }
-        if !self.sessions.has_memory_for(bytes, self.config.readiness.shed_at_percent) {
-            return Err(SHORT_OF_MEMORY);
-        }
-        if self.load.shedding { Err(SHEDDING) } else { Ok(()) }
+/// Admits a write of `bytes`: writes are the first to fail under pressure (I-6). Memory is looked
+/// at here too, since much can be used up between two updates of readiness.
+pub(super) fn admit_write(cx: &Context, bytes: u64) -> Result<(), Rejection> {
+    if cx.is_draining {
+        return Err(STOPPING);
     }
+    if !cx.sessions.has_memory_for(bytes, cx.config.readiness.shed_at_percent) {
+        return Err(SHORT_OF_MEMORY);
+    }
+    if cx.is_shedding { Err(SHEDDING) } else { Ok(()) }
+}
 
-    /// Admits a stream if there is memory for it. Hundreds of streams take more than their session.
-    pub(super) fn admit_stream(&self, kind: StreamKind) -> Result<StreamKind, Rejection> {
-        if self.sessions.has_memory_for(kind.memory(), 100) { Ok(kind) } else { Err(OUT_OF_MEMORY) }
-    }
+/// Admits a stream if there is memory for it. Hundreds of streams take more than their session.
+pub(super) fn admit_stream(cx: &Context, kind: StreamKind) -> Result<StreamKind, Rejection> {
+    if cx.sessions.has_memory_for(kind.memory(), 100) { Ok(kind) } else { Err(OUT_OF_MEMORY) }
 }

@@ -1,34 +1,60 @@
 //! What the shell asks of the node, for its readiness, its metrics and the drain.
 
-use super::{Node, SessionId};
+use std::collections::BTreeSet;
+
+use super::Node;
+use super::events::SessionId;
+use crate::config::PeerIndex;
 use crate::counts::Cause;
 use crate::gossip::GossipStats;
 use crate::session::State;
 use crate::time::Millis;
 
 impl Node {
+    /// Whether any peer is configured.
+    #[must_use]
+    pub fn has_configured_peers(&self) -> bool {
+        self.cx.peers.iter().next().is_some()
+    }
+
+    /// Distinct daemons with which messages can be exchanged.
+    #[must_use]
+    pub fn ready_peers(&self) -> u32 {
+        let ready = self.cx.sessions.peers().filter(|(id, state, _)| self.cx.is_exchanging(*id, state));
+        let distinct: BTreeSet<_> = ready.map(|(_, _, peer)| (&peer.identity, peer.incarnation)).collect();
+        u32::try_from(distinct.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Distinct daemons that are connected as peers.
+    #[must_use]
+    pub fn connected_peers(&self) -> u32 {
+        let distinct: BTreeSet<_> =
+            self.cx.sessions.peers().map(|(_, _, peer)| (&peer.identity, peer.incarnation)).collect();
+        u32::try_from(distinct.len()).unwrap_or(u32::MAX)
+    }
+
     /// Whether writes are rejected because of pressure.
     #[must_use]
     pub fn is_shedding(&self) -> bool {
-        self.load.shedding
+        self.cx.is_shedding
     }
 
     /// Whether the drain has started.
     #[must_use]
     pub fn is_draining(&self) -> bool {
-        self.load.draining
+        self.cx.is_draining
     }
 
     /// Whether any session is left.
     #[must_use]
     pub fn has_sessions(&self) -> bool {
-        !self.sessions.is_empty()
+        !self.cx.sessions.is_empty()
     }
 
     /// Whether HELLO was answered. Only then may a session send compressed payloads.
     #[must_use]
     pub fn is_established(&self, id: SessionId) -> bool {
-        let state = self.sessions.get(id).map(|state| state.protocol.state());
+        let state = self.cx.sessions.get(id).map(|state| state.protocol.state());
         matches!(state, Some(State::Active | State::Backoff))
     }
 
@@ -36,48 +62,60 @@ impl Node {
     /// changed.
     #[must_use]
     pub fn response_count(&self) -> u64 {
-        self.sessions.responses()
+        self.cx.sessions.responses()
     }
 
     /// Counters of the gossip engine.
     #[must_use]
     pub fn gossip_stats(&self) -> GossipStats {
-        self.engine.stats()
+        self.cx.engine.stats()
     }
 
     /// Why the daemon is not current. None if it is.
     #[must_use]
     pub fn doubt(&self) -> Option<Cause> {
-        self.engine.doubt().map(|doubt| doubt.cause)
+        self.cx.engine.doubt().map(|doubt| doubt.cause)
     }
 
     /// How full the queues that publishers wait for are, in percent.
     #[must_use]
     pub fn queue_utilization(&self) -> u8 {
-        self.sessions.queue_utilization()
+        self.cx.sessions.queue_utilization()
     }
 
     /// Whether the daemon has just started, and lacks recent messages.
     #[must_use]
     pub fn is_starting(&self, now: Millis) -> bool {
-        self.engine.is_starting(now)
+        self.cx.engine.is_starting(now)
     }
 
     /// Whether there is no session with a peer that is known to run.
     #[must_use]
     pub fn lacks_session(&self) -> bool {
-        self.engine.lacks_session()
+        self.cx.engine.lacks_session()
     }
 
     /// How much of the memory budget is used, in percent: see [`crate::memory`].
     #[must_use]
     pub fn memory_utilization(&self) -> u8 {
-        self.sessions.memory_utilization()
+        self.cx.sessions.memory_utilization()
     }
 
     /// Bytes of the memory budget that are used.
     #[must_use]
     pub fn memory_used(&self) -> u64 {
-        self.sessions.memory_used() + self.objects.stats.memory_bytes
+        self.cx.sessions.memory_used() + self.streams.objects.stats.memory_bytes
+    }
+
+    /// Whether messages can be exchanged with a configured peer.
+    #[must_use]
+    pub fn is_peer_ready(&self, peer: PeerIndex) -> bool {
+        self.cx.is_peer_ready(peer)
+    }
+
+    /// Whether a configured peer has a session.
+    #[must_use]
+    pub fn is_peer_connected(&self, peer: PeerIndex) -> bool {
+        self.cx.is_peer_connected(peer)
     }
 }

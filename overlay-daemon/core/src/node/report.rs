@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use serde_json::json;
 
-use super::session_state::SessionState;
-use super::{ApplicationStats, Node, SessionId, SessionKind, StreamKind};
+use super::Node;
+use super::events::SessionId;
+use super::session_state::{SessionKind, SessionState, StreamKind};
+use super::shares::ApplicationStats;
 use crate::config::{Peer, PeerIndex};
 use crate::control;
 use crate::gossip::Doubt;
@@ -16,40 +18,26 @@ use crate::transport::Transport;
 /// The version of the report. New members don't change it.
 const REPORT_FORMAT: u32 = 1;
 
-/// When this daemon's credentials expire, in milliseconds since 1970.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CredentialExpiry {
-    /// The certificate.
-    pub certificate: u64,
-    /// The token for peers. None if it can't be read.
-    pub token: Option<u64>,
-}
-
 impl Node {
-    /// Sets when this daemon's credentials expire.
-    pub fn handle_credential_expiry(&mut self, expiry: CredentialExpiry) {
-        self.load.expiry = Some(expiry);
-    }
-
     /// The JSON object that answers the admin protocol's `sessions`.
     pub(super) fn report(&self, now: Millis) -> Bytes {
-        let sessions: Vec<_> = self.sessions.iter().map(|(id, state)| self.session_report(id, state, now)).collect();
-        let conditions = self.load.readiness.conditions.iter();
+        let sessions: Vec<_> = self.cx.sessions.iter().map(|(id, state)| self.session_report(id, state, now)).collect();
+        let conditions = self.observed.readiness.conditions.iter();
         let conditions: Vec<_> = conditions
             .map(|c| json!({"name": c.name, "ok": c.ok, "reason": c.reason, "since_ms": c.since_ms}))
             .collect();
-        let ((messages, bytes), doubt) = (self.engine.logged_size(), self.engine.doubt());
+        let ((messages, bytes), doubt) = (self.cx.engine.logged_size(), self.cx.engine.doubt());
         control::json(&json!({
             "format": REPORT_FORMAT,
             "daemon": {
-                "name": self.peering.hello().name,
-                "identity": self.peering.identity(),
-                "incarnation": self.peering.hello().incarnation,
+                "name": self.cx.hello.name,
+                "identity": self.cx.identity,
+                "incarnation": self.cx.hello.incarnation,
                 "version": env!("CARGO_PKG_VERSION"),
-                "certificate_expires_ms": self.load.expiry.map(|expiry| expiry.certificate),
-                "token_expires_ms": self.load.expiry.and_then(|expiry| expiry.token),
+                "certificate_expires_ms": self.observed.expiry.map(|expiry| expiry.certificate),
+                "token_expires_ms": self.observed.expiry.and_then(|expiry| expiry.token),
             },
-            "ready": self.load.readiness.ready,
+            "ready": self.observed.readiness.ready,
             "conditions": conditions,
             "current": doubt.is_none(),
             "doubt": doubt.map(|Doubt { cause, since }| {
@@ -58,15 +46,15 @@ impl Node {
             "peers": self.peer_reports(),
             "applications": self.application_reports(),
             "sessions": sessions,
-            "messages": {"held": messages, "bytes": bytes, "history_ms": self.engine.history_ms(now)},
-            "objects": self.objects.stats,
-            "memory": {"used": self.memory_used(), "limit": self.config.overlay.memory_bytes},
+            "messages": {"held": messages, "bytes": bytes, "history_ms": self.cx.engine.history_ms(now)},
+            "objects": self.streams.objects.stats,
+            "memory": {"used": self.memory_used(), "limit": self.cx.config.overlay.memory_bytes},
         }))
     }
 
     /// What the clients without a name have done, and then each configured application.
     pub fn application_stats(&self) -> impl Iterator<Item = &ApplicationStats> {
-        self.sessions.application_stats()
+        self.cx.sessions.application_stats()
     }
 
     fn application_reports(&self) -> Vec<serde_json::Value> {
@@ -83,31 +71,31 @@ impl Node {
                 "name": peer.name,
                 "address": peer.address,
                 "identity": peer.identity,
-                "ready": self.is_peer_ready(index),
-                "problem": self.health.problem(index).map(ToString::to_string),
+                "ready": self.cx.is_peer_ready(index),
+                "problem": self.peering.health.problem(index).map(ToString::to_string),
             })
         };
-        self.peering.table().iter().map(report).collect()
+        self.cx.peers.iter().map(report).collect()
     }
 
     fn session_report(&self, id: SessionId, state: &SessionState, now: Millis) -> serde_json::Value {
         let (kind, peer) = match (&state.kind, &state.principal) {
             (SessionKind::Peer(peer), _) => {
-                let configured = peer.index.and_then(|index| self.peering.table().get(index));
+                let configured = peer.index.and_then(|index| self.cx.peers.get(index));
                 ("peer", Some(configured.map_or(peer.name.as_str(), |peer| peer.name.as_str())))
             }
-            (SessionKind::Transfers, _) => ("transfer", self.transfer_peer(id)),
+            (SessionKind::Transfers, _) => ("transfer", self.transfers.transfer_peer(&self.cx, id)),
             (SessionKind::Client, Principal::Local) => ("local", None),
             (SessionKind::Client, Principal::Certificate(_)) => ("client", None),
         };
         let (age_ms, idle_ms) = (state.protocol.age_ms(now), state.protocol.idle_ms(now));
-        let (queued_frames, queued_bytes) = self.sessions.queued(id);
+        let (queued_frames, queued_bytes) = self.cx.sessions.queued(id);
         json!({
             "id": id.0,
             "kind": kind,
             "peer": peer,
             "daemon": state.unknown_daemon.as_ref().map(|daemon| &daemon.name),
-            "application": self.sessions.application(id),
+            "application": self.cx.sessions.application(id),
             "identity": state.principal.to_string(),
             "state": state.protocol.state().label(),
             "direction": if state.protocol.role() == Role::Dialer { "out" } else { "in" },
@@ -126,7 +114,7 @@ impl Node {
     /// for one.
     fn lag_ms(&self, state: &SessionState, now: Millis) -> u64 {
         let lags = state.protocol.streams().filter_map(|(_, stream)| match &stream.kind {
-            StreamKind::Subscribe(cursor) => cursor.behind_at().map(|position| self.engine.lag_ms(position, now)),
+            StreamKind::Subscribe(cursor) => cursor.behind_at().map(|position| self.cx.engine.lag_ms(position, now)),
             _ => None,
         });
         lags.max().unwrap_or(0)
@@ -135,23 +123,23 @@ impl Node {
     /// How far the slowest subscription is behind, in milliseconds.
     #[must_use]
     pub fn max_lag_ms(&self, now: Millis) -> u64 {
-        let behind = self.subscriptions.behind().filter_map(|id| self.sessions.get(id));
+        let behind = self.streams.subscriptions.behind().filter_map(|id| self.cx.sessions.get(id));
         behind.map(|state| self.lag_ms(state, now)).max().unwrap_or(0)
     }
 
     /// For how many milliseconds the daemon has every message.
     #[must_use]
     pub fn history_ms(&self, now: Millis) -> u64 {
-        self.engine.history_ms(now)
+        self.cx.engine.history_ms(now)
     }
 
     /// Requests in flight with each configured peer, by [`PeerIndex`]. The last
     /// number is that of all other sessions.
     #[must_use]
     pub fn requests_in_flight(&self) -> Vec<u32> {
-        let mut in_flight = vec![0_u32; self.peering.table().indices().len()];
-        let mut others = self.sessions.requests_in_flight();
-        for (_, state, peer) in self.sessions.peers() {
+        let mut in_flight = vec![0_u32; self.cx.peers.indices().len()];
+        let mut others = self.cx.sessions.requests_in_flight();
+        for (_, state, peer) in self.cx.sessions.peers() {
             if let Some(sum) = peer.index.and_then(|index| in_flight.get_mut(index.0)) {
                 *sum = sum.saturating_add(state.quota.inflight());
                 others = others.saturating_sub(state.quota.inflight());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::NewSession;
+use super::events::NewSession;
 use super::publisher::Publisher;
 use super::session_limits::SessionLimits;
 use super::shares::ShareIndex;

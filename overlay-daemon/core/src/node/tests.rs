@@ -14,14 +14,22 @@ mod version1;
 
 use sim::{START, Sim, TOPIC};
 
+use bytes::Bytes;
+
+use super::session_state::StreamKind;
 use super::*;
 use crate::config::{Peer, PeerTable};
 use crate::control::DaemonHello;
 use crate::control::{Operation, json};
 use crate::frame::AppProto;
+use crate::frame::Flags;
+use crate::grant::{Grant, Principal};
 use crate::identity::TenantId;
 use crate::message::Digest;
+use crate::message::MessageId;
 use crate::record::{Publish, Record, split_chunks};
+use crate::session::State;
+use crate::transport::Transport;
 
 fn message(payload: impl Into<Bytes>) -> Publish {
     Publish::message(payload)
@@ -58,7 +66,11 @@ fn two_daemons_that_dial_each_other_keep_one_session() {
     sim.dial(1, 0);
     sim.run(100);
     assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[1].connected_peers()), (1, 1));
-    assert_eq!((sim.nodes[0].sessions.len(), sim.nodes[1].sessions.len()), (1, 1), "one of the two sessions is left");
+    assert_eq!(
+        (sim.nodes[0].cx.sessions.len(), sim.nodes[1].cx.sessions.len()),
+        (1, 1),
+        "one of the two sessions is left"
+    );
 }
 
 #[test]
@@ -70,7 +82,7 @@ fn a_daemon_closes_a_session_with_itself() {
     sim.nodes[0].handle_peers(PeerTable::new(&[own]), clock);
     sim.dial(0, 0);
     sim.run(100);
-    assert_eq!((sim.nodes[0].sessions.len(), sim.nodes[0].connected_peers()), (0, 0));
+    assert_eq!((sim.nodes[0].cx.sessions.len(), sim.nodes[0].connected_peers()), (0, 0));
 }
 
 /// P-5: every message reaches every daemon, even if the fan-out is far below the number of peers.
@@ -304,7 +316,7 @@ fn a_silent_peer_loses_its_session_and_link() {
     sim.run(100);
     sim.blackhole(0, 1);
     sim.run(40_000);
-    assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[0].sessions.link_count()), (0, 0));
+    assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[0].cx.sessions.link_count()), (0, 0));
     assert_eq!(
         sim.rejected(0, Reason::Timeout) + sim.rejected(1, Reason::Timeout),
         1,
@@ -353,9 +365,9 @@ fn f7_a_stalled_upload_is_rejected() {
     let publisher = sim.publisher(0);
     publish(&mut sim, 0, publisher, 1, &begin(1_048_576, [0; 32]));
     sim.run(4_000);
-    assert_eq!(sim.nodes[0].sessions.requests_in_flight(), 1);
+    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 1);
     sim.run(2_500);
-    assert_eq!(sim.nodes[0].sessions.requests_in_flight(), 0);
+    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0);
     let piece = crate::record::Chunk { hash: [0; 32], index: 0, bytes: vec![0; 65_536].into() };
     publish(&mut sim, 0, publisher, 1, &Publish::Chunk(piece));
     publish(&mut sim, 0, publisher, 1, &message("after"));
@@ -375,7 +387,7 @@ fn subscriptions_end_with_their_session() {
     sim.run(20);
     assert_eq!((texts(&sim.client_frames(0, gone)).len(), texts(&sim.client_frames(0, stays)).len()), (0, 1));
     sim.nodes[0].handle_closed(stays);
-    assert!(sim.nodes[0].subscriptions.topics.is_empty());
+    assert!(sim.nodes[0].streams.subscriptions.topics.is_empty());
 }
 
 /// If a peer rejects the gossip stream for now, it is opened again later, and the peer gets all
@@ -441,7 +453,7 @@ fn unread_rejections_do_not_count_as_requests_in_flight() {
     for stream in 0..20 {
         sim.client_starts(0, client, frame(Flags::END, 5 + 2 * stream), None);
     }
-    assert_eq!(sim.nodes[0].sessions.get(client).unwrap().protocol.streams().count(), 1);
+    assert_eq!(sim.nodes[0].cx.sessions.get(client).unwrap().protocol.streams().count(), 1);
     for _ in 0..200 {
         publish(
             &mut sim,
@@ -451,7 +463,7 @@ fn unread_rejections_do_not_count_as_requests_in_flight() {
             &Publish::Chunk(crate::record::Chunk { hash: [0; 32], index: 0, bytes: vec![0; 1].into() }),
         );
     }
-    assert_eq!((sim.nodes[0].sessions.requests_in_flight(), sim.nodes[0].queue_utilization()), (0, 0));
+    assert_eq!((sim.nodes[0].cx.sessions.requests_in_flight(), sim.nodes[0].queue_utilization()), (0, 0));
 }
 
 /// One peer with many sessions leaves a link for every other configured peer.
@@ -461,7 +473,7 @@ fn one_peer_cannot_take_every_link() {
     let clock = sim.clock();
     for n in 0..100 {
         let id = SessionId(1_000 + n);
-        let principal = Principal::Certificate(sim.nodes[1].peering.identity().clone());
+        let principal = Principal::Certificate(sim.nodes[1].cx.identity.clone());
         assert!(sim.nodes[0].handle_open(
             id,
             NewSession {
@@ -481,7 +493,7 @@ fn one_peer_cannot_take_every_link() {
     sim.dial(2, 0);
     sim.run(100);
     assert_eq!(sim.nodes[2].connected_peers(), 1);
-    assert_eq!(sim.nodes[0].sessions.link_count(), crate::gossip::MAX_LINKS);
+    assert_eq!(sim.nodes[0].cx.sessions.link_count(), crate::gossip::MAX_LINKS);
 }
 
 /// Limits change while messages are sent: no accepted message is lost.
@@ -529,10 +541,10 @@ fn a_changed_rate_limit_applies_to_existing_sessions() {
 fn a_removed_peer_may_drain() {
     let mut sim = Sim::new(3);
     sim.full_mesh();
-    let mut table = sim.nodes[0].peering.table().clone();
+    let mut table = sim.nodes[0].cx.peers.clone();
     let left: Vec<_> = table.iter().filter(|(_, peer)| peer.name != "node-2").map(|(_, peer)| peer.clone()).collect();
     table.update(&left);
-    let everyone = sim.nodes[0].peering.table().clone();
+    let everyone = sim.nodes[0].cx.peers.clone();
     let clock = sim.clock();
     sim.nodes[0].handle_peers(table.clone(), clock);
     let subscriber = sim.subscriber(0);
@@ -564,7 +576,7 @@ fn a_removed_peer_may_drain() {
 fn a_peer_that_is_added_back_keeps_its_session() {
     let mut sim = Sim::new(2);
     sim.full_mesh();
-    let everyone = sim.nodes[0].peering.table().clone();
+    let everyone = sim.nodes[0].cx.peers.clone();
     for table in [PeerTable::default(), everyone] {
         let clock = sim.clock();
         sim.nodes[0].handle_peers(table, clock);
@@ -572,7 +584,7 @@ fn a_peer_that_is_added_back_keeps_its_session() {
         assert_eq!(sim.nodes[0].connected_peers(), 1);
     }
     sim.run(60_000);
-    assert!(sim.nodes[0].is_peer_connected(PeerIndex(0)) && sim.nodes[0].sessions.len() == 1);
+    assert!(sim.nodes[0].is_peer_connected(PeerIndex(0)) && sim.nodes[0].cx.sessions.len() == 1);
 }
 
 /// The same name with another identity is another peer: the old session is closed, and the new peer is
@@ -581,7 +593,7 @@ fn a_peer_that_is_added_back_keeps_its_session() {
 fn a_peer_with_another_identity_is_another_peer() {
     let mut sim = Sim::new(2);
     sim.full_mesh();
-    let everyone = sim.nodes[0].peering.table().clone();
+    let everyone = sim.nodes[0].cx.peers.clone();
     let mut table = everyone.clone();
     let (_, peer) = everyone.iter().next().unwrap();
     let other = "spiffe://td/ns/a/overlaynode/other".parse().unwrap();
@@ -590,7 +602,7 @@ fn a_peer_with_another_identity_is_another_peer() {
     sim.nodes[0].handle_peers(table, clock);
     assert!(!sim.nodes[0].is_peer_connected(PeerIndex(0)), "at once, so that it is dialed");
     sim.run(100);
-    assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[0].sessions.len()), (0, 0));
+    assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[0].cx.sessions.len()), (0, 0));
     let clock = sim.clock();
     sim.nodes[0].handle_peers(everyone, clock);
     sim.dial(0, 1);

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Node, SessionId};
+use super::events::SessionId;
 use crate::grant::{SignedBy, StreamExpiry, TokenKey};
-use crate::status::{Reason, Rejection, Status};
+use crate::status::{Rejection, Status};
 use crate::time::{Millis, Time};
 
-const EXPIRED: Rejection = Rejection::new(Status::Unauthorized, "the token has expired");
-const KEY_REMOVED: Rejection = Rejection::new(Status::Unauthorized, "the token's key is not known");
+pub(super) const EXPIRED: Rejection = Rejection::new(Status::Unauthorized, "the token has expired");
+pub(super) const KEY_REMOVED: Rejection = Rejection::new(Status::Unauthorized, "the token's key is not known");
 
 /// The tokens of all streams that other sides opened, and the keys that are trusted to sign them.
 #[derive(Debug, Default)]
@@ -59,6 +59,20 @@ impl StreamTokens {
         self.next_expiry = first.map(|(expiry, ..)| time.now.after(expiry.saturating_sub(time.unix_ms)));
     }
 
+    /// Replaces the trusted keys. Returns the streams whose token was signed with another key.
+    pub(super) fn handle_keys(&mut self, generation: u64, keys: BTreeSet<TokenKey>) -> Vec<(SessionId, u64)> {
+        (self.generation, self.trusted) = (generation, keys);
+        self.tokens.iter().filter(|(_, token)| !self.trusts(token.signed_by)).map(|(stream, _)| *stream).collect()
+    }
+
+    /// Takes out the next stream whose token has expired.
+    pub(super) fn pop_expired(&mut self, time: Time) -> Option<(SessionId, u64)> {
+        self.schedule(time);
+        let (_, id, corr_id) = self.by_expiry.first().copied().filter(|first| first.0 <= time.unix_ms)?;
+        self.remove(id, corr_id);
+        Some((id, corr_id))
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
         self.next_expiry
     }
@@ -67,30 +81,5 @@ impl StreamTokens {
     pub(super) fn len(&self) -> usize {
         assert_eq!(self.tokens.len(), self.by_expiry.len());
         self.tokens.len()
-    }
-}
-
-impl Node {
-    /// Replaces the trusted token keys. Streams whose token was signed with another key end.
-    pub fn handle_keys(&mut self, generation: u64, keys: BTreeSet<TokenKey>) {
-        (self.tokens.generation, self.tokens.trusted) = (generation, keys);
-        let untrusted = self.tokens.tokens.iter().filter(|(_, token)| !self.tokens.trusts(token.signed_by));
-        let untrusted: Vec<_> = untrusted.map(|(stream, _)| *stream).collect();
-        for (id, corr_id) in untrusted {
-            self.sessions.count_rejection(Reason::Auth);
-            self.reset_stream(id, corr_id, &KEY_REMOVED);
-        }
-    }
-
-    /// Ends every stream whose token has expired.
-    pub(super) fn end_expired(&mut self, time: Time) {
-        while let Some((_, id, corr_id)) =
-            self.tokens.by_expiry.first().copied().filter(|first| first.0 <= time.unix_ms)
-        {
-            self.sessions.count_rejection(Reason::Auth);
-            self.tokens.remove(id, corr_id);
-            self.reset_stream(id, corr_id, &EXPIRED);
-        }
-        self.tokens.schedule(time);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::SessionId;
+use super::events::SessionId;
 use crate::identity::{TenantId, Topic, TopicFilter};
 
 /// A subscription: its session, and its stream there.

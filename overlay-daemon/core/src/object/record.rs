@@ -59,7 +59,7 @@ pub struct Holding {
     pub content_type: String,
     /// Whether the daemon is one of its keepers.
     pub is_kept: bool,
-    /// Whether it has its second keeper.
+    /// Whether it has its second keeper, or needs none.
     pub is_paired: bool,
     /// Whether its bytes are on the disk.
     pub is_on_disk: bool,

@@ -131,6 +131,7 @@ fn the_grace_for_lost_peers_does_not_apply_at_the_start() {
 fn a_daemon_has_joined_once_it_was_ready_with_all_sessions_or_has_waited_long_enough() {
     let observed = |ready_peers, lacks_session| Observations {
         listeners: true,
+        has_configured_peers: true,
         ready_peers,
         lacks_session,
         ..Observations::default()
@@ -139,7 +140,7 @@ fn a_daemon_has_joined_once_it_was_ready_with_all_sessions_or_has_waited_long_en
         [(0, 0, false, false), (10, 9, true, false), (20, 9, false, true), (30, 9, true, true)],
         [(5, 9, true, false), (90_004, 9, true, false), (90_005, 9, true, true), (99_000, 0, true, true)],
     ] {
-        let mut tracker = ReadinessTracker::new(Readiness { min_peers: 1, ..Readiness::default() });
+        let mut tracker = ReadinessTracker::new(Readiness::default());
         for (ms, peers, lacks_session, has_joined) in steps {
             let time = Time { now: Millis(ms), unix_ms: ms };
             assert_eq!(

@@ -246,7 +246,7 @@ fn list(Parts { cx, copies, .. }: &mut Parts, id: StreamId, tenant: TenantId) {
         // The client has no use for the proof, which takes a kilobyte.
         let Description { layout, expires_at_ms, content_type, .. } = copy.description.clone();
         let (is_kept, is_on_disk) = (copy.keeping.is_keeper(), copy.is_on_disk());
-        let is_paired = matches!(copy.keeping, Keeping::With(_)) && copy.is_whole();
+        let is_paired = matches!(copy.keeping, Keeping::With(_)) && copy.is_whole() || !cx.links.has_peers();
         let holding = Holding { layout, expires_at_ms, content_type, is_kept, is_paired, is_on_disk };
         cx.links.send(id, &ObjectRecord::Holding(holding));
     }

@@ -6,9 +6,9 @@ mod memory;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::events::{Output, SessionId};
 use super::session_state::{PeerSession, SessionState, StreamKind};
 use super::shares::SharedQuota;
-use super::{Output, SessionId};
 use crate::config::DaemonConfig;
 use crate::gossip::LinkId;
 use crate::memory::MemoryBudget;

@@ -138,7 +138,7 @@ fn verify(case: &Case, sim: &Sim) -> Result<Grant, Rejection> {
         exp: now.checked_add_signed(case.exp).unwrap(),
     };
     let principal = if case.local { Principal::Local } else { Principal::Certificate(PEER.parse().unwrap()) };
-    Grant::new(claims, SIGNED_BY, &sim.nodes[0].peering.identity().without_pod(), &principal, UNIX_MS)
+    Grant::new(claims, SIGNED_BY, &sim.nodes[0].cx.identity.without_pod(), &principal, UNIX_MS)
 }
 
 fn unrestricted_grant(sim: &Sim, local: bool) -> Grant {
@@ -165,7 +165,7 @@ fn check(case: &Case) {
     sim.dial(1, 0);
     sim.run(50);
     let readers: Vec<(u128, SessionId)> = CARRIED.map(|tenant| (tenant, reader(&mut sim, tenant))).to_vec();
-    let by_peer = sim.nodes[0].sessions.iter().find(|(_, state)| state.peer().is_some()).map(|(id, _)| id);
+    let by_peer = sim.nodes[0].cx.sessions.iter().find(|(_, state)| state.peer().is_some()).map(|(id, _)| id);
     let id = if case.local { sim.client(0) } else { by_peer.unwrap() };
     let app = match case.request {
         Request::Gossip => AppProto::GOSSIP,
@@ -226,7 +226,7 @@ fn reader(sim: &mut Sim, tenant: u128) -> SessionId {
 /// The frames queued for a session.
 fn queued_frames(sim: &mut Sim, id: SessionId) -> Vec<Frame> {
     let now = sim.clock().now;
-    sim.nodes[0].sessions.take_queued(id, now)
+    sim.nodes[0].cx.sessions.take_queued(id, now)
 }
 
 proptest! {

@@ -32,7 +32,7 @@ fn a_removed_client_loses_its_session() {
     sim.configure(|config| config.overlay.clients = Some(vec![client("a")]));
     sim.run(5);
     let node = &sim.nodes[0];
-    assert!(node.sessions.get(kept).is_some() && node.sessions.get(removed).is_none());
+    assert!(node.cx.sessions.get(kept).is_some() && node.cx.sessions.get(removed).is_none());
     assert_eq!(sim.rejected(0, Reason::Auth), 1);
     assert_eq!(connect(&mut sim, client("b")).1, 403);
 }

@@ -53,7 +53,7 @@ fn z1_z3_a_corrupt_payload_is_rejected_once() {
     for chunk in split_chunks(&payload, hash) {
         publish(&mut sim, 0, publisher, 1, &Publish::Chunk(chunk));
     }
-    assert_eq!(sim.nodes[0].sessions.requests_in_flight(), 0, "the upload ended");
+    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0, "the upload ended");
     let bomb = compressed(&message(vec![0; CHUNK_BYTES]).encode());
     sim.client_sends(0, publisher, request(Flags::COMP, bomb));
     publish(&mut sim, 0, publisher, 1, &message("after"));
@@ -76,7 +76,7 @@ fn z4_compression_before_hello_closes_the_session() {
     sim.client_sends_frame(0, late, hello_frame, None);
     assert!(!sim.nodes[0].is_established(late));
     sim.run(5);
-    assert!(sim.nodes[0].sessions.get(late).is_none(), "closed");
+    assert!(sim.nodes[0].cx.sessions.get(late).is_none(), "closed");
 }
 
 /// A START may be compressed, within the size limit of a START.
@@ -122,7 +122,7 @@ fn ack_req_is_answered_with_the_window() {
     let all = 1_048_576;
     let want = [(200, 0), (206, all), (206, all), (206, all - 65_536), (200, 0), (206, all), (400, 0), (206, all)];
     assert_eq!(windows, want);
-    assert_eq!(sim.nodes[0].sessions.requests_in_flight(), 0);
+    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0);
     sim.client_sends(0, publisher, request(Flags::ACK_REQ | Flags::END, Bytes::new()));
     sim.client_sends(0, publisher, request(Flags::ACK_REQ, Bytes::new()));
     sim.run(5);
@@ -160,7 +160,7 @@ impl FakePeer {
     }
 
     fn state(&self, sim: &Sim) -> Option<State> {
-        sim.nodes[0].sessions.get(self.0).map(|state| state.protocol.state())
+        sim.nodes[0].cx.sessions.get(self.0).map(|state| state.protocol.state())
     }
 }
 
@@ -208,7 +208,7 @@ fn a_session_rejected_for_too_long_closes() {
     }
     assert!(waited >= GIVE_UP_MS && (9..20).contains(&rejected), "{rejected} in {waited} ms");
     assert_eq!(
-        (sim.nodes[0].sessions.len(), sim.nodes[0].sessions.link_count(), sim.rejected(0, Reason::Timeout)),
+        (sim.nodes[0].cx.sessions.len(), sim.nodes[0].cx.sessions.link_count(), sim.rejected(0, Reason::Timeout)),
         (0, 0, 1)
     );
 }
@@ -243,10 +243,11 @@ fn a_daemon_under_pressure_backs_off() {
     sim.full_mesh();
     let states = |sim: &Sim| {
         sim.nodes[0]
+            .cx
             .sessions
             .linked()
             .iter()
-            .map(|id| sim.nodes[0].sessions.get(*id).unwrap().protocol.state())
+            .map(|id| sim.nodes[0].cx.sessions.get(*id).unwrap().protocol.state())
             .collect::<Vec<_>>()
     };
     assert_eq!(states(&sim), [State::Active]);
@@ -269,7 +270,7 @@ fn a_daemon_under_pressure_backs_off() {
 fn flood(sim: &mut Sim, attacker: SessionId, most: u64, mut next: impl FnMut(u64) -> Frame) -> (u64, u64) {
     let (subscriber, publisher) = (sim.subscriber(0), sim.publisher(0));
     let (began, mut sent, mut read) = (sim.clock().now, 0, 0);
-    while read < most && sim.nodes[0].sessions.get(attacker).is_some() {
+    while read < most && sim.nodes[0].cx.sessions.get(attacker).is_some() {
         match sim.paused(0, attacker) {
             Some(until) if until > sim.clock().now => sim.run(1),
             _ => {
@@ -335,7 +336,7 @@ fn f7_rapid_resets_are_throttled_then_closed() {
     // Accepted STARTs do not count against the budget; the rate limit allows 200 a second.
     assert!(read <= MOST_READ + 200 * 13, "{read} frames");
     assert!(
-        sim.nodes[0].subscriptions.topics.is_empty() || sim.nodes[0].sessions.len() == 2,
+        sim.nodes[0].streams.subscriptions.topics.is_empty() || sim.nodes[0].cx.sessions.len() == 2,
         "only the honest clients are left"
     );
     let accepted = sim.client_frames(0, attacker).iter().filter(|f| f.code == 200 && !f.flags.has(Flags::END)).count();
@@ -355,7 +356,7 @@ fn f7_an_upload_that_never_ends_is_bounded() {
     }
     let codes: Vec<u16> = answers(&sim, publisher, 1).iter().map(|(code, ..)| *code).collect();
     assert_eq!(codes, [400, 400], "the payload does not match its hash; then a chunk without a message");
-    assert_eq!(sim.nodes[0].sessions.requests_in_flight(), 0);
+    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0);
 }
 
 /// Accepted frames do not count against the budget: a client that only publishes is never paused.
@@ -393,11 +394,11 @@ fn f3_a_rejected_start_leaves_no_stream() {
         let start = Frame::new(Flags::REQ | Flags::START, AppProto::PUBSUB, TenantId(0), 3 + 2 * n as u64, payload);
         let grant = Some(sim.grant());
         sim.client_sends_frame(0, client, start, grant);
-        assert_eq!(sim.nodes[0].sessions.get(client).unwrap().protocol.streams().count(), 0);
+        assert_eq!(sim.nodes[0].cx.sessions.get(client).unwrap().protocol.streams().count(), 0);
     }
     sim.run(5);
     assert!(answers(&sim, client, 1).iter().all(|(code, _, end)| (*code, *end) == (400, true)));
-    assert!(sim.nodes[0].subscriptions.topics.is_empty());
+    assert!(sim.nodes[0].streams.subscriptions.topics.is_empty());
 }
 
 /// F3, F7: a START that is rejected for its header or for the number of streams is answered with END,
@@ -419,7 +420,7 @@ fn f3_a_rejected_start_is_answered_with_end() {
     let answers: Vec<_> = answers(&sim, client, 1).iter().map(|(code, _, end)| (*code, *end)).collect();
     assert!(answers[..256].iter().all(|answer| *answer == (200, false)));
     assert_eq!(answers[256..], [(429, true), (400, false), (400, true), (400, true)]);
-    assert_eq!(sim.nodes[0].sessions.get(client).unwrap().protocol.streams().count(), 256);
+    assert_eq!(sim.nodes[0].cx.sessions.get(client).unwrap().protocol.streams().count(), 256);
 }
 
 /// S6: a session that has used all stream ids closes in order, and no message is lost.
@@ -430,7 +431,7 @@ fn s6_a_session_without_free_stream_ids_is_replaced() {
     let subscriber = sim.subscriber(1);
     let publisher = sim.publisher(0);
     for node in &mut sim.nodes {
-        for (_, state) in node.sessions.iter_mut() {
+        for (_, state) in node.cx.sessions.iter_mut() {
             let last = if state.protocol.role() == Role::Dialer { u64::MAX } else { u64::MAX - 1 };
             state.protocol.skip_to(last);
         }

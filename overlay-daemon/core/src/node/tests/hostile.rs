@@ -19,7 +19,7 @@ fn m1_subscriptions_count_against_the_memory_budget() {
     };
     let grant = sim.grant_with(sim::SIGNED_BY, |claims| claims.subscribe = vec![TopicFilter::all()]);
     sim.run(1_000);
-    let (mut codes, unused) = (Vec::new(), sim.nodes[0].engine.memory());
+    let (mut codes, unused) = (Vec::new(), sim.nodes[0].cx.engine.memory());
     let clients: Vec<SessionId> = (0..8).map(|_| sim.client(0)).collect();
     for client in &clients {
         for n in 0..200 {
@@ -48,7 +48,7 @@ fn gossip_in(sim: &Sim, node: usize) -> (SessionId, u64) {
     let streams = |(id, state): (SessionId, &SessionState)| {
         state.protocol.streams().find(|(_, s)| matches!(s.kind, StreamKind::GossipIn)).map(|(corr_id, _)| (id, corr_id))
     };
-    sim.nodes[node].sessions.iter().find_map(streams).unwrap()
+    sim.nodes[node].cx.sessions.iter().find_map(streams).unwrap()
 }
 
 fn peer_sends(sim: &mut Sim, node: usize, record: &Record) {
@@ -128,7 +128,7 @@ fn clients_without_a_token_do_not_use_up_the_rate_limit() {
     }
     assert_eq!(accepted(&sim, publisher), 100);
     assert_eq!(
-        (sim.nodes[0].connected_peers(), sim.nodes[0].sessions.len()),
+        (sim.nodes[0].connected_peers(), sim.nodes[0].cx.sessions.len()),
         (0, 6),
         "no session is closed for useless frames"
     );
@@ -152,9 +152,9 @@ fn f7_slow_uploads_leave_quota_for_others() {
         }
     }
     assert!(
-        (200..=256).contains(&sim.nodes[0].sessions.requests_in_flight()),
+        (200..=256).contains(&sim.nodes[0].cx.sessions.requests_in_flight()),
         "{}",
-        sim.nodes[0].sessions.requests_in_flight()
+        sim.nodes[0].cx.sessions.requests_in_flight()
     );
     assert!(sim.nodes[0].queue_utilization() <= 50);
     let (subscriber, publisher) = (sim.subscriber(0), sim.publisher(0));
@@ -162,7 +162,7 @@ fn f7_slow_uploads_leave_quota_for_others() {
     sim.run(20);
     assert_eq!((accepted(&sim, publisher), texts(&sim.client_frames(0, subscriber)).len()), (1, 1));
     sim.run(7_000);
-    assert_eq!(sim.nodes[0].sessions.requests_in_flight(), 0);
+    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0);
 }
 
 /// F8: the name in a stranger's HELLO is kept while its session lives, in case it becomes a peer. So
@@ -175,7 +175,7 @@ fn f8_daemon_names_are_bounded() {
         let daemon = DaemonHello::new("x".repeat(len), Incarnation(9), crate::record::VERSION);
         sim.client_as(0, principal, &Hello { daemon: Some(daemon), ..Hello::default() });
         sim.run(5);
-        assert_eq!(sim.nodes[0].sessions.len(), sessions, "{len}");
+        assert_eq!(sim.nodes[0].cx.sessions.len(), sessions, "{len}");
     }
 }
 
@@ -217,8 +217,8 @@ fn sessions_without_a_stream_are_closed_for_new_clients() {
     sim.run(3_000);
     let publishers: Vec<SessionId> = (0..9).map(|_| sim.publisher(0)).collect();
     sim.run(100);
-    assert!(idle.iter().all(|id| sim.nodes[0].sessions.get(*id).is_none()));
-    assert_eq!((sim.nodes[0].sessions.len(), sim.rejected(0, Reason::Quota)), (10, 10));
+    assert!(idle.iter().all(|id| sim.nodes[0].cx.sessions.get(*id).is_none()));
+    assert_eq!((sim.nodes[0].cx.sessions.len(), sim.rejected(0, Reason::Quota)), (10, 10));
     publishers.iter().for_each(|client| publish(&mut sim, 0, *client, 1, &message("m")));
     sim.run(4_000);
     let late = sim.client(0);
@@ -238,11 +238,11 @@ fn a_session_with_queued_messages_is_not_idle() {
         publish(&mut sim, 0, publisher, 1, &message(format!("m{n}")));
         sim.run(10);
     }
-    let stream = sim.nodes[0].sessions.get(subscriber).unwrap().protocol.streams().next().unwrap().0;
+    let stream = sim.nodes[0].cx.sessions.get(subscriber).unwrap().protocol.streams().next().unwrap().0;
     let end = Frame::new(Flags::REQ | Flags::END, AppProto::PUBSUB, TenantId(0), stream, Bytes::new());
     sim.client_starts(0, subscriber, end, None);
     sim.run(4_000);
-    assert_eq!(sim.nodes[0].sessions.get(subscriber).unwrap().protocol.streams().count(), 0);
+    assert_eq!(sim.nodes[0].cx.sessions.get(subscriber).unwrap().protocol.streams().count(), 0);
     let early = sim.client(0);
     sim.run(100);
     sim.stall(0, subscriber, false);

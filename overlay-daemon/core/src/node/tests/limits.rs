@@ -116,11 +116,11 @@ proptest! {
         let mut clients = Vec::new();
         for op in ops {
             apply(&mut sim, &mut clients, op);
-            prop_assert_eq!(sim.nodes[0].sessions.reserved(), sim.nodes[0].sessions.count_memory(), "after {:?}", op);
+            prop_assert_eq!(sim.nodes[0].cx.sessions.reserved(), sim.nodes[0].cx.sessions.count_memory(), "after {:?}", op);
         }
-        let ids: Vec<SessionId> = sim.nodes[0].sessions.iter().map(|(id, _)| id).collect();
+        let ids: Vec<SessionId> = sim.nodes[0].cx.sessions.iter().map(|(id, _)| id).collect();
         ids.into_iter().for_each(|id| sim.nodes[0].handle_closed(id));
-        prop_assert_eq!((sim.nodes[0].sessions.reserved(), sim.nodes[0].sessions.rejected()), (0, 0));
+        prop_assert_eq!((sim.nodes[0].cx.sessions.reserved(), sim.nodes[0].cx.sessions.rejected()), (0, 0));
         sim.nodes[0].handle_reader_memory(0);
         sim.run(250_000);
         // The last message of each publisher and topic is remembered.
@@ -208,7 +208,11 @@ fn m1_a_full_daemon_rejects_clients_and_accepts_its_peers() {
     for n in 0..10 {
         assert!(node.handle_open(SessionId(100 + n), opening(client, None), clock.now));
     }
-    assert_eq!((node.sessions.len(), node.sessions.rejected()), (10, 7), "three of five: two are reserved for peers");
+    assert_eq!(
+        (node.cx.sessions.len(), node.cx.sessions.rejected()),
+        (10, 7),
+        "three of five: two are reserved for peers"
+    );
     for n in 0..10 {
         let hello = Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), 1, json(&Hello::default()));
         node.handle_frame(SessionId(100 + n), hello, None, clock);
@@ -229,7 +233,7 @@ fn m1_a_full_daemon_rejects_clients_and_accepts_its_peers() {
     sim.dial(1, 0);
     sim.dial(0, 2);
     sim.run(100);
-    assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[0].sessions.rejected()), (2, 0));
+    assert_eq!((sim.nodes[0].connected_peers(), sim.nodes[0].cx.sessions.rejected()), (2, 0));
 }
 
 /// The number of sessions kept open only until their rejection is sent is limited.
@@ -239,7 +243,7 @@ fn m1_rejected_sessions_are_bounded() {
     let node = &mut sim.nodes[0];
     let client = "spiffe://example.org/ns/a/client/app";
     let opened = (0..2_000).filter(|n| node.handle_open(SessionId(*n), opening(client, None), Millis(0))).count();
-    assert_eq!((opened, node.sessions.rejected()), (1 + MAX_REJECTED_SESSIONS, MAX_REJECTED_SESSIONS));
+    assert_eq!((opened, node.cx.sessions.rejected()), (1 + MAX_REJECTED_SESSIONS, MAX_REJECTED_SESSIONS));
 }
 
 /// A drain ends a subscription after everything that is queued for it in any lane, and reports what a
@@ -385,14 +389,14 @@ fn m1_sessions_without_a_stream_are_closed_when_memory_is_short() {
         let opened = node.handle_open(SessionId(1_000 + n), opening, clock.now);
         let hello = Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), 1, json(&Hello::default()));
         node.handle_frame(SessionId(1_000 + n), hello, None, clock);
-        opened && node.sessions.get(SessionId(1_000 + n)).is_some_and(|state| state.rejection.is_none())
+        opened && node.cx.sessions.get(SessionId(1_000 + n)).is_some_and(|state| state.rejection.is_none())
     };
     let connected = (0..100).filter(|n| connects(node, *n, clock)).count();
     assert!((40..45).contains(&connected) && node.memory_utilization() > 95, "{connected}");
     clock.now = clock.now.after(2_000);
     node.handle_timeout(clock);
     assert!(
-        node.sessions.iter().all(|(id, state)| !node.sessions.is_closing(id) || state.rejection.is_some())
+        node.cx.sessions.iter().all(|(id, state)| !node.cx.sessions.is_closing(id) || state.rejection.is_some())
             && !connects(node, 100, clock),
         "new sessions may be about to open a stream"
     );
@@ -400,7 +404,7 @@ fn m1_sessions_without_a_stream_are_closed_when_memory_is_short() {
     assert!(connects(node, 101, clock), "the oldest is closed for the new session");
     node.handle_timeout(clock);
     let gone: Vec<SessionId> =
-        node.sessions.iter().map(|(id, _)| id).filter(|id| node.sessions.is_closing(*id)).collect();
+        node.cx.sessions.iter().map(|(id, _)| id).filter(|id| node.cx.sessions.is_closing(*id)).collect();
     gone.into_iter().for_each(|id| node.handle_closed(id));
     assert!(
         (75..80).contains(&node.memory_utilization()),
@@ -408,7 +412,7 @@ fn m1_sessions_without_a_stream_are_closed_when_memory_is_short() {
         node.memory_utilization()
     );
     // Sessions that reserve little stay, although they are the oldest.
-    assert!([publisher, local, SessionId(1_101)].iter().all(|id| node.sessions.get(*id).is_some()));
+    assert!([publisher, local, SessionId(1_101)].iter().all(|id| node.cx.sessions.get(*id).is_some()));
 }
 
 /// A subscriber that could get no message while memory was short gets it as soon as there is memory

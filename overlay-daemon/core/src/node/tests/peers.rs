@@ -14,7 +14,7 @@ fn peer(name: &str, node: usize) -> Peer {
 
 /// Replaces a daemon's list of peers, as a reload does.
 fn set_peers(sim: &mut Sim, node: usize, peers: &[Peer]) {
-    let mut table = sim.nodes[node].peering.table().clone();
+    let mut table = sim.nodes[node].cx.peers.clone();
     table.update(peers);
     let clock = sim.clock();
     sim.nodes[node].handle_peers(table, clock);
@@ -71,9 +71,9 @@ fn quiet_peers_and_one_sided_clients_stay_connected() {
         assert!(frames.iter().all(|frame| frame.app != AppProto::CONTROL), "a client gets no pings");
     }
     sim.run(14_000);
-    assert!(!sim.nodes[1].sessions.is_closing(listener));
+    assert!(!sim.nodes[1].cx.sessions.is_closing(listener));
     sim.run(2_000);
-    assert!(sim.nodes[1].sessions.is_closing(listener), "nothing went in either direction");
+    assert!(sim.nodes[1].cx.sessions.is_closing(listener), "nothing went in either direction");
 }
 
 /// Neither side can send, and both say why, once. A new token is presented at once.
@@ -122,7 +122,7 @@ fn an_expired_token_makes_a_peer_unready() {
 #[test]
 fn a_peer_that_only_one_side_lists_is_reported() {
     let mut sim = Sim::new(2);
-    let everyone: Vec<Peer> = sim.nodes[1].peering.table().iter().map(|(_, peer)| peer.clone()).collect();
+    let everyone: Vec<Peer> = sim.nodes[1].cx.peers.iter().map(|(_, peer)| peer.clone()).collect();
     set_peers(&mut sim, 1, &[]);
     sim.dial(0, 1);
     sim.run(100_000);
@@ -194,7 +194,7 @@ fn a_peer_with_another_name_is_known_once_it_was_dialed() {
     assert_eq!(ready_peers(&sim), [0, 0]);
     sim.dial(0, 1);
     sim.run(1_000);
-    assert_eq!((ready_peers(&sim), sim.nodes[0].sessions.len()), (vec![1, 1], 1));
+    assert_eq!((ready_peers(&sim), sim.nodes[0].cx.sessions.len()), (vec![1, 1], 1));
     sim.cut(0, 1);
     sim.dial(1, 0);
     sim.run(1_000);

@@ -186,7 +186,7 @@ fn apply(sim: &mut Sim, step: Step, n: usize, publishers: &[SessionId; 2], hosti
 
 /// A daemon's session with the other one.
 fn link(sim: &Sim, node: usize) -> Option<SessionId> {
-    sim.nodes[node].sessions.linked().first().copied()
+    sim.nodes[node].cx.sessions.linked().first().copied()
 }
 
 /// Lets time pass. A daemon without a peer dials it, as the shell does.
@@ -212,7 +212,7 @@ fn end(sim: &mut Sim, ending: Ending) {
             assert!(
                 !sim.nodes[node].has_sessions(),
                 "{} sessions outlive their daemon",
-                sim.nodes[node].sessions.len()
+                sim.nodes[node].cx.sessions.len()
             );
         }
         Ending::Corrupt { node } => {
@@ -222,7 +222,7 @@ fn end(sim: &mut Sim, ending: Ending) {
         Ending::Silence => sim.blackhole(0, 1),
     }
     // A ping is sent after a third of the timeout, and its answer may take as long again.
-    sim.run(sim.nodes[0].config.idle_timeout_ms(None) * 3 / 2);
+    sim.run(sim.nodes[0].cx.config.idle_timeout_ms(None) * 3 / 2);
 }
 
 proptest! {
@@ -270,8 +270,8 @@ proptest! {
         sim.half_open = half_open;
         end(&mut sim, ending);
         for node in &sim.nodes {
-            prop_assert!(!node.has_sessions() && node.sessions.link_count() == 0 && node.subscriptions.topics.is_empty());
-            prop_assert_eq!(node.sessions.requests_in_flight(), 0);
+            prop_assert!(!node.has_sessions() && node.cx.sessions.link_count() == 0 && node.streams.subscriptions.topics.is_empty());
+            prop_assert_eq!(node.cx.sessions.requests_in_flight(), 0);
         }
     }
 }

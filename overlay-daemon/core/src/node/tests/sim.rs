@@ -111,7 +111,7 @@ impl Sim {
     /// Changes the configuration of every daemon, as a reload does.
     pub(super) fn configure(&mut self, change: impl Fn(&mut DaemonConfig)) {
         for node in &mut self.nodes {
-            let mut config = node.config.clone();
+            let mut config = node.cx.config.clone();
             change(&mut config);
             node.handle_config(&config, Millis(self.now));
         }
@@ -147,12 +147,8 @@ impl Sim {
         let (a, b) = (self.end(from), self.end(to));
         self.wires.insert(a, b);
         self.wires.insert(b, a);
-        let peer = self.nodes[from]
-            .peering
-            .table()
-            .iter()
-            .find(|(_, peer)| peer.address == address(to))
-            .map(|(index, _)| index);
+        let peer =
+            self.nodes[from].cx.peers.iter().find(|(_, peer)| peer.address == address(to)).map(|(index, _)| index);
         let handshake_deadline = self.clock().now.after(3_000);
         let opening = |of, dialed| NewSession {
             principal: Principal::Certificate(identity(of)),
@@ -200,7 +196,7 @@ impl Sim {
 
     /// Bytes that are not a frame arrive on a session. It gets an error and is closed.
     pub(super) fn send_invalid_bytes(&mut self, node: usize, session: SessionId, status: Status) {
-        if self.nodes[node].sessions.get(session).is_some() {
+        if self.nodes[node].cx.sessions.get(session).is_some() {
             self.corrupted.insert(End { node, session });
             self.nodes[node].handle_framing_error(session, status);
         }
@@ -398,7 +394,7 @@ impl Sim {
     }
 
     fn peer_name(&self, node: usize, peer: PeerIndex) -> String {
-        self.nodes[node].peering.table().get(peer).unwrap().name.clone()
+        self.nodes[node].cx.peers.get(peer).unwrap().name.clone()
     }
 
     fn log(&mut self, node: usize, line: String) {

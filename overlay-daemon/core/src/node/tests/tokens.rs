@@ -67,19 +67,19 @@ fn k1_expiry_ends_every_kind_of_stream() {
     let grant = sim.grant_with(SIGNED_BY, until(10));
     let clients = [subscribe(), publishing()].map(|open| sim.client_with_grant(0, &open, grant.clone()));
     let gossip_in = |sim: &Sim| {
-        let streams = sim.nodes[0].sessions.iter().flat_map(|(_, state)| state.protocol.streams());
+        let streams = sim.nodes[0].cx.sessions.iter().flat_map(|(_, state)| state.protocol.streams());
         streams.filter(|(_, stream)| matches!(stream.kind, StreamKind::GossipIn)).count()
     };
     let left = 9_999 - sim.elapsed_ms();
     sim.run(left);
-    assert_eq!((sim.nodes[0].tokens.len(), gossip_in(&sim)), (3, 1), "a millisecond before the expiry");
+    assert_eq!((sim.nodes[0].streams.tokens.len(), gossip_in(&sim)), (3, 1), "a millisecond before the expiry");
     sim.run(1);
-    assert_eq!((sim.nodes[0].tokens.len(), gossip_in(&sim)), (0, 0));
+    assert_eq!((sim.nodes[0].streams.tokens.len(), gossip_in(&sim)), (0, 0));
     sim.run(1);
     for client in clients {
         assert_eq!(answers(&sim.client_frames(0, client)), [(200, 3, 0), (401, 3, END)]);
     }
-    assert!(sim.nodes[0].subscriptions.topics.is_empty());
+    assert!(sim.nodes[0].streams.subscriptions.topics.is_empty());
     let publisher = clients[1];
     send(&mut sim, publisher, 3, &message("late"));
     sim.run(10);
@@ -157,12 +157,12 @@ fn closed_streams_leave_no_token_deadline() {
     let mut sim = Sim::new(1);
     let ended = sim.subscriber(0);
     let closed = sim.publisher(0);
-    assert_eq!(sim.nodes[0].tokens.len(), 2);
+    assert_eq!(sim.nodes[0].streams.tokens.len(), 2);
     let end = Frame::new(Flags::REQ | Flags::END, AppProto::PUBSUB, TenantId(0), 3, Bytes::new());
     sim.client_sends(0, ended, end);
-    assert_eq!(sim.nodes[0].tokens.len(), 1);
+    assert_eq!(sim.nodes[0].streams.tokens.len(), 1);
     sim.nodes[0].handle_closed(closed);
-    assert_eq!(sim.nodes[0].tokens.len(), 0);
+    assert_eq!(sim.nodes[0].streams.tokens.len(), 0);
 }
 
 /// A renewed subscription misses and repeats nothing, whatever was queued. Frames with the old stream
@@ -232,7 +232,7 @@ fn an_upload_continues_after_a_renewal() {
     sim.run(100);
     assert_eq!(answers(&sim.client_frames(0, publisher)), [(200, 3, 0), (200, 5, 0), (200, 3, END), (200, 5, 0)]);
     assert_eq!(delivered(&sim.client_frames(0, reader)).len(), 1 + chunks.len());
-    assert_eq!(sim.nodes[0].sessions.requests_in_flight(), 0);
+    assert_eq!(sim.nodes[0].cx.sessions.requests_in_flight(), 0);
 }
 
 /// F10, K2: a rejected renewal leaves the old stream unchanged.
@@ -264,7 +264,7 @@ fn f10_a_rejected_renewal_keeps_the_old_stream() {
         let frames = sim.client_frames(0, reader);
         assert_eq!(answers(&frames), [(200, 3, 0), (want, 5, END)], "{case}");
         assert!(texts(&frames) == ["still"] && frames.iter().filter(|f| f.corr_id == 3).count() == 2, "{case}");
-        assert_eq!(sim.nodes[0].tokens.len(), 2, "{case}");
+        assert_eq!(sim.nodes[0].streams.tokens.len(), 2, "{case}");
     }
 }
 
@@ -299,8 +299,9 @@ fn f10_a_stream_keeps_its_tenant() {
     assert_eq!(received(&sim), [vec!["honest".to_owned()], vec![]]);
     // A peer whose token allows tenant 0 only. It tries the gossip stream, and one that it did not
     // open.
-    let peer = sim.nodes[0].sessions.iter().find(|(_, state)| state.peer().is_some()).map(|(id, _)| id).unwrap();
+    let peer = sim.nodes[0].cx.sessions.iter().find(|(_, state)| state.peer().is_some()).map(|(id, _)| id).unwrap();
     let stream = sim.nodes[0]
+        .cx
         .sessions
         .get(peer)
         .unwrap()
@@ -320,7 +321,7 @@ fn f10_a_stream_keeps_its_tenant() {
     }
     sim.run(50);
     assert_eq!(received(&sim), [vec!["honest".to_owned()], vec![]]);
-    assert_eq!(sim.nodes[0].sessions.queued(readers[1]).0, 0);
+    assert_eq!(sim.nodes[0].cx.sessions.queued(readers[1]).0, 0);
     assert!(sim.rejected(0, Reason::Protocol) >= 2, "{}", sim.rejected(0, Reason::Protocol));
 }
 
@@ -345,7 +346,7 @@ fn renewing_gossip_streams_loses_no_message() {
     sim.run(1_000);
     assert_eq!(texts(&sim.client_frames(1, reader)).len(), 100, "no message is repeated later");
     for node in &sim.nodes {
-        let peer = node.sessions.iter().map(|(_, state)| state).find(|state| state.peer().is_some()).unwrap();
+        let peer = node.cx.sessions.iter().map(|(_, state)| state).find(|state| state.peer().is_some()).unwrap();
         assert_eq!(peer.protocol.streams().count(), 2, "one stream in each direction");
         let current = peer.protocol.streams().find(|(_, stream)| stream.opened_here).unwrap().1;
         assert!(matches!(current.kind, StreamKind::GossipOut { token_generation: 5, renews: None }), "{current:?}");
@@ -371,7 +372,7 @@ fn gossip_continues_on_the_old_stream_after_a_rejected_renewal() {
     assert_eq!(got, (0..20).map(|n| format!("m{n}")).collect::<Vec<_>>());
     sim.reject_starts = false;
     sim.run(12_000);
-    let peer = sim.nodes[0].sessions.iter().map(|(_, state)| state).find(|state| state.peer().is_some()).unwrap();
+    let peer = sim.nodes[0].cx.sessions.iter().map(|(_, state)| state).find(|state| state.peer().is_some()).unwrap();
     let ours: Vec<_> = peer.protocol.streams().filter(|(_, stream)| stream.opened_here).map(|(_, s)| &s.kind).collect();
     assert!(matches!(ours[..], [StreamKind::GossipOut { token_generation: 1, renews: None }]), "{ours:?}");
 }

@@ -121,7 +121,7 @@ fn a_renewal_is_answered_after_the_messages_before_it() {
     let order: Vec<_> =
         answers(&sim, publisher).into_iter().map(|(code, stream, id)| (code, stream, id.len())).collect();
     assert_eq!(order, [(200, 3, 0), (200, 3, 32), (200, 3, 32), (200, 5, 0), (200, 3, 0)]);
-    assert_eq!(sim.nodes[0].sessions.get(publisher).unwrap().quota.inflight(), 0);
+    assert_eq!(sim.nodes[0].cx.sessions.get(publisher).unwrap().quota.inflight(), 0);
 }
 
 /// Each peer gets the token that it reads, also when the tokens are replaced.

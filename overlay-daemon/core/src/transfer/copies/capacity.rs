@@ -21,7 +21,8 @@ const MEDIA: [Medium; 2] = [Medium::Disk, Medium::Memory];
 const TOO_LARGE: Rejection = Rejection::new(Status::PayloadTooLarge, "the object is too large");
 pub(super) const VOLUME_FULL: Rejection = Rejection::retry_after(
     Status::QuotaExhausted,
-    "the daemon's volume is full or has failed, although storage.size has room: see its log, and enlarge the volume",
+    "the daemon has no room for the object: its volume is full or has failed, see its log. It must be larger than \
+     storage.size",
     5_000,
 );
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::admission::STOPPING;
+use super::context::Context;
+use super::events::SessionId;
+use super::session_state::StreamKind;
 use super::topic_table::TopicTable;
-use super::{Node, SessionId, StreamKind};
-use crate::frame::{AppProto, Frame};
 use crate::gossip::{Delivery, Step};
 use crate::status::Reason;
 use crate::time::{Deadline, Millis};
@@ -52,42 +52,37 @@ impl Subscriptions {
         self.resume.by(now);
     }
 
-    /// When [`Node::resume_subscriptions`] has something to do.
+    /// When [`Self::resume_subscriptions`] has something to do.
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
         self.resume.get()
     }
-}
 
-impl Node {
     /// Queues a new entry of the log for every subscriber of its topic.
-    pub(super) fn deliver(&mut self, delivery: &Delivery) {
-        let (entry, topics, log_end) = (&delivery.entry, &self.subscriptions.topics, self.engine.log_end());
+    pub(super) fn deliver(&mut self, cx: &mut Context, delivery: &Delivery) {
+        let (entry, topics, log_end) = (&delivery.entry, &self.topics, cx.engine.log_end());
         let of_topic = entry.topic().into_iter().flat_map(|topic| topics.subscribers(entry.tenant, topic));
         let of_any = entry.topic().is_none().then(|| topics.all(entry.tenant)).into_iter().flatten();
         for subscriber in of_topic.chain(of_any) {
-            let step = self.sessions.serve(subscriber, |cursor, room| cursor.offer(delivery, log_end, room));
+            let step = cx.sessions.serve(subscriber, |cursor, room| cursor.offer(delivery, log_end, room));
             if matches!(step, Step::Full) {
-                self.subscriptions.behind.entry(subscriber.0).or_insert(true);
-                self.subscriptions.resume.by(Millis(0));
+                self.behind.entry(subscriber.0).or_insert(true);
+                self.resume.by(Millis(0));
             }
         }
     }
 
     /// Gives a session's subscriptions what they lack of the log, as far as its queue has room.
-    pub(super) fn catch_up(&mut self, id: SessionId, now: Millis) {
-        let Some(state) = self.sessions.get_mut(id).filter(|_| self.subscriptions.is_behind(id)) else { return };
+    pub(super) fn catch_up(&mut self, cx: &mut Context, id: SessionId, now: Millis) {
+        let Some(state) = cx.sessions.get_mut(id).filter(|_| self.is_behind(id)) else { return };
         let streams: Vec<u64> =
             state.cursors().filter(|(_, it)| it.needs_reading()).map(|(corr_id, _)| corr_id).collect();
         let (mut lookups, mut pause_ms) = (MAX_LOOKUPS, None);
         for corr_id in streams {
             loop {
-                match self
-                    .sessions
-                    .serve((id, corr_id), |cursor, room| self.engine.read(cursor, room, &mut lookups, now))
-                {
+                match cx.sessions.serve((id, corr_id), |cursor, room| cx.engine.read(cursor, room, &mut lookups, now)) {
                     Step::Send(_) => continue,
                     Step::Overflow(_) => {
-                        self.sessions.count_rejection(Reason::Overflow);
+                        cx.sessions.count_rejection(Reason::Overflow);
                         continue;
                     }
                     Step::Full => pause_ms = Some(RESUME_MS),
@@ -97,83 +92,71 @@ impl Node {
                 break;
             }
         }
-        let Some(pause_ms) = pause_ms else { return self.subscriptions.remove_session(id) };
-        let is_idle = self.sessions.is_idle(id);
-        self.subscriptions.behind.insert(id, is_idle);
+        let Some(pause_ms) = pause_ms else { return self.remove_session(id) };
+        let is_idle = cx.sessions.is_idle(id);
+        self.behind.insert(id, is_idle);
         if is_idle {
-            self.subscriptions.resume.by(now.after(pause_ms));
+            self.resume.by(now.after(pause_ms));
         }
     }
 
     /// A client has pinged: its subscriptions are told how far they have come.
-    pub(super) fn tell_progress(&mut self, id: SessionId, now: Millis) {
-        let Some(state) = self.sessions.get_mut(id) else { return };
+    pub(super) fn tell_progress(&mut self, cx: &mut Context, id: SessionId, now: Millis) {
+        let Some(state) = cx.sessions.get_mut(id) else { return };
         state.cursors().for_each(|(_, cursor)| cursor.request_progress());
-        self.subscriptions.behind.entry(id).or_insert(true);
-        self.catch_up(id, now);
+        self.behind.entry(id).or_insert(true);
+        self.catch_up(cx, id, now);
     }
 
     /// Has every subscription told what has changed for it. `has_news` is that of the engine.
-    pub(super) fn review_subscriptions(&mut self, has_news: bool, now: Millis) {
-        for (id, state) in self.sessions.iter_mut() {
+    pub(super) fn review_subscriptions(&mut self, cx: &mut Context, has_news: bool, now: Millis) {
+        for (id, state) in cx.sessions.iter_mut() {
             for (_, cursor) in state.cursors() {
-                self.engine.review_cursor(cursor, has_news, now);
+                cx.engine.review_cursor(cursor, has_news, now);
                 if cursor.needs_reading() {
-                    self.subscriptions.add_behind(id, now);
+                    self.add_behind(id, now);
                 }
             }
         }
     }
 
     /// Goes on with subscriptions that are behind although nothing is queued for them: there was no memory,
-    /// or they have much of the log to look through.
-    pub(super) fn resume_subscriptions(&mut self, now: Millis) {
-        if !self.subscriptions.resume.take_due(now) {
-            return;
+    /// or they have much of the log to look through. Returns the sessions that it has looked at.
+    pub(super) fn resume_subscriptions(&mut self, cx: &mut Context, now: Millis) -> Vec<SessionId> {
+        if !self.resume.take_due(now) {
+            return Vec::new();
         }
         let is_waiting = |(id, waiting): (&SessionId, &bool)| waiting.then_some(*id);
-        let after = SessionId(self.subscriptions.resumed.0.saturating_add(1));
-        let later = self.subscriptions.behind.range(after..).filter_map(is_waiting);
-        let earlier = self.subscriptions.behind.range(..after).filter_map(is_waiting);
-        let waiting: Vec<SessionId> = later.chain(earlier).take(MAX_RESUMED + 1).collect();
+        let after = SessionId(self.resumed.0.saturating_add(1));
+        let later = self.behind.range(after..).filter_map(is_waiting);
+        let earlier = self.behind.range(..after).filter_map(is_waiting);
+        let mut waiting: Vec<SessionId> = later.chain(earlier).take(MAX_RESUMED + 1).collect();
         for id in waiting.iter().copied().take(MAX_RESUMED) {
-            self.subscriptions.resumed = id;
-            self.catch_up(id, now);
-            self.finish_subscriptions(id);
+            self.resumed = id;
+            self.catch_up(cx, id, now);
         }
         if waiting.len() > MAX_RESUMED {
-            let pause_ms = if self.engine.is_starting(now) { AWAIT_MS } else { RESUME_MS };
-            self.subscriptions.resume.by(now.after(pause_ms));
+            let pause_ms = if cx.engine.is_starting(now) { AWAIT_MS } else { RESUME_MS };
+            self.resume.by(now.after(pause_ms));
         }
+        waiting.truncate(MAX_RESUMED);
+        waiting
     }
 
-    /// The drain began: every subscription ends after the messages that were logged before.
-    pub(super) fn end_subscriptions(&mut self) {
-        self.subscriptions.topics.clear();
+    /// The drain began: every subscription ends after the messages that were logged before. Returns all sessions.
+    pub(super) fn end_subscriptions(&mut self, cx: &mut Context) -> Vec<SessionId> {
+        self.topics.clear();
         let mut ids = Vec::new();
-        for (id, state) in self.sessions.iter_mut() {
+        for (id, state) in cx.sessions.iter_mut() {
             let streams = state.protocol.streams();
             let subscriptions = streams.filter(|(_, stream)| matches!(stream.kind, StreamKind::Subscribe(_)));
             state.ending = subscriptions.map(|(corr_id, stream)| (corr_id, stream.tenant)).collect();
-            state.cursors().for_each(|(_, cursor)| cursor.handle_drain(self.engine.log_end()));
+            state.cursors().for_each(|(_, cursor)| cursor.handle_drain(cx.engine.log_end()));
             if state.cursors().any(|(_, cursor)| cursor.needs_reading()) {
-                self.subscriptions.add_behind(id, Millis(0));
+                self.add_behind(id, Millis(0));
             }
             ids.push(id);
         }
-        ids.into_iter().for_each(|id| self.finish_subscriptions(id));
-    }
-
-    /// Ends a session's subscriptions once they have everything.
-    pub(super) fn finish_subscriptions(&mut self, id: SessionId) {
-        if self.subscriptions.is_behind(id) {
-            return;
-        }
-        let Some(ending) = self.sessions.get_mut(id).map(|state| std::mem::take(&mut state.ending)) else { return };
-        for (corr_id, tenant) in ending {
-            if self.close_stream(id, corr_id).is_some() {
-                self.sessions.push_last(id, Frame::rejection(AppProto::PUBSUB, tenant, corr_id, &STOPPING));
-            }
-        }
+        ids
     }
 }

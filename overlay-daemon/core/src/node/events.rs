@@ -1,0 +1,104 @@
+//! What the node exchanges with the shell around it.
+
+use super::peer_problem::PeerProblem;
+use crate::config::PeerIndex;
+use crate::counts::Cause;
+use crate::grant::Principal;
+use crate::memory::QUIC_BYTES;
+use crate::status::Reason;
+use crate::time::Millis;
+use crate::transport::Transport;
+
+/// Identifies a session. Numbers are never used again by the same process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct SessionId(pub u64);
+
+/// A connection that has authenticated its other end.
+#[derive(Clone, Debug)]
+pub struct NewSession {
+    /// Who is at the other end.
+    pub principal: Principal,
+    /// The configured peer that was dialed, if this daemon dialed.
+    pub dialed_peer: Option<PeerIndex>,
+    /// Whether it was dialed for [`Output::DialTransfers`].
+    pub is_for_transfers: bool,
+    /// None for the Unix socket.
+    pub transport: Option<Transport>,
+    /// The key exchange's name in reports: `hybrid`, `classical` or `none`.
+    pub key_exchange: &'static str,
+    /// When HELLO must be answered. It counts from the connection's first moment, so the TLS handshake
+    /// has used some of the time.
+    pub handshake_deadline: Millis,
+}
+
+impl NewSession {
+    /// A connection of a local client through the Unix socket.
+    #[must_use]
+    pub const fn local(handshake_deadline: Millis) -> Self {
+        Self {
+            principal: Principal::Local,
+            dialed_peer: None,
+            is_for_transfers: false,
+            transport: None,
+            key_exchange: "none",
+            handshake_deadline,
+        }
+    }
+
+    /// Bytes that the transport buffers in this process: QUIC's windows. TCP's are the kernel's.
+    pub(super) fn transport_bytes(&self) -> u64 {
+        match self.transport {
+            Some(Transport::Quic) => QUIC_BYTES,
+            Some(Transport::Tcp | Transport::Tor) | None => 0,
+        }
+    }
+}
+
+/// Something that the shell must do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Close a connection, after its writer has sent what it was given.
+    Close(SessionId),
+    /// Note whether a configured peer has a session.
+    PeerStatus {
+        /// The peer.
+        peer: PeerIndex,
+        /// Whether it has one.
+        connected: bool,
+    },
+    /// Dial a second session with a peer, for objects, unless that is being done.
+    DialTransfers(PeerIndex),
+    /// Log that messages can be exchanged with a peer again, or for the first time.
+    PeerReady(PeerIndex),
+    /// Log a problem with a peer.
+    PeerProblem {
+        /// The peer.
+        peer: PeerIndex,
+        /// What is wrong.
+        problem: PeerProblem,
+    },
+    /// Log that a daemon takes this one for its peer, but isn't configured here.
+    UnlistedDaemon {
+        /// The name that it gave itself.
+        name: String,
+        /// Its identity.
+        identity: String,
+    },
+    /// Log that the daemon is current again, or why it is not.
+    Current(Option<Cause>),
+    /// Count a rejection.
+    Rejected(Reason),
+    /// Note that HELLO was answered.
+    Established(SessionId),
+    /// Read nothing from a session until then; [`Millis::NEVER`] means never again.
+    PauseReading(SessionId, Millis),
+}
+
+/// When this daemon's credentials expire, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CredentialExpiry {
+    /// The certificate.
+    pub certificate: u64,
+    /// The token for peers. None if it can't be read.
+    pub token: Option<u64>,
+}

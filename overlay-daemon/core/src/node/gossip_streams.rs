@@ -1,0 +1,275 @@
+//! This daemon's gossip streams to its peers: opening them, going on with a new token without a break, and the delays
+//! after rejections.
+
+use bytes::Bytes;
+
+use super::context::Context;
+use super::events::SessionId;
+use super::peer_health::PeerHealthTable;
+use super::peer_problem::{PeerProblem, is_foreign_tenant};
+use super::session_state::StreamKind;
+use crate::backoff::{INITIAL_DELAY_MS, Jitter, MAX_DELAY_MS};
+use crate::control::{Operation, json, parse};
+use crate::frame::{AppProto, Flags, Frame};
+use crate::grant::PeerTokens;
+use crate::identity::{Incarnation, TenantId};
+use crate::session::State;
+use crate::status::{ErrorBody, Reason, Status};
+use crate::time::{Millis, Time};
+
+/// Milliseconds before a gossip stream is opened again after a rejection that isn't temporary. The peer
+/// may not have the keys of a new token yet.
+const REJECTED_MS: u64 = 10_000;
+/// Milliseconds for which no stream is opened at a peer while this daemon sheds writes.
+const SHEDDING_BACKOFF_MS: u64 = 1_000;
+
+/// Milliseconds that a peer's rejection asks to wait at least.
+fn wait_ms(rejection: &Frame) -> u64 {
+    let temporary = Status::ALL.iter().any(|status| status.retryable() && status.code() == rejection.code);
+    if !temporary {
+        return REJECTED_MS;
+    }
+    parse::<ErrorBody>(&rejection.payload).and_then(|body| body.retry_after_ms).unwrap_or(0)
+}
+
+#[derive(Debug)]
+pub(super) struct GossipStreams {
+    /// The capability tokens for them, and how often these were replaced.
+    tokens: PeerTokens,
+    generation: u64,
+    jitter: Jitter,
+}
+
+impl GossipStreams {
+    pub(super) fn new(incarnation: Incarnation) -> Self {
+        Self { tokens: PeerTokens::default(), generation: 0, jitter: Jitter::new(incarnation.0) }
+    }
+
+    /// The token for peers of this version.
+    pub(super) fn token(&self) -> &Bytes {
+        &self.tokens.current
+    }
+
+    /// A peer rejected a stream: no other is opened there for at least `asked_ms`. After too many
+    /// rejections in a row the session closes, and is dialed again.
+    pub(super) fn back_off(&mut self, cx: &mut Context, id: SessionId, asked_ms: u64, now: Millis) {
+        let Some(state) = cx.sessions.get_mut(id) else { return };
+        match state.limits.handle_rejection(state.protocol.state(), asked_ms, now, &mut self.jitter) {
+            Some(delay_ms) => {
+                state.protocol.back_off(delay_ms, now);
+                cx.sessions.schedule(id);
+            }
+            None => {
+                cx.sessions.count_rejection(Reason::Timeout);
+                cx.sessions.close_when_sent(id);
+            }
+        }
+    }
+
+    /// While this daemon sheds writes, it opens no streams at its peers (I-6).
+    pub(super) fn back_off_under_pressure(&mut self, cx: &mut Context, now: Millis) {
+        if !cx.is_shedding {
+            return;
+        }
+        for id in cx.sessions.linked() {
+            let delay_ms = SHEDDING_BACKOFF_MS + self.jitter.below(SHEDDING_BACKOFF_MS);
+            if let Some(state) = cx.sessions.get_mut(id) {
+                state.protocol.back_off(delay_ms, now);
+            }
+            cx.sessions.schedule(id);
+        }
+    }
+
+    /// Opens the gossip streams that a peer's session lacks, one for each tenant.
+    pub(super) fn open_gossip(&mut self, cx: &mut Context, id: SessionId) {
+        let (tokens, token_generation) = (self.tokens.clone(), self.generation);
+        for tenant in cx.config.overlay.tenants.clone() {
+            // In Backoff none is opened. The end of the delay calls this again.
+            let active = cx.sessions.get_mut(id).filter(|state| state.protocol.state() == State::Active);
+            let Some(state) = active else { return };
+            let Some(peer) = state.peer() else { return };
+            let is_open = state
+                .protocol
+                .streams()
+                .any(|(_, stream)| stream.tenant == tenant && matches!(stream.kind, StreamKind::GossipOut { .. }));
+            if is_open || peer.streams.contains_key(&tenant) {
+                continue;
+            }
+            let token = tokens.for_records(peer.records);
+            let kind = StreamKind::GossipOut { token_generation, renews: None };
+            let payload = json(&Operation::Gossip {});
+            match state.protocol.open_stream(AppProto::GOSSIP, tenant, token, payload, kind) {
+                Some(start) => cx.sessions.push(id, start),
+                None => return cx.sessions.close_when_sent(id),
+            }
+        }
+    }
+
+    /// A peer answered on a gossip stream that this daemon opened.
+    pub(super) fn handle_gossip_response(
+        &mut self,
+        cx: &mut Context,
+        health: &mut PeerHealthTable,
+        id: SessionId,
+        response: &Frame,
+        time: Time,
+    ) {
+        let Some(state) = cx.sessions.get_mut(id) else { return };
+        let (corr_id, tenant) = (response.corr_id, response.tenant);
+        let renews = state.protocol.stream(corr_id).and_then(|stream| match stream.kind {
+            StreamKind::GossipOut { renews, .. } => renews,
+            _ => None,
+        });
+        let is_current = state.peer().is_some_and(|peer| peer.streams.get(&tenant) == Some(&corr_id));
+        match (response.code, response.flags.has(Flags::END), renews) {
+            // The end of a stream that another one has replaced.
+            (200, true, None) if !is_current => drop(state.protocol.close_stream(corr_id)),
+            (200, false, Some(_)) => self.handle_renewal_accepted(cx, health, id, corr_id),
+            (200, false, None) => {
+                state.limits.handle_success();
+                let Some(peer) = state.peer_mut() else { return };
+                if peer.streams.insert(tenant, corr_id).is_none() {
+                    let link = peer.link;
+                    cx.engine.handle_tenant_up(link, tenant, time.now);
+                    self.renew_gossip(cx, id);
+                    health.handle_gossip_accepted(cx, id);
+                }
+            }
+            // A rejected record. Gossip expects no answers.
+            (_, false, None) if is_current || response.code < Status::BadRequest.code() => {}
+            (_, _, Some(old)) => self.handle_renewal_rejected(cx, health, id, response, old, time),
+            (_, _, None) => {
+                state.protocol.close_stream(corr_id);
+                if is_current && let Some(peer) = state.peer_mut() {
+                    peer.streams.remove(&tenant);
+                }
+                if let Some(peer) = state.peer().filter(|_| is_foreign_tenant(response)) {
+                    cx.engine.handle_tenant_refused(peer.link, tenant, time.now);
+                }
+                self.back_off(cx, id, wait_ms(response), time.now);
+                self.note_rejection(cx, health, id, response);
+            }
+        }
+    }
+
+    /// A peer rejected a gossip stream, or ended it.
+    pub(super) fn note_rejection(
+        &mut self,
+        cx: &mut Context,
+        health: &mut PeerHealthTable,
+        id: SessionId,
+        rejection: &Frame,
+    ) {
+        if let Some(peer) = cx.peer_of(id) {
+            health.note_problem(cx, peer, PeerProblem::of_stream(rejection));
+        }
+    }
+
+    /// Opens the gossip streams that a peer has rejected without further delay: it probably accepts them now.
+    pub(super) fn retry_gossip(&mut self, cx: &mut Context, id: SessionId) {
+        let Some(state) = cx.sessions.open_mut(id).filter(|_| !cx.is_shedding) else { return };
+        if state.protocol.state() == State::Backoff {
+            state.protocol.resume();
+            cx.sessions.schedule(id);
+            self.open_gossip(cx, id);
+            self.renew_gossip(cx, id);
+        }
+    }
+
+    /// Renews this daemon's gossip streams to a peer that have an older token. From the START on,
+    /// everything that is queued or sent belongs to the new stream.
+    pub(super) fn renew_gossip(&mut self, cx: &mut Context, id: SessionId) {
+        let (tokens, token_generation) = (self.tokens.clone(), self.generation);
+        // In Backoff no stream is opened. The end of the delay calls this again.
+        let active = cx.sessions.open_mut(id).filter(|state| state.protocol.state() == State::Active);
+        let Some(peer) = active.and_then(|state| state.peer()).filter(|peer| peer.renew_at.is_none()) else { return };
+        let token = tokens.for_records(peer.records);
+        let accepted: Vec<(TenantId, u64)> = peer.streams.iter().map(|(tenant, corr_id)| (*tenant, *corr_id)).collect();
+        for (tenant, old) in accepted {
+            let Some(state) = cx.sessions.get_mut(id) else { return };
+            // A renewal that isn't answered yet calls this again when it is.
+            let is_outdated = matches!(
+                state.protocol.stream(old).map(|stream| &stream.kind),
+                Some(StreamKind::GossipOut { token_generation: used, renews: None }) if *used != token_generation
+            );
+            if !is_outdated {
+                continue;
+            }
+            let payload = json(&Operation::Renew { stream: old });
+            let kind = StreamKind::GossipOut { token_generation, renews: Some(old) };
+            let start = state.protocol.open_stream(AppProto::GOSSIP, tenant, token.clone(), payload, kind);
+            let Some(start) = start else { return cx.sessions.close_when_sent(id) };
+            if let Some(peer) = state.peer_mut() {
+                peer.streams.insert(tenant, start.corr_id);
+            }
+            cx.sessions.push_renewal(id, old, start);
+        }
+    }
+
+    /// A peer accepted a renewal. The END of the old stream follows.
+    pub(super) fn handle_renewal_accepted(
+        &mut self,
+        cx: &mut Context,
+        health: &mut PeerHealthTable,
+        id: SessionId,
+        corr_id: u64,
+    ) {
+        let Some(state) = cx.sessions.get_mut(id) else { return };
+        state.limits.handle_success();
+        let stream = state.protocol.stream_mut(corr_id);
+        if let Some(StreamKind::GossipOut { renews, .. }) = stream.map(|stream| &mut stream.kind) {
+            *renews = None;
+        }
+        health.handle_gossip_accepted(cx, id);
+        self.renew_gossip(cx, id); // the token may have changed again
+    }
+
+    /// A peer rejected a renewal: the old stream goes on. What was sent on the new one was dropped, so
+    /// every message is announced again.
+    pub(super) fn handle_renewal_rejected(
+        &mut self,
+        cx: &mut Context,
+        health: &mut PeerHealthTable,
+        id: SessionId,
+        rejection: &Frame,
+        old: u64,
+        time: Time,
+    ) {
+        cx.sessions.relabel(id, rejection.corr_id, old);
+        self.note_rejection(cx, health, id, rejection);
+        let Some(state) = cx.sessions.get_mut(id) else { return };
+        state.protocol.close_stream(rejection.corr_id);
+        let is_open = state.protocol.stream(old).is_some();
+        let Some(peer) = state.peer_mut() else { return };
+        if is_open {
+            peer.streams.insert(rejection.tenant, old);
+            peer.renew_at = Some(time.now.after(wait_ms(rejection).clamp(INITIAL_DELAY_MS, MAX_DELAY_MS)));
+            cx.engine.handle_tenant_up(peer.link, rejection.tenant, time.now);
+        } else {
+            // The old stream ended meanwhile: open another one.
+            peer.streams.remove(&rejection.tenant);
+            self.back_off(cx, id, wait_ms(rejection), time.now);
+        }
+    }
+
+    /// Repeats renewals that were rejected and have waited.
+    pub(super) fn retry_renewals(&mut self, cx: &mut Context, now: Millis) {
+        for id in cx.sessions.linked() {
+            let peer = cx.sessions.get_mut(id).and_then(|state| state.peer_mut());
+            if let Some(peer) = peer.filter(|peer| peer.renew_at.is_some_and(|at| at <= now)) {
+                peer.renew_at = None;
+                self.renew_gossip(cx, id);
+            }
+        }
+    }
+
+    pub(super) fn set_tokens(&mut self, cx: &mut Context, tokens: PeerTokens) {
+        if tokens != self.tokens {
+            (self.tokens, self.generation) = (tokens, self.generation + 1);
+            for id in cx.sessions.linked() {
+                self.retry_gossip(cx, id);
+                self.renew_gossip(cx, id);
+            }
+        }
+    }
+}

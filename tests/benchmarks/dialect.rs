@@ -238,7 +238,7 @@ fn next_nats(read: &mut BytesMut) -> Result<Option<Event>> {
     Ok(Some(Event::Message(message)))
 }
 
-/// Record types (`PROTOCOL.md`): 0 message, 1 begin, 2 chunk, 3 gap.
+/// Record types (`overlay-daemon/docs/client-protocol.md`): 0 message, 1 begin, 2 chunk, 3 gap.
 fn event_of(frame: Frame, size: usize) -> Result<Event> {
     if frame.flags.has(Flags::RESP) {
         ensure!(frame.code == 200, "a message got {}: {}", frame.code, String::from_utf8_lossy(&frame.payload));

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use overlay_tests::control_plane::free_ports;
 use overlay_tests::process::Process;
 use overlay_tests::programs;
@@ -15,9 +15,8 @@ const PORTS: [&str; 4] = [":9500", ":9501", ":9600", ":9601"];
 
 #[test]
 fn the_commands_for_two_daemons_deliver_a_message() -> Result<()> {
-    let page = fs::read_to_string(programs::repository().join("overlay-daemon/README.md"))?;
-    let section = page.split("\n## ").find(|section| section.starts_with("Two daemons by hand\n"));
-    let mut script: String = section.context("no such section")?.split("\n```sh\n").skip(1).map(block).collect();
+    let page = fs::read_to_string(programs::repository().join("overlay-daemon/docs/by-hand.md"))?;
+    let mut script: String = page.split("\n```sh\n").skip(1).map(block).collect();
     ensure!(script.contains("overlay-daemon run") && script.contains(FOLDER), "not the expected commands:\n{script}");
 
     let folder = tempfile::Builder::new().prefix("overlay-by-hand-").tempdir_in("/dev/shm")?;

@@ -1,5 +1,5 @@
-//! A Python client written from `overlay-daemon/PROTOCOL.md` alone talks to a real daemon. It shares no code
-//! with the daemon or with this crate.
+//! A Python client written from `overlay-daemon/docs/client-protocol.md` alone talks to a real daemon.
+//! It shares no code with the daemon or with this crate.
 
 use std::fs;
 use std::path::PathBuf;

@@ -102,7 +102,7 @@ impl Authority {
             .to_string()
     }
 
-    /// Key id of the token root (`PROTOCOL.md`, Tokens).
+    /// Key id of the token root (`overlay-daemon/docs/client-protocol.md`, Tokens).
     #[must_use]
     pub fn kid(&self) -> String {
         blake3::hash(self.token_key.public_key_raw()).to_hex()[..16].to_owned()

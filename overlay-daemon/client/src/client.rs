@@ -136,7 +136,7 @@ impl Client {
         self.shared.connector.attempts()
     }
 
-    /// Opens a session to use directly, with frames as `PROTOCOL.md` describes them.
+    /// Opens a session to use directly, with frames as `docs/client-protocol.md` describes them.
     ///
     /// # Errors
     /// There is no connection, or the daemon rejects the session.

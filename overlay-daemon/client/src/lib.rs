@@ -33,7 +33,7 @@
 //!
 //! What is larger than a message is put and read by name: see [`Objects`].
 //!
-//! Underneath is a [`Session`], which speaks OAP/1 as `PROTOCOL.md` describes it.
+//! Underneath is a [`Session`], which speaks OAP/1 as `docs/client-protocol.md` describes it.
 //!
 //! A program for a released version of this crate compiles with every later one. That includes the types of other
 //! crates that it exposes, but nothing else in those crates.

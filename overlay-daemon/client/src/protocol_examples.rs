@@ -1,4 +1,4 @@
-//! Compares the example frames, limits, timers and status codes in `PROTOCOL.md` with the code.
+//! Compares the example frames, limits, timers and status codes in the two protocol references with the code.
 
 use bytes::Bytes;
 use overlay_core::codec;
@@ -14,7 +14,8 @@ use overlay_core::record::{MAX_IHAVE_IDS, MAX_RANGES, Publish, Record, VERSION};
 use overlay_core::session::{MAX_PING_BYTES, MAX_STREAMS};
 use overlay_core::status::{Rejection, Status};
 
-const PROTOCOL: &str = include_str!("../../PROTOCOL.md");
+const PROTOCOL: &str =
+    concat!(include_str!("../../docs/client-protocol.md"), include_str!("../../docs/peer-protocol.md"));
 
 fn request(flags: Flags, app: AppProto, corr_id: u64, payload: Bytes) -> Frame {
     Frame::new(flags, app, TenantId(0), corr_id, payload)
@@ -64,7 +65,7 @@ fn the_example_frames_are_exact() {
         format!("<!-- example: {name} -->\n```text\n{}\n```\n", hex(&codec::encoded(&frame).unwrap()))
     };
     let missing: String = examples().map(example).into_iter().filter(|example| !PROTOCOL.contains(example)).collect();
-    assert!(missing.is_empty(), "PROTOCOL.md must contain:\n{missing}");
+    assert!(missing.is_empty(), "docs/client-protocol.md must contain:\n{missing}");
     assert_eq!(PROTOCOL.matches("<!-- example: ").count(), examples().len());
 }
 
@@ -119,10 +120,10 @@ fn limits_timers_and_codes_match_the_code() {
         ("from accepting a message to its rejection, if no peer confirms it", ms(CONFIRM_MS)),
     ] {
         let expected = format!("| {row} | {} |", grouped(value));
-        assert!(PROTOCOL.contains(&expected), "PROTOCOL.md must contain: {expected}");
+        assert!(PROTOCOL.contains(&expected), "a protocol reference must contain: {expected}");
     }
     for status in Status::ALL {
         let expected = format!("| {} | `{}` |", status.code(), status.name());
-        assert!(PROTOCOL.contains(&expected), "PROTOCOL.md must contain: {expected}");
+        assert!(PROTOCOL.contains(&expected), "a protocol reference must contain: {expected}");
     }
 }

@@ -81,7 +81,7 @@ impl std::fmt::Debug for Flags {
     }
 }
 
-/// The protocol of a stream: `app_proto_id` in `PROTOCOL.md`.
+/// The protocol of a stream: `app_proto_id` in `docs/client-protocol.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AppProto(pub u16);
 

@@ -3,7 +3,7 @@
 //! The sidecar is a client of the mesh like any other. It passes the token of each request on, and the daemon checks
 //! it, so HTTP has the same admission, quotas and rules as every session. Only a request that repeats an
 //! `Idempotency-Key` and its message is answered from memory, and subscriptions with the same token share what the
-//! daemon has granted to it. `HTTP.md` is the reference for applications.
+//! daemon has granted to it. `docs/http.md` is the reference for applications.
 //!
 //! **This crate is internal:** any version may change it. Programs use HTTP, or `overlay-client`.
 //!

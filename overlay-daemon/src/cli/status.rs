@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a report, in bytes.
 const MAX_REPORT: usize = 64 << 20;
 
-/// A daemon's report (`PROTOCOL.md`, Admin). Unknown members are ignored.
+/// A daemon's report (`docs/client-protocol.md`, Admin). Unknown members are ignored.
 #[derive(Debug, Deserialize)]
 struct Report {
     daemon: DaemonReport,

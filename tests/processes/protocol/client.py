@@ -1,4 +1,4 @@
-"""Talks to a running daemon as PROTOCOL.md specifies, and prints a line for each step.
+"""Talks to a running daemon as overlay-daemon/docs/client-protocol.md specifies, and prints a line for each step.
 
 If the daemon deviates from the specification, the program ends with a traceback and status 1.
 """

@@ -1,4 +1,4 @@
-"""Frames, records and sessions of OAP/1, written from overlay-daemon/PROTOCOL.md."""
+"""Frames, records and sessions of OAP/1, written from overlay-daemon/docs/client-protocol.md."""
 
 import json
 import socket

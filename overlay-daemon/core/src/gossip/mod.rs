@@ -3,7 +3,7 @@
 //!
 //! Messages spread by Plumtree (Leitão, Pereira and Rodrigues, SRDS 2007): they are pushed along a tree for each origin,
 //! and asked for where the push didn't come. What is announced are counts, as in Scuttlebutt (van Renesse and others,
-//! LADIS 2008). `COMPLETENESS.md` has the reasoning.
+//! LADIS 2008). `docs/completeness.md` has the reasoning.
 //!
 //! | Modules | Decide |
 //! | --- | --- |

@@ -1,4 +1,5 @@
-//! The payloads of frames on the streams of objects. `PROTOCOL.md` has their layouts.
+//! The payloads of frames on the streams of objects. Their layouts are in `docs/client-protocol.md` and
+//! `docs/peer-protocol.md`.
 
 use std::ops::Range;
 

@@ -1,5 +1,5 @@
 //! The bookkeeping of one tenant: what this daemon has of each origin, which origins are within reach, and what follows
-//! from that. `COMPLETENESS.md` states the invariant, and why these rules keep it.
+//! from that. `docs/completeness.md` states the invariant, and why these rules keep it.
 
 mod sequence;
 mod members;

@@ -79,7 +79,7 @@ fn cases() -> impl Strategy<Value = Case> {
     )
 }
 
-/// The expected status, written from the tables in PROTOCOL.md alone.
+/// The expected status, written from the tables in docs/client-protocol.md alone.
 fn oracle(case: &Case) -> u16 {
     let is_subject = if case.local { case.subject == "local" } else { case.subject == NODE || case.subject == PEER };
     if case.audience != NODE || !is_subject || case.nbf > 5 || case.exp <= 0 {

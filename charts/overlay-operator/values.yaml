@@ -33,7 +33,7 @@ upgrades:
 imagePullSecrets: []
 
 # The SPIFFE trust domain of all certificates. Choose it before the first installation: daemons with
-# different trust domains reject each other. See "Change the trust domain" in the chart's README.
+# different trust domains reject each other. See docs/keys.md#change-the-trust-domain in the chart.
 trustDomain: overlay.local
 
 # Time in which a changed Secret reaches every pod; kubelets need up to two minutes. During a rotation, a new CA or token
@@ -48,7 +48,7 @@ crd:
 injection:
   # Let the cluster add the sidecar to new pods with the label overlay.rustyonions.io/sidecar. Needs Kubernetes 1.36;
   # older clusters get no policy, and `overlay-operator inject` adds it to manifests instead. To turn it off in a hurry,
-  # or in one namespace only, see "Sidecars" in the chart's README.
+  # or in one namespace only, see docs/sidecar-injection.md#turn-it-off in the chart.
   enabled: true
   # Where the cluster adds sidecars, refuse pods that have the label but get none, because their OverlayNode is missing
   # or hasn't started yet. Their controllers try again. With false, such pods run without a sidecar for good.

@@ -18,7 +18,7 @@ use crate::key_secrets::{DesiredKey, KeyKind, TRUST_ONLY, TRUST_ONLY_SOON, Trust
 use crate::trust::{Ca, TrustError};
 
 const ONCE_REPLACED: &str = "once it has replaced the daemons that have pod certificates of an old one";
-const BACK_UP: &str = "Save it: see \"Back up and restore\" in the chart's README";
+const BACK_UP: &str = "Save it: see charts/overlay-operator/docs/keys.md#back-up-and-restore";
 
 /// Rotate the CA and the token root of a cluster
 ///

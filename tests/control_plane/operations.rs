@@ -20,7 +20,7 @@ pub(crate) fn every_alert_has_a_runbook_and_a_test(world: &World) -> Result<()> 
     ensure!(alerts[0]["expr"].as_str().is_some_and(|text| text.contains("leader{namespace=")), "{}", alerts[0]);
     for alert in &alerts {
         let name = alert["alert"].as_str().context("no name")?;
-        ensure!(runbook.contains(&format!("\n## {name}\n")), "RUNBOOK.md lacks {name}");
+        ensure!(runbook.contains(&format!("\n## {name}\n")), "the runbook lacks {name}");
         let test = tests.split("  - name: ").find(|test| test.lines().next() == Some(name));
         ensure!(test.is_some_and(|test| test.contains(" stale\n")), "no test in which the metric of {name} is gone");
         assert_eq!(alert["annotations"]["runbook_url"], format!("book#{}", name.to_lowercase()));

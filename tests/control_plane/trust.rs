@@ -75,7 +75,7 @@ impl Snapshot {
 pub(crate) fn keys_are_restored_into_a_new_cluster_and_rotated(old: &World) -> Result<()> {
     old.apply_node("trust", "mesh", SPEC)?;
     let original = Snapshot::take(old)?;
-    // As the chart's README says.
+    // As charts/overlay-operator/docs/keys.md#back-up-and-restore says.
     let backup = old.admin().run(&[
         "get",
         "-n",
@@ -174,7 +174,7 @@ pub(crate) fn stored_keys_sign_only_while_they_should(_: &World) -> Result<()> {
     Ok(())
 }
 
-/// With the example in the chart's README.
+/// With the example in `charts/overlay-operator/docs/keys.md`.
 pub(crate) fn cert_manager_issues_and_renews_the_ca(_: &World) -> Result<()> {
     let script = programs::repository().join("tests/kubernetes/build");
     let built = Command::new(script).arg("cert-manager").stderr(Stdio::inherit()).output()?;
@@ -185,8 +185,8 @@ pub(crate) fn cert_manager_issues_and_renews_the_ca(_: &World) -> Result<()> {
     let _running = Process::start("cert-manager", &folder.join("cert-manager"), &log, |command| {
         command.env("KUBECONFIG", world.admin().kubeconfig());
     })?;
-    let readme = fs::read_to_string(programs::repository().join("charts/overlay-operator/README.md"))?;
-    let example = readme.split("```").find_map(|block| block.strip_prefix("yaml").filter(|text| text.contains("isCA")));
+    let page = fs::read_to_string(programs::repository().join("charts/overlay-operator/docs/keys.md"))?;
+    let example = page.split("```").find_map(|block| block.strip_prefix("yaml").filter(|text| text.contains("isCA")));
     let example = example.context("no example")?;
     wait::until_true("its CRDs", || Ok(world.admin().apply(NAMESPACE, example).is_ok()))?;
     wait::until_true("the CA", || Ok(world.admin().get(NAMESPACE, "secret", "overlay-ca")?.is_some()))?;

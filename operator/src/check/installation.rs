@@ -147,7 +147,7 @@ pub(super) fn injection(facts: &Facts, report: &mut Report) {
 }
 
 pub(super) fn keys(facts: &Facts, report: &mut Report) {
-    const REPLACE: &str = "replace it: see \"Certificates and keys\" in the chart's README";
+    const REPLACE: &str = "replace it: see charts/overlay-operator/docs/keys.md#rotate-the-keys";
     report.known("list the OverlayNodes that need the keys", &facts.dependents);
     match key(facts, report, names::CA_SECRET, &facts.ca) {
         None => {}
@@ -164,7 +164,7 @@ pub(super) fn keys(facts: &Facts, report: &mut Report) {
 
 /// Returns what is known of a usable key, and reports any other.
 fn key<'a, T>(facts: &Facts, report: &mut Report, name: &str, key: &'a Known<Result<T, String>>) -> Option<&'a T> {
-    const RESTORE: &str = "restore it: see \"Back up and restore\" in the chart's README";
+    const RESTORE: &str = "restore it: see charts/overlay-operator/docs/keys.md#back-up-and-restore";
     let secret = format!("Secret {}/{name}", facts.namespace);
     let is_used = facts.nodes().any(|node| node.status.as_ref().is_some_and(|status| status.tls.is_some()));
     match key {

@@ -248,6 +248,6 @@ fn remedy(node: &OverlayNode, reason: &str) -> String {
         "Progressing" | "DaemonsNotReady" | "VolumeNotMounted" | "ContainerNotCreated" => {
             format!("`kubectl describe pods {pods}` shows why")
         }
-        _ => format!("mend what the message names: see {reason} under \"Troubleshooting\" in the chart's README"),
+        _ => format!("mend what the message names: see {reason} in charts/overlay-operator/docs/troubleshooting.md"),
     }
 }

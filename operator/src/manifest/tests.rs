@@ -79,8 +79,18 @@ fn the_example_is_valid() {
 
 /// Most of them are only the content of `spec`.
 #[test]
-fn the_examples_in_the_readme_are_valid() {
-    let blocks: Vec<_> = include_str!("../../README.md").split("```yaml\n").skip(1).collect();
+fn the_examples_in_the_manual_are_valid() {
+    let pages = concat!(
+        include_str!("../../README.md"),
+        include_str!("../../docs/overlaynode.md"),
+        include_str!("../../docs/sidecars.md"),
+        include_str!("../../docs/applications.md"),
+        include_str!("../../docs/clients.md"),
+        include_str!("../../docs/sizing.md"),
+        include_str!("../../../overlay-daemon/docs/limits.md"),
+        include_str!("../../../charts/overlay-operator/docs/version-0.1.md"),
+    );
+    let blocks: Vec<_> = pages.split("```yaml\n").skip(1).collect();
     assert!(blocks.len() > 4);
     for block in blocks {
         let example = block.split("```").next().unwrap();

@@ -216,10 +216,14 @@ fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Timestamp, re
         let patience = MAX_PROGRESS.max(MAX_PROGRESS_PER_POD.saturating_mul(node.spec.replicas));
         match reason {
             "Paused" => report.warning(message, "remove spec.paused when the repair is done"),
-            "Progressing" | "ConfigPending" if now.duration_since(condition.last_transition_time.0) > patience => {
+            "Progressing" | "ConfigPending" | "WaitingForMesh"
+                if now.duration_since(condition.last_transition_time.0) > patience =>
+            {
                 report.error(format!("{message}; not ready for over an hour"), remedy(node, reason));
             }
-            "Progressing" | "ConfigPending" | "AwaitingCollection" => report.warning(message, "wait, and check again"),
+            "Progressing" | "ConfigPending" | "WaitingForMesh" | "AwaitingCollection" => {
+                report.warning(message, "wait, and check again")
+            }
             _ => report.error(message, remedy(node, reason)),
         }
     }
@@ -243,6 +247,7 @@ fn remedy(node: &OverlayNode, reason: &str) -> String {
         "Unschedulable" => {
             "uncordon or add nodes, or ask for less in spec.resources, nodeSelector and affinity".to_owned()
         }
+        "WaitingForMesh" => "add room for objects or mend the sessions, as the message says".to_owned(),
         "CrashLooping" => format!("`kubectl logs {pods} --previous` shows the error"),
         "NotReady" => format!("`kubectl logs {pods}` names the failed condition"),
         "Progressing" | "DaemonsNotReady" | "VolumeNotMounted" | "ContainerNotCreated" => {

@@ -20,10 +20,10 @@ mod restarts;
 mod disk;
 mod choice;
 
-on_both_profiles!(an_object_reaches_daemons_that_are_no_neighbours);
+on_both_profiles!(an_object_reaches_daemons_that_are_no_peers);
 
 /// I-4. Macronodes use QUIC.
-fn an_object_reaches_daemons_that_are_no_neighbours(profile: Profile) -> Result<()> {
+fn an_object_reaches_daemons_that_are_no_peers(profile: Profile) -> Result<()> {
     let quic = if profile == Profile::Macronode {
         ", transports: {quic: {enabled: true}}, peers: {transport: QUIC}"
     } else {
@@ -43,7 +43,7 @@ fn an_object_reaches_daemons_that_are_no_neighbours(profile: Profile) -> Result<
     ensure!(transfers()? == 0, "a mesh without objects has no sessions for them");
     let name = objects::put(&daemons[0].socket, 3_000_001)?;
     daemons.iter().rev().try_for_each(|daemon| objects::get(&daemon.socket, name))?;
-    wait::until_true("one session with each neighbour", || Ok(transfers()? == 2))?;
+    wait::until_true("one session with each peer", || Ok(transfers()? == 2))?;
     output(&mut command(&daemons[3].socket, &["remove", &name.to_string()])?)?;
     daemons.iter().try_for_each(|daemon| {
         wait::until_true(

@@ -4,8 +4,8 @@ use k8s_openapi::api::core::v1::Secret;
 use overlay_core::config;
 use overlay_core::identity::{NameError, SpiffeId};
 
-use super::inputs::Credentials;
-use super::objects::secret;
+use super::inputs::{ClientCredentials, Credentials};
+use super::secret::secret;
 use super::{layout, names};
 use crate::api::{Application, OctetStream, OverlayNode, Permissions};
 use crate::trust::Client;
@@ -17,19 +17,6 @@ pub struct MeshClient<'a> {
     pub secret: String,
     /// Who it is, and what it may do.
     pub client: Client<'a>,
-}
-
-/// The content of a client's Secret, apart from the CA. No `Debug`: it contains a private key.
-#[derive(Clone, PartialEq, Eq)]
-pub struct ClientCredentials {
-    /// The Secret.
-    pub secret: String,
-    /// Certificate, PEM.
-    pub certificate: Vec<u8>,
-    /// Private key, PEM.
-    pub key: Vec<u8>,
-    /// The token.
-    pub token: Vec<u8>,
 }
 
 /// Pods whose sidecars have the same credentials.

@@ -143,7 +143,7 @@ pub fn min_peers(node: &OverlayNode) -> u32 {
     node.spec.readiness.min_peers.min(peers.saturating_sub(MAX_UNAVAILABLE))
 }
 
-/// Builds the peers file of each daemon, by ordinal: its neighbours by [`topology::plan`], and `spec.peers.static`.
+/// Builds the peers file of each daemon, by ordinal: its peers by [`topology::plan`], and `spec.peers.static`.
 ///
 /// `identity` is the OverlayNode's identity, which static peers must have. `identity_of` and `address_of`
 /// give the identity and address of the replica with an ordinal.
@@ -166,10 +166,10 @@ pub fn peers_configs(
         identity: identity.clone(),
         transport: transport(peer.transport.unwrap_or_default()),
     });
-    let file = |(ordinal, neighbours): (u32, BTreeSet<u32>)| PeersConfig {
+    let file = |(ordinal, peers): (u32, BTreeSet<u32>)| PeersConfig {
         format: FORMAT,
         name: names::daemon(node, ordinal),
-        peers: neighbours.into_iter().map(replica).chain(static_peers.clone()).collect(),
+        peers: peers.into_iter().map(replica).chain(static_peers.clone()).collect(),
     };
     (0..).zip(topology::plan(names::replicas(node), node.spec.gossip.fanout)).map(file).collect()
 }

@@ -2,7 +2,6 @@
 
 use overlay_core::config::{DaemonConfig, PeersConfig};
 
-use super::clients::ClientCredentials;
 use crate::api::{OverlayNode, PullPolicy, TlsSource};
 
 /// Everything that determines the owned objects.
@@ -64,4 +63,17 @@ pub enum TlsSecret {
         /// Private key, PEM.
         key: Vec<u8>,
     },
+}
+
+/// The content of a client's Secret, apart from the CA. No `Debug`: it contains a private key.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ClientCredentials {
+    /// The Secret.
+    pub secret: String,
+    /// Certificate, PEM.
+    pub certificate: Vec<u8>,
+    /// Private key, PEM.
+    pub key: Vec<u8>,
+    /// The token.
+    pub token: Vec<u8>,
 }

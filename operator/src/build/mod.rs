@@ -10,6 +10,7 @@ mod layout;
 mod config;
 mod warnings;
 mod inputs;
+mod secret;
 mod clients;
 mod image;
 mod overrides;
@@ -21,12 +22,12 @@ mod network_policy;
 mod objects;
 
 pub use clients::{
-    ClientCredentials, InvalidApplications, MeshClient, SidecarUser, accepted_clients, applications, client_secret,
-    client_secret_names, clients, sidecar_users,
+    InvalidApplications, MeshClient, SidecarUser, accepted_clients, applications, client_secret, client_secret_names,
+    clients, sidecar_users,
 };
 pub use config::{daemon_config, effective, min_peers, peers_configs};
 pub use image::{image, pull_policy};
-pub use inputs::{Credentials, Inputs, TlsSecret};
+pub use inputs::{ClientCredentials, Credentials, Inputs, TlsSecret};
 pub use layout::*;
 pub use objects::{BuildError, MAX_CONFIG, Objects, objects, pod_template, secrets};
 pub use overrides::OverrideError;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use k8s_openapi::ByteString;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     ConfigMap, PodTemplateSpec, Secret, Service, ServiceAccount, ServicePort, ServiceSpec,
@@ -19,6 +18,7 @@ use super::inputs::{Credentials, Inputs, TlsSecret};
 use super::labels::{self, metadata};
 use super::network_policy::network_policy;
 use super::overrides::OverrideError;
+use super::secret::secret;
 use super::{layout, names, stateful_set};
 use crate::api::{MAX_SMALL_MESH, OverlayNode, PullPolicy, TlsSource};
 
@@ -160,20 +160,6 @@ fn tls_secret(node: &OverlayNode, credentials: &Credentials) -> Option<Secret> {
     };
     let data = [(layout::TLS_CERTIFICATE, certificate), (layout::TLS_KEY, key), (layout::TLS_CA, &credentials.ca)];
     Some(secret(node, names::tls_secret(node), "kubernetes.io/tls", data))
-}
-
-pub(super) fn secret<'a>(
-    node: &OverlayNode,
-    name: String,
-    kind: &str,
-    data: impl IntoIterator<Item = (&'a str, &'a Vec<u8>)>,
-) -> Secret {
-    Secret {
-        metadata: metadata(node, name),
-        type_: Some(kind.to_owned()),
-        data: Some(data.into_iter().map(|(key, bytes)| (key.to_owned(), ByteString(bytes.clone()))).collect()),
-        ..Default::default()
-    }
 }
 
 fn config_map(inputs: &Inputs<'_>) -> Result<ConfigMap, BuildError> {

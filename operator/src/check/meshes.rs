@@ -213,11 +213,11 @@ fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Timestamp, re
     for condition in notable {
         let reason = condition.reason.as_str();
         let message = format!("{}: {reason}: {}", id(node), condition.message);
-        let patience = MAX_PROGRESS.max(MAX_PROGRESS_PER_POD.saturating_mul(node.spec.replicas));
+        let timeout = MAX_PROGRESS.max(MAX_PROGRESS_PER_POD.saturating_mul(node.spec.replicas));
         match reason {
             "Paused" => report.warning(message, "remove spec.paused when the repair is done"),
             "Progressing" | "ConfigPending" | "WaitingForMesh"
-                if now.duration_since(condition.last_transition_time.0) > patience =>
+                if now.duration_since(condition.last_transition_time.0) > timeout =>
             {
                 report.error(format!("{message}; not ready for over an hour"), remedy(node, reason));
             }

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::{SpiffeId, TenantId, TopicFilter};
 use crate::status::{Rejection, Status};
-use versions::AnyClaims;
 pub use versions::{PeerTokens, TOKEN_VERSION, Version1Action, Version1Claims, VersionedClaims};
 
 /// The `sub` claim of tokens for clients on the Unix socket. Rejected on every other transport.
@@ -39,7 +38,7 @@ pub enum Action<'a> {
 
 /// The claims of a token. Also read from one of [version 1](Version1Claims).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "AnyClaims")]
+#[serde(from = "VersionedClaims")]
 pub struct Claims {
     /// The OverlayNode that accepts the token, without a pod.
     pub aud: SpiffeId,

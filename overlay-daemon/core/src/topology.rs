@@ -1,9 +1,9 @@
-//! Which daemons of a mesh are neighbours.
+//! Which daemons of a mesh are peers.
 //!
 //! The daemons discover nothing (I-1): the operator, and `overlay-operator local`, plan who has a
 //! session with whom, as a pure function of the number of members. The plan is a random regular
 //! graph, built by adding one member after another (the pegging algorithm of Gao and Wormald, 2008):
-//! few neighbours for each member, few hops between any two, and no small set of failures that cuts
+//! few peers for each member, few hops between any two, and no small set of failures that cuts
 //! the mesh in two.
 
 use std::collections::BTreeSet;
@@ -16,63 +16,62 @@ pub const MAX_MEMBERS: u32 = 1_000;
 /// quadratic time, so later members draw theirs.
 const RANKED_MEMBERS: u32 = 100;
 
-/// The neighbours of each member, by ordinal.
+/// The peers of each member, by ordinal.
 ///
-/// Up to `fanout + 1` members, everyone is everyone's neighbour. Each further member takes
+/// Up to `fanout + 1` members, everyone is everyone's peer. Each further member takes
 /// `fanout / 2` connections of others apart, no two of the same member, and stands between their
-/// ends. So every member has `fanout` neighbours, and one that joins or leaves last changes
+/// ends. So every member has `fanout` peers, and one that joins or leaves last changes
 /// `fanout * 3 / 2` connections. An odd `fanout` counts as the even number below it, at least 2.
 ///
 /// ```
-/// let neighbours = overlay_core::topology::plan(32, 6);
-/// assert!(neighbours.iter().all(|of_one| of_one.len() == 6));
+/// let peers = overlay_core::topology::plan(32, 6);
+/// assert!(peers.iter().all(|of_one| of_one.len() == 6));
 /// ```
 #[must_use]
 pub fn plan(members: u32, fanout: u32) -> Vec<BTreeSet<u32>> {
     let fanout = degree(members, fanout);
-    let mut neighbours: Vec<BTreeSet<u32>> =
+    let mut peers: Vec<BTreeSet<u32>> =
         (0..members.min(fanout + 1)).map(|own| (0..members.min(fanout + 1)).filter(|n| *n != own).collect()).collect();
     for new in fanout + 1..members {
-        let edges = if new < RANKED_MEMBERS { ranked_edges(new, &neighbours) } else { Vec::new() };
+        let edges = if new < RANKED_MEMBERS { ranked_edges(new, &peers) } else { Vec::new() };
         let (mut edges, mut random) = (edges.into_iter(), Jitter::new(new.into()));
         let mut own = BTreeSet::new();
-        // A member outside `own` has more neighbours than `own` has members, so there is always another edge to take.
+        // A member outside `own` has more peers than `own` has members, so there is always another edge to take.
         while own.len() < fanout as usize
-            && let Some((a, b)) = edges.next().or_else(|| random_edge(&neighbours, &mut random))
+            && let Some((a, b)) = edges.next().or_else(|| random_edge(&peers, &mut random))
         {
             if !own.contains(&a) && !own.contains(&b) {
                 own.extend([a, b]);
                 for (end, other) in [(a, b), (b, a)] {
-                    if let Some(of_end) = neighbours.get_mut(end as usize) {
+                    if let Some(of_end) = peers.get_mut(end as usize) {
                         of_end.remove(&other);
                         of_end.insert(new);
                     }
                 }
             }
         }
-        neighbours.push(own);
+        peers.push(own);
     }
-    neighbours
+    peers
 }
 
-/// How many neighbours each member has in the [`plan`].
+/// How many peers each member has in the [`plan`].
 #[must_use]
 pub fn degree(members: u32, fanout: u32) -> u32 {
     (fanout - fanout % 2).max(2).min(members.saturating_sub(1))
 }
 
 /// All connections, in the order in which `new` tries them.
-fn ranked_edges(new: u32, neighbours: &[BTreeSet<u32>]) -> Vec<(u32, u32)> {
-    let mut edges: Vec<_> =
-        (0..).zip(neighbours).flat_map(|(a, of_a)| of_a.range(a + 1..).map(move |b| (a, *b))).collect();
+fn ranked_edges(new: u32, peers: &[BTreeSet<u32>]) -> Vec<(u32, u32)> {
+    let mut edges: Vec<_> = (0..).zip(peers).flat_map(|(a, of_a)| of_a.range(a + 1..).map(move |b| (a, *b))).collect();
     edges.sort_by_cached_key(|(a, b)| order(new, *a, *b));
     edges
 }
 
 /// One of the connections. All are equally likely, since all members have as many.
-fn random_edge(neighbours: &[BTreeSet<u32>], random: &mut Jitter) -> Option<(u32, u32)> {
-    let a = u32::try_from(random.below(neighbours.len() as u64)).ok()?;
-    let of_a = neighbours.get(a as usize)?;
+fn random_edge(peers: &[BTreeSet<u32>], random: &mut Jitter) -> Option<(u32, u32)> {
+    let a = u32::try_from(random.below(peers.len() as u64)).ok()?;
+    let of_a = peers.get(a as usize)?;
     let b = of_a.iter().nth(usize::try_from(random.below(of_a.len() as u64)).ok()?)?;
     Some((a, *b))
 }
@@ -93,19 +92,19 @@ mod tests {
     const MOST: u32 = 100;
 
     /// The farthest that any two members are apart, in hops; none if some can't reach each other.
-    fn diameter(neighbours: &[BTreeSet<u32>]) -> Option<u32> {
-        (0..neighbours.len()).map(|start| farthest(neighbours, start)).max().flatten()
+    fn diameter(peers: &[BTreeSet<u32>]) -> Option<u32> {
+        (0..peers.len()).map(|start| farthest(peers, start)).max().flatten()
     }
 
-    fn farthest(neighbours: &[BTreeSet<u32>], start: usize) -> Option<u32> {
-        let mut hops = vec![None; neighbours.len()];
+    fn farthest(peers: &[BTreeSet<u32>], start: usize) -> Option<u32> {
+        let mut hops = vec![None; peers.len()];
         hops[start] = Some(0);
         let mut next = VecDeque::from([start]);
         while let Some(at) = next.pop_front() {
-            for neighbour in neighbours[at].iter().map(|n| *n as usize) {
-                if hops[neighbour].is_none() {
-                    hops[neighbour] = hops[at].map(|hops| hops + 1);
-                    next.push_back(neighbour);
+            for peer in peers[at].iter().map(|n| *n as usize) {
+                if hops[peer].is_none() {
+                    hops[peer] = hops[at].map(|hops| hops + 1);
+                    next.push_back(peer);
                 }
             }
         }
@@ -114,16 +113,15 @@ mod tests {
 
     /// How many paths there are from `from` to `to` that share no member, counted up to `most`: by
     /// Menger's theorem as many members must fail to cut them from each other.
-    fn disjoint_paths(neighbours: &[BTreeSet<u32>], (from, to): (usize, usize), most: usize) -> usize {
+    fn disjoint_paths(peers: &[BTreeSet<u32>], (from, to): (usize, usize), most: usize) -> usize {
         // Each member is an entry (2n) and an exit (2n + 1), with one path's room between them.
-        let count = neighbours.len();
+        let count = peers.len();
         let mut used: BTreeSet<(usize, usize)> = BTreeSet::new();
         let arcs = |at: usize| -> Vec<usize> {
             let (member, is_exit) = (at / 2, at % 2 == 1);
-            let forward =
-                if is_exit { neighbours[member].iter().map(|n| 2 * *n as usize).collect() } else { vec![at + 1] };
+            let forward = if is_exit { peers[member].iter().map(|n| 2 * *n as usize).collect() } else { vec![at + 1] };
             let backward =
-                if is_exit { vec![at - 1] } else { neighbours[member].iter().map(|n| 2 * *n as usize + 1).collect() };
+                if is_exit { vec![at - 1] } else { peers[member].iter().map(|n| 2 * *n as usize + 1).collect() };
             [forward, backward].concat()
         };
         let is_forward = |a: usize, b: usize| if a % 2 == 1 { b != a - 1 } else { b == a + 1 };
@@ -156,21 +154,21 @@ mod tests {
     }
 
     /// Whether the mesh stays in one piece whichever `fanout - 1` members fail (Even's algorithm).
-    fn survives(neighbours: &[BTreeSet<u32>], fanout: usize) -> bool {
-        let pairs = (0..fanout).flat_map(|a| (a + 1..neighbours.len()).map(move |b| (a, b)));
-        let apart = |(a, b): &(usize, usize)| !neighbours[*a].contains(&u32::try_from(*b).unwrap());
-        pairs.filter(apart).all(|pair| disjoint_paths(neighbours, pair, fanout) == fanout)
+    fn survives(peers: &[BTreeSet<u32>], fanout: usize) -> bool {
+        let pairs = (0..fanout).flat_map(|a| (a + 1..peers.len()).map(move |b| (a, b)));
+        let apart = |(a, b): &(usize, usize)| !peers[*a].contains(&u32::try_from(*b).unwrap());
+        pairs.filter(apart).all(|pair| disjoint_paths(peers, pair, fanout) == fanout)
     }
 
     #[test]
-    fn everyone_has_as_many_neighbours_and_is_theirs() {
+    fn everyone_has_as_many_peers_and_is_theirs() {
         for fanout in [2, 4, 6, 8] {
             for members in (0..=MOST + 1).chain([MAX_MEMBERS]) {
-                let neighbours = plan(members, fanout);
-                assert_eq!(neighbours.len(), members as usize);
-                for (own, of_own) in (0..).zip(&neighbours) {
+                let peers = plan(members, fanout);
+                assert_eq!(peers.len(), members as usize);
+                for (own, of_own) in (0..).zip(&peers) {
                     assert_eq!(of_own.len() as u32, fanout.min(members - 1), "{own} of {members}");
-                    assert!(!of_own.contains(&own) && of_own.iter().all(|n| neighbours[*n as usize].contains(&own)));
+                    assert!(!of_own.contains(&own) && of_own.iter().all(|n| peers[*n as usize].contains(&own)));
                 }
             }
         }
@@ -179,9 +177,9 @@ mod tests {
     #[test]
     fn a_member_that_joins_changes_few_connections() {
         let edges = |members| -> BTreeSet<(u32, u32)> {
-            let neighbours = plan(members, 6);
+            let peers = plan(members, 6);
             (0..)
-                .zip(neighbours)
+                .zip(peers)
                 .flat_map(|(a, of_a)| of_a.into_iter().map(move |b| (a, b)))
                 .filter(|(a, b)| a < b)
                 .collect()

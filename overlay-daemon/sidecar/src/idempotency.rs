@@ -106,7 +106,7 @@ impl Idempotency {
     }
 
     /// The default number of keys for a container with this memory limit. They take at most a quarter of it.
-    pub(super) fn room_in(memory_limit: Option<usize>) -> NonZeroUsize {
+    pub(super) fn capacity_in(memory_limit: Option<usize>) -> NonZeroUsize {
         let keys = memory_limit.map_or(MAX_DEFAULT_KEYS, |bytes| bytes / 4 / KEY_BYTES);
         NonZeroUsize::new(keys.clamp(MIN_KEYS, MAX_DEFAULT_KEYS)).unwrap_or(NonZeroUsize::MIN)
     }

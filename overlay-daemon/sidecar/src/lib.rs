@@ -50,6 +50,7 @@ mod publish;
 mod feed;
 mod parameters;
 mod framing;
+mod subscriptions;
 mod subscribe;
 mod object_turns;
 mod objects;
@@ -63,7 +64,7 @@ use idempotency::Idempotency;
 use metrics::Metrics;
 use problem::Problem;
 use readiness::Readiness;
-use subscribe::Subscriptions;
+use subscriptions::Subscriptions;
 
 /// Describes the requests and their answers. `tests/processes` checks it against a running sidecar.
 const OPENAPI: &str = include_str!("openapi.json");
@@ -76,7 +77,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// What HTTP clients may do. The application is on the same machine, and may keep its connections.
 const LIMITS: Limits = Limits {
     // Subscriptions leave some for publishing.
-    max_connections: subscribe::MAX_SUBSCRIPTIONS as usize + 1_024,
+    max_connections: subscriptions::MAX_SUBSCRIPTIONS as usize + 1_024,
     when_full: WhenFull::Wait,
     keep_alive: true,
     head_timeout: Duration::from_secs(60),
@@ -140,7 +141,7 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
         octet_stream,
         bodies: bodies::Budget::default(),
         idempotency: Idempotency::new(
-            max_idempotency_keys.unwrap_or_else(|| Idempotency::room_in(memory_limit::read())),
+            max_idempotency_keys.unwrap_or_else(|| Idempotency::capacity_in(memory_limit::read())),
         ),
         feeds: Arc::new(Feeds::new(client.clone(), octet_stream)),
         subscriptions: Subscriptions::new(cancel.clone()),

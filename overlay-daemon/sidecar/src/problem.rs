@@ -58,7 +58,7 @@ impl Problem {
         Self { retry_after: self.retry_after.or(is_unknown.then_some(Duration::from_secs(1))), ..self }
     }
 
-    /// A limit is reached, and has room again after `wait`.
+    /// A limit is reached, and has capacity again after `wait`.
     pub(super) fn throttled(detail: String, wait: Duration) -> Self {
         Self { retry_after: Some(wait), ..Self::new(StatusCode::TOO_MANY_REQUESTS, detail) }
     }

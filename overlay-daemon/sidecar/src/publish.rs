@@ -46,8 +46,8 @@ pub(super) async fn publish(
     let topic: Topic = topic.parse().map_err(|error| Problem::bad_request(format!("the topic {topic:?}: {error}")))?;
     let key = idempotency_key(&headers)?;
     let client = sidecar.client.with_token(token.token()).with_publish_timeout(ANSWER_TIMEOUT);
-    // The body is read only once it has room, and a burst beyond the quota is refused before that. A repeated request
-    // needs no room for another message, so it gets its answer during a burst too.
+    // The body is read only once there is capacity for it, and a burst beyond the quota is refused before that. A repeated request
+    // needs no capacity for another message, so it gets its answer during a burst too.
     let bytes = bodies::max_bytes(&request);
     let (reservation, _permit) = if key.is_some_and(|key| sidecar.idempotency.knows(key)) {
         (None, Some(sidecar.bodies.reserve(bytes).await?))
@@ -87,17 +87,17 @@ async fn send(
     keyed: Option<KeyedRequest>,
 ) -> Result<Accepted, Problem> {
     let (topic, bytes) = (message.topic.clone(), message.payload.len());
-    let room = async {
+    let capacity = async {
         match reservation {
             Some(reservation) => Ok(reservation),
             None => client.reserve(topic, bytes).await,
         }
     };
     let id = match keyed {
-        None => room.await?.send(message).await?.await?.to_string(),
+        None => capacity.await?.send(message).await?.await?.to_string(),
         Some(keyed) => {
             let attempt = sidecar.idempotency.attempt(keyed, Instant::now())?;
-            let sent = async { room.await?.with_timeout(KEYED_TIMEOUT).send(message).await };
+            let sent = async { capacity.await?.with_timeout(KEYED_TIMEOUT).send(message).await };
             let answer = timeout(ANSWER_TIMEOUT, attempt.answer(sent)).await;
             let answer = answer.unwrap_or_else(|_| {
                 let why = client.attempts().last_failure().map(|failure| format!(": {}", failure.reason));

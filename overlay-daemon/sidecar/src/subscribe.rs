@@ -10,7 +10,7 @@ use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, HeaderValue, Method};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, TryStreamExt, stream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -28,35 +28,8 @@ use super::readiness::Member;
 /// Without an event for this long, a client gets a sign of life. With the position in it, the client doesn't ask for old
 /// messages when it comes back.
 const HEARTBEAT: Duration = Duration::from_secs(15);
-/// Maximum number at the same time.
-pub(super) const MAX_SUBSCRIPTIONS: u32 = 4_096;
-/// A subscription counts once for each so many topics.
-const TOPICS_PER_PERMIT: usize = 64;
 const FORM_TOO_LARGE: &str = "the parameters of a subscription have at most 1 MiB: name prefixes such as orders.*, or open several subscriptions";
 const NOT_UTF8: HeaderValue = HeaderValue::from_static("a topic is not percent-encoded UTF-8, and gets no messages");
-
-/// Bounds the open subscriptions. One more gets 503.
-#[derive(Debug)]
-pub(super) struct Subscriptions {
-    permits: Arc<Semaphore>,
-    stopping: CancellationToken,
-}
-
-impl Subscriptions {
-    /// With `stopping`, every client gets its position and loses its connection.
-    pub(super) fn new(stopping: CancellationToken) -> Self {
-        Self { permits: Arc::new(Semaphore::new(MAX_SUBSCRIPTIONS as usize)), stopping }
-    }
-
-    fn admit(&self, topics: usize) -> Result<OwnedSemaphorePermit, Problem> {
-        let permits = u32::try_from(topics.div_ceil(TOPICS_PER_PERMIT)).unwrap_or(u32::MAX);
-        Arc::clone(&self.permits).try_acquire_many_owned(permits).map_err(|_| {
-            Problem::unavailable(format!(
-                "at most {MAX_SUBSCRIPTIONS} subscriptions can be open, and {TOPICS_PER_PERMIT} topics count as one"
-            ))
-        })
-    }
-}
 
 pub(super) async fn subscribe(
     State(sidecar): State<Arc<Sidecar>>,

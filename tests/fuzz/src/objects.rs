@@ -1,4 +1,4 @@
-//! Whatever neighbours and clients send about objects, in whatever order, a daemon passes on only true pieces and stays
+//! Whatever peers and clients send about objects, in whatever order, a daemon passes on only true pieces and stays
 //! within its memory.
 
 use std::sync::LazyLock;

@@ -6,48 +6,23 @@
 //! writes.
 
 pub(in crate::reconcile) mod clients;
+mod stored;
+mod subject;
 
 use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
-use overlay_core::grant::{ObjectRights, TOKEN_VERSION};
-use overlay_core::identity::{SpiffeId, TenantId};
+use overlay_core::grant::TOKEN_VERSION;
 use serde_json::Value;
 
 use self::clients::ValidClient;
+use self::stored::{Certificate, bytes, reusable_certificate, text};
+pub(in crate::reconcile) use self::subject::Subject;
 use super::tls_source::CertificateMode;
-use crate::build::{self, Credentials, MeshClient, TlsSecret};
+use crate::build::{self, Credentials, TlsSecret};
 use crate::key_secrets::InstallationKeys;
 use crate::reconcile::dereference::ExistingSecrets;
-use crate::trust::{Ca, LEAF_LIFETIME, LeafInfo, TokenPair, TrustError, Zeroizing, renew_at, token_version};
-
-/// Whose credentials they are.
-#[derive(Clone, Copy)]
-pub(in crate::reconcile) struct Subject<'a> {
-    /// The UID of the OverlayNode.
-    pub uid: &'a str,
-    /// Its identity.
-    pub id: &'a SpiffeId,
-    /// The tenants whose messages it may carry.
-    pub tenants: &'a [TenantId],
-    /// How its pods get their certificates.
-    pub mode: CertificateMode,
-    /// Its clients in other pods.
-    pub clients: &'a [MeshClient<'a>],
-    /// The version of the tokens for daemons that read only one. None keeps the one that they have.
-    pub token_version: Option<u16>,
-}
-
-impl Subject<'_> {
-    /// Whether tokens may allow objects. Daemons of version 0.1 reject a token that does.
-    fn has_objects(self) -> bool {
-        self.token_version.is_none()
-    }
-
-    fn local_rights(self) -> ObjectRights {
-        if self.has_objects() { ObjectRights::ALL } else { ObjectRights::default() }
-    }
-}
+use crate::trust::{TokenPair, TrustError, token_version};
 
 /// Valid credentials. No `Debug`: they contain private keys.
 pub(in crate::reconcile) struct ValidCredentials {
@@ -136,56 +111,6 @@ fn holds_key(existing: &ExistingSecrets, uid: &str) -> bool {
     })
 }
 
-/// A certificate with its key.
-struct Certificate {
-    certificate: String,
-    key: Zeroizing<String>,
-    not_after: SystemTime,
-    renew_at: SystemTime,
-}
-
-impl Certificate {
-    fn issue(ca: &Ca, id: &SpiffeId, now: SystemTime) -> Result<Self, TrustError> {
-        let leaf = ca.issue_leaf(id, now, LEAF_LIFETIME)?;
-        Ok(Self {
-            certificate: leaf.cert_pem,
-            key: leaf.key_pem,
-            not_after: leaf.not_after,
-            renew_at: renew_at(leaf.not_before, leaf.not_after),
-        })
-    }
-}
-
-fn reusable_certificate(
-    secret: &Secret,
-    keys: &InstallationKeys,
-    id: &SpiffeId,
-    now: SystemTime,
-) -> Option<Certificate> {
-    let certificate = text(secret, build::TLS_CERTIFICATE)?;
-    let key = text(secret, build::TLS_KEY)?;
-    let info = LeafInfo::parse(certificate).ok()?;
-    let renew_at = renew_at(info.not_before, info.not_after);
-    let is_valid = text(secret, build::TLS_CA)? == keys.ca_bundle
-        && info.identity.as_ref() == Some(id)
-        && now < renew_at
-        && is_key_of(key, certificate)
-        && keys.ca.has_issued(certificate);
-    is_valid.then(|| Certificate {
-        certificate: certificate.to_owned(),
-        key: key.to_owned().into(),
-        not_after: info.not_after,
-        renew_at,
-    })
-}
-
-fn is_key_of(key: &str, certificate: &str) -> bool {
-    let Ok(key) = rcgen::KeyPair::from_pem(key) else { return false };
-    let key = Zeroizing::new(key);
-    let Ok((_, block)) = x509_parser::pem::parse_x509_pem(certificate.as_bytes()) else { return false };
-    block.parse_x509().is_ok_and(|cert| *cert.public_key().subject_public_key.data == *key.public_key_raw())
-}
-
 /// Tokens, with the JSON Web Key Set that verifies them.
 struct Tokens {
     pair: TokenPair,
@@ -210,14 +135,6 @@ fn reusable_tokens(secret: &Secret, keys: &InstallationKeys, subject: Subject<'_
     let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, subject.id, subject.tenants)?;
     (now < pair.renew_at && pair.peer() == peer && pair.objects == subject.local_rights())
         .then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })
-}
-
-fn bytes<'a>(secret: &'a Secret, key: &str) -> Option<&'a [u8]> {
-    secret.data.as_ref()?.get(key).map(|b| b.0.as_slice())
-}
-
-fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
-    std::str::from_utf8(bytes(secret, key)?).ok()
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ pub const CACHE_BYTES: Bounds<u64> = Bounds { min: 1 << 20, max: 1 << 40 };
 pub const CACHE_TTL_MS: Bounds<u64> = Bounds { min: 1_000, max: *crate::object::TTL_MS.end() };
 /// `cache.max_object_bytes`.
 pub const OBJECT_BYTES: Bounds<u64> = Bounds { min: 1, max: crate::object::MAX_OBJECT_BYTES };
-/// `cache.bytes_per_second`. Below it, neighbours would take this daemon for stalled.
+/// `cache.bytes_per_second`. Below it, peers would take this daemon for stalled.
 pub const TRANSFER_RATE: Bounds<u64> = Bounds { min: 1_000_000, max: 1 << 40 };
 /// `storage.size_bytes`.
 pub const STORAGE_BYTES: Bounds<u64> = Bounds { min: 1 << 20, max: 1 << 44 };

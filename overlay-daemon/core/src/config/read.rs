@@ -1,9 +1,7 @@
 //! Parses and validates configuration files. Reports every error at once.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::str::FromStr;
 
 use super::{
     DEFAULT_LISTEN, DaemonConfig, Drain, FORMAT, Gossip, KeyExchange, LogFormat, LogLevel, Observability, Overlay,
@@ -12,12 +10,14 @@ use super::{
 use crate::identity::{SpiffeId, TenantId};
 
 mod applications;
+mod formats;
 mod objects;
 mod peers;
 mod syntax;
 mod table;
 mod transports;
 
+use formats::{CLIENT, FilePath, NAME, Name, PATH, QUIC_NEEDS_HYBRID, SOCKET_ADDRESS, TENANT};
 pub use table::ConfigError;
 use table::{Errors, Table};
 use transports::tor;
@@ -107,16 +107,6 @@ pub fn parse_peers_for(text: &str, daemon: Option<&DaemonConfig>) -> Result<Peer
     root.finish(e);
     errors.finish(name.map(|name| PeersConfig { format: FORMAT, name, peers }))
 }
-
-const HOST_PORT: &str = "HOST:PORT";
-const NAME: &str = "1 to 63 of a-z, 0-9, '.' and '-', beginning and ending with a letter or digit";
-const IDENTITY: &str = "spiffe://TRUST-DOMAIN/ns/NAMESPACE/overlaynode/NAME, optionally followed by /pod/POD";
-const CLIENT: &str = "spiffe://TRUST-DOMAIN/ns/NAMESPACE/client/NAME";
-const TENANT: &str = "0, a UUID, a ULID or 32 hexadecimal digits";
-const SOCKET_ADDRESS: &str = "IP:PORT";
-const PATH: &str = "a path";
-/// Why QUIC needs a hybrid key exchange.
-const QUIC_NEEDS_HYBRID: &str = "QUIC does not report which key exchange was used";
 
 /// Parses `[overlay]`.
 fn overlay(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Overlay> {
@@ -313,56 +303,4 @@ fn drain(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Drain> {
 
 fn path(t: &mut Table<'_, '_>, key: &'static str, e: &mut Errors<'_>) -> Option<PathBuf> {
     t.parsed(key, PATH, None, e).map(|FilePath(path)| path)
-}
-
-/// The text does not have the expected format. The caller has the message.
-#[derive(Debug)]
-struct WrongFormat;
-
-impl fmt::Display for WrongFormat {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the format is wrong")
-    }
-}
-
-/// A path that is not empty.
-struct FilePath(PathBuf);
-
-impl FromStr for FilePath {
-    type Err = WrongFormat;
-    fn from_str(s: &str) -> Result<Self, WrongFormat> {
-        if s.is_empty() || s.contains('\0') { Err(WrongFormat) } else { Ok(Self(s.into())) }
-    }
-}
-
-/// The name of a daemon, with the characters that pod names have.
-struct Name(String);
-
-impl FromStr for Name {
-    type Err = WrongFormat;
-    fn from_str(s: &str) -> Result<Self, WrongFormat> {
-        let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'.';
-        let edge = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
-        let bytes = s.as_bytes();
-        let fits = bytes.len() <= 63 && edge(bytes.first()) && edge(bytes.last()) && s.bytes().all(inner);
-        if fits { Ok(Self(s.to_owned())) } else { Err(WrongFormat) }
-    }
-}
-
-/// `HOST:PORT`. The host is a name or an IP address; IPv6 is in brackets.
-struct Address(String);
-
-impl FromStr for Address {
-    type Err = WrongFormat;
-    fn from_str(s: &str) -> Result<Self, WrongFormat> {
-        let (host, port) = s.rsplit_once(':').ok_or(WrongFormat)?;
-        let digits = !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
-        let port = digits && port.parse::<u16>().is_ok_and(|port| port != 0);
-        let named = !host.is_empty()
-            && host.len() <= 253
-            && host.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_'));
-        let v6 = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-        let v6 = v6.is_some_and(|host| host.parse::<std::net::Ipv6Addr>().is_ok());
-        if port && (named || v6) { Ok(Self(s.to_owned())) } else { Err(WrongFormat) }
-    }
 }

@@ -2,7 +2,8 @@
 //! link carries nothing.
 
 use super::exchange::SyncState;
-use super::links::{LinkId, exchange_mut};
+use super::link_id::LinkId;
+use super::links::exchange_mut;
 use super::{ANNOUNCE_MS, CONTROL, Engine, LinkOutboxes};
 use crate::identity::TenantId;
 use crate::record::{Item, Record, Table};

@@ -6,7 +6,8 @@ use std::collections::BinaryHeap;
 use bytes::Bytes;
 
 use super::ledger::{Ledger, Slot};
-use super::links::{LinkId, exchange_mut};
+use super::link_id::LinkId;
+use super::links::exchange_mut;
 use super::{Engine, LinkOutboxes};
 use crate::counts::Serial;
 use crate::identity::{TenantId, Topic};
@@ -16,13 +17,13 @@ use crate::time::Millis;
 
 /// Pages of one answer, at most.
 const MAX_PAGES: usize = 16;
-/// How long to wait while a link has no room for an answer.
+/// How long to wait while a link has no capacity for an answer.
 pub(super) const BUSY_MS: u64 = 20;
 
 /// The frames of an answer.
 struct Answer {
     /// Frames that it may have.
-    room: usize,
+    capacity: usize,
     full: Vec<Bytes>,
     page: Vec<PageEntry>,
     free: usize,
@@ -34,12 +35,12 @@ impl Answer {
     fn add(&mut self, entry: PageEntry, chunks: Vec<Bytes>) -> bool {
         let fits = entry.bytes() <= self.free;
         let pages = self.full.len() + if fits { 1 } else { 2 };
-        if pages > MAX_PAGES || pages + chunks.len() > self.room {
+        if pages > MAX_PAGES || pages + chunks.len() > self.capacity {
             return false;
         }
         if !fits {
             self.full.push(Record::Page(Page { is_last: false, entries: std::mem::take(&mut self.page) }).encode());
-            self.free = Page::ROOM;
+            self.free = Page::CAPACITY;
         }
         self.free = self.free.saturating_sub(entry.bytes());
         self.page.push(entry);
@@ -85,7 +86,7 @@ impl Answer {
                 Slot::Gone(topic, at) => {
                     self.add(PageEntry::Lost(serial.origin, trace(topic.as_ref(), serial.number, *at)), Vec::new())
                 }
-                // The peer was told of it before it asked, and ignores this unless it had no room for it.
+                // The peer was told of it before it asked, and ignores this unless it had no capacity for it.
                 Slot::Retirement => {
                     self.add(PageEntry::Lost(serial.origin, trace(None, serial.number, now)), Vec::new())
                 }
@@ -100,7 +101,7 @@ impl Answer {
 }
 
 impl Engine {
-    /// A link asks for messages. It replaces an earlier question that is not answered yet.
+    /// A link asks for messages. It replaces an earlier request that is not answered yet.
     pub(super) fn handle_want(
         &mut self,
         (link, tenant): (LinkId, TenantId),
@@ -116,7 +117,7 @@ impl Engine {
         }
     }
 
-    /// Answers a link's question, or tries again soon if its lanes have no room.
+    /// Answers a link's request, or tries again soon if its lanes have no capacity.
     pub(super) fn answer(&mut self, id: LinkId, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) {
         let (Some(link), Some(ledger)) = (self.links.get_mut(&id), self.tenants.get(&tenant).map(|it| &it.ledger))
         else {
@@ -128,10 +129,11 @@ impl Engine {
             return;
         }
         let [small, bulk] =
-            [TrafficClass::Interactive, TrafficClass::Bulk].map(|it| out.room(id, tenant, it, Source::Forwarded));
-        let room = bulk.max(small.min(1));
-        let mut answer = Answer { room, full: Vec::new(), page: Vec::new(), free: Page::ROOM, chunks: Vec::new() };
-        if room == 0 || !answer.fill(ledger, &ranges, now) && answer.page.is_empty() {
+            [TrafficClass::Interactive, TrafficClass::Bulk].map(|it| out.capacity(id, tenant, it, Source::Forwarded));
+        let capacity = bulk.max(small.min(1));
+        let mut answer =
+            Answer { capacity, full: Vec::new(), page: Vec::new(), free: Page::CAPACITY, chunks: Vec::new() };
+        if capacity == 0 || !answer.fill(ledger, &ranges, now) && answer.page.is_empty() {
             exchange.wanted = Some(ranges);
             self.timers.answer.by(now.after(BUSY_MS));
             return;

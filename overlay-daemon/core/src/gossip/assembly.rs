@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::links::LinkId;
+use super::link_id::LinkId;
 use crate::frame::CHUNK_BYTES;
 use crate::identity::TenantId;
 use crate::message::{Envelope, MessageId, Origin};
@@ -41,10 +41,20 @@ pub(super) struct Arrival {
 pub(super) enum Route {
     /// Unasked, as a new message.
     Pushed,
-    /// In answer to a question.
+    /// In answer to a request.
     Fetched,
     /// From the log of an older daemon, in its order.
     Read,
+}
+
+/// How the first frame of a message came.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Head {
+    pub(super) link: LinkId,
+    pub(super) tenant: TenantId,
+    pub(super) label: Option<Label>,
+    pub(super) route: Route,
+    pub(super) published_at: Millis,
 }
 
 #[derive(Debug)]

@@ -1,5 +1,5 @@
 //! A subscription, as a daemon sees it: a place in the log. It gets each entry as soon as that is logged, or falls behind
-//! and reads it from the log once its queue has room.
+//! and reads it from the log once its queue has capacity.
 
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ pub enum Step {
     Send(Events),
     /// The same, for a gap because the subscriber has read too slowly.
     Overflow(Events),
-    /// There is more, but no room or no time for it now.
+    /// There is more, but no capacity or no time for it now.
     Full,
     /// The daemon can't say yet where the subscription begins.
     Waiting,
@@ -167,8 +167,8 @@ impl Cursor {
         self.is_ending = true;
     }
 
-    /// Offers it a new entry with one of its topics. Its queue has `room` for so many frames.
-    pub fn offer(&mut self, Delivery { position, entry }: &Delivery, log_end: u64, room: usize) -> Step {
+    /// Offers it a new entry with one of its topics. Its queue has `capacity` for so many frames.
+    pub fn offer(&mut self, Delivery { position, entry }: &Delivery, log_end: u64, capacity: usize) -> Step {
         if matches!(self.phase, Phase::Waiting { .. }) || *position < self.offered {
             return Step::Done;
         }
@@ -177,7 +177,7 @@ impl Cursor {
         let count = events.messages();
         match &mut self.phase {
             Phase::Behind { missed, .. } => *missed = missed.saturating_add(count),
-            _ if events.len() > room => {
+            _ if events.len() > capacity => {
                 (self.phase, self.next) = (Phase::Behind { missed: count, is_slow: true }, *position);
                 return Step::Full;
             }

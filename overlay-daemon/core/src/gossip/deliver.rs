@@ -154,7 +154,7 @@ impl Engine {
         }
     }
 
-    /// Adds an entry to the log, and evicts what has no room then.
+    /// Adds an entry to the log, and evicts what doesn't fit then.
     pub(super) fn append(&mut self, mut entry: Entry, now: Millis) {
         let Some(ledger) = self.tenants.get_mut(&entry.tenant).map(|tenant| &mut tenant.ledger) else { return };
         let position = self.log.end();

@@ -8,7 +8,7 @@ use crate::identity::Incarnation;
 use crate::record::{Count, Range};
 use crate::time::Millis;
 
-/// Unanswered questions in a row after which a link's claims don't keep this daemon from turning elsewhere.
+/// Unanswered requests in a row after which a link's claims don't keep this daemon from turning elsewhere.
 pub(super) const MAX_FAILURES: u32 = 3;
 
 /// Whether this daemon knows the peer's table.
@@ -50,7 +50,7 @@ impl Claim {
 
 /// A Want that is not answered yet.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct Request {
     pub(super) origins: Vec<Incarnation>,
     /// When it was sent, until a page comes.
     pub(super) asked_at: Option<Millis>,
@@ -73,11 +73,11 @@ pub(super) struct Exchange {
     pub(super) claims: BTreeMap<Incarnation, Claim>,
     /// Ranges to ask for because the checksums differ, one for each origin.
     pub(super) suspects: BTreeMap<Incarnation, Range>,
-    pub(super) question: Option<Question>,
-    /// Questions in a row that brought nothing, and until when the peer isn't asked because of that.
+    pub(super) request: Option<Request>,
+    /// Requests in a row that brought nothing, and until when the peer isn't asked because of that.
     pub(super) failures: u32,
     pub(super) resting_until: Millis,
-    /// The peer's Want, until there is room for the answer.
+    /// The peer's Want, until there is capacity for the answer.
     pub(super) wanted: Option<Vec<Range>>,
 }
 
@@ -97,7 +97,7 @@ impl Exchange {
     }
 
     pub(super) fn is_free(&self, now: Millis) -> bool {
-        self.state == SyncState::Live && self.question.is_none() && now >= self.resting_until
+        self.state == SyncState::Live && self.request.is_none() && now >= self.resting_until
     }
 
     /// Compares the checksums of an origin, if this daemon has as much of it as the peer.
@@ -108,10 +108,10 @@ impl Exchange {
     }
 
     /// The answer has ended, or has not come in time.
-    pub(super) fn end_question(&mut self, timeout_ms: u64, now: Millis) {
-        let Some(question) = self.question.take() else { return };
-        self.failures = if question.is_fruitful { 0 } else { self.failures.saturating_add(1) };
-        if !question.is_fruitful {
+    pub(super) fn end_request(&mut self, timeout_ms: u64, now: Millis) {
+        let Some(request) = self.request.take() else { return };
+        self.failures = if request.is_fruitful { 0 } else { self.failures.saturating_add(1) };
+        if !request.is_fruitful {
             self.resting_until = now.after(timeout_ms << self.failures.min(MAX_FAILURES));
         }
     }

@@ -1,37 +1,19 @@
 //! The one way to catch up: after a start, a partition or a lost push, a daemon asks a peer for the numbers that this
-//! peer has and it lacks. Each link has one question at a time.
+//! peer has and it lacks. Each link has one request at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::assembly::{Route, STALL_MS};
-use super::exchange::{MAX_FAILURES, Question};
+use super::assembly::{Head, Route, STALL_MS};
+use super::exchange::{MAX_FAILURES, Request};
 use super::ledger::Sequence;
-use super::links::{LinkId, exchange_mut, exchanges};
-use super::receive::Head;
+use super::link_id::LinkId;
+use super::links::{exchange_mut, exchanges};
 use super::{CONTROL, Engine, LinkOutboxes};
 use crate::counts::Serial;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::{MAX_RANGES, Page, PageEntry, Range, Record, Trace};
 use crate::status::Reason;
-use crate::time::{Deadline, Millis};
-
-/// The origins of which a peer has more: up to which number, and when that is asked for unless it comes by itself.
-#[derive(Debug, Default)]
-pub(super) struct Lagging {
-    origins: BTreeMap<Incarnation, (u64, Millis)>,
-    pub(super) check: Deadline,
-}
-
-impl Lagging {
-    pub(super) fn add(&mut self, origin: Incarnation, number: u64, due_at: Millis) {
-        self.origins.entry(origin).or_insert((number, due_at));
-        self.check.by(due_at);
-    }
-
-    pub(super) fn origins(&self) -> impl Iterator<Item = Incarnation> {
-        self.origins.keys().copied()
-    }
-}
+use crate::time::Millis;
 
 /// The numbers up to `last` that a sequence lacks, and that are not `coming`.
 fn holes(origin: Incarnation, sequence: &Sequence, coming: &BTreeSet<Serial>, last: u64) -> Vec<Range> {
@@ -56,11 +38,11 @@ impl Engine {
 
     /// Asks for what is due.
     pub(super) fn fetch(&mut self, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) {
-        self.end_overdue_questions(tenant, now);
+        self.end_overdue_requests(tenant, now);
         let due = self.update_lagging(tenant, now);
         let Some(ledger) = self.ledger(tenant) else { return };
-        let questions = exchanges(&self.links, tenant).filter_map(|(.., exchange)| exchange.question.as_ref());
-        let asked: BTreeSet<Incarnation> = questions.flat_map(|question| question.origins.clone()).collect();
+        let requests = exchanges(&self.links, tenant).filter_map(|(.., exchange)| exchange.request.as_ref());
+        let asked: BTreeSet<Incarnation> = requests.flat_map(|request| request.origins.clone()).collect();
         let assembling = self.links.values().flat_map(|link| link.assemblies.advancing(now));
         let coming = assembling.filter(|it| it.tenant == tenant).filter_map(|it| Some(it.label?.serial)).collect();
         let mut wants: BTreeMap<LinkId, Vec<Range>> = BTreeMap::new();
@@ -75,8 +57,8 @@ impl Engine {
         for link in self.link_ids() {
             self.ask(link, tenant, wants.remove(&link).unwrap_or_default(), now, out);
         }
-        let deadlines = exchanges(&self.links, tenant).filter_map(|(.., exchange)| match &exchange.question {
-            Some(question) => Some(question.deadline),
+        let deadlines = exchanges(&self.links, tenant).filter_map(|(.., exchange)| match &exchange.request {
+            Some(request) => Some(request.deadline),
             None => Some(exchange.resting_until).filter(|until| *until > now),
         });
         if let Some(at) = deadlines.chain((!due.is_empty()).then(|| now.after(STALL_MS))).min() {
@@ -84,12 +66,12 @@ impl Engine {
         }
     }
 
-    fn end_overdue_questions(&mut self, tenant: TenantId, now: Millis) {
+    fn end_overdue_requests(&mut self, tenant: TenantId, now: Millis) {
         for link in self.links.values_mut() {
             let Some(exchange) = link.exchanges.get_mut(&tenant) else { continue };
-            if let Some(question) = exchange.question.as_mut().filter(|question| question.deadline <= now) {
-                question.is_fruitful = false;
-                exchange.end_question(link.round_trip.timeout_ms(), now);
+            if let Some(request) = exchange.request.as_mut().filter(|request| request.deadline <= now) {
+                request.is_fruitful = false;
+                exchange.end_request(link.round_trip.timeout_ms(), now);
             }
         }
     }
@@ -154,7 +136,7 @@ impl Engine {
         origins.dedup();
         if !ranges.is_empty() && out.send(id, tenant, CONTROL, Record::Want(ranges).encode()) {
             let deadline = now.after(link.round_trip.page_timeout_ms() << exchange.failures.min(MAX_FAILURES));
-            exchange.question = Some(Question { origins, asked_at: Some(now), deadline, is_fruitful: false });
+            exchange.request = Some(Request { origins, asked_at: Some(now), deadline, is_fruitful: false });
             self.stats.tx += 1;
             self.stats.grafts += 1;
             self.announcements.handle_disturbance(now);
@@ -193,7 +175,7 @@ impl Engine {
             }
             self.log_losses(tenant, now);
         }
-        self.advance_question((link, tenant), is_fruitful, page.is_last, now);
+        self.advance_request((link, tenant), is_fruitful, page.is_last, now);
         self.handle_changes(tenant, now);
         result
     }
@@ -215,17 +197,17 @@ impl Engine {
         tenant.ledger.have(base.origin) >= base.number
     }
 
-    fn advance_question(&mut self, (link, tenant): (LinkId, TenantId), is_fruitful: bool, is_last: bool, now: Millis) {
+    fn advance_request(&mut self, (link, tenant): (LinkId, TenantId), is_fruitful: bool, is_last: bool, now: Millis) {
         let Some(link) = self.links.get_mut(&link) else { return };
         let Some(exchange) = link.exchanges.get_mut(&tenant) else { return };
-        if let Some(question) = &mut exchange.question {
-            question.asked_at.take().into_iter().for_each(|at| link.round_trip.update(now.since(at)));
+        if let Some(request) = &mut exchange.request {
+            request.asked_at.take().into_iter().for_each(|at| link.round_trip.update(now.since(at)));
             if is_fruitful {
-                (question.is_fruitful, question.deadline) = (true, now.after(link.round_trip.page_timeout_ms()));
+                (request.is_fruitful, request.deadline) = (true, now.after(link.round_trip.page_timeout_ms()));
             }
         }
         if is_last {
-            exchange.end_question(link.round_trip.timeout_ms(), now);
+            exchange.end_request(link.round_trip.timeout_ms(), now);
             self.tenants.entry(tenant).and_modify(|tenant| tenant.lagging.check.by(now));
         }
     }

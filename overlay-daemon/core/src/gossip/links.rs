@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::assembly::Assemblies;
-use super::compat::{OlderLink, PeerVersion};
+use super::compat::state::OlderLink;
+use super::compat::version::PeerVersion;
 use super::exchange::Exchange;
+use super::link_id::LinkId;
 use crate::identity::{Incarnation, TenantId};
 use crate::record::Name;
 use crate::time::Millis;
@@ -15,50 +17,6 @@ pub const MAX_LINKS: usize = crate::config::MAX_PEERS;
 /// How often a link may be sent everything that the log holds or gets, in answers and within [`WINDOW_MS`].
 const MAX_READS: u64 = 3;
 const WINDOW_MS: u64 = 60_000;
-
-/// A link to a peer, by its index among at most [`MAX_LINKS`]. The index of a closed link is used
-/// again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LinkId(u8);
-
-/// A set of links.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct LinkSet(u64);
-
-impl LinkSet {
-    /// Adds a link.
-    pub(super) fn insert(&mut self, link: LinkId) {
-        self.0 |= 1 << link.0;
-    }
-
-    /// Removes a link.
-    pub(super) fn remove(&mut self, link: LinkId) {
-        self.0 &= !(1 << link.0);
-    }
-
-    /// Whether it contains a link.
-    pub(super) fn contains(self, link: LinkId) -> bool {
-        self.0 & (1 << link.0) != 0
-    }
-
-    /// The links of this set that `other` lacks.
-    pub(super) fn difference(self, other: Self) -> Self {
-        Self(self.0 & !other.0)
-    }
-
-    /// Its links, lowest index first.
-    pub(super) fn iter(self) -> impl Iterator<Item = LinkId> {
-        (0..64).take_while(move |index| self.0 >> index != 0).map(LinkId).filter(move |link| self.contains(*link))
-    }
-}
-
-impl FromIterator<LinkId> for LinkSet {
-    fn from_iter<T: IntoIterator<Item = LinkId>>(links: T) -> Self {
-        let mut set = Self::default();
-        links.into_iter().for_each(|link| set.insert(link));
-        set
-    }
-}
 
 /// An estimate of how long a link takes to answer: RFC 6298, without its lower bound of a second.
 #[derive(Clone, Copy, Debug, Default)]
@@ -84,7 +42,7 @@ impl RoundTrip {
         }
     }
 
-    /// Milliseconds after which a question counts as unanswered.
+    /// Milliseconds after which a request counts as unanswered.
     pub(super) fn timeout_ms(&self) -> u64 {
         if self.measured {
             (self.smoothed_ms + 4 * self.variation_ms).clamp(Self::MIN_MS, Self::MAX_MS)
@@ -112,7 +70,7 @@ pub struct Remote {
     /// Whether it runs on this daemon's own node.
     pub shares_node: bool,
     /// Without a frame for so many milliseconds, it counts as out of reach.
-    pub patience_ms: u64,
+    pub silence_timeout_ms: u64,
 }
 
 /// Bounds what a peer can make this daemon send.
@@ -143,7 +101,7 @@ pub(super) struct Link {
     pub(super) remote: Remote,
     /// When its last frame came.
     pub(super) heard_at: Millis,
-    /// Whether it has been silent for longer than its patience.
+    /// Whether it has been silent for longer than its timeout.
     pub(super) is_silent: bool,
     pub(super) round_trip: RoundTrip,
     pub(super) allowance: Allowance,
@@ -170,7 +128,7 @@ impl Link {
 
     /// When it will count as silent.
     pub(super) fn silent_at(&self) -> Option<Millis> {
-        (!self.is_silent).then(|| self.heard_at.after(self.remote.patience_ms))
+        (!self.is_silent).then(|| self.heard_at.after(self.remote.silence_timeout_ms))
     }
 
     /// An estimate of the memory that it takes besides its assemblies.

@@ -8,10 +8,10 @@
 //! | Modules | Decide |
 //! | --- | --- |
 //! | `ledger`, `summary` | what this daemon has of each origin, whether it is current, and what a position is |
-//! | `links`, `exchange`, `peers` | which peers are within reach, and what each has |
-//! | `publish`, `receive`, `assembly` | when a message is complete, counted and confirmed |
-//! | `tree`, `push` | whom it is pushed to |
-//! | `announce`, `fetch`, `answer` | how a daemon learns what it lacks, and gets it |
+//! | `link_id`, `links`, `exchange`, `peers` | which peers are within reach, and what each has |
+//! | `publish`, `confirmations`, `receive`, `assembly` | when a message is complete, counted and confirmed |
+//! | `tree`, `senders`, `push` | whom it is pushed to |
+//! | `announce`, `lagging`, `fetch`, `answer` | how a daemon learns what it lacks, and gets it |
 //! | `order`, `deliver`, `log` | when a message enters the log |
 //! | `cursor`, `subscribe` | what a subscription gets of the log, where it begins, and what it is told |
 //! | `compat` | everything that only older daemons need |
@@ -24,14 +24,18 @@ mod summary;
 mod ledger;
 mod assembly;
 mod exchange;
+mod link_id;
 mod links;
 mod peers;
+mod confirmations;
 mod publish;
 mod receive;
 mod tree;
+mod senders;
 mod push;
 mod announce_timer;
 mod announce;
+mod lagging;
 mod fetch;
 mod answer;
 mod order;
@@ -54,30 +58,29 @@ use crate::status::Reason;
 use crate::time::{Deadline, Millis};
 
 use announce_timer::AnnounceTimer;
-use assembly::Route;
-use compat::Compat;
-use fetch::Lagging;
+use assembly::{Head, Route};
+use compat::state::Compat;
+use confirmations::Confirmations;
+use lagging::Lagging;
 use ledger::{Ledger, Surroundings};
 use links::{Link, Links};
 use log::Log;
 use order::Order;
-use publish::Confirmations;
-use push::Senders;
-use receive::Head;
+use senders::Senders;
 use tree::Trees;
 
 pub use announce_timer::{ANNOUNCE_MS, CALM_ANNOUNCE_MS};
-pub use compat::PeerVersion;
+pub use compat::version::PeerVersion;
+pub use confirmations::CONFIRM_MS;
 pub use cursor::{Cursor, Events, Step};
 pub use ledger::{Doubt, Loss};
-pub use links::{LinkId, MAX_LINKS, Remote};
+pub use link_id::LinkId;
+pub use links::{MAX_LINKS, Remote};
 pub use log::{Content, Entry, Standing};
 pub use message::{Message, digest};
 
 /// A message that is older when it arrives is history: it is announced, not pushed.
 const HISTORY_MS: u64 = 1_000;
-/// How long a peer may take to confirm a message.
-pub const CONFIRM_MS: u64 = 3_000;
 
 /// The lane of everything but messages.
 const CONTROL: (TrafficClass, Source) = (TrafficClass::Control, Source::Local);
@@ -89,13 +92,13 @@ pub trait LinkOutboxes {
     /// Whether it does so in both directions.
     fn is_exchanging(&self, link: LinkId, tenant: TenantId) -> bool;
     /// Frames that the link's lane still takes for `tenant`; 0 if it doesn't carry that.
-    fn room(&self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source) -> usize;
+    fn capacity(&self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source) -> usize;
     /// Whether forwarded messages fill so much of the link's lane that whoever sends most of them must leave the rest to
     /// the others.
     fn is_busy(&self, link: LinkId, tenant: TenantId, class: TrafficClass) -> bool;
-    /// Queues a record. False if there is no room.
+    /// Queues a record. False if there is no capacity.
     fn send(&mut self, link: LinkId, tenant: TenantId, lane: (TrafficClass, Source), payload: Bytes) -> bool;
-    /// Whether the daemon's memory budget has room for `bytes` more.
+    /// Whether the daemon's memory budget has capacity for `bytes` more.
     fn has_memory(&self, bytes: u64) -> bool;
 }
 
@@ -117,7 +120,7 @@ pub struct GossipStats {
     pub rx: u64,
     /// Messages received again.
     pub duplicates: u64,
-    /// Questions for messages.
+    /// Requests for messages.
     pub grafts: u64,
     /// Losses that were logged of messages published since the start. Each stands for at least one message that
     /// is lost, or may be.
@@ -149,7 +152,7 @@ enum PeerKind {
 #[derive(Debug, Default)]
 struct Timers {
     review: Deadline,
-    /// For questions whose answers had no room.
+    /// For requests whose answers had no capacity.
     answer: Deadline,
     /// For messages that wait for an earlier one.
     release: Deadline,

@@ -156,7 +156,7 @@ impl Order {
 
     /// Whether a sender's message can be held back within `limit` bytes. Each sender may take as much as it leaves free
     /// (Choudhury and Hahne 1998), so that none takes all.
-    pub(super) fn has_room(&self, from: Incarnation, bytes: u64, limit: u64) -> bool {
+    pub(super) fn has_capacity(&self, from: Incarnation, bytes: u64, limit: u64) -> bool {
         self.held_bytes.get(&from).copied().unwrap_or(0) + bytes <= limit.saturating_sub(self.held_bytes())
     }
 

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use super::compat::PeerVersion;
+use super::compat::version::PeerVersion;
 use super::exchange::{Exchange, SyncState};
 use super::ledger::Surroundings;
-use super::links::{Link, LinkId, Remote, exchange_mut, exchanges, free_id};
+use super::link_id::LinkId;
+use super::links::{Link, Remote, exchange_mut, exchanges, free_id};
 use super::{ANNOUNCE_MS, CONTROL, Engine, LinkOutboxes, PeerKind};
 use crate::counts::Serial;
 use crate::identity::{Incarnation, TenantId};
@@ -65,9 +66,9 @@ impl Engine {
         }
     }
 
-    /// Replaces [`Remote::patience_ms`].
-    pub fn set_patience(&mut self, link: LinkId, patience_ms: u64) {
-        self.links.entry(link).and_modify(|link| link.remote.patience_ms = patience_ms);
+    /// Replaces [`Remote::silence_timeout_ms`].
+    pub fn set_silence_timeout(&mut self, link: LinkId, silence_timeout_ms: u64) {
+        self.links.entry(link).and_modify(|link| link.remote.silence_timeout_ms = silence_timeout_ms);
     }
 
     /// A frame has come from a link.
@@ -103,7 +104,7 @@ impl Engine {
     fn lose_contact(&mut self, id: LinkId, tenant_id: TenantId, now: Millis) {
         let (Some(link), Some(tenant)) = (self.links.get_mut(&id), self.tenants.get_mut(&tenant_id)) else { return };
         let Some(exchange) = link.exchanges.get_mut(&tenant_id) else { return };
-        (exchange.state, exchange.question) = (SyncState::Down, None);
+        (exchange.state, exchange.request) = (SyncState::Down, None);
         tenant.ledger.vouch(tenant.confirmed);
         tenant.lagging.check.by(now);
         let origin = link.remote.daemon;
@@ -187,12 +188,12 @@ impl Engine {
         });
         let unlinked = self.peers.iter().filter(|name| self.links.values().all(|link| link.remote.name != **name));
         let unlinked = unlinked.map(|name| (*name, kind(name).map_or(Contact::None, |_| Contact::Older)));
-        let mut neighbours: Vec<_> =
+        let mut peers: Vec<_> =
             linked.chain(unlinked).filter(|(name, _)| kind(name) != Some(PeerKind::Foreign)).collect();
-        neighbours.sort_unstable();
+        peers.sort_unstable();
         let offers = tenant.lagging.origins().map(|origin| (origin, self.offered(id, origin)));
         Surroundings {
-            neighbours,
+            peers,
             reads_older: self.reads_older(),
             is_connected: self.links.iter().any(|(link, it)| !it.is_silent && out.is_exchanging(*link, id)),
             offers: offers.filter(|(origin, offered)| *offered > tenant.ledger.have(*origin)).collect(),

@@ -1,14 +1,14 @@
 //! Local publishers: what they publish, and whether another daemon has confirmed it.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::assembly::{Arrival, Route};
 use super::exchange::SyncState;
-use super::links::{Link, LinkId, exchanges};
-use super::{CONFIRM_MS, CONTROL, Engine, LinkOutboxes};
+use super::link_id::LinkId;
+use super::links::{Link, exchanges};
+use super::{CONTROL, Engine, LinkOutboxes};
 use crate::identity::TenantId;
 use crate::message::{Envelope, MessageId, Origin};
 use crate::record::{MAX_ACK_IDS, Name, Record, Stage, split_chunks};
@@ -28,58 +28,6 @@ const TOO_MANY_WAIT: Rejection = Rejection::retry_after(
     "too many messages wait for earlier ones: they may take a quarter of gossip.store_bytes",
     500,
 );
-
-#[derive(Clone, Copy, Debug)]
-struct Awaited {
-    since: Millis,
-    /// A peer on this node has confirmed it. That is enough if no other peer does in time.
-    is_on_own_node: bool,
-}
-
-/// The confirmations that this daemon awaits and owes. Requests in flight bound them.
-#[derive(Debug, Default)]
-pub(super) struct Confirmations {
-    /// Whether peers on this daemon's own node confirm nothing.
-    excludes_own_node: bool,
-    /// Messages published here that are not accepted yet.
-    awaited: BTreeMap<MessageId, Awaited>,
-    /// The same, oldest first, with some that were confirmed.
-    by_age: VecDeque<(Millis, MessageId)>,
-    results: VecDeque<(MessageId, bool)>,
-    owed: BTreeMap<(LinkId, TenantId), Vec<MessageId>>,
-}
-
-impl Confirmations {
-    fn expect(&mut self, id: MessageId, now: Millis) {
-        self.awaited.entry(id).or_insert_with(|| {
-            self.by_age.push_back((now, id));
-            Awaited { since: now, is_on_own_node: false }
-        });
-    }
-
-    pub(super) fn may_confirm(&self, link: &Link) -> bool {
-        !(self.excludes_own_node && link.remote.shares_node)
-    }
-
-    pub(super) fn remove_link(&mut self, link: LinkId) {
-        self.owed.retain(|(of, _), _| *of != link);
-    }
-
-    /// Gives up the messages that no peer has confirmed in time.
-    pub(super) fn handle_timeout(&mut self, now: Millis) {
-        while let Some((since, id)) = self.by_age.front().copied().filter(|(at, _)| now.since(*at) >= CONFIRM_MS) {
-            self.by_age.pop_front();
-            if let Some(awaited) = self.awaited.get(&id).copied().filter(|awaited| awaited.since == since) {
-                self.awaited.remove(&id);
-                self.results.push_back((id, awaited.is_on_own_node));
-            }
-        }
-    }
-
-    pub(super) fn poll_timeout(&self) -> Option<Millis> {
-        self.by_age.front().map(|(since, _)| since.after(CONFIRM_MS))
-    }
-}
 
 impl Engine {
     /// Publishes a message. It is accepted once it is confirmed: at once if this returns true, else
@@ -196,15 +144,10 @@ impl Engine {
             entry.is_confirmed = true;
             self.tenants.entry(entry.tenant).and_modify(|tenant| tenant.confirmed = tenant.confirmed.max(number));
         }
-        let Confirmations { awaited, by_age, results, .. } = &mut self.confirmations;
         if waits {
-            awaited.entry(id).and_modify(|awaited| awaited.is_on_own_node = true);
-        } else if let Some(Awaited { since, .. }) = awaited.remove(&id) {
+            self.confirmations.handle_ack_on_own_node(id);
+        } else if let Some(since) = self.confirmations.confirm(id) {
             self.links.entry(link).and_modify(|link| link.round_trip.update(now.since(since)));
-            results.push_back((id, true));
-        }
-        while by_age.front().is_some_and(|(_, id)| !awaited.contains_key(id)) {
-            by_age.pop_front();
         }
     }
 
@@ -225,6 +168,6 @@ impl Engine {
     /// Messages accepted here that no peer has confirmed yet.
     #[must_use]
     pub fn unconfirmed(&self) -> usize {
-        self.confirmations.awaited.len()
+        self.confirmations.awaited()
     }
 }

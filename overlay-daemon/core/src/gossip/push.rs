@@ -1,45 +1,18 @@
 //! Sends messages over links.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
-use super::compat::PeerVersion;
-use super::links::{Link, LinkId, LinkSet};
+use super::compat::version::PeerVersion;
+use super::link_id::{LinkId, LinkSet};
+use super::links::Link;
 use super::message::Message;
 use super::{Engine, LinkOutboxes};
 use crate::identity::TenantId;
 use crate::outbox::{Source, TrafficClass};
 use crate::time::Millis;
 
-/// After so many new messages, those before them count half.
-const RECENT_MESSAGES: u32 = 1_024;
-
-/// Who brought the last new messages: a link, or none for local publishers.
-#[derive(Debug, Default)]
-pub(super) struct Senders {
-    counts: BTreeMap<Option<LinkId>, u32>,
-    total: u32,
-}
-
-impl Senders {
-    pub(super) fn handle_new(&mut self, from: Option<LinkId>) {
-        *self.counts.entry(from).or_default() += 1;
-        self.total += 1;
-        if self.total >= RECENT_MESSAGES {
-            self.counts.values_mut().for_each(|count| *count /= 2);
-            self.total = self.counts.values().sum();
-        }
-    }
-
-    /// Whether one brings more than all others together.
-    fn is_heaviest(&self, from: Option<LinkId>) -> bool {
-        self.counts.get(&from).is_some_and(|count| count * 2 > self.total)
-    }
-}
-
 impl Engine {
-    /// Pushes a new message along its origin's tree. The link that brings most messages leaves room for the others':
+    /// Pushes a new message along its origin's tree. The link that brings most messages leaves capacity for the others':
     /// peers ask for what it brings beyond that, as fast as they can take it.
     pub(super) fn spread(&mut self, message: &Message, from: Option<LinkId>, now: Millis, out: &mut impl LinkOutboxes) {
         let (origin, fanout) = (message.label.serial.origin, self.config.fanout as usize);
@@ -73,10 +46,10 @@ impl Engine {
         }
     }
 
-    /// Queues a message for one link. False, and nothing is queued, if there is no room.
+    /// Queues a message for one link. False, and nothing is queued, if there is no capacity.
     pub(super) fn push(&mut self, link: LinkId, message: &Message, out: &mut impl LinkOutboxes) -> bool {
         let lane = (message.class(), message.source);
-        if out.room(link, message.tenant, lane.0, lane.1) < message.frames.len() {
+        if out.capacity(link, message.tenant, lane.0, lane.1) < message.frames.len() {
             return false;
         }
         for frame in message.frames(self.version(link) == Some(PeerVersion::Counting)) {

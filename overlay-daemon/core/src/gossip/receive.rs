@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::assembly::{Arrival, Route};
+use super::assembly::{Arrival, Head, Route};
 use super::ledger::Stored;
-use super::links::LinkId;
+use super::link_id::LinkId;
 use super::log::{Content, Entry, Standing};
 use super::message::{Message, digest};
 use super::order::Held;
@@ -20,16 +20,6 @@ use crate::time::Millis;
 
 /// Further numbers of one entry, at most. For one more, the message is logged again, so that the log bounds them.
 const MAX_ALIASES: usize = 8;
-
-/// How the first frame of a message came.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Head {
-    pub(super) link: LinkId,
-    pub(super) tenant: TenantId,
-    pub(super) label: Option<Label>,
-    pub(super) route: Route,
-    pub(super) published_at: Millis,
-}
 
 impl Engine {
     /// A link sent a Message or a Begin. `frame` is what is kept of it.
@@ -47,7 +37,7 @@ impl Engine {
         };
         let (id, from, frames) = (envelope.id(tenant), Some(link), vec![frame]);
         let mut arrival = Arrival { id, tenant, from, label, origin, envelope, published_at, route, frames };
-        self.match_older_question(&mut arrival, now);
+        self.match_older_request(&mut arrival, now);
         if self.absorb_duplicate(&arrival, now, out) {
             return Ok(());
         }
@@ -115,8 +105,8 @@ impl Engine {
     pub(super) fn add_alias(&mut self, tenant: TenantId, id: MessageId, label: Label, now: Millis) -> bool {
         let position = self.log.position(&id);
         let Some(entry) = self.log.get_mut(&id) else { return false };
-        let has_room = entry.aliases.len() < MAX_ALIASES || label.serial.origin == self.daemon;
-        let (Some(message), Some(tenant)) = (entry.message().filter(|_| has_room), self.tenants.get_mut(&tenant))
+        let has_capacity = entry.aliases.len() < MAX_ALIASES || label.serial.origin == self.daemon;
+        let (Some(message), Some(tenant)) = (entry.message().filter(|_| has_capacity), self.tenants.get_mut(&tenant))
         else {
             return false;
         };
@@ -131,14 +121,14 @@ impl Engine {
     /// Counts a verified message, passes it on, and delivers it when it is its turn.
     ///
     /// # Errors
-    /// It would have to wait, and there is no room. It is asked for again later.
+    /// It would have to wait, and there is no capacity. It is asked for again later.
     pub(super) fn accept(&mut self, arrival: Arrival, now: Millis, out: &mut impl LinkOutboxes) -> Result<(), Reason> {
         let (from, route, is_known) = (arrival.from, arrival.route, self.log.knows(&arrival.id));
         let Some(message) = self.number(arrival).map(Arc::new) else { return Err(Reason::Auth) };
         let sender = from.and_then(|link| self.links.get(&link)).map_or(self.daemon, |link| link.remote.daemon);
         let held = Held { message: Arc::clone(&message), from: sender, is_pushed: route == Route::Pushed, since: now };
         let mut waits = !is_known && self.must_wait(&held, now);
-        if waits && !self.order.has_room(sender, message.bytes(), self.config.store_bytes / 4) {
+        if waits && !self.order.has_capacity(sender, message.bytes(), self.config.store_bytes / 4) {
             if route == Route::Pushed {
                 self.ask_older_for(from, (message.tenant, message.id), message.published_at, now);
                 return Err(Reason::Overflow);

@@ -122,12 +122,12 @@ impl Engine {
         });
     }
 
-    /// The next events of a subscription whose queue has `room` for so many frames. It looks at no more entries than
+    /// The next events of a subscription whose queue has `capacity` for so many frames. It looks at no more entries than
     /// `lookups`, and subtracts them.
-    pub fn read(&self, cursor: &mut Cursor, room: usize, lookups: &mut u32, now: Millis) -> Step {
+    pub fn read(&self, cursor: &mut Cursor, capacity: usize, lookups: &mut u32, now: Millis) -> Step {
         let Some(ledger) = self.ledger(cursor.tenant) else { return Step::Done };
         let has_begun = self.begin(cursor, ledger);
-        if room == 0 {
+        if capacity == 0 {
             return if cursor.needs_reading() { Step::Full } else { Step::Done };
         }
         if !cursor.floor.is_empty() && ledger.drop_unknown(&mut cursor.floor, cursor.began_at, now) {
@@ -145,8 +145,8 @@ impl Engine {
             return Step::Send(Events::progress(progress));
         }
         match cursor.phase {
-            Phase::Behind { .. } if cursor.next < self.log.start() => self.skip_evicted(cursor, room, lookups, now),
-            Phase::Behind { .. } => self.replay(cursor, room, lookups, now),
+            Phase::Behind { .. } if cursor.next < self.log.start() => self.skip_evicted(cursor, capacity, lookups, now),
+            Phase::Behind { .. } => self.replay(cursor, capacity, lookups, now),
             _ if has_begun => Step::Done,
             _ => Step::Waiting,
         }
@@ -183,7 +183,7 @@ impl Engine {
     }
 
     /// The log has evicted the next entry of a subscription. One that reads too slowly goes on with the next new entry.
-    fn skip_evicted(&self, cursor: &mut Cursor, room: usize, lookups: &mut u32, now: Millis) -> Step {
+    fn skip_evicted(&self, cursor: &mut Cursor, capacity: usize, lookups: &mut u32, now: Millis) -> Step {
         let evicted = self.log.evicted_since(cursor.tenant, cursor.next).filter(|it| is_wanted(&cursor.topics, *it));
         let gaps: Vec<Option<Topic>> = evicted.map(Option::<&Topic>::cloned).collect();
         let Phase::Behind { missed, is_slow } = &mut cursor.phase else { return Step::Done };
@@ -196,14 +196,14 @@ impl Engine {
         *is_slow |= !gaps.is_empty();
         cursor.next = self.log.start();
         cursor.add_gaps(gaps);
-        self.read(cursor, room, lookups, now)
+        self.read(cursor, capacity, lookups, now)
     }
 
-    fn replay(&self, cursor: &mut Cursor, room: usize, lookups: &mut u32, now: Millis) -> Step {
+    fn replay(&self, cursor: &mut Cursor, capacity: usize, lookups: &mut u32, now: Millis) -> Step {
         while let Some(entry) = self.log.at(cursor.next) {
             let is_its = entry.tenant == cursor.tenant && is_wanted(&cursor.topics, entry.topic());
             let events = is_its.then(|| cursor.events(cursor.next, entry)).flatten();
-            if *lookups == 0 || events.as_ref().is_some_and(|events| events.len() > room) {
+            if *lookups == 0 || events.as_ref().is_some_and(|events| events.len() > capacity) {
                 return Step::Full;
             }
             *lookups -= 1;
@@ -213,6 +213,6 @@ impl Engine {
                 return cursor.send(events, self.log.end());
             }
         }
-        self.read(cursor, room, lookups, now)
+        self.read(cursor, capacity, lookups, now)
     }
 }

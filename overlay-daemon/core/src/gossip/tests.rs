@@ -87,7 +87,7 @@ fn whatever_fails_nothing_accepted_is_lost_repeated_or_reordered() {
                 }
                 None if mesh.random.below(60) == 0 => {
                     let a = usize::try_from(mesh.random.below(members as u64)).unwrap();
-                    let Some(b) = mesh.neighbours[a].first().map(|b| *b as usize) else { continue };
+                    let Some(b) = mesh.peers[a].first().map(|b| *b as usize) else { continue };
                     mesh.disconnect(a, b);
                     mesh.run(5);
                     mesh.connect(a, b);

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::links::{LinkId, LinkSet};
+use super::link_id::{LinkId, LinkSet};
 use crate::identity::Incarnation;
 use crate::time::Millis;
 

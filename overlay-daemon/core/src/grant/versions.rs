@@ -57,7 +57,7 @@ pub struct VersionedClaims {
 
 /// The claims of both versions. Others are ignored, so a new claim may only allow more.
 #[derive(Deserialize)]
-pub(super) struct AnyClaims {
+struct AnyClaims {
     aud: SpiffeId,
     sub: String,
     tenants: Vec<TenantId>,
@@ -97,9 +97,9 @@ impl From<AnyClaims> for VersionedClaims {
     }
 }
 
-impl From<AnyClaims> for Claims {
-    fn from(any: AnyClaims) -> Self {
-        VersionedClaims::from(any).claims
+impl From<VersionedClaims> for Claims {
+    fn from(versioned: VersionedClaims) -> Self {
+        versioned.claims
     }
 }
 

@@ -42,7 +42,7 @@ const SHORT_OF_MEMORY: Rejection = Rejection::retry_after(
 /// The answer of a daemon that drains.
 pub const STOPPING: Rejection = Rejection::retry_after(Status::Unavailable, "the daemon is stopping", 1_000);
 
-/// Admits a session. If there is no room, closes an idle client to make some.
+/// Admits a session. If there is no capacity, closes an idle client to make some.
 ///
 /// # Errors
 /// The answer to its HELLO.

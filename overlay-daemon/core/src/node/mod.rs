@@ -170,7 +170,7 @@ impl Node {
         self.update_other_memory();
         self.streams.objects.push(Event::Limits(self.cx.config.object_limits()));
         admission::close_removed_clients(&mut self.cx);
-        self.peering.update_patience(&mut self.cx);
+        self.peering.update_silence_timeouts(&mut self.cx);
     }
 
     /// Sets the daemon's readiness, and whether it sheds writes.

@@ -155,9 +155,9 @@ impl Peering {
         time: Time,
     ) {
         let (name, version) = (daemon.name.as_str().into(), PeerVersion::of(daemon.records));
-        let (shares_node, patience_ms) =
-            (daemon.node.is_some() && daemon.node == cx.hello.node, self.patience_ms(cx, id));
-        let remote = Remote { daemon: daemon.incarnation, name, version, shares_node, patience_ms };
+        let (shares_node, silence_timeout_ms) =
+            (daemon.node.is_some() && daemon.node == cx.hello.node, self.silence_timeout_ms(cx, id));
+        let remote = Remote { daemon: daemon.incarnation, name, version, shares_node, silence_timeout_ms };
         let link = self.has_free_link(cx, index).then(|| cx.engine.handle_link_up(remote, time.now));
         let Some(link) = link.flatten() else { return cx.sessions.close(id, Some(Reason::Quota)) };
         cx.sessions.add_link(link, id, cx.config.gossip.burst_frames, time.now);
@@ -184,14 +184,17 @@ impl Peering {
     }
 
     /// For how long a peer may be silent before it counts as out of reach: it is pinged after a third of the idle timeout.
-    fn patience_ms(&self, cx: &Context, id: SessionId) -> u64 {
+    fn silence_timeout_ms(&self, cx: &Context, id: SessionId) -> u64 {
         cx.config.idle_timeout_ms(cx.sessions.get(id).and_then(|state| state.transport)) / 2
     }
 
     /// The idle timeouts may have changed.
-    pub(super) fn update_patience(&mut self, cx: &mut Context) {
-        let links: Vec<_> = cx.sessions.peers().map(|(id, _, peer)| (peer.link, self.patience_ms(cx, id))).collect();
-        links.into_iter().for_each(|(link, patience_ms)| cx.engine.set_patience(link, patience_ms));
+    pub(super) fn update_silence_timeouts(&mut self, cx: &mut Context) {
+        let links: Vec<_> =
+            cx.sessions.peers().map(|(id, _, peer)| (peer.link, self.silence_timeout_ms(cx, id))).collect();
+        links
+            .into_iter()
+            .for_each(|(link, silence_timeout_ms)| cx.engine.set_silence_timeout(link, silence_timeout_ms));
     }
 
     /// Closes one of two sessions with the same daemon. If both sides dialed, the session stays that the

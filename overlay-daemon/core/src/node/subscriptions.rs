@@ -63,7 +63,7 @@ impl Subscriptions {
         let of_topic = entry.topic().into_iter().flat_map(|topic| topics.subscribers(entry.tenant, topic));
         let of_any = entry.topic().is_none().then(|| topics.all(entry.tenant)).into_iter().flatten();
         for subscriber in of_topic.chain(of_any) {
-            let step = cx.sessions.serve(subscriber, |cursor, room| cursor.offer(delivery, log_end, room));
+            let step = cx.sessions.serve(subscriber, |cursor, capacity| cursor.offer(delivery, log_end, capacity));
             if matches!(step, Step::Full) {
                 self.behind.entry(subscriber.0).or_insert(true);
                 self.resume.by(Millis(0));
@@ -71,7 +71,7 @@ impl Subscriptions {
         }
     }
 
-    /// Gives a session's subscriptions what they lack of the log, as far as its queue has room.
+    /// Gives a session's subscriptions what they lack of the log, as far as its queue has capacity.
     pub(super) fn catch_up(&mut self, cx: &mut Context, id: SessionId, now: Millis) {
         let Some(state) = cx.sessions.get_mut(id).filter(|_| self.is_behind(id)) else { return };
         let streams: Vec<u64> =
@@ -79,7 +79,10 @@ impl Subscriptions {
         let (mut lookups, mut pause_ms) = (MAX_LOOKUPS, None);
         for corr_id in streams {
             loop {
-                match cx.sessions.serve((id, corr_id), |cursor, room| cx.engine.read(cursor, room, &mut lookups, now)) {
+                match cx
+                    .sessions
+                    .serve((id, corr_id), |cursor, capacity| cx.engine.read(cursor, capacity, &mut lookups, now))
+                {
                     Step::Send(_) => continue,
                     Step::Overflow(_) => {
                         cx.sessions.count_rejection(Reason::Overflow);

@@ -108,7 +108,7 @@ fn a_message_reaches_every_daemon_once() {
 }
 
 /// I-3, I-4: a payload over 64 KiB is sent in chunks and arrives complete at the publisher's daemon, at
-/// its neighbour and at the end of a chain.
+/// its peer and at the end of a chain.
 #[test]
 fn one_mebibyte_arrives_complete_in_chunks() {
     let mut sim = Sim::new(3);

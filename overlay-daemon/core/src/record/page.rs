@@ -1,4 +1,4 @@
-//! Numbered messages, the question for a range of numbers, and the pages that answer it.
+//! Numbered messages, the request for a range of numbers, and the pages that answer it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -112,8 +112,8 @@ pub enum PageEntry {
 }
 
 impl Page {
-    /// Bytes of entries that a page has room for.
-    pub const ROOM: usize = MAX_RECORD_BYTES - 2;
+    /// Bytes of entries that a page has capacity for.
+    pub const CAPACITY: usize = MAX_RECORD_BYTES - 2;
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
         out.reserve(1 + self.entries.iter().map(PageEntry::bytes).sum::<usize>());

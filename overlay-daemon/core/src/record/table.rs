@@ -7,7 +7,7 @@ use crate::counts::{Serial, decode_count};
 use crate::identity::Incarnation;
 
 /// Entries in the list of a [`Row`], at most: each configured peer, and as many sessions with others.
-const MAX_NEIGHBOURS: usize = 2 * crate::config::MAX_PEERS;
+const MAX_ROW_PEERS: usize = 2 * crate::config::MAX_PEERS;
 
 /// The changes of the sender's table since its last such record in this session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -87,14 +87,14 @@ pub struct Row {
     /// Whether it is about to end.
     pub stage: Stage,
     /// Its peers.
-    pub neighbours: Vec<(Name, Contact)>,
+    pub peers: Vec<(Name, Contact)>,
 }
 
 impl Row {
     /// The first row of an origin.
     #[must_use]
     pub fn new(origin: Incarnation, name: Name) -> Self {
-        Self { origin, version: 1, name, excluded_node: None, stage: Stage::Running, neighbours: Vec::new() }
+        Self { origin, version: 1, name, excluded_node: None, stage: Stage::Running, peers: Vec::new() }
     }
 
     /// Whether one of two origins may confirm messages of the other, if they are peers.
@@ -148,7 +148,7 @@ impl Item {
         match self {
             Self::Retirement(_) => 50,
             Self::Count(_) => 38,
-            Self::Row(row) => 35 + 17 * row.neighbours.len(),
+            Self::Row(row) => 35 + 17 * row.peers.len(),
         }
     }
 
@@ -166,12 +166,12 @@ impl Item {
                 out.put_u32(*sum);
                 out.put_u8(u8::from(*is_retired));
             }
-            Self::Row(Row { origin, version, name, excluded_node, stage, neighbours }) => {
+            Self::Row(Row { origin, version, name, excluded_node, stage, peers }) => {
                 out.put_u8(2);
                 let node = excluded_node.unwrap_or_default();
                 [origin.0, *version, name.0, node.0].into_iter().for_each(|number| out.put_u64(number));
-                out.put_slice(&[*stage as u8, u8::try_from(neighbours.len()).unwrap_or(u8::MAX)]);
-                for (name, contact) in neighbours {
+                out.put_slice(&[*stage as u8, u8::try_from(peers.len()).unwrap_or(u8::MAX)]);
+                for (name, contact) in peers {
                     let (kind, origin) = match contact {
                         Contact::None => (0, 0),
                         Contact::Older => (1, 0),
@@ -214,8 +214,8 @@ fn decode_row(from: &mut Bytes) -> Option<Row> {
     let name = Name(from.try_get_u64().ok()?);
     let excluded_node = Some(Name(from.try_get_u64().ok()?)).filter(|node| node.0 != 0);
     let stage = *[Stage::Running, Stage::Leaving, Stage::Done].get(usize::from(from.try_get_u8().ok()?))?;
-    let count = from.try_get_u8().ok().map(usize::from).filter(|count| *count <= MAX_NEIGHBOURS)?;
-    let mut neighbours = Vec::with_capacity(count);
+    let count = from.try_get_u8().ok().map(usize::from).filter(|count| *count <= MAX_ROW_PEERS)?;
+    let mut peers = Vec::with_capacity(count);
     for _ in 0..count {
         let name = Name(from.try_get_u64().ok()?);
         let contact = match (from.try_get_u8().ok()?, from.try_get_u64().ok()?) {
@@ -225,7 +225,7 @@ fn decode_row(from: &mut Bytes) -> Option<Row> {
             (3, origin) => Contact::Live(Incarnation(origin)),
             _ => return None,
         };
-        neighbours.push((name, contact));
+        peers.push((name, contact));
     }
-    Some(Row { origin, version, name, excluded_node, stage, neighbours })
+    Some(Row { origin, version, name, excluded_node, stage, peers })
 }

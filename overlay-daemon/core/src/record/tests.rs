@@ -28,7 +28,7 @@ const SERIAL: Serial = Serial { origin: Incarnation(7), number: 5 };
 fn items() -> Vec<Item> {
     let (origin, last) = (Incarnation(8), Serial { origin: Incarnation(9), number: 0 });
     let contacts = [Contact::None, Contact::Older, Contact::Open(origin), Contact::Live(origin)];
-    let neighbours = contacts.map(|contact| (Name(3), contact)).into();
+    let peers = contacts.map(|contact| (Name(3), contact)).into();
     vec![
         Item::Retirement(Retirement { entry: SERIAL, last, version: 2, generation: 3, is_settled: true }),
         Item::Count(Count { origin, base: 1, have: 2, heard: 3, sum: 4, is_retired: true }),
@@ -37,7 +37,7 @@ fn items() -> Vec<Item> {
             version: 6,
             excluded_node: Some("node-a".into()),
             stage: Stage::Done,
-            neighbours,
+            peers,
             ..Row::new(origin, "mesh-0".into())
         }),
     ]
@@ -59,7 +59,7 @@ fn items_and_entries_know_their_sizes() {
     let table = Record::Table(Table { items: items(), ..Table::default() }).encode();
     assert_eq!(table.len(), 13 + items().iter().map(Item::bytes).sum::<usize>());
     let page = Record::Page(Page { is_last: false, entries: entries() }).encode();
-    assert_eq!(page.len(), MAX_RECORD_BYTES - Page::ROOM + entries().iter().map(PageEntry::bytes).sum::<usize>());
+    assert_eq!(page.len(), MAX_RECORD_BYTES - Page::CAPACITY + entries().iter().map(PageEntry::bytes).sum::<usize>());
     let range = Range { origin: SERIAL.origin, after: 0, last: MAX_COUNT };
     assert!(Record::decode(Record::Want(vec![range; MAX_RANGES]).encode()).is_some());
     for ranges in [vec![range; MAX_RANGES + 1], vec![Range { last: MAX_COUNT + 1, ..range }]] {

@@ -14,7 +14,7 @@ use super::upstream::Feed;
 use crate::problem::Problem;
 
 /// How long the answer to a request waits for a mesh that is away. httpx gives up after 5 s.
-const PATIENCE: Duration = Duration::from_secs(3);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a reader tries to move to the newest live feed, until it is there.
 const MOVE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -50,7 +50,7 @@ impl Reader {
         let cursor = subscriber::Reader::new(point, interest.topics.len(), now);
         let (id, move_at) = (feeds.next_reader_id(), Instant::now() + MOVE_INTERVAL);
         let mut reader = Self { id, feeds, interest, feed, cursor, live: None, move_at };
-        if !reader.feed.is_accepted(PATIENCE).await? && reader.feed.is_live() {
+        if !reader.feed.is_accepted(ADMISSION_TIMEOUT).await? && reader.feed.is_live() {
             // A live feed would begin whenever the mesh is back, and others may publish before that.
             reader.replay(true)?;
         }

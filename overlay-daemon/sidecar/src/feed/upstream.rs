@@ -136,11 +136,11 @@ impl Feed {
         self.state.demand.notify_one();
     }
 
-    /// Whether the mesh accepts the feed within `patience`. The first attempt may take longer.
-    pub(super) async fn is_accepted(&self, patience: Duration) -> Result<bool, Problem> {
+    /// Whether the mesh accepts the feed within `wait`. The first attempt may take longer.
+    pub(super) async fn is_accepted(&self, wait: Duration) -> Result<bool, Problem> {
         let mut admission = self.state.admission.subscribe();
-        let _ = timeout(patience, admission.wait_for(|now| matches!(now, Admission::Accepted | Admission::Refused(_))))
-            .await;
+        let _ =
+            timeout(wait, admission.wait_for(|now| matches!(now, Admission::Accepted | Admission::Refused(_)))).await;
         let _ = admission.wait_for(|now| *now != Admission::Unanswered).await;
         match &*admission.borrow() {
             Admission::Refused(problem) => Err(problem.clone()),

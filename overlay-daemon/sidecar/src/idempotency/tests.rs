@@ -62,6 +62,7 @@ fn requests_that_published_nothing_take_no_room() {
 
 #[test]
 fn keys_take_a_quarter_of_the_memory_limit() {
-    let room = [Some(0), Some(128 << 20), Some(usize::MAX), None].map(|limit| Idempotency::room_in(limit).get());
-    assert_eq!(room, [4_096, 262_144, 10_000_000, 10_000_000]);
+    let capacity =
+        [Some(0), Some(128 << 20), Some(usize::MAX), None].map(|limit| Idempotency::capacity_in(limit).get());
+    assert_eq!(capacity, [4_096, 262_144, 10_000_000, 10_000_000]);
 }

@@ -3,10 +3,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use k8s_openapi::ByteString;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use overlay_core::identity::TopicFilter;
+use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
 
 use super::*;
 use crate::api::Permissions;
+use crate::build::MeshClient;
 use crate::key_secrets::{KeyKind, TrustState};
 use crate::trust::{Client, LEAF_LIFETIME, TOKEN_LIFETIME};
 

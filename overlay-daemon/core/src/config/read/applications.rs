@@ -1,6 +1,6 @@
 //! Parses `[[application]]`.
 
-use super::CLIENT;
+use super::formats::CLIENT;
 use super::table::{Errors, Table};
 use crate::application::ApplicationName;
 use crate::config::{Application, MAX_APPLICATIONS, Overlay, bounds};

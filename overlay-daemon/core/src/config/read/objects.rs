@@ -1,7 +1,7 @@
 //! Validates `[cache]` and `[storage]`.
 
 use super::super::{Cache, Gossip, Overlay, Storage, bounds};
-use super::PATH;
+use super::formats::PATH;
 use super::table::{Errors, Table};
 
 /// Parses `[cache]`. The other sections are given if they are valid.

@@ -2,9 +2,9 @@
 
 use std::str::FromStr;
 
+use super::formats::{Address, HOST_PORT, IDENTITY, NAME, Name, QUIC_NEEDS_HYBRID};
 use super::table::{self, Errors, Table};
 use super::transports::check_onion;
-use super::{Address, HOST_PORT, IDENTITY, NAME, Name, QUIC_NEEDS_HYBRID};
 use crate::config::peer_groups::{GROUPS_FORMAT, PLACEHOLDER};
 use crate::config::{FORMAT, MAX_PEERS, Peer};
 use crate::identity::SpiffeId;

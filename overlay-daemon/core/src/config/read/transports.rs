@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use super::super::{Tor, tor as addresses};
+use super::formats::{Address, HOST_PORT, SOCKET_ADDRESS};
 use super::table::{Errors, Table};
-use super::{Address, HOST_PORT, SOCKET_ADDRESS};
 use crate::config::bounds;
 use crate::transport::Transport;
 

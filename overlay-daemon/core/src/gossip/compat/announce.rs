@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::missing::MAX_ASKED;
-use super::{PeerVersion, RECENT_MS};
-use crate::gossip::links::{LinkId, MAX_LINKS, Remote};
+use super::version::{PeerVersion, RECENT_MS};
+use crate::gossip::link_id::LinkId;
+use crate::gossip::links::{MAX_LINKS, Remote};
 use crate::gossip::log::Standing;
 use crate::gossip::message::Message;
 use crate::gossip::{CONTROL, Engine, HISTORY_MS, LinkOutboxes};
@@ -185,7 +186,7 @@ impl Engine {
         }
     }
 
-    /// A link asks for a message, or for chunk n of it for each bit n. If its lane has no room, it asks again.
+    /// A link asks for a message, or for chunk n of it for each bit n. If its lane has no capacity, it asks again.
     pub(super) fn handle_graft(
         &mut self,
         (id, tenant): (LinkId, TenantId),
@@ -207,8 +208,8 @@ impl Engine {
         let is_wanted = |index: usize| chunks == 0 || index > 0 && (chunks >> (index - 1)) & 1 == 1;
         let frames: Vec<_> = message.frames(false).enumerate().filter(|(index, _)| is_wanted(*index)).collect();
         let lane = (message.class(), message.source);
-        let has_room = out.room(id, tenant, lane.0, lane.1) >= frames.len();
-        if has_room && link.allowance.is_left(self.config.store_bytes, self.log.total_bytes(), now) {
+        let has_capacity = out.capacity(id, tenant, lane.0, lane.1) >= frames.len();
+        if has_capacity && link.allowance.is_left(self.config.store_bytes, self.log.total_bytes(), now) {
             link.allowance.spend(message.bytes());
             for (_, frame) in frames {
                 self.send(id, tenant, lane, frame, out);

@@ -3,9 +3,9 @@
 
 use std::collections::VecDeque;
 
-use super::{PeerVersion, RECENT_MS};
+use super::version::{PeerVersion, RECENT_MS};
 use crate::gossip::assembly::{Arrival, Route, STALL_MS};
-use crate::gossip::links::LinkId;
+use crate::gossip::link_id::LinkId;
 use crate::gossip::{CONTROL, Engine, HISTORY_MS, LinkOutboxes};
 use crate::identity::TenantId;
 use crate::message::MessageId;
@@ -131,9 +131,9 @@ impl Engine {
         })
     }
 
-    /// Ends the question for a message. Returns when it was published, if this link was asked for it: one that comes
+    /// Ends the request for a message. Returns when it was published, if this link was asked for it: one that comes
     /// unasked is new, whatever others say.
-    pub(super) fn take_question(&mut self, link: LinkId, key: Key, now: Millis) -> Option<Millis> {
+    pub(super) fn take_request(&mut self, link: LinkId, key: Key, now: Millis) -> Option<Millis> {
         let asked = &mut self.missing_mut(link)?.asked;
         let answered = asked.iter().position(|it| it.key == key && it.attempts > 0).map(|at| asked.remove(at))?;
         self.compat.check.by(now.after(1));
@@ -141,8 +141,8 @@ impl Engine {
     }
 
     /// Gives a message that an older daemon was asked for the age that it announced.
-    pub(in crate::gossip) fn match_older_question(&mut self, arrival: &mut Arrival, now: Millis) {
-        if let Some(at) = arrival.from.and_then(|link| self.take_question(link, (arrival.tenant, arrival.id), now)) {
+    pub(in crate::gossip) fn match_older_request(&mut self, arrival: &mut Arrival, now: Millis) {
+        if let Some(at) = arrival.from.and_then(|link| self.take_request(link, (arrival.tenant, arrival.id), now)) {
             (arrival.published_at, arrival.route) = (at, Route::Fetched);
         }
     }

@@ -5,98 +5,19 @@ mod announce;
 mod missing;
 mod read_log;
 mod serve_log;
+pub(super) mod state;
+pub(super) mod version;
 mod version1;
 
-use self::announce::{Announcer, Returning};
-use self::missing::Missing;
-use self::read_log::Reader;
-use self::version1::Sequences;
-use super::links::{LinkId, Remote};
+use self::state::OlderLink;
+use self::version::{PeerVersion, RECENT_MS};
+use super::link_id::LinkId;
+use super::links::Remote;
 use super::{Engine, LinkOutboxes};
 use crate::identity::TenantId;
-use crate::record::{COUNTS_SINCE, ENVELOPES_SINCE, LOG_PAGES_SINCE, Record};
+use crate::record::Record;
 use crate::status::Reason;
-use crate::time::{Deadline, Millis};
-
-/// Subscriptions that resume by time ask for less than this. Where history must be asked for message by message, only so
-/// much of a busy log is: more would hold up new messages for minutes.
-const RECENT_MS: u64 = 30_000;
-
-/// What a peer speaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerVersion {
-    /// Its records are [translated](crate::record::version1). It is pushed every message, and confirms none.
-    One,
-    /// It announces ids, and is asked for each message.
-    Two,
-    /// Its log can also be read in pages.
-    Three,
-    /// It counts.
-    Counting,
-}
-
-impl PeerVersion {
-    /// From the version of the records that a peer names in HELLO.
-    #[must_use]
-    pub fn of(records: u16) -> Self {
-        match records {
-            COUNTS_SINCE.. => Self::Counting,
-            LOG_PAGES_SINCE.. => Self::Three,
-            ENVELOPES_SINCE.. => Self::Two,
-            _ => Self::One,
-        }
-    }
-}
-
-/// The state of a link to an older daemon.
-#[derive(Debug, Default)]
-pub(super) struct OlderLink {
-    up_at: Millis,
-    announcer: Announcer,
-    missing: Missing,
-    /// It has announced everything that it has.
-    has_told_all: bool,
-    /// Its log has everything that was published since then.
-    history_since: Option<Millis>,
-    /// How often this daemon has begun to read its log.
-    reads: u32,
-    /// It waits for the part of this daemon's log before this position.
-    reads_before: Option<u64>,
-    /// It waits to hear of the newest messages.
-    wants_newest: bool,
-}
-
-impl OlderLink {
-    /// It hears of every message again.
-    pub(super) fn restart(&mut self) {
-        self.announcer.restart();
-    }
-
-    pub(super) fn memory(&self) -> u64 {
-        self.missing.memory()
-    }
-}
-
-/// What concerns all links to older daemons.
-#[derive(Debug, Default)]
-pub(super) struct Compat {
-    returning: Returning,
-    reader: Option<Reader>,
-    sequences: Sequences,
-    /// What was published earlier is not asked for.
-    horizon: Option<Millis>,
-    check: Deadline,
-}
-
-impl Compat {
-    pub(super) fn poll_timeout(&self) -> Option<Millis> {
-        self.check.get().into_iter().chain(self.sequences.poll_timeout()).min()
-    }
-
-    pub(super) fn memory(&self) -> u64 {
-        self.sequences.bytes() + self.reader.as_ref().map_or(0, Reader::bytes)
-    }
-}
+use crate::time::Millis;
 
 impl Engine {
     /// The state for a new link, unless its daemon counts.

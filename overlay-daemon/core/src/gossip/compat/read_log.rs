@@ -3,11 +3,10 @@
 
 use bytes::Bytes;
 
-use super::PeerVersion;
-use crate::gossip::assembly::Route;
-use crate::gossip::links::LinkId;
+use super::version::PeerVersion;
+use crate::gossip::assembly::{Head, Route};
+use crate::gossip::link_id::LinkId;
 use crate::gossip::message::ENTRY_BYTES;
-use crate::gossip::receive::Head;
 use crate::gossip::{ANNOUNCE_MS, CONTROL, Engine, LinkOutboxes};
 use crate::identity::TenantId;
 use crate::record::{LogPage, Next, Record};

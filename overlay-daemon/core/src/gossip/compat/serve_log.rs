@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::announce::MAX_AHEAD;
 use crate::gossip::answer::BUSY_MS;
-use crate::gossip::links::LinkId;
+use crate::gossip::link_id::LinkId;
 use crate::gossip::log::{Content, Entry, Standing};
 use crate::gossip::{ANNOUNCE_MS, Engine, LinkOutboxes};
 use crate::identity::TenantId;
@@ -46,7 +46,7 @@ impl Engine {
         }
     }
 
-    /// False if a link has no room for the answer.
+    /// False if a link has no capacity for the answer.
     fn send_pages(
         &mut self,
         link: LinkId,
@@ -57,8 +57,8 @@ impl Engine {
     ) -> bool {
         const LANE: (TrafficClass, Source) = (TrafficClass::Bulk, Source::Forwarded);
         let Some(tenant) = carried.first().copied().filter(|it| !out.is_busy(link, *it, LANE.0)) else { return false };
-        let room = out.room(link, tenant, LANE.0, LANE.1);
-        let Some((pages, lookups)) = self.pages(before, carried, room, now) else { return false };
+        let capacity = out.capacity(link, tenant, LANE.0, LANE.1);
+        let Some((pages, lookups)) = self.pages(before, carried, capacity, now) else { return false };
         let mut cost = LOOKUP_BYTES * lookups;
         for payload in pages.into_iter().map(|page| Record::LogPage(page).encode()) {
             cost += payload.len() as u64;
@@ -68,9 +68,9 @@ impl Engine {
         true
     }
 
-    /// The newest messages before a position, on at most `room` pages, and how many were looked up for them. None if
-    /// the room isn't enough for the first one.
-    fn pages(&self, before: u64, tenants: &[TenantId], room: usize, now: Millis) -> Option<(Vec<LogPage>, u64)> {
+    /// The newest messages before a position, on at most `capacity` pages, and how many were looked up for them. None if
+    /// the capacity isn't enough for the first one.
+    fn pages(&self, before: u64, tenants: &[TenantId], capacity: usize, now: Millis) -> Option<(Vec<LogPage>, u64)> {
         let page = LogPage::new(Next::Page, millis(self.history_ms(now)));
         let (mut pages, mut free) = (vec![page.clone()], LogPage::ROOM);
         let newest = before.min(self.log.end());
@@ -85,7 +85,7 @@ impl Engine {
                 let is_first = pages.iter().all(|page| page.frames.is_empty());
                 let fits = frames.iter().map(LogFrame::len).sum::<usize>() <= free;
                 let needed = pages.len() - usize::from(is_first) + if fits { 0 } else { frames.len() };
-                if needed > if is_first { room } else { room.min(MAX_PAGES) } {
+                if needed > if is_first { capacity } else { capacity.min(MAX_PAGES) } {
                     if is_first {
                         return None;
                     }

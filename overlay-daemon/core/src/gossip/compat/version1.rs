@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::gossip::ledger::Loss;
-use crate::gossip::links::LinkId;
+use crate::gossip::link_id::LinkId;
 use crate::gossip::log::{Content, Entry, Standing};
 use crate::gossip::message::Message;
 use crate::gossip::{Engine, LinkOutboxes};
@@ -51,8 +51,8 @@ pub(super) struct Sequences {
 impl Sequences {
     fn sequence_of(&mut self, envelope: &Envelope) -> Option<(&mut Sequence, u64)> {
         let (origin, number) = sequence(envelope)?;
-        let has_room = self.sequences.len() < MAX_ORIGINS || self.sequences.contains_key(&origin);
-        has_room.then(|| (self.sequences.entry(origin).or_default(), number))
+        let has_capacity = self.sequences.len() < MAX_ORIGINS || self.sequences.contains_key(&origin);
+        has_capacity.then(|| (self.sequences.entry(origin).or_default(), number))
     }
 
     /// A message is from before this daemon's start, so that none waits for it.
@@ -121,7 +121,7 @@ impl Engine {
         self.handle_activity(link, now);
         let mut was_asked = false;
         if let Received::Message { id, .. } = received {
-            was_asked = self.take_question(link, (tenant, *id), now).is_some();
+            was_asked = self.take_request(link, (tenant, *id), now).is_some();
             self.log.remember(*id, now); // so that it isn't asked for again
         }
         let Some(record) = received.record() else { return Ok(()) };

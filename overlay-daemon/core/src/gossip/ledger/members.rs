@@ -51,7 +51,7 @@ impl View {
         let running = || near.iter().filter(|row| row.stage == Stage::Running).map(|row| row.origin);
         let (missing, ended): (Vec<&Row>, Vec<&Row>) = far.iter().partition(|row| absent.contains(&row.name));
         let mut view = Self {
-            has_older: near.iter().flat_map(|row| &row.neighbours).any(|(_, contact)| *contact == Contact::Older),
+            has_older: near.iter().flat_map(|row| &row.peers).any(|(_, contact)| *contact == Contact::Older),
             is_split: are_peers || strangers > 1,
             has_stranger: strangers > 0,
             ended: ended.iter().map(|row| row.origin).collect(),
@@ -62,7 +62,7 @@ impl View {
             reachable,
             ..Self::default()
         };
-        let named = rows.values().flat_map(|row| row.neighbours.iter().map(move |(name, _)| (row, name)));
+        let named = rows.values().flat_map(|row| row.peers.iter().map(move |(name, _)| (row, name)));
         let mut pairs =
             named.flat_map(|(row, name)| far_by_name.get(name).into_iter().flatten().map(move |far| (row, *far)));
         pairs.by_ref().take(MAX_PAIRS).for_each(|(row, far)| view.add_pair(row, far));
@@ -102,14 +102,14 @@ impl View {
         // both be too old, since two processes of one name never run at once.
         names_another(row, peer)
             && (sessions(row, peer.name).any(|origin| self.reachable.contains(&origin))
-                || peer.neighbours.contains(&(row.name, Contact::Live(row.origin)))
+                || peer.peers.contains(&(row.name, Contact::Live(row.origin)))
                 || names_another(peer, row))
     }
 }
 
 /// The processes of a name with which a row has a session.
 fn sessions(row: &Row, name: Name) -> impl Iterator<Item = Incarnation> {
-    row.neighbours.iter().filter(move |(own, _)| *own == name).filter_map(session)
+    row.peers.iter().filter(move |(own, _)| *own == name).filter_map(session)
 }
 
 fn session((_, contact): &(Name, Contact)) -> Option<Incarnation> {
@@ -121,11 +121,11 @@ fn session((_, contact): &(Name, Contact)) -> Option<Incarnation> {
 
 /// The peers of an origin whose session with it is live at both ends.
 fn live_peers<'a>(rows: &'a Rows, row: &'a Row) -> impl Iterator<Item = &'a Row> {
-    let peers = row.neighbours.iter().filter_map(|(_, contact)| match contact {
+    let peers = row.peers.iter().filter_map(|(_, contact)| match contact {
         Contact::Live(origin) => rows.get(origin),
         Contact::None | Contact::Older | Contact::Open(_) => None,
     });
-    peers.filter(|peer| peer.neighbours.iter().any(|(_, contact)| *contact == Contact::Live(row.origin)))
+    peers.filter(|peer| peer.peers.iter().any(|(_, contact)| *contact == Contact::Live(row.origin)))
 }
 
 /// How many sessions lie between each origin and the nearest of `starts`.
@@ -145,7 +145,7 @@ fn distances(rows: &Rows, starts: impl IntoIterator<Item = Incarnation>) -> BTre
 
 fn lacks_session(own: &Row, near: &[&Row]) -> bool {
     let is_running = |name: &Name| near.iter().any(|row| row.name == *name && row.stage == Stage::Running);
-    own.neighbours.iter().any(|(name, contact)| *contact == Contact::None && *name != own.name && is_running(name))
+    own.peers.iter().any(|(name, contact)| *contact == Contact::None && *name != own.name && is_running(name))
 }
 
 /// When many daemons stop at once, those farthest from a running one go first.
@@ -162,7 +162,7 @@ fn has_dependant(rows: &Rows, own: &Row, running: impl Iterator<Item = Incarnati
 fn absent_names(near: &[&Row], far: &BTreeMap<Name, Vec<&Row>>) -> (BTreeSet<Name>, bool) {
     let present: BTreeSet<Name> = near.iter().map(|row| row.name).collect();
     let absent_peers = |row: &Row| -> Vec<Name> {
-        let counting = row.neighbours.iter().filter(|(_, contact)| *contact != Contact::Older);
+        let counting = row.peers.iter().filter(|(_, contact)| *contact != Contact::Older);
         counting.map(|(name, _)| *name).filter(|name| *name != row.name && !present.contains(name)).collect()
     };
     let mut next: Vec<Name> = near.iter().flat_map(|row| absent_peers(row)).collect();

@@ -152,7 +152,7 @@ impl Ledger {
         });
     }
 
-    /// Whether an origin is known, or now is since there is room for it.
+    /// Whether an origin is known, or now is since there is capacity for it.
     fn admit(&mut self, origin: Incarnation) -> bool {
         if self.sequences.len() < MAX_ORIGINS {
             self.add_origin(origin);

@@ -93,7 +93,7 @@ impl Ledger {
     /// Drops the unknown origins from counts that were presented at `since`, if news of them would have come by now.
     /// Returns whether it did: their messages are lost.
     pub(in crate::gossip) fn drop_unknown(&self, counts: &mut Counts, since: Millis, now: Millis) -> bool {
-        let is_alone = self.membership.rows.get(&self.own).is_some_and(|row| row.neighbours.is_empty());
+        let is_alone = self.membership.rows.get(&self.own).is_some_and(|row| row.peers.is_empty());
         let has_waited = is_alone || now.since(since.max(self.state.current_since)) >= SPREAD_MS;
         let is_due = self.doubt().is_none() && has_waited && self.has_unknown(counts);
         if is_due {

@@ -54,7 +54,7 @@ impl Retirements {
         self.by_age.last_key_value().map_or(1, |((generation, _), _)| generation.saturating_add(1))
     }
 
-    /// Adds a retirement. Returns the oldest one if there is no room for it any more.
+    /// Adds a retirement. Returns the oldest one if there is no capacity for it any more.
     pub(super) fn insert(&mut self, retirement: Retirement, now: Millis) -> Option<Retirement> {
         self.by_origin.entry(retirement.last.origin).or_default().insert(key(&retirement));
         self.unsettled.extend((!retirement.is_settled).then_some((key(&retirement), now)));

@@ -37,7 +37,7 @@ impl Start {
 #[derive(Debug, Default)]
 pub(in crate::gossip) struct Surroundings {
     /// The peers that may carry the tenant, in ascending order.
-    pub(in crate::gossip) neighbours: Vec<(Name, Contact)>,
+    pub(in crate::gossip) peers: Vec<(Name, Contact)>,
     /// Whether any peer answers.
     pub(in crate::gossip) is_connected: bool,
     /// Whether the messages from before the start come from a peer that does not count.
@@ -49,8 +49,8 @@ pub(in crate::gossip) struct Surroundings {
 impl Ledger {
     /// Draws the conclusions from everything that has changed.
     pub(in crate::gossip) fn review(&mut self, around: &Surroundings, now: Millis) {
-        self.change_own_row(|row| row.neighbours.clone_from(&around.neighbours));
-        if around.neighbours.is_empty() {
+        self.change_own_row(|row| row.peers.clone_from(&around.peers));
+        if around.peers.is_empty() {
             self.shared = self.have(self.own);
         }
         self.update_view();
@@ -171,13 +171,13 @@ impl Ledger {
         let is_overdue = start.connected_at.is_some_and(|at| now.since(at) >= MAX_START_MS);
         // The first peer may have just started too, and know as little.
         let view = &self.membership.view;
-        let is_informed = around.neighbours.iter().any(|(_, contact)| matches!(contact, Contact::Live(_)))
+        let is_informed = around.peers.iter().any(|(_, contact)| matches!(contact, Contact::Live(_)))
             && !around.reads_older
             && (!view.is_split && !view.has_stranger || now.since(start.at) >= SPREAD_MS);
         if !is_informed {
             self.state.pursuit = Pursuit::default();
         }
-        if around.neighbours.is_empty() || is_overdue || is_informed && self.keeps_up(around, Sequence::have, now) {
+        if around.peers.is_empty() || is_overdue || is_informed && self.keeps_up(around, Sequence::have, now) {
             self.finish_start();
         }
     }
@@ -200,7 +200,7 @@ impl Ledger {
         let (is_split, has_older) = (view.is_split || !view.unreported.is_empty(), view.has_older);
         // Until a peer has told its table, this daemon may lack retirements that positions have passed.
         let has_told = |(_, contact): &(Name, Contact)| matches!(contact, Contact::Live(_) | Contact::Older);
-        let is_connected = around.is_connected && around.neighbours.iter().any(has_told);
+        let is_connected = around.is_connected && around.peers.iter().any(has_told);
         let cause = if self.delays_readiness(now) {
             Some(Cause::Starting)
         } else if !is_connected && (self.is_starting() || view.is_split || has_older) {
@@ -215,7 +215,7 @@ impl Ledger {
         }
         let (before, state) = ((self.state.doubt, self.state.mixed_at.is_some()), &mut self.state);
         // The last older daemon may have stood between two parts, which must first exchange their numbers.
-        let is_settling = cause.is_some() || around.neighbours.iter().any(|(_, it)| matches!(it, Contact::Open(_)));
+        let is_settling = cause.is_some() || around.peers.iter().any(|(_, it)| matches!(it, Contact::Open(_)));
         state.mixed_at = match state.mixed_at {
             _ if has_older => Some(now),
             Some(_) if is_settling => Some(now),

@@ -44,7 +44,7 @@ impl Changes {
 }
 
 fn memory(row: &Row) -> u64 {
-    96 + 24 * row.neighbours.len() as u64
+    96 + 24 * row.peers.len() as u64
 }
 
 impl Ledger {
@@ -110,8 +110,8 @@ impl Ledger {
         let known = self.membership.rows.get(&row.origin).map(|known| known.version);
         let retired = self.retirements.of(row.origin).map(|retirement| retirement.version);
         let is_new = known.into_iter().chain(retired).all(|version| version < row.version);
-        let has_room = self.membership.bytes + memory(&row) <= MAX_TABLE_BYTES;
-        if is_new && has_room && row.origin != self.own && self.sequences.contains_key(&row.origin) {
+        let has_capacity = self.membership.bytes + memory(&row) <= MAX_TABLE_BYTES;
+        if is_new && has_capacity && row.origin != self.own && self.sequences.contains_key(&row.origin) {
             self.set_row(row);
         }
     }

@@ -14,11 +14,11 @@ impl Mesh {
         }
     }
 
-    /// Lets a stopped member go on. Its neighbours have closed their sessions long ago; it reads what has arrived
+    /// Lets a stopped member go on. Its peers have closed their sessions long ago; it reads what has arrived
     /// until then, notices it too, and connects again.
     pub(super) fn resume(&mut self, member: usize) {
-        let neighbours: Vec<usize> = self.neighbours[member].iter().map(|other| *other as usize).collect();
-        for other in &neighbours {
+        let peers: Vec<usize> = self.peers[member].iter().map(|other| *other as usize).collect();
+        for other in &peers {
             self.wires.remove(&(member, *other));
             self.close(*other, member);
             if let Some(wire) = self.wires.get_mut(&(*other, member)) {
@@ -27,9 +27,9 @@ impl Mesh {
         }
         self.paused.remove(&member);
         self.run(10);
-        neighbours.iter().for_each(|other| self.disconnect(member, *other));
+        peers.iter().for_each(|other| self.disconnect(member, *other));
         self.run(300);
-        neighbours.iter().for_each(|other| self.connect(member, *other));
+        peers.iter().for_each(|other| self.connect(member, *other));
     }
 }
 
@@ -83,7 +83,7 @@ fn a_daemon_that_starts_again_gets_the_history_in_order() {
     });
 }
 
-/// A daemon starts again where little or nothing is published. It knows that it misses nothing since its neighbours
+/// A daemon starts again where little or nothing is published. It knows that it misses nothing since its peers
 /// started, and doesn't claim more.
 #[test]
 fn a_daemon_that_starts_again_in_a_quiet_mesh_reports_no_gap() {

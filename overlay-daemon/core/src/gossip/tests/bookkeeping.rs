@@ -25,7 +25,7 @@ fn ended(number: u64) -> Serial {
 impl Books {
     /// A ledger whose peers have it as their only peer. Origins and names have the same numbers.
     fn starting(peers: &[u64]) -> Self {
-        let around = Surroundings { neighbours: live(peers), is_connected: true, ..Surroundings::default() };
+        let around = Surroundings { peers: live(peers), is_connected: true, ..Surroundings::default() };
         let now = Millis(1_000_000);
         let mut books = Self { ledger: Ledger::new(Incarnation(OWN), Name(OWN), now), around, now };
         peers.iter().for_each(|peer| books.row(*peer, Stage::Running, &[OWN]));
@@ -42,7 +42,7 @@ impl Books {
     fn row(&mut self, id: u64, stage: Stage, peers: &[u64]) {
         self.hear(Incarnation(id), 0);
         self.now = self.now.after(1);
-        let row = Row { version: self.now.0, stage, neighbours: live(peers), ..Row::new(Incarnation(id), Name(id)) };
+        let row = Row { version: self.now.0, stage, peers: live(peers), ..Row::new(Incarnation(id), Name(id)) };
         self.ledger.merge_row(row);
     }
 
@@ -146,11 +146,11 @@ fn nothing_is_written_off_or_settled_in_a_partition() {
     books.ledger.merge_retirement(retirement(1, Serial { origin: Incarnation(98), number: 0 }), books.now);
     // A missing daemon has a peer that nobody has heard from.
     books.row(70, Stage::Running, &[OWN, 80]);
-    books.around.neighbours[1].1 = Contact::None;
+    books.around.peers[1].1 = Contact::None;
     books.hear(ENDED, 1);
     books.run(60);
     assert_eq!((books.cause(), books.lost()), (Some(Cause::Partition), vec![]));
-    books.around.neighbours = live(&[60, 70]);
+    books.around.peers = live(&[60, 70]);
     books.run(9);
     assert_eq!((books.lost(), books.retirements()[0].is_settled), (vec![1], false));
 }
@@ -180,7 +180,7 @@ fn a_doubt_keeps_its_beginning_unless_it_was_only_an_older_peer() {
     let mut beginnings = Vec::new();
     for (contacts, is_connected, cause, has_news) in steps {
         books.ledger.take_news();
-        books.around.neighbours = [Name(60), Name(70)].into_iter().zip(contacts).collect();
+        books.around.peers = [Name(60), Name(70)].into_iter().zip(contacts).collect();
         books.around.is_connected = is_connected;
         books.run(1);
         assert_eq!((books.cause(), books.ledger.take_news()), (Some(cause), has_news));
@@ -264,11 +264,11 @@ fn a_forgotten_retirement_takes_its_origin_along_unless_that_has_spoken_since() 
 fn after_a_doubt_a_daemon_is_current_only_with_what_it_has_heard_of_since() {
     let mut books = Books::new(&[60, 70]);
     books.row(70, Stage::Running, &[OWN, 80]);
-    books.around.neighbours[1].1 = Contact::None;
+    books.around.peers[1].1 = Contact::None;
     books.run(0);
     assert_eq!(books.cause(), Some(Cause::Partition));
     books.hear(Incarnation(70), 1);
-    books.around.neighbours = live(&[60, 70]);
+    books.around.peers = live(&[60, 70]);
     books.run(0);
     assert_eq!(books.cause(), Some(Cause::Behind));
 }
@@ -278,7 +278,7 @@ fn counting_begins_only_when_every_session_after_the_last_older_peer_is_live() {
     let mut books = Books::new(&[60, 70]);
     let origin = Incarnation(70);
     for (contact, counts) in [(Contact::Older, false), (Contact::Open(origin), false), (Contact::Live(origin), true)] {
-        books.around.neighbours[1].1 = contact;
+        books.around.peers[1].1 = contact;
         books.run(6);
         assert_eq!(books.ledger.is_counting(), counts, "{contact:?}");
     }

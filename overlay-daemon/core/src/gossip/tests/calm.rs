@@ -38,8 +38,8 @@ fn a_calm_mesh_announces_seldom_and_a_busy_one_often() {
 fn messages_get_past_a_daemon_that_freezes_in_a_calm_mesh() {
     for_each_seed("messages_get_past_a_daemon_that_freezes_in_a_calm_mesh", 0..6, |seed| {
         let (mut mesh, mut publisher) = calm_mesh(seed);
-        let neighbours = mesh.neighbours[publisher.at].iter().map(|neighbour| *neighbour as usize);
-        let frozen = neighbours.max_by_key(|n| mesh.members[*n].as_ref().unwrap().engine.stats().tx).unwrap();
+        let peers = mesh.peers[publisher.at].iter().map(|peer| *peer as usize);
+        let frozen = peers.max_by_key(|n| mesh.members[*n].as_ref().unwrap().engine.stats().tx).unwrap();
         mesh.paused.insert(frozen);
         let count = if seed % 2 == 0 { 1 } else { 50 };
         publish(&mut mesh, &mut publisher, count, 100);

@@ -62,15 +62,15 @@ impl Follower {
         events.frames().filter_map(|(_, frame)| self.handle(Record::decode(frame).unwrap())).collect()
     }
 
-    /// Offers it the new entries, each with room for so many frames. Returns its messages and gaps.
-    pub(super) fn offer(&mut self, test: &mut Scripted, room: usize) -> Vec<String> {
+    /// Offers it the new entries, each with capacity for so many frames. Returns its messages and gaps.
+    pub(super) fn offer(&mut self, test: &mut Scripted, capacity: usize) -> Vec<String> {
         let engine = &mut test.engine;
         let has_news = engine.poll_news();
         engine.review_cursor(&mut self.cursor, has_news, test.now);
         let mut seen = Vec::new();
         while let Some(delivery) = engine.poll_delivery() {
             if summary::is_wanted(self.cursor.topics(), delivery.entry.topic()) {
-                let step = self.cursor.offer(&delivery, engine.log_end(), room);
+                let step = self.cursor.offer(&delivery, engine.log_end(), capacity);
                 seen.extend(self.take(step));
             }
         }
@@ -78,8 +78,8 @@ impl Follower {
     }
 
     /// Reads one step.
-    pub(super) fn step(&mut self, test: &Scripted, room: usize, mut lookups: u32) -> Vec<String> {
-        let step = test.engine.read(&mut self.cursor, room, &mut lookups, test.now);
+    pub(super) fn step(&mut self, test: &Scripted, capacity: usize, mut lookups: u32) -> Vec<String> {
+        let step = test.engine.read(&mut self.cursor, capacity, &mut lookups, test.now);
         self.take(step)
     }
 

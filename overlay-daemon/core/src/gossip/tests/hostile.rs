@@ -129,7 +129,7 @@ fn chunks_survive_reordering_and_loss() {
     assert_eq!(test.wants(0), [(1, 2)]);
 }
 
-/// G1: links begin as many messages as they may and send no chunks. A link with a complete message still has room.
+/// G1: links begin as many messages as they may and send no chunks. A link with a complete message still has capacity.
 #[test]
 fn g1_unfinished_messages_leave_room_for_other_links() {
     let mut test = Scripted::new(4);
@@ -165,8 +165,8 @@ fn m1_tables_are_bounded() {
     let mut test = Scripted::new(2);
     let topics = |n: u64| (0..200).map(move |topic| Some(format!("{n}.{topic}.{}", "x".repeat(200)).parse().unwrap()));
     for n in 100..12_000_u64 {
-        let (origin, neighbours) = (Incarnation(n), (0..128).map(|it| (Name(n << 8 | it), Contact::None)).collect());
-        let row = Row { version: 9, neighbours, ..Row::new(origin, Name(n)) };
+        let (origin, peers) = (Incarnation(n), (0..128).map(|it| (Name(n << 8 | it), Contact::None)).collect());
+        let row = Row { version: 9, peers, ..Row::new(origin, Name(n)) };
         let (entry, last) = (Serial { origin: ORIGIN, number: n }, Serial { origin, number: 0 });
         let retirement = Retirement { entry, last, version: 1, generation: n, is_settled: false };
         let count = Count { origin, base: 1, have: 1, ..Count::default() };
@@ -189,8 +189,8 @@ fn m1_invented_origins_cost_bounded_work() {
     for peers in [0, 16] {
         let mut test = Scripted::new(2);
         for origin in (100..4_100).map(Incarnation) {
-            let neighbours = vec![(Name(7), Contact::None); peers];
-            let row = Row { neighbours, ..Row::new(origin, Name(7)) };
+            let peers = vec![(Name(7), Contact::None); peers];
+            let row = Row { peers, ..Row::new(origin, Name(7)) };
             test.tell(0, vec![Item::Count(Count { origin, heard: 1_000, ..Count::default() }), Item::Row(row)]);
         }
         test.run(7_000);
@@ -227,7 +227,7 @@ fn g1_a_flood_of_waiting_messages_reorders_nothing() {
 }
 
 /// G1: a link names this daemon as the origin of its messages. They don't count as published here, which would take the
-/// room of local publishers, and they don't take its numbers.
+/// capacity of local publishers, and they don't take its numbers.
 #[test]
 fn g1_forwarded_messages_are_never_local() {
     let mut test = Scripted::new(2);

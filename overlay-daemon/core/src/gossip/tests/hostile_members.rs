@@ -11,7 +11,7 @@ impl Mesh {
         self.lies && self.hostile.contains(&from) && is_message && self.random.below(5) > 0
     }
 
-    /// Every hostile member sends something false to some of its neighbours.
+    /// Every hostile member sends something false to some of its peers.
     pub(super) fn attack(&mut self) {
         if !self.lies || self.published.is_empty() {
             return;

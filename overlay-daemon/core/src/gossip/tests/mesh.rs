@@ -66,7 +66,7 @@ pub(super) struct Publisher {
 pub(super) struct Mesh {
     pub(super) members: Vec<Option<Member>>,
     pub(super) wires: BTreeMap<(usize, usize), Wire>,
-    pub(super) neighbours: Vec<BTreeSet<u32>>,
+    pub(super) peers: Vec<BTreeSet<u32>>,
     pub(super) random: Jitter,
     pub(super) now: Millis,
     pub(super) processes: u64,
@@ -137,13 +137,13 @@ impl LinkOutboxes for Outbox<'_> {
     fn is_exchanging(&self, link: LinkId, tenant: TenantId) -> bool {
         self.has_stream(link, tenant)
     }
-    fn room(&self, link: LinkId, _: TenantId, _: TrafficClass, _: Source) -> usize {
+    fn capacity(&self, link: LinkId, _: TenantId, _: TrafficClass, _: Source) -> usize {
         let to = self.links.iter().find(|(_, known)| **known == link).map(|(to, _)| *to);
         let queued = to.and_then(|to| self.wires.get(&(self.own, to))).map(|wire| wire.sent.len());
         Wire::MAX_FRAMES.saturating_sub(queued.unwrap_or(Wire::MAX_FRAMES))
     }
     fn is_busy(&self, link: LinkId, tenant: TenantId, class: TrafficClass) -> bool {
-        self.room(link, tenant, class, Source::Forwarded) < Wire::MAX_FRAMES * 3 / 4
+        self.capacity(link, tenant, class, Source::Forwarded) < Wire::MAX_FRAMES * 3 / 4
     }
     fn send(&mut self, link: LinkId, _: TenantId, (class, _): (TrafficClass, Source), payload: Bytes) -> bool {
         let Some((to, _)) = self.links.iter().find(|(_, known)| **known == link) else { return false };
@@ -173,7 +173,7 @@ impl Mesh {
         let mut mesh = Self {
             members: (0..members).map(|_| None).collect(),
             wires: BTreeMap::new(),
-            neighbours: topology::plan(members, FANOUT),
+            peers: topology::plan(members, FANOUT),
             random: Jitter::new(seed),
             now: Millis(1_000_000),
             processes: 0,
@@ -217,7 +217,7 @@ impl Mesh {
     pub(super) fn start_since(&mut self, member: usize, since_ms: Option<u64>) {
         self.processes += 1;
         let (process, now) = (Incarnation(self.processes), self.now);
-        let peers = self.neighbours[member].iter().map(|peer| Name((*peer).into())).collect();
+        let peers = self.peers[member].iter().map(|peer| Name((*peer).into())).collect();
         let engine = Engine::new((process, Name(member as u64)), self.config.clone(), &[TENANT], peers, now);
         let request = Follow { topics: vec![TopicFilter::all()], since_ms, ..Follow::default() };
         let (cursor, _) = engine.subscribe(TENANT, request, false, now).unwrap();
@@ -225,8 +225,8 @@ impl Mesh {
         let since = now.before(since_ms.unwrap_or(0)).after(1);
         let (links, received, gaps) = Default::default();
         self.members[member] = Some(Member { engine, process, links, cursor, since, received_at: now, received, gaps });
-        for neighbour in self.neighbours[member].clone() {
-            self.connect(member, neighbour as usize);
+        for peer in self.peers[member].clone() {
+            self.connect(member, peer as usize);
         }
     }
 
@@ -244,7 +244,7 @@ impl Mesh {
             let Some(member) = &mut self.members[own] else { continue };
             // There are no pings here.
             let remote =
-                Remote { daemon, name: Name(other as u64), version, shares_node: false, patience_ms: u64::MAX };
+                Remote { daemon, name: Name(other as u64), version, shares_node: false, silence_timeout_ms: u64::MAX };
             let link = member.engine.handle_link_up(remote, self.now).unwrap();
             member.links.insert(other, link);
             member.engine.handle_tenant_up(link, TENANT, self.now);
@@ -268,8 +268,8 @@ impl Mesh {
 
     /// Ends a daemon without a word.
     pub(super) fn kill(&mut self, member: usize) {
-        let neighbours: Vec<usize> = self.members[member].iter().flat_map(|m| m.links.keys().copied()).collect();
-        neighbours.into_iter().for_each(|other| self.disconnect(member, other));
+        let peers: Vec<usize> = self.members[member].iter().flat_map(|m| m.links.keys().copied()).collect();
+        peers.into_iter().for_each(|other| self.disconnect(member, other));
         self.members[member] = None;
     }
 

@@ -16,10 +16,9 @@ pub(super) fn with_origin() -> Scripted {
         version: 2,
         name,
         stage: Stage::Running,
-        neighbours: vec![own, (Name(99), Contact::Live(ORIGIN))],
+        peers: vec![own, (Name(99), Contact::Live(ORIGIN))],
     };
-    let row =
-        Row { origin: ORIGIN, name: Name(99), neighbours: vec![(name, Contact::Live(origin))], ..of_peer.clone() };
+    let row = Row { origin: ORIGIN, name: Name(99), peers: vec![(name, Contact::Live(origin))], ..of_peer.clone() };
     test.tell(0, vec![Item::Count(Count { origin: ORIGIN, ..Count::default() }), Item::Row(of_peer), Item::Row(row)]);
     test.run(1_000);
     test

@@ -43,7 +43,7 @@ fn restarts_of_a_busy_mesh_hold_nobody_up() {
         mesh.publish_steadily(&mut publishers, 15_000);
         assert!(mesh.members.iter().flatten().all(|member| member.engine.log.start() > 1), "logs are full");
         for restart in 0..restarts {
-            // If two return together, one finds a neighbour that has nothing either.
+            // If two return together, one finds a peer that has nothing either.
             let at_once = if members > 3 && restart % 3 == 2 { 2 } else { 1 };
             let restarted: Vec<usize> = (0..at_once).map(|next| (restart * 7 + next) % members).collect();
             mesh.restart(&restarted, &mut publishers);
@@ -58,10 +58,10 @@ fn restarts_of_a_busy_mesh_hold_nobody_up() {
     }
 }
 
-/// On a busy machine, the neighbour that is asked first may lack the last seconds, and the new daemon may stall too.
+/// On a busy machine, the peer that is asked first may lack the last seconds, and the new daemon may stall too.
 #[test]
-fn a_neighbour_that_lags_leaves_no_hole_in_the_history() {
-    for_each_seed("a_neighbour_that_lags", 22..32, |seed| {
+fn a_peer_that_lags_leaves_no_hole_in_the_history() {
+    for_each_seed("a_peer_that_lags", 22..32, |seed| {
         let mut mesh = Mesh::with_config(5, seed, Gossip::defaults(Profile::Micronode));
         mesh.settle();
         let mut publishers = publishers(2, 2);
@@ -142,7 +142,7 @@ fn restarts_on_a_starved_machine_lose_nothing() {
 
 /// The first step of an upgrade from version 2 of the records, with a long log that is full.
 #[test]
-fn a_daemon_among_busy_neighbours_of_version_2_takes_only_recent_history() {
+fn a_daemon_among_busy_peers_of_version_2_takes_only_recent_history() {
     let config = Gossip { dedupe_window_ms: 60_000, ..Gossip::defaults(Profile::Micronode) };
     let mut mesh = Mesh::build(3, 1, config, [0, 1].map(|member| (member, PeerVersion::Two)).into());
     mesh.settle();

@@ -64,7 +64,7 @@ impl Scenario {
         self.publishers.iter().any(|p| p.at == index || self.member(p.at).links.contains_key(&index))
     }
 
-    /// A tenth of the daemons, without publishers: all neighbours of one daemon, and others at random.
+    /// A tenth of the daemons, without publishers: all peers of one daemon, and others at random.
     fn choose_failures(&mut self) -> BTreeSet<usize> {
         let members = self.mesh.members.len();
         let cut_off = (0..members).rfind(|index| !self.is_near_publisher(*index)).unwrap();

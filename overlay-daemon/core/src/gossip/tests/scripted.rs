@@ -20,7 +20,7 @@ impl LinkOutboxes for RecordedOutbox {
     fn is_exchanging(&self, _: LinkId, _: TenantId) -> bool {
         true
     }
-    fn room(&self, _: LinkId, _: TenantId, _: TrafficClass, _: Source) -> usize {
+    fn capacity(&self, _: LinkId, _: TenantId, _: TrafficClass, _: Source) -> usize {
         usize::MAX
     }
     fn is_busy(&self, _: LinkId, _: TenantId, _: TrafficClass) -> bool {
@@ -122,7 +122,10 @@ impl Scripted {
     pub(super) fn connect(&mut self, (daemon, name): (Incarnation, Name), version: PeerVersion) -> LinkId {
         let link = self
             .engine
-            .handle_link_up(Remote { daemon, name, version, shares_node: false, patience_ms: u64::MAX }, self.now)
+            .handle_link_up(
+                Remote { daemon, name, version, shares_node: false, silence_timeout_ms: u64::MAX },
+                self.now,
+            )
             .unwrap();
         [TENANT, OTHER].into_iter().for_each(|tenant| self.engine.handle_tenant_up(link, tenant, self.now));
         link
@@ -130,8 +133,8 @@ impl Scripted {
 
     /// A new link tells its table: it has this engine as its only peer.
     pub(super) fn sync(&mut self, link: usize, (origin, name): (Incarnation, Name)) {
-        let neighbours = vec![(Name(1), Contact::Live(Incarnation(1)))];
-        let row = Row { neighbours, ..Row::new(origin, name) };
+        let peers = vec![(Name(1), Contact::Live(Incarnation(1)))];
+        let row = Row { peers, ..Row::new(origin, name) };
         let items = vec![Item::Count(Count { origin, ..Count::default() }), Item::Row(row)];
         for tenant in [TENANT, OTHER] {
             let table = Record::Table(Table { mesh_age_ms: 0, synced: 1, items: items.clone() });

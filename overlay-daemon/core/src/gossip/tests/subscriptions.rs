@@ -219,8 +219,8 @@ fn a_retired_origin_is_neither_repeated_nor_listed_with_numbers_that_nobody_has(
 fn an_isolated_daemon_serves_history_by_time_but_no_position() {
     let mut test = Scripted::new(2);
     for (link, other) in [(0, peer(1)), (1, peer(0))] {
-        let neighbours = vec![(Name(1), Contact::Live(OWN)), (other.1, Contact::Live(other.0))];
-        test.tell(link, vec![Item::Row(Row { version: 2, neighbours, ..Row::new(peer(link).0, peer(link).1) })]);
+        let peers = vec![(Name(1), Contact::Live(OWN)), (other.1, Contact::Live(other.0))];
+        test.tell(link, vec![Item::Row(Row { version: 2, peers, ..Row::new(peer(link).0, peer(link).1) })]);
     }
     test.push(0, &message(1));
     test.links.clone().into_iter().for_each(|link| test.engine.handle_link_down(link, &mut test.out));

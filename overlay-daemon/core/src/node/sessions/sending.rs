@@ -105,7 +105,7 @@ impl SessionTable {
         self.outputs.push_back(output);
     }
 
-    /// Queues what `next` has for a subscription whose lane has room for so many frames, and returns it. This is what a
+    /// Queues what `next` has for a subscription whose lane has capacity for so many frames, and returns it. This is what a
     /// daemon does most, so it looks the session up once.
     pub(in crate::node) fn serve(
         &mut self,
@@ -121,7 +121,7 @@ impl SessionTable {
         let step = next(cursor, if has_memory { entry.outbox.room(EVENTS) } else { 0 });
         if let Step::Send(events) | Step::Overflow(events) = &step {
             for (attributes, payload) in events.frames() {
-                let _has_room = entry.outbox.push(EVENTS, event(*tenant, corr_id, attributes, payload));
+                let _has_capacity = entry.outbox.push(EVENTS, event(*tenant, corr_id, attributes, payload));
             }
             entry.update_memory_usage(&mut self.memory);
             entry.mark_sendable(id, &mut self.sendable);
@@ -129,7 +129,7 @@ impl SessionTable {
         step
     }
 
-    /// Queues a frame of a message or of gossip. False if there is no room.
+    /// Queues a frame of a message or of gossip. False if there is no capacity.
     pub(in crate::node) fn push_message(
         &mut self,
         id: SessionId,
@@ -278,9 +278,9 @@ impl LinkOutboxes for SessionTable {
         own.is_some_and(|(_, entry, _)| entry.state.protocol.streams().any(|(_, stream)| is_theirs(stream)))
     }
 
-    fn room(&self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source) -> usize {
-        let room = self.link_stream(link, tenant).map_or(0, |(_, entry, _)| entry.outbox.room_for(class, source));
-        if self.has_memory_to_send() { room } else { 0 }
+    fn capacity(&self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source) -> usize {
+        let capacity = self.link_stream(link, tenant).map_or(0, |(_, entry, _)| entry.outbox.room_for(class, source));
+        if self.has_memory_to_send() { capacity } else { 0 }
     }
 
     fn is_busy(&self, link: LinkId, tenant: TenantId, class: TrafficClass) -> bool {

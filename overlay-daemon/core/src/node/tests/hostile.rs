@@ -254,7 +254,7 @@ fn a_session_with_queued_messages_is_not_idle() {
 }
 
 /// I-5: a peer sends more messages to forward than the lanes take. Messages of this daemon's own
-/// clients still find room: they got 200, and nobody else has them.
+/// clients still find capacity: they got 200, and nobody else has them.
 #[test]
 fn g1_a_flooding_peer_leaves_room_for_local_messages() {
     let mut sim = Sim::with(3, |config| config.gossip.burst_frames = 64);

@@ -197,7 +197,7 @@ fn opening(of: &str, dialed: Option<PeerIndex>) -> NewSession {
     }
 }
 
-/// A session that finds no room gets a rejection with a retry-after as the answer to HELLO. Clients
+/// A session that finds no capacity gets a rejection with a retry-after as the answer to HELLO. Clients
 /// never take the sessions that are reserved for peers.
 #[test]
 fn m1_a_full_daemon_rejects_clients_and_accepts_its_peers() {

@@ -118,7 +118,7 @@ fn an_expired_token_makes_a_peer_unready() {
     assert!(log.contains("this daemon rejects its token: the token has expired"), "{log}");
 }
 
-/// A daemon that was configured a moment before its neighbour exchanges messages as soon as both know each other.
+/// A daemon that was configured a moment before its peer exchanges messages as soon as both know each other.
 #[test]
 fn a_peer_that_only_one_side_lists_is_reported() {
     let mut sim = Sim::new(2);

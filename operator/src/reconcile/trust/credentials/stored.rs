@@ -1,0 +1,68 @@
+//! What a Secret holds, and whether its certificate can be used again.
+
+use std::time::SystemTime;
+
+use k8s_openapi::api::core::v1::Secret;
+use overlay_core::identity::SpiffeId;
+
+use crate::build;
+use crate::key_secrets::InstallationKeys;
+use crate::trust::{Ca, LEAF_LIFETIME, LeafInfo, TrustError, Zeroizing, renew_at};
+
+/// A certificate with its key.
+pub(super) struct Certificate {
+    pub(super) certificate: String,
+    pub(super) key: Zeroizing<String>,
+    pub(super) not_after: SystemTime,
+    pub(super) renew_at: SystemTime,
+}
+
+impl Certificate {
+    pub(super) fn issue(ca: &Ca, id: &SpiffeId, now: SystemTime) -> Result<Self, TrustError> {
+        let leaf = ca.issue_leaf(id, now, LEAF_LIFETIME)?;
+        Ok(Self {
+            certificate: leaf.cert_pem,
+            key: leaf.key_pem,
+            not_after: leaf.not_after,
+            renew_at: renew_at(leaf.not_before, leaf.not_after),
+        })
+    }
+}
+
+pub(super) fn reusable_certificate(
+    secret: &Secret,
+    keys: &InstallationKeys,
+    id: &SpiffeId,
+    now: SystemTime,
+) -> Option<Certificate> {
+    let certificate = text(secret, build::TLS_CERTIFICATE)?;
+    let key = text(secret, build::TLS_KEY)?;
+    let info = LeafInfo::parse(certificate).ok()?;
+    let renew_at = renew_at(info.not_before, info.not_after);
+    let is_valid = text(secret, build::TLS_CA)? == keys.ca_bundle
+        && info.identity.as_ref() == Some(id)
+        && now < renew_at
+        && is_key_of(key, certificate)
+        && keys.ca.has_issued(certificate);
+    is_valid.then(|| Certificate {
+        certificate: certificate.to_owned(),
+        key: key.to_owned().into(),
+        not_after: info.not_after,
+        renew_at,
+    })
+}
+
+fn is_key_of(key: &str, certificate: &str) -> bool {
+    let Ok(key) = rcgen::KeyPair::from_pem(key) else { return false };
+    let key = Zeroizing::new(key);
+    let Ok((_, block)) = x509_parser::pem::parse_x509_pem(certificate.as_bytes()) else { return false };
+    block.parse_x509().is_ok_and(|cert| *cert.public_key().subject_public_key.data == *key.public_key_raw())
+}
+
+pub(super) fn bytes<'a>(secret: &'a Secret, key: &str) -> Option<&'a [u8]> {
+    secret.data.as_ref()?.get(key).map(|b| b.0.as_slice())
+}
+
+pub(super) fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
+    std::str::from_utf8(bytes(secret, key)?).ok()
+}

@@ -1,0 +1,35 @@
+//! Whom credentials are for.
+
+use overlay_core::grant::ObjectRights;
+use overlay_core::identity::{SpiffeId, TenantId};
+
+use crate::build::MeshClient;
+use crate::reconcile::trust::tls_source::CertificateMode;
+
+/// Whose credentials they are.
+#[derive(Clone, Copy)]
+pub(in crate::reconcile) struct Subject<'a> {
+    /// The UID of the OverlayNode.
+    pub uid: &'a str,
+    /// Its identity.
+    pub id: &'a SpiffeId,
+    /// The tenants whose messages it may carry.
+    pub tenants: &'a [TenantId],
+    /// How its pods get their certificates.
+    pub mode: CertificateMode,
+    /// Its clients in other pods.
+    pub clients: &'a [MeshClient<'a>],
+    /// The version of the tokens for daemons that read only one. None keeps the one that they have.
+    pub token_version: Option<u16>,
+}
+
+impl Subject<'_> {
+    /// Whether tokens may allow objects. Daemons of version 0.1 reject a token that does.
+    pub(super) fn has_objects(self) -> bool {
+        self.token_version.is_none()
+    }
+
+    pub(super) fn local_rights(self) -> ObjectRights {
+        if self.has_objects() { ObjectRights::ALL } else { ObjectRights::default() }
+    }
+}

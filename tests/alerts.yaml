@@ -218,13 +218,24 @@ tests:
     interval: 1m
     input_series:
       - series: overlay_objects_abandoned_total{namespace="shop",overlay_rustyonions_io_name="mesh"}
-        values: 0+0x10 3+0x80
+        values: 0+0x10 3+0x80 stale
     promql_expr_test:
       - expr: &ObjectsLost count(ALERTS{alertname="OverlayObjectsLost",alertstate="firing",namespace!=""})
         eval_time: 10m
         exp_samples: [] # well
       - { expr: *ObjectsLost, eval_time: 12m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *ObjectsLost, eval_time: 40m, exp_samples: [] } # gone
+  - name: OverlayStoppedWithObjects
+    interval: 1m
+    input_series:
+      - series: overlay_operator_object_losses_total
+        values: 0+0x10 1+0x80 stale
+    promql_expr_test:
+      - expr: &StoppedWithObjects count(ALERTS{alertname="OverlayStoppedWithObjects",alertstate="firing",namespace!=""})
+        eval_time: 10m
+        exp_samples: [] # well
+      - { expr: *StoppedWithObjects, eval_time: 12m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *StoppedWithObjects, eval_time: 40m, exp_samples: [] } # gone
   - name: OverlaySubscriberGaps
     interval: 1m
     input_series:

@@ -164,6 +164,12 @@ groups:
         annotations:
           summary: A daemon of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} has stopped with the only copy of objects.
           description: They are lost, unless its pod has kept its disk. Put them again.
+      - alert: OverlayStoppedWithObjects
+        expr: sum(increase(overlay_operator_object_losses_total[10m])) > 0
+        labels: { severity: warning, namespace: overlay-system }
+        annotations:
+          summary: overlay-operator has stopped daemons that may have had the only copy of objects.
+          description: The event ObjectsLost names the mesh. Put its objects again.
       - alert: OverlaySubscriberGaps
         expr: |
           sum by (namespace, pod) (

@@ -19,7 +19,7 @@ use super::events::Notice;
 use super::kind::ObjectKind;
 use super::problem::{Problem, Reason, describe};
 use super::rolling::rollout::TargetConfig;
-use super::rolling::{Notes, earlier_daemons, restart, scale, upgrade};
+use super::rolling::{Notes, earlier_daemons, loss, restart, scale, upgrade};
 use super::scope;
 use super::sidecars::{count_pods, handed_out};
 use super::status::{Built, Facts, Held, status, transition};
@@ -225,7 +225,7 @@ fn choose_image(
 
 /// Writes what differs, and takes the next step of a rolling restart.
 async fn apply_objects(
-    Context { reader, writer, .. }: &Context,
+    context @ Context { reader, writer, .. }: &Context,
     node: &OverlayNode,
     existing: &Existing,
     (mut objects, renewal): (Objects, Option<(&str, Timestamp)>),
@@ -249,10 +249,9 @@ async fn apply_objects(
         }
     }
     progress.gate = std::mem::take(&mut progress.gate).and(step.notes);
+    progress.warnings.extend(progress.gate.held.take());
     if let Some(note) = &progress.gate.loss {
-        tracing::warn!(namespace = names::namespace(node), name = names::name(node), "{note}");
-        let notice = Notice { type_: EventType::Warning, action: "Reconcile", reason: "ObjectsLost", note };
-        writer.events.publish(&node.object_ref(&()), notice).await;
+        loss::record(context, node, note).await;
     }
     Ok(())
 }

@@ -13,6 +13,8 @@ use tokio::time::{Instant, timeout};
 
 /// How many requests have their turn at the same time.
 pub(super) const MAX_TURNS: usize = 16;
+/// Further turns, only for responses that go on. Uploads that are fed from them may hold all the others.
+const RESERVED_TURNS: usize = 2;
 /// A response that has not been read for so long may lose its turn.
 const UNREAD: Duration = Duration::from_secs(1);
 
@@ -36,13 +38,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Debug)]
 pub(super) struct Turns {
     free: Arc<Semaphore>,
+    reserved: Arc<Semaphore>,
     /// One for each open response, so the limit on connections bounds them.
     downloads: Mutex<Vec<Weak<Slot>>>,
 }
 
 impl Turns {
     pub(super) fn new() -> Arc<Self> {
-        Arc::new(Self { free: Arc::new(Semaphore::new(MAX_TURNS)), downloads: Mutex::default() })
+        let [free, reserved] = [MAX_TURNS, RESERVED_TURNS].map(|turns| Arc::new(Semaphore::new(turns)));
+        Arc::new(Self { free, reserved, downloads: Mutex::default() })
     }
 
     /// Waits for a turn, in the order of arrival.
@@ -76,7 +80,11 @@ impl Turns {
         stream::try_unfold((Arc::clone(self), slot), async |(turns, slot): (Arc<Self>, Arc<Slot>)| {
             let Some(mut download) = lock(&slot).take() else { return Ok(None) };
             if download.turn.is_none() {
-                download.turn = turns.take().await;
+                download.turn = tokio::select! {
+                    biased;
+                    turn = turns.take() => turn,
+                    turn = Arc::clone(&turns.reserved).acquire_owned() => turn.ok(),
+                };
             }
             let bytes = download.reader.next_bytes().await?;
             *lock(&slot) = Some(Download { read_at: Instant::now(), ..download });

@@ -1,6 +1,6 @@
 //! `/objects`.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
@@ -74,8 +74,22 @@ fn responses_that_nobody_reads_make_way_and_go_on_later() -> Result<()> {
     let get = || target.sidecar.send("GET", &format!("/objects/{name}"), "", &[("authorization", &token)]);
     let unread: Vec<_> = (0..18).map(|_| get()).collect::<Result<_>>()?;
     ensure!(unread.iter().all(|response| response.status() == 200));
+    // Uploads take all turns, and wait for bytes from those responses.
+    let upload = || -> Result<TcpStream> {
+        let mut stream = TcpStream::connect(target.sidecar.address)?;
+        write!(stream, "PUT /objects HTTP/1.1\r\nHost: a\r\nAuthorization: {token}\r\n")?;
+        write!(stream, "Content-Length: 5\r\nExpect: 100-continue\r\n\r\n")?;
+        stream.read_exact(&mut [0; b"HTTP/1.1 100 Continue\r\n\r\n".len()])?;
+        Ok(stream)
+    };
+    let uploads: Vec<_> = (0..16).map(|_| upload()).collect::<Result<_>>()?;
     for response in unread.into_iter().take(2) {
         ensure!(objects::name_of(response.into_body().into_reader())? == name);
+    }
+    for mut stream in uploads {
+        let mut status = *b"HTTP/1.1 000";
+        stream.write_all(b"bytes").and_then(|()| stream.read_exact(&mut status))?;
+        ensure!(status.starts_with(b"HTTP/1.1 20"), "{}", status.escape_ascii());
     }
     Ok(())
 }

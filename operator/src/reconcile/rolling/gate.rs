@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use overlay_core::topology;
 
-use super::survey::Member;
+use super::survey::{Member, Report};
 
 /// How often a closed gate is looked at. Sessions and objects change without any event in Kubernetes.
 pub(super) const INTERVAL: Duration = Duration::from_secs(2);
@@ -32,6 +32,8 @@ pub(in crate::reconcile) struct Notes {
     pub waiting: Option<String>,
     /// Objects that are lost, because daemons are stopped regardless.
     pub loss: Option<String>,
+    /// Why no daemon can be evicted, if that is not because of a pod that is being replaced.
+    pub held: Option<String>,
     /// When to look again.
     pub next: Option<Duration>,
 }
@@ -39,14 +41,19 @@ pub(in crate::reconcile) struct Notes {
 impl Notes {
     pub(super) fn waiting(stopping: &Member, wait: &Wait) -> Self {
         let text = || format!("{} is not stopped yet: {wait}. spec.stopRegardless goes on without that", stopping.name);
-        Self { waiting: Some(text()), loss: None, next: Some(INTERVAL) }
+        Self { waiting: Some(text()), next: Some(INTERVAL), ..Self::default() }
     }
 
     /// The notes of two steps. The first one says what is waited for, if both do.
     #[must_use]
     pub(in crate::reconcile) fn and(self, other: Self) -> Self {
         let next = self.next.into_iter().chain(other.next).min();
-        Self { waiting: self.waiting.or(other.waiting), loss: self.loss.or(other.loss), next }
+        Self {
+            waiting: self.waiting.or(other.waiting),
+            loss: self.loss.or(other.loss),
+            held: self.held.or(other.held),
+            next,
+        }
     }
 }
 
@@ -74,16 +81,27 @@ impl<'a> Gate<'a> {
         // A daemon without any session holds nothing together, and its replacement may be what mends the mesh.
         let connecting = alive().filter(|(ordinal, _)| self.sessions(*ordinal) != Some(0));
         let affected: BTreeSet<usize> = connecting.flat_map(|(ordinal, _)| self.peers_of(ordinal)).collect();
-        affected.into_iter().filter(|ordinal| !stopping.contains(ordinal)).find_map(|it| self.check_peer(it, stopping))
+        let outside = self.static_peers();
+        affected.into_iter().filter(|it| !stopping.contains(it)).find_map(|it| self.check_peer(it, stopping, outside))
+    }
+
+    /// How many of `spec.peers.static` are known to run. Their sessions must not stand in for those within the mesh.
+    fn static_peers(&self) -> usize {
+        let of = |((ordinal, member), planned): ((usize, &Member), &BTreeSet<u32>)| {
+            let Report { sessions, peers, .. } = member.report?;
+            Some(sessions?.saturating_sub(self.peers_of(ordinal).count()).min(peers.saturating_sub(planned.len())))
+        };
+        self.members.iter().enumerate().zip(&self.peers).filter_map(of).max().unwrap_or(0)
     }
 
     /// A daemon that stays needs a session with each running peer. Daemons say only how many they have, so one with a
     /// stopping daemon counts too, if that has all of its own.
-    fn check_peer(&self, ordinal: usize, stopping: &Range<usize>) -> Option<Wait> {
+    fn check_peer(&self, ordinal: usize, stopping: &Range<usize>, outside: usize) -> Option<Wait> {
         let member = self.members.get(ordinal)?;
         let Some(report) = member.report else { return Some(Wait::Answer(member.name.clone())) };
-        let has_all = |peer: usize| self.sessions(peer).is_none_or(|count| count >= self.peers_of(peer).count());
-        let peers = self.peers_of(ordinal).filter(|peer| !stopping.contains(peer) || has_all(*peer)).count();
+        let has_all =
+            |peer: usize| self.sessions(peer).is_none_or(|count| count >= outside + self.peers_of(peer).count());
+        let peers = outside + self.peers_of(ordinal).filter(|peer| !stopping.contains(peer) || has_all(*peer)).count();
         let sessions = report.sessions.filter(|sessions| *sessions < peers)?;
         Some(Wait::Sessions { name: member.name.clone(), sessions, peers })
     }
@@ -130,6 +148,7 @@ mod tests {
             ("r r r", "", "daemons of version 0.1 don't say"),
             ("r2 m r2", "m-1 does not answer", "a peer is mute"),
             ("m r2 r2", "m-0 does not answer", "it is mute itself"),
+            ("b r2 r2", "m-0 does not answer", "it is too busy to answer"),
             ("l r1 r1", "", "it is on a lost node"),
             ("r253 r2 r2", "m-0 has the only copy of 3 objects", "it has only copies"),
             ("u011 r1 r1", "m-0 has the only copy of 1 objects", "the same, without any session"),
@@ -137,6 +156,15 @@ mod tests {
         ] {
             let wait = Gate::new(&mesh(words), 6).check(&(0..1)).map(|wait| wait.to_string()).unwrap_or_default();
             assert!(wait.starts_with(waits_for) && wait.is_empty() == waits_for.is_empty(), "{case}: {wait}");
+        }
+    }
+
+    #[test]
+    fn a_static_peer_does_not_stand_in_for_one_of_the_mesh() {
+        for (words, may_stop) in [("r3 r2 r2", false), ("r3 r3 r3", true), ("r2 r2 r2", true)] {
+            let mut members = mesh(words);
+            members.iter_mut().flat_map(|member| &mut member.report).for_each(|report| report.peers = 3);
+            assert_eq!(Gate::new(&members, 6).check(&(0..1)).is_none(), may_stop, "{words}");
         }
     }
 }

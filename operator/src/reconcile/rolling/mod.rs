@@ -4,6 +4,7 @@
 
 mod survey;
 mod gate;
+pub(super) mod loss;
 pub(super) mod scale;
 pub(super) mod restart;
 pub(super) mod upgrade;

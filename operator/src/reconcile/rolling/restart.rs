@@ -84,7 +84,18 @@ pub(in crate::reconcile) async fn pace(
             let ordinals = members.iter().enumerate().take(count);
             let updated = ordinals.map(|(n, member)| member.pod.as_ref().map_or(n >= partition, is_updated)).collect();
             let (fanout, regardless) = (node.spec.gossip.fanout, node.spec.stop_regardless);
-            let turn = Restart { members: &members, updated, partition, is_foreign, fanout, regardless }.turn();
+            let (held_evictions, has_storage) = (holds_evictions, node.spec.storage.is_some());
+            let turn = Restart {
+                members: &members,
+                updated,
+                partition,
+                is_foreign,
+                held_evictions,
+                has_storage,
+                fanout,
+                regardless,
+            }
+            .turn();
             // Only within the partition that Kubernetes knows, or the pod would come back as it was.
             let due = turn.due.iter().filter(|n| **n >= partition);
             step.delete = due.filter_map(|n| members.get(*n)?.pod.clone()).collect();
@@ -103,6 +114,8 @@ pub(in crate::reconcile) async fn pace(
     }
     if let Some(budget) = disruption_budget.spec.as_mut().filter(|_| holds_evictions) {
         budget.max_unavailable = Some(IntOrString::Int(0));
+        // A daemon that is not ready may have only copies too.
+        budget.unhealthy_pod_eviction_policy = Some("IfHealthyBudget".to_owned());
     }
     Ok(step)
 }

@@ -34,6 +34,8 @@ const START_TIME: SignedDuration = SignedDuration::from_secs(60);
 pub(super) struct Report {
     /// With how many peers it has a session. Daemons of version 0.1 don't say that.
     pub sessions: Option<usize>,
+    /// How many peers it is configured with.
+    pub peers: usize,
     /// How many objects it keeps.
     pub kept: usize,
     /// How many of these have no other keeper.
@@ -45,9 +47,9 @@ impl Report {
         let value =
             |series| metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
         let kept = value("overlay_objects{role=\"kept\"}").unwrap_or(0);
-        let is_alone = value("overlay_peers_configured") == Some(0);
-        let only_copies = if is_alone { kept } else { value("overlay_objects_unpaired").unwrap_or(0) };
-        Self { sessions: value("overlay_peers_connected"), kept, only_copies }
+        let peers = value("overlay_peers_configured");
+        let only_copies = if peers == Some(0) { kept } else { value("overlay_objects_unpaired").unwrap_or(0) };
+        Self { sessions: value("overlay_peers_connected"), peers: peers.unwrap_or(0), kept, only_copies }
     }
 }
 
@@ -67,6 +69,10 @@ pub(super) struct Member {
     pub is_overdue: bool,
     /// It is not ready, and its daemon has not run for long.
     pub is_starting: bool,
+    /// Its daemon has been restarted in this pod.
+    pub has_crashed: bool,
+    /// Kubernetes has marked it as not ready, although its kubelet last said that it is. That happens on a lost node.
+    pub is_lost: bool,
     /// None if its daemon has an address, and does not answer.
     pub report: Option<Report>,
 }
@@ -85,6 +91,8 @@ impl Member {
         Self {
             is_running: is_ready || running.is_some(),
             is_ready,
+            has_crashed: container(&pod).is_some_and(|daemon| daemon.restart_count > 0),
+            is_lost: !is_ready && container(&pod).is_some_and(|daemon| daemon.ready),
             is_changing: !is_ready && pod.creation_timestamp().is_some_and(|at| is_recent(at.0)),
             is_starting: !is_ready && running.and_then(|it| it.started_at.as_ref()).is_none_or(|at| is_recent(at.0)),
             pod: Some(pod),
@@ -92,9 +100,10 @@ impl Member {
         }
     }
 
-    /// Whether its daemon takes part in the mesh. One on a lost node still counts as running in Kubernetes.
+    /// Whether its daemon takes part in the mesh. One on a lost node still counts as running in Kubernetes. One that
+    /// is too busy to answer does take part.
     pub(super) fn is_alive(&self) -> bool {
-        self.is_running && (self.is_ready || self.report.is_some())
+        self.is_running && (!self.is_lost || self.report.is_some())
     }
 }
 
@@ -162,22 +171,29 @@ fn admin_address(pod: &Pod) -> Option<SocketAddr> {
 pub(super) mod tests {
     use super::*;
 
-    /// A word for each member. Its letter says that it is ready, unready, starting, down, terminating, lost with its node
-    /// or mute. Digits may follow for its sessions, its objects, and how many of these are only copies.
+    /// A word for each member. Its letter says that it is ready, unready, starting, down, crashed, terminating, lost with its node,
+    /// mute, or both unready and mute. Digits may follow for its sessions, its objects, and how many of these are only copies.
     pub(in crate::reconcile::rolling) fn mesh(words: &str) -> Vec<Member> {
         let member = |(ordinal, word): (usize, &str)| {
             let is = |letters: &str| letters.contains(word.to_ascii_lowercase().chars().next().unwrap());
             let digit = |at| word.chars().nth(at).and_then(|it| it.to_digit(10)).map(|it| it as usize);
-            let report = Report { sessions: digit(1), kept: digit(2).unwrap_or(0), only_copies: digit(3).unwrap_or(0) };
+            let report = Report {
+                sessions: digit(1),
+                peers: 0,
+                kept: digit(2).unwrap_or(0),
+                only_copies: digit(3).unwrap_or(0),
+            };
             Member {
                 name: format!("m-{ordinal}"),
                 pod: (!is("t")).then(Pod::default),
-                is_running: !is("dt"),
+                is_running: !is("cdt"),
                 is_ready: is("rm"),
                 is_changing: is("st"),
                 is_overdue: false,
-                is_starting: is("sdt"),
-                report: (!is("lm")).then_some(report),
+                has_crashed: is("c"),
+                is_lost: is("l"),
+                is_starting: is("scdt"),
+                report: (!is("lmb")).then_some(report),
             }
         };
         words.split_whitespace().enumerate().map(member).collect()
@@ -191,7 +207,7 @@ pub(super) mod tests {
                  overlay_objects_unpaired 1\noverlay_peers_configured {peers}\noverlay_peers_connected {peers}\n"
             )
         };
-        assert_eq!(Report::parse(&metrics(2)), Report { sessions: Some(2), kept: 5, only_copies: 1 });
+        assert_eq!(Report::parse(&metrics(2)), Report { sessions: Some(2), peers: 2, kept: 5, only_copies: 1 });
         assert_eq!(Report::parse(&metrics(0)).only_copies, 5);
         assert_eq!(Report::parse("overlay_peers_connected_other 3\n"), Report::default());
     }

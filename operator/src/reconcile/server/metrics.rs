@@ -108,6 +108,8 @@ pub(in crate::reconcile) struct Metrics {
     pub certificates: IntCounter,
     /// Pairs of tokens issued.
     pub tokens: IntCounter,
+    /// How often daemons were stopped although they may have had the only copy of an object.
+    pub object_losses: IntCounter,
     /// Failed watches.
     pub watch_errors: IntCounter,
     /// When the CA that signs expires, in seconds since 1970. 0 until the leader has read it.
@@ -152,6 +154,10 @@ impl Metrics {
             duration: register(&registry, Histogram::with_opts(duration())?)?,
             certificates: counter("overlay_operator_certificates_issued_total", "Issued certificates.")?,
             tokens: counter("overlay_operator_tokens_issued_total", "Issued pairs of capability tokens.")?,
+            object_losses: counter(
+                "overlay_operator_object_losses_total",
+                "Stops of daemons that may have had the only copy of objects.",
+            )?,
             watch_errors: counter("overlay_operator_watch_errors_total", "Failed watches of the API server.")?,
             ca_expiry: gauge("overlay_operator_ca_expiry_timestamp_seconds", "When the CA expires; 0 if not known.")?,
             nodes: OnceLock::new(),

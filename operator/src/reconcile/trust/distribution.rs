@@ -1,6 +1,7 @@
 //! What follows once the Secrets in a mesh's own namespace are written: those in other namespaces, and daemons that have
 //! to notice changed keys.
 
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
 
@@ -14,6 +15,7 @@ use crate::key_secrets::InstallationKeys;
 use crate::reconcile::context::Context;
 use crate::reconcile::diff::digest;
 use crate::reconcile::problem::{Problem, Reason};
+use crate::reconcile::rolling::loss;
 
 /// Brings `keys` to everybody who uses the mesh.
 ///
@@ -43,14 +45,19 @@ pub(in crate::reconcile) async fn distribute(
 /// Lets the kubelets update the daemons' files now. Nothing makes a kubelet renew a pod's own certificate early, and a
 /// daemon loads no CAs that reject its certificate: so it would trust a dropped CA for hours, and is replaced.
 async fn update_daemons(
-    Context { reader, writer, .. }: &Context,
+    context @ Context { reader, writer, .. }: &Context,
     node: &OverlayNode,
     keys: &InstallationKeys,
     mode: CertificateMode,
 ) -> Result<(), kube::Error> {
     let revoked_before = keys.revoked_before.filter(|_| mode != CertificateMode::Shared);
-    for pod in reader.pods(names::namespace(node), names::name(node)).await? {
-        if pod.creation_timestamp().zip(revoked_before).is_some_and(|(created, time)| created.0 < time) {
+    let is_revoked = |pod: &Pod| pod.creation_timestamp().zip(revoked_before).is_some_and(|(at, time)| at.0 < time);
+    let pods = reader.pods(names::namespace(node), names::name(node)).await?;
+    if pods.iter().any(is_revoked) {
+        loss::record_all(context, node).await;
+    }
+    for pod in pods {
+        if is_revoked(&pod) {
             writer.delete_pod(&pod).await?;
         } else {
             writer.annotate_pod(&pod, &digest(&json!(keys.status))).await?;

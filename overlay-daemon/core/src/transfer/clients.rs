@@ -98,9 +98,10 @@ impl Client {
             }
             (Stage::Uploading(upload), Some(ObjectRecord::Done(name))) => {
                 let key = (self.tenant, name);
+                let was_whole = parts.copies.whole(key).is_some();
                 upload.finish(parts, key)?;
                 parts.copies.pin(key);
-                keepers::handle_put(parts, key);
+                keepers::handle_put(parts, key, was_whole);
                 self.stage = Stage::Accepting(key);
             }
             (Stage::Reading(object, pieces), Some(ObjectRecord::Read(name, ranges))) if name == object.layout.name => {

@@ -25,10 +25,11 @@ const MAX_POSTPONED: u32 = 240;
 /// After so many rounds a `put` fails: nearly four seconds.
 pub(super) const MAX_ROUNDS: u32 = 5;
 
-/// A client has put an object. A partner from before must confirm the new lifetime.
-pub(super) fn handle_put(Parts { cx, copies, search, .. }: &mut Parts, key: Key) {
+/// A client has put an object. A partner from before must confirm the new lifetime. A copy that `was_whole`
+/// before stays if this put fails: it may be the last one.
+pub(super) fn handle_put(Parts { cx, copies, search, .. }: &mut Parts, key: Key, was_whole: bool) {
     let Some(copy) = copies.get_mut(key) else { return };
-    copy.is_provisional |= cx.links.has_peers() && !copy.keeping.is_keeper();
+    copy.is_provisional |= cx.links.has_peers() && !was_whole && !copy.keeping.is_keeper();
     cx.links.broadcast(key.0, None, &ObjectRecord::Done(key.1));
     let (asked, now) = (copy.keeping.partner(), cx.time.now);
     let (next_at, is_looking_up) = (now.after(if asked.is_some() { TIMEOUT_MS } else { LOOKUP_MS }), asked.is_none());
@@ -177,7 +178,7 @@ fn pair(parts: &mut Parts, link: StreamId, key: Key) {
 /// Others keep an object.
 pub(super) fn handle_release(parts: &mut Parts, link: StreamId, key: Key) {
     if let Some(copy) = parts.copies.get_mut(key).filter(|copy| copy.keeping.partner() == Some(link)) {
-        (copy.keeping, copy.is_provisional) = (Keeping::No, false);
+        (copy.keeping, copy.is_provisional, copy.audited_at) = (Keeping::No, false, Some(parts.cx.time.now));
         parts.copies.save(&mut parts.cx, key);
         release_leaving(parts, key);
     }

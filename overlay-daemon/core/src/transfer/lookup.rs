@@ -37,11 +37,13 @@ pub(super) struct Lookup {
     census: Option<CensusId>,
     /// How long after the beginning the next census is due. It doubles with each one.
     census_after_ms: u64,
+    /// The last census has counted a copy.
+    is_counted: bool,
 }
 
 impl Lookup {
     pub(super) fn new(key: Key, now: Millis) -> Self {
-        Self { key, began_at: now, census: None, census_after_ms: CENSUS_MS }
+        Self { key, began_at: now, census: None, census_after_ms: CENSUS_MS, is_counted: false }
     }
 
     /// `needs_peer` is for a request that would change only this daemon's copy, if no peer heard of it.
@@ -54,6 +56,7 @@ impl Lookup {
         if let Some(census) = self.census.take_if(|census| censuses.tally(*census).state != Counted::Pending) {
             let tally = censuses.tally(census);
             censuses.end(census);
+            self.is_counted = tally.found > 0;
             if tally.found == 0 && tally.state == Counted::All {
                 return Ok(Finding::Absent);
             }
@@ -61,7 +64,7 @@ impl Lookup {
         let waited_ms = cx.time.now.since(self.began_at);
         if !cx.links.has_peers() || waited_ms >= TIMEOUT_MS {
             let have_denied = cx.links.staying(key.0).into_iter().all(|link| search.is_denied_by(key, link));
-            return match (is_cut_off, have_denied || !cx.links.has_peers()) {
+            return match (is_cut_off, have_denied && !self.is_counted || !cx.links.has_peers()) {
                 (true, _) => Err(NO_PEER.into()),
                 (false, false) => Err(unavailable("a peer that may have the object doesn't answer").into()),
                 (false, true) => Ok(Finding::Absent),

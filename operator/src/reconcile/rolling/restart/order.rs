@@ -12,6 +12,10 @@ pub(super) struct Restart<'a> {
     pub partition: usize,
     /// Somebody else is known to have begun this restart.
     pub is_foreign: bool,
+    /// The disruption budget allows no eviction so far.
+    pub held_evictions: bool,
+    /// The pods have disks, whose objects outlast a daemon that is down.
+    pub has_storage: bool,
     pub fanout: u32,
     /// `spec.stopRegardless`
     pub regardless: bool,
@@ -34,10 +38,15 @@ pub(super) struct Turn {
 impl Restart<'_> {
     pub(super) fn turn(&self) -> Turn {
         let count = self.updated.len();
-        let has_only_copy = |member: &Member| member.report.is_some_and(|report| report.only_copies > 0);
+        let only_keeper = self.members.iter().find(|member| member.report.is_some_and(|it| it.only_copies > 0));
+        let is_unknown = self.held_evictions && self.members.iter().any(|it| it.is_alive() && it.report.is_none());
         // A single daemon always has the only copies, and no drain could ever evict it.
-        let holds_evictions = !self.regardless && count > 1 && self.members.iter().any(has_only_copy);
-        let notes = Notes { next: holds_evictions.then_some(gate::INTERVAL), ..Notes::default() };
+        let holds_evictions = !self.regardless && count > 1 && (only_keeper.is_some() || is_unknown);
+        let is_calm = self.outdated().next().is_none() && !self.members.iter().any(|member| member.is_changing);
+        let held = only_keeper.filter(|_| holds_evictions && is_calm).map(|Member { name, .. }| {
+            format!("no drain can evict a daemon until another one has copied the objects that only {name} has")
+        });
+        let notes = Notes { held, next: holds_evictions.then_some(gate::INTERVAL), ..Notes::default() };
         let turn = Turn { holds_evictions, notes, ..Turn::default() };
         let Some((next, member)) = self.outdated().next_back() else {
             // A foreign restart goes on until its last pod is ready. The next one must not begin at an only copy.
@@ -50,7 +59,10 @@ impl Restart<'_> {
             |due: &[usize]| if turn.is_foreign { 0 } else { due.iter().copied().fold(self.partition, usize::min) };
         let down = self.down();
         if !down.is_empty() {
-            return Turn { partition: lowered(&down), due: down, ..turn };
+            let crashed = down.iter().filter(|it| self.members.get(**it).is_some_and(|it| it.has_crashed)).count();
+            let loss = (self.has_storage && crashed > 1)
+                .then(|| format!("objects may be lost: {crashed} daemons that are down are replaced with their disks"));
+            return Turn { partition: lowered(&down), due: down, notes: Notes { loss, ..turn.notes.clone() }, ..turn };
         }
         let Some(wait) = self.wait(next, member) else {
             let notes = Notes { loss: gate::loss(std::slice::from_ref(member)), ..turn.notes.clone() };
@@ -80,12 +92,14 @@ impl Restart<'_> {
         (self.partition..end).find(is_replaced).unwrap_or(end)
     }
 
-    /// The outdated pods that are down. They hold nothing, and go first.
+    /// The outdated pods that are down. They can hand nothing over, and go first.
     fn down(&self) -> Vec<usize> {
-        // The partition then includes the pods above it. Kubernetes spares those only if they are ready.
+        // The partition then includes the pods above it. Kubernetes spares those only if they are ready, and without
+        // its feature MaxUnavailableStatefulSet it stops the highest one in any case.
+        let may_stop = |member: &Member| self.regardless || member.report.is_some_and(|it| it.only_copies == 0);
         let may_go_first = |(ordinal, member): &(usize, &Member)| {
             let mut above = self.outdated().filter(|(other, above)| other > ordinal && above.is_running);
-            !member.is_running && above.all(|(_, above)| above.is_ready && !member.is_changing)
+            !member.is_running && above.all(|(_, above)| above.is_ready && !member.is_changing && may_stop(above))
         };
         self.outdated().filter(may_go_first).map(|(ordinal, _)| ordinal).collect()
     }
@@ -116,7 +130,16 @@ mod tests {
     fn turn(words: &str, partition: usize, change: impl FnOnce(&mut Restart<'_>)) -> Turn {
         let updated = words.split_whitespace().map(|word| word.starts_with(char::is_uppercase)).collect();
         let members = &mesh(words);
-        let mut restart = Restart { members, updated, partition, is_foreign: false, fanout: 6, regardless: false };
+        let mut restart = Restart {
+            members,
+            updated,
+            partition,
+            is_foreign: false,
+            held_evictions: false,
+            has_storage: false,
+            fanout: 6,
+            regardless: false,
+        };
         change(&mut restart);
         restart.turn()
     }
@@ -149,6 +172,7 @@ mod tests {
             ("d d U", &[0, 1]),
             ("u u U", &[1]),
             ("d r", &[0]),
+            ("d r1 r111", &[]),
             ("R r", &[1]),
             ("d u u", &[2]),
             ("", &[]),
@@ -173,6 +197,21 @@ mod tests {
             assert_eq!(turn(pods, before, |restart| restart.is_foreign = true).partition, after, "{case}");
         }
         assert_eq!(turn("r1 r1 T", 2, |_| ()).partition, 2, "the operator's own restart is always held");
+    }
+
+    #[test]
+    fn evictions_are_held_until_no_daemon_can_have_an_only_copy() {
+        let held = |pods| turn(pods, 0, |restart| restart.held_evictions = true);
+        assert!(held("R2 R211 R2").notes.held.unwrap().contains("only m-1 has"));
+        assert!(held("R1 R111 T").holds_evictions && held("R1 R111 T").notes.held.is_none());
+        assert!(held("R2 M R2").holds_evictions && !held("R1 L R1").holds_evictions);
+        assert!(!turn("R2 M R2", 0, |_| ()).holds_evictions);
+    }
+
+    #[test]
+    fn disks_that_are_replaced_together_may_have_had_both_copies() {
+        let loss = |pods, has_storage| turn(pods, 3, |restart| restart.has_storage = has_storage).notes.loss.is_some();
+        assert_eq!([loss("c c r", true), loss("c c r", false), loss("c d r", true)], [true, false, false]);
     }
 
     #[test]

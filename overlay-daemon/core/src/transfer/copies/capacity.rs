@@ -1,5 +1,5 @@
 //! Finds capacity for an object. Caches make way, the least recently used first. What is kept, fetched or being read
-//! stays, and so does a cache that may be the last copy.
+//! stays, and so does a cache that is being audited.
 
 use bytes::Bytes;
 

@@ -1,6 +1,6 @@
 //! What a crash or a full disk leaves.
 
-use super::mesh::{LIMITS, Mesh, code};
+use super::mesh::{LIMITS, Mesh, code, content};
 use crate::config::ObjectLimits;
 use crate::control::Put;
 use crate::identity::Incarnation;
@@ -47,6 +47,20 @@ fn a_keeper_replaces_its_damaged_copy_although_nobody_reads_it() {
     mesh.run(3_000);
     mesh.kill(1);
     mesh.get([0], name);
+}
+
+#[test]
+fn a_put_that_fails_leaves_the_last_copy() {
+    let mut mesh = Mesh::new((3, 6), 1, LIMITS);
+    let name = mesh.put(0, 100_000);
+    let keepers = mesh.keepers(name);
+    let reader = (0..3).find(|member| !keepers.contains(member)).unwrap();
+    mesh.get([reader], name);
+    let put = mesh.send_object(reader, &content(100_000), Put::default());
+    keepers.iter().for_each(|member| mesh.kill(*member));
+    assert_eq!(code(mesh.answer(put)), 503);
+    mesh.run(2_000);
+    mesh.get([reader], name);
 }
 
 #[test]

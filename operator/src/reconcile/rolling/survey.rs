@@ -44,9 +44,14 @@ pub(super) struct Report {
 
 impl Report {
     fn parse(metrics: &str) -> Self {
-        let value =
-            |series| metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
-        let kept = value("overlay_objects{role=\"kept\"}").unwrap_or(0);
+        // All series have the label `amnesia`, and labels come in any order.
+        let value_with = |name: &str, label: &str| {
+            let series = metrics.lines().filter_map(|line| line.strip_prefix(name)?.rsplit_once(' '));
+            let mut own = series.filter(|(labels, _)| labels.is_empty() || labels.starts_with('{'));
+            own.find(|(labels, _)| labels.contains(label))?.1.parse().ok()
+        };
+        let value = |name| value_with(name, "");
+        let kept = value_with("overlay_objects", r#"role="kept""#).unwrap_or(0);
         let peers = value("overlay_peers_configured");
         let only_copies = if peers == Some(0) { kept } else { value("overlay_objects_unpaired").unwrap_or(0) };
         Self { sessions: value("overlay_peers_connected"), peers: peers.unwrap_or(0), kept, only_copies }
@@ -201,11 +206,15 @@ pub(super) mod tests {
 
     #[test]
     fn a_daemon_without_peers_has_the_only_copy_of_all_that_it_keeps() {
-        let metrics = |peers| {
-            format!(
-                "# TYPE overlay_objects gauge\noverlay_objects{{role=\"cached\"}} 9\noverlay_objects{{role=\"kept\"}} 5\n\
-                 overlay_objects_unpaired 1\noverlay_peers_configured {peers}\noverlay_peers_connected {peers}\n"
-            )
+        let metrics = |peers: u32| {
+            r#"# TYPE overlay_objects gauge
+overlay_objects{role="cached",amnesia="on"} 9
+overlay_objects{role="kept",amnesia="on"} 5
+overlay_objects_abandoned_total{amnesia="on"} 7
+overlay_objects_unpaired{amnesia="on"} 1
+overlay_peers_configured{amnesia="on"} PEERS
+overlay_peers_connected{amnesia="on"} PEERS"#
+                .replace("PEERS", &peers.to_string())
         };
         assert_eq!(Report::parse(&metrics(2)), Report { sessions: Some(2), peers: 2, kept: 5, only_copies: 1 });
         assert_eq!(Report::parse(&metrics(0)).only_copies, 5);

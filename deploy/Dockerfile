@@ -3,15 +3,15 @@
 #   docker build -f deploy/Dockerfile --target overlay-operator -t ghcr.io/rustyonions/overlay-operator:0.3.0 .
 #   docker build -f deploy/Dockerfile --target overlay-daemon   -t ghcr.io/rustyonions/overlay-daemon:0.3.0 .
 #
-# Each contains one program and its shared libraries (see deploy/rootfs), and runs as a user that is not
-# root.
+# Each contains its program and the shared libraries (see deploy/rootfs), and runs as a user that is not root. The
+# operator's image also has the daemon, for `overlay-operator local`.
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --profile lto --locked -p overlay-daemon \
     && cargo build --release --locked -p overlay-operator \
     && deploy/rootfs /rootfs/overlay-daemon target/lto/overlay-daemon \
-    && deploy/rootfs /rootfs/overlay-operator target/release/overlay-operator
+    && deploy/rootfs /rootfs/overlay-operator target/release/overlay-operator target/lto/overlay-daemon
 
 FROM scratch AS overlay-daemon
 COPY --from=build /rootfs/overlay-daemon /

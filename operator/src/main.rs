@@ -28,11 +28,14 @@ enum Command {
     /// Print the CustomResourceDefinition of OverlayNode
     Crd,
     Completion(completion::Args),
+    #[command(hide = true)]
+    Tether(local::tether::Args),
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
     match terminal::parse_arguments::<Cli>().command {
+        Command::Tether(args) => local::tether::run(&args),
         Command::Run(args) => match reconcile::run(args).await {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => fail(&error),

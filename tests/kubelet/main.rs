@@ -4,6 +4,7 @@
 mod path;
 mod check;
 mod applications;
+mod compose;
 mod certificates;
 mod rejected_pods;
 mod restarts;
@@ -31,6 +32,7 @@ const CASES: &[Case<World>] = &[
     ("messages_reach_every_pod", path::messages_reach_every_pod),
     ("a_mebibyte_arrives_complete", path::a_mebibyte_arrives_complete),
     ("a_job_publishes_and_completes", applications::a_job_publishes_and_completes),
+    ("the_services_of_the_compose_file_work_together", compose::its_services_work_together),
     ("a_pod_subscribes_while_no_operator_runs", applications::a_pod_subscribes_while_no_operator_runs),
     (
         "an_object_outlasts_restarts_and_a_full_budget_is_explained",

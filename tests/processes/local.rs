@@ -1,6 +1,7 @@
 //! `overlay-operator local`: a mesh starts, carries messages, survives the death of a daemon, and leaves
 //! nothing behind.
 
+mod development;
 mod rejections;
 
 use std::fs;
@@ -153,16 +154,16 @@ fn a_second_ctrl_c_ends_the_drain() -> Result<()> {
 }
 
 #[test]
-fn the_next_run_cleans_up_after_a_killed_operator() -> Result<()> {
+fn daemons_end_with_a_killed_operator_and_the_next_run_removes_their_files() -> Result<()> {
     let mut mesh = Mesh::start(&single("first", "{delay: 0s, timeout: 1s}"))?;
     let first = mesh.ready()?;
-    let orphan = mesh.process_of(&first[0])?;
+    let daemon = mesh.process_of(&first[0])?;
     mesh.operator.signal(Signal::KILL);
     mesh.operator.wait()?;
-    ensure!(is_alive(orphan), "the daemon ended with its operator");
+    wait::until_true("the daemon to end", || Ok(!is_alive(daemon)))?;
     mesh.restart(&single("next", "{delay: 0s, timeout: 1s}"))?;
     mesh.ready()?;
-    ensure!(!is_alive(orphan) && !first[0].socket.exists(), "the first run left something behind");
+    ensure!(!first[0].socket.exists(), "the first run left something behind");
     Ok(())
 }
 

@@ -186,10 +186,19 @@ impl Mesh {
     /// # Errors
     /// It does not run.
     pub fn process_of(&self, daemon: &Daemon) -> Result<Pid> {
-        let path = self.root().join(format!("{}.{}/process", daemon.namespace, daemon.name));
-        let record: Value = serde_json::from_slice(&fs::read(path)?)?;
-        let pid = record["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).filter(|pid| *pid > 0);
-        pid.and_then(Pid::from_raw).context("the record has no process")
+        let config = format!("--config\0{}", daemon.socket.with_file_name("").display());
+        let is_daemon =
+            |pid: &i32| fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.contains(&config));
+        let mut all = fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+        all.find(is_daemon).and_then(Pid::from_raw).context("the daemon does not run")
+    }
+
+    /// Replaces the manifest of a mesh that runs.
+    ///
+    /// # Errors
+    /// It cannot be written.
+    pub fn edit(&self, manifest: &str) -> Result<()> {
+        write_manifest(self.folder.path(), manifest).map(drop)
     }
 
     /// Whether the run has left no file behind.

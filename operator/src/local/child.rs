@@ -14,12 +14,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::log::{LastMessage, LineSplitter, LogTail};
-use super::runtime_dir;
 
 /// How long to wait for the remaining output of a program that exited.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What all children should do.
+/// What a child should do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Request {
     Run,
@@ -32,14 +31,12 @@ pub(super) enum Request {
 /// The program to run.
 #[derive(Clone, Debug)]
 pub(super) struct ChildSpec {
-    /// Index of the daemon in the run.
+    /// The id of the daemon in the run.
     pub(super) daemon: usize,
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<OsString>,
     /// Added to its environment.
     pub(super) variables: Vec<(&'static str, &'static str)>,
-    /// The daemon's directory, in which its process is recorded.
-    pub(super) directory: PathBuf,
     /// Time from SIGTERM to SIGKILL.
     pub(super) grace: Duration,
 }
@@ -81,9 +78,6 @@ pub(super) async fn run(spec: ChildSpec, mut requests: watch::Receiver<Request>,
             return Exit { daemon, success: false, status: reason.clone(), reason };
         }
     };
-    if let Some(Err(error)) = child.id().map(|pid| runtime_dir::record_process(&spec.directory, pid)) {
-        let _ = lines.try_send(LogLine { daemon, text: format!("cannot record the process: {error}") });
-    }
     let mut output = Output {
         daemon,
         lines,
@@ -138,7 +132,7 @@ async fn wait(
 }
 
 /// Signals the child. Its process id cannot belong to another process before `child.wait()` returns.
-fn signal(child: &Child, signal: Signal) {
+pub(super) fn signal(child: &Child, signal: Signal) {
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
     // This fails only if the process has exited.
     let _ = pid.map(|pid| kill_process(pid, signal));

@@ -3,19 +3,17 @@
 //! Each run has its own CA, whose private key is never written. The token root's private key is, because
 //! `token create` needs it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use overlay_core::grant::{ObjectRights, TOKEN_VERSION};
 use overlay_core::identity::{SpiffeId, TenantId};
 
 use super::plan::{Daemon, Sidecar};
-use super::runtime_dir::{RuntimeDir, RuntimeDirError, replace_private, write_private};
+use super::runtime_dir::{RuntimeDir, RuntimeDirError, create_storage, replace_private, replace_shared};
 use crate::api::OverlayNode;
 use crate::build::{PEER_TOKEN, PEER_TOKEN_VERSIONS, TLS_CA, TLS_CERTIFICATE, TLS_KEY, TOKEN_KEYS, names};
-use crate::trust::{
-    Ca, Client, ClientToken, Leaf, TOKEN_LIFETIME, TokenPair, TokenRoot, TrustError, Zeroizing, renew_at,
-};
+use crate::trust::{Ca, Client, ClientToken, TOKEN_LIFETIME, TokenPair, TokenRoot, TrustError, Zeroizing, renew_at};
 
 /// Longer than any run, so that nothing has to renew certificates. They are useless after the run, because
 /// its CA is gone.
@@ -32,8 +30,9 @@ pub(super) enum CredentialsError {
     RuntimeDir(#[from] RuntimeDirError),
 }
 
-/// Renews all tokens after a third of their lifetime, as the operator does in a cluster.
-pub(super) struct Tokens {
+/// The keys of a run. It renews all tokens after a third of their lifetime, as the operator does in a cluster.
+pub(super) struct Credentials {
+    ca: Ca,
     root: TokenRoot,
     files: Vec<TokenFiles>,
     sidecars: Vec<Sidecar>,
@@ -48,7 +47,65 @@ struct TokenFiles {
     local: PathBuf,
 }
 
-impl Tokens {
+impl Credentials {
+    pub(super) fn new(now: SystemTime) -> Result<Self, CredentialsError> {
+        let (ca, root) = (Ca::generate(now)?, TokenRoot::generate()?);
+        Ok(Self { ca, root, files: Vec::new(), sidecars: Vec::new(), renew_at: now })
+    }
+
+    /// Writes the configuration and tokens of each program. A new one also gets its directory, a certificate and a key.
+    pub(super) fn write(
+        &mut self,
+        dir: &mut RuntimeDir,
+        nodes: &[OverlayNode],
+        daemons: &[Daemon],
+        sidecars: &[Sidecar],
+        now: SystemTime,
+    ) -> Result<(), CredentialsError> {
+        for node in nodes {
+            dir.write_token_root(names::namespace(node), names::name(node), &self.root.to_pem())?;
+        }
+        let mut files = Vec::new();
+        for Daemon { node, identity, directory, trust, token, config_file, config, peers_file, peers, .. } in daemons {
+            let spec = &nodes[*node].spec;
+            if !directory.exists() {
+                dir.create(directory)?;
+                self.certify(dir, trust, identity, now)?;
+                replace_private(&trust.join(TOKEN_KEYS), &self.root.jwks())?;
+            }
+            if spec.storage.is_some() {
+                create_storage(directory)?;
+            }
+            replace_private(config_file, config)?;
+            replace_private(peers_file, peers)?;
+            let (identity, tenants) = (identity.clone(), spec.auth.tenants.clone());
+            files.push(TokenFiles { identity, tenants, trust: trust.clone(), local: token.clone() });
+        }
+        for sidecar in sidecars {
+            if !sidecar.directory.exists() {
+                self.certify(dir, &sidecar.directory, &sidecar.identity, now)?;
+            }
+        }
+        (self.files, self.sidecars) = (files, sidecars.to_vec());
+        self.renew(now)?;
+        sidecars.iter().flat_map(|sidecar| &sidecar.shared_token).for_each(|file| dir.remove_at_end(file));
+        Ok(())
+    }
+
+    /// Creates a directory with a certificate, its key and the CA.
+    fn certify(
+        &self,
+        dir: &mut RuntimeDir,
+        path: &Path,
+        id: &SpiffeId,
+        now: SystemTime,
+    ) -> Result<(), CredentialsError> {
+        let leaf = self.ca.issue_leaf(id, now, LEAF_LIFETIME)?;
+        dir.create(path)?;
+        let files = [(TLS_CERTIFICATE, &*leaf.cert_pem), (TLS_KEY, &leaf.key_pem), (TLS_CA, self.ca.cert_pem())];
+        Ok(files.into_iter().try_for_each(|(name, text)| replace_private(&path.join(name), text))?)
+    }
+
     /// When to call [`Self::renew`].
     pub(super) fn renew_at(&self) -> SystemTime {
         self.renew_at
@@ -68,7 +125,9 @@ impl Tokens {
             replace_private(local, &tokens.local)?;
         }
         for sidecar in &self.sidecars {
-            replace_private(&sidecar.token, &sidecar_token(&self.root, sidecar, now)?)?;
+            let token = sidecar_token(&self.root, sidecar, now)?;
+            replace_private(&sidecar.token, &token)?;
+            sidecar.shared_token.iter().try_for_each(|file| replace_shared(file, &token))?;
         }
         self.renew_at = renew_at(now, now + TOKEN_LIFETIME);
         Ok(())
@@ -80,73 +139,10 @@ fn sidecar_token(root: &TokenRoot, sidecar: &Sidecar, now: SystemTime) -> Result
     ClientToken::mint(root, &sidecar.mesh, &sidecar.tenants, &client, now).map(|token| token.token)
 }
 
-/// Creates every daemon's directory, with its configuration, certificate, key and tokens. The daemons of an
-/// OverlayNode share a certificate and tokens. Each sidecar has its own.
-pub(super) fn write(
-    dir: &mut RuntimeDir,
-    nodes: &[OverlayNode],
-    daemons: &[Daemon],
-    sidecars: &[Sidecar],
-    now: SystemTime,
-) -> Result<Tokens, CredentialsError> {
-    let (ca, root) = (Ca::generate(now)?, TokenRoot::generate()?);
-    for node in nodes {
-        dir.write_token_root(names::namespace(node), names::name(node), &root.to_pem())?;
-    }
-    let mut token_files = Vec::with_capacity(daemons.len());
-    for replicas in daemons.chunk_by(|a, b| a.node == b.node) {
-        let identity = &replicas[0].identity;
-        let tenants = &nodes[replicas[0].node].spec.auth.tenants;
-        let leaf = ca.issue_leaf(identity, now, LEAF_LIFETIME)?;
-        let tokens = TokenPair::mint(&root, identity, tenants, (TOKEN_VERSION, ObjectRights::ALL), now)?;
-        for daemon in replicas {
-            write_daemon(dir, daemon, ca.cert_pem(), &leaf, &root.jwks(), &tokens)?;
-            if nodes[daemon.node].spec.storage.is_some() {
-                super::runtime_dir::create_storage(&daemon.directory)?;
-            }
-            token_files.push(TokenFiles {
-                identity: identity.clone(),
-                tenants: tenants.clone(),
-                trust: daemon.trust.clone(),
-                local: daemon.token.clone(),
-            });
-        }
-    }
-    for sidecar in sidecars {
-        let leaf = ca.issue_leaf(&sidecar.identity, now, LEAF_LIFETIME)?;
-        dir.create(&sidecar.directory)?;
-        for (name, text) in [(TLS_CERTIFICATE, &*leaf.cert_pem), (TLS_KEY, &leaf.key_pem), (TLS_CA, ca.cert_pem())] {
-            write_private(&sidecar.directory.join(name), text)?;
-        }
-        write_private(&sidecar.token, &sidecar_token(&root, sidecar, now)?)?;
-    }
-    Ok(Tokens { root, files: token_files, sidecars: sidecars.to_vec(), renew_at: renew_at(now, now + TOKEN_LIFETIME) })
-}
-
 /// The files with the token for peers, in each version.
 fn peer_files(tokens: &TokenPair) -> impl Iterator<Item = (&'static str, &str)> {
     let versions = PEER_TOKEN_VERSIONS.into_iter().zip(tokens.peer_versions.iter().map(|token| token.as_str()));
     versions.chain([(PEER_TOKEN, tokens.peer())])
-}
-
-fn write_daemon(
-    dir: &mut RuntimeDir,
-    daemon: &Daemon,
-    ca: &str,
-    leaf: &Leaf,
-    token_keys: &str,
-    tokens: &TokenPair,
-) -> Result<(), RuntimeDirError> {
-    dir.create(&daemon.directory)?;
-    dir.create(&daemon.trust)?;
-    let files: [(&str, &str); 4] =
-        [(TLS_CERTIFICATE, &leaf.cert_pem), (TLS_KEY, &leaf.key_pem), (TLS_CA, ca), (TOKEN_KEYS, token_keys)];
-    for (name, text) in files.into_iter().chain(peer_files(tokens)) {
-        write_private(&daemon.trust.join(name), text)?;
-    }
-    write_private(&daemon.token, &tokens.local)?;
-    write_private(&daemon.config_file, &daemon.config)?;
-    write_private(&daemon.peers_file, &daemon.peers)
 }
 
 #[cfg(test)]
@@ -167,12 +163,12 @@ mod tests {
         .unwrap();
         let nodes = [node];
         let uid = rustix::process::geteuid().as_raw();
-        let ports = [1, 2, 3, 4, 5];
-        let daemons = super::super::plan::plan(&nodes, &root, "overlay.local", &ports).unwrap();
-        let sidecars = super::super::plan::sidecars(&nodes, &daemons, &root, &ports).unwrap();
+        let daemons = super::super::plan::plan(&nodes, &root, "overlay.local", &mut |_, _| Ok(1)).unwrap();
+        let sidecars = super::super::plan::sidecars(&nodes, &daemons, &root, &mut |_, _| Ok(1)).unwrap();
         let mut dir = RuntimeDir::acquire(&root, &nodes, uid).unwrap();
         let began = SystemTime::now();
-        let mut tokens = write(&mut dir, &nodes, &daemons, &sidecars, began).unwrap();
+        let mut tokens = Credentials::new(began).unwrap();
+        tokens.write(&mut dir, &nodes, &daemons, &sidecars, began).unwrap();
         let pem =
             std::fs::read_to_string(super::super::runtime_dir::token_root_path(&root, "default", "mesh")).unwrap();
         let key = TokenRoot::from_pem(&pem).unwrap();

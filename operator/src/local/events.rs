@@ -18,6 +18,8 @@ pub(super) enum Event<'a> {
         #[serde(skip_serializing_if = "Vec::is_empty")]
         sidecars: Vec<ReadySidecar<'a>>,
     },
+    /// An edit of the manifests has been applied, and all daemons are ready.
+    Changed { daemons: Vec<ReadyDaemon<'a>>, sidecars: Vec<ReadySidecar<'a>> },
     /// A daemon exited although nothing stopped it.
     Exited {
         namespace: &'a str,

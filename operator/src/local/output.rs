@@ -19,6 +19,18 @@ pub enum OutputFormat {
     Json,
 }
 
+/// What is shown of the programs' logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Logs {
+    None,
+    /// Warnings and errors, as text. The other lines would push the addresses off the screen.
+    Warnings,
+    /// All lines, as text.
+    All,
+    /// All lines as they are, for a program that reads them.
+    Raw,
+}
+
 /// The size of a terminal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Size {
@@ -29,9 +41,7 @@ pub(super) struct Size {
 /// Standard output and standard error.
 pub(super) struct Output<O, E> {
     format: OutputFormat,
-    quiet: bool,
-    /// Whether a person reads standard error.
-    is_terminal: bool,
+    logs: Logs,
     out: O,
     err: E,
     /// The table's lines on the screen.
@@ -43,12 +53,10 @@ pub(super) struct Output<O, E> {
 }
 
 impl<O: Write, E: Write> Output<O, E> {
-    /// `quiet` hides the daemons' logs.
-    pub(super) fn new(format: OutputFormat, quiet: bool, out: O, err: E) -> Self {
+    pub(super) fn new(format: OutputFormat, logs: Logs, out: O, err: E) -> Self {
         Self {
             format,
-            quiet,
-            is_terminal: false,
+            logs,
             out,
             err,
             drawn: Vec::new(),
@@ -56,12 +64,6 @@ impl<O: Write, E: Write> Output<O, E> {
             wrote_ready: false,
             closed: false,
         }
-    }
-
-    /// Says whether standard error is a terminal. It gets logs as text, and without those of the level info, which
-    /// would push the addresses of the daemons off the screen.
-    pub(super) fn with_terminal(self, is_terminal: bool) -> Self {
-        Self { is_terminal, ..self }
     }
 
     pub(super) fn format(&self) -> OutputFormat {
@@ -94,15 +96,12 @@ impl<O: Write, E: Write> Output<O, E> {
         }
     }
 
-    /// Prints a line of a daemon's log, except above a table, which it would push off the screen.
     pub(super) fn print_log(&mut self, daemon: &str, line: &str) {
-        if self.quiet || self.format == OutputFormat::Table {
-            return;
-        }
-        if !self.is_terminal {
-            self.warn(&format!("{daemon} | {line}"));
-        } else if !log::is_info(line) {
-            self.warn(&format!("{daemon} | {}", log::readable(line)));
+        match self.logs {
+            Logs::None => {}
+            Logs::Warnings if log::is_info(line) => {}
+            Logs::Warnings | Logs::All => self.warn(&format!("{daemon} | {}", log::readable(line))),
+            Logs::Raw => self.warn(&format!("{daemon} | {line}")),
         }
     }
 
@@ -113,6 +112,12 @@ impl<O: Write, E: Write> Output<O, E> {
         } else {
             let _ = writeln!(self.err, "{}", escape(text)).and_then(|()| self.err.flush());
         }
+    }
+
+    /// Removes the table from the screen, so that others can write there.
+    pub(super) fn clear_table(&mut self) {
+        self.print(&self.erase_table());
+        self.drawn.clear();
     }
 
     /// Replaces the table on the screen, if it changed.
@@ -187,9 +192,9 @@ mod tests {
     }
 
     /// Writes the same things in any format. Returns standard output and standard error.
-    fn run(format: OutputFormat, quiet: bool) -> (String, String) {
+    fn run(format: OutputFormat, logs: Logs) -> (String, String) {
         let (mut out, mut err) = (Vec::new(), Vec::new());
-        let mut output = Output::new(format, quiet, &mut out, &mut err);
+        let mut output = Output::new(format, logs, &mut out, &mut err);
         output.report("mesh-0 exited early", Some(&STARTED));
         output.report("all are ready", Some(&ready()));
         output.print_details(&["how to".to_owned()]);
@@ -201,19 +206,19 @@ mod tests {
 
     #[test]
     fn each_format_uses_the_right_streams() {
-        let (out, err) = run(OutputFormat::Plain, false);
+        let (out, err) = run(OutputFormat::Plain, Logs::Raw);
         assert_eq!(out, "mesh-0 exited early\nall are ready\nhow to\nmesh-0 started\nwords\n");
         assert_eq!(err, "mesh-0 | a log line\n");
-        assert_eq!(run(OutputFormat::Plain, true).1, "");
+        assert_eq!(run(OutputFormat::Plain, Logs::None).1, "");
 
-        let (out, err) = run(OutputFormat::Json, false);
+        let (out, err) = run(OutputFormat::Json, Logs::Raw);
         assert_eq!(
             out,
             "{\"event\":\"ready\",\"daemons\":[],\"format\":1}\n{\"event\":\"started\",\"namespace\":\"default\",\"name\":\"mesh-0\",\"format\":1}\n"
         );
         assert_eq!(err, "mesh-0 exited early\nmesh-0 | a log line\nwords\n", "the first line of output is `ready`");
 
-        let (out, err) = run(OutputFormat::Table, false);
+        let (out, err) = run(OutputFormat::Table, Logs::None);
         assert!(out.contains("mesh-0 started") && !out.contains("a log line"), "{out}");
         assert_eq!(err, "");
     }
@@ -221,7 +226,7 @@ mod tests {
     #[test]
     fn the_table_is_drawn_in_place_and_only_when_it_changed() {
         let mut out = Vec::new();
-        let mut output = Output::new(OutputFormat::Table, false, &mut out, Vec::new());
+        let mut output = Output::new(OutputFormat::Table, Logs::Raw, &mut out, Vec::new());
         let size = Size { columns: 10, rows: 9 };
         let table = |text: &str| vec!["HEAD".to_owned(), text.to_owned()];
         output.draw_table(table("one"), size);
@@ -261,18 +266,23 @@ mod tests {
                 Ok(())
             }
         }
-        let mut output = Output::new(OutputFormat::Json, false, Closed, Vec::new());
+        let mut output = Output::new(OutputFormat::Json, Logs::Raw, Closed, Vec::new());
         assert!(!output.is_closed());
         output.report("ready", Some(&ready()));
         assert!(output.is_closed());
     }
 
     #[test]
-    fn a_terminal_gets_no_json_logs() {
-        let mut err = Vec::new();
-        let mut output = Output::new(OutputFormat::Plain, false, Vec::new(), &mut err).with_terminal(true);
-        output.print_log("mesh-0", r#"{"level":"INFO","message":"ready"}"#);
-        output.print_log("mesh-0", r#"{"level":"WARN","message":"lost","peer":"a\u001b"}"#);
-        assert_eq!(String::from_utf8(err).unwrap(), "mesh-0 | WARN lost, peer: a\u{fffd}\n");
+    fn people_get_warnings_as_text_and_the_rest_on_request() {
+        let shown = |logs| {
+            let mut out = Vec::new();
+            let mut output = Output::new(OutputFormat::Table, logs, &mut out, Vec::new());
+            output.print_log("a", r#"{"level":"INFO","message":"ready"}"#);
+            output.print_log("b", "listening on http://127.0.0.1:1");
+            output.print_log("c", r#"{"level":"WARN","message":"lost","peer":"a\u001b"}"#);
+            String::from_utf8(out).unwrap()
+        };
+        assert_eq!(shown(Logs::Warnings), "c | WARN lost, peer: a\u{fffd}\n");
+        assert!(shown(Logs::All).starts_with("a | INFO ready\nb | listening on"));
     }
 }

@@ -1,7 +1,8 @@
 //! Plans the daemons of a run: names, addresses, directories and configuration files. Pure: it opens no
 //! port and no file.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,8 +18,9 @@ use crate::trust::Client;
 const MAX_SOCKET_PATH: usize = 107;
 /// Time that a daemon gets to exit after its drain, as in a pod.
 const GRACE_MARGIN: Duration = Duration::from_secs(5);
-/// One port for sessions, one for metrics and probes.
-const PORTS_PER_DAEMON: usize = 2;
+
+/// Gives a port to the mesh or sidecar with this path, for each index another one.
+type PortOf<'a> = &'a mut dyn FnMut(&Path, usize) -> io::Result<u16>;
 
 /// Valid manifests that cannot run on this machine.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,8 +36,8 @@ pub(super) enum PlanError {
     Applications { node: String, error: InvalidApplications },
     #[error("nothing to run: spec.replicas is 0 in every OverlayNode")]
     Nothing,
-    #[error("{needed} ports are needed, but only {given} are free")]
-    Ports { needed: usize, given: usize },
+    #[error("not enough free ports on 127.0.0.1: {0}")]
+    Ports(String),
     #[error("cannot write the configuration of OverlayNode {node} as TOML: {error}")]
     Toml { node: String, error: String },
 }
@@ -54,9 +56,27 @@ pub(super) struct Sidecar {
     pub(super) directory: PathBuf,
     /// The token for applications.
     pub(super) token: PathBuf,
+    /// Where other users get a copy of it.
+    pub(super) shared_token: Option<PathBuf>,
+    /// Where this machine reaches it.
     pub(super) listen: SocketAddr,
     pub(super) arguments: Vec<String>,
     pub(super) variables: Vec<(&'static str, &'static str)>,
+}
+
+impl Sidecar {
+    pub(super) fn url(&self) -> String {
+        format!("http://{}", self.listen)
+    }
+
+    pub(super) fn listen_on(&mut self, address: SocketAddr) {
+        let planned = self.listen.to_string();
+        self.arguments.iter_mut().filter(|it| **it == planned).for_each(|it| *it = address.to_string());
+        self.listen = address;
+        if address.ip().is_unspecified() {
+            self.listen.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+        }
+    }
 }
 
 /// A daemon to run, with its files.
@@ -77,6 +97,8 @@ pub(super) struct Daemon {
     pub(super) token: PathBuf,
     pub(super) config_file: PathBuf,
     pub(super) config: String,
+    /// It changes with the settings that a running daemon does not apply.
+    pub(super) restart_hash: String,
     pub(super) peers_file: PathBuf,
     pub(super) peers: String,
     pub(super) address: SocketAddr,
@@ -85,9 +107,9 @@ pub(super) struct Daemon {
     pub(super) grace: Duration,
 }
 
-/// The ports that the daemons and sidecars of all `nodes` need.
-pub(super) fn port_count(nodes: &[OverlayNode]) -> usize {
-    count(nodes) * PORTS_PER_DAEMON + nodes.iter().flat_map(sidecar_users).count()
+/// The number of daemons and sidecars of all `nodes`.
+pub(super) fn program_count(nodes: &[OverlayNode]) -> usize {
+    count(nodes) + nodes.iter().flat_map(sidecar_users).count()
 }
 
 /// A sidecar needs a daemon.
@@ -100,27 +122,24 @@ fn count(nodes: &[OverlayNode]) -> usize {
     nodes.iter().map(|node| names::replicas(node) as usize).sum()
 }
 
-/// Plans the daemons of all `nodes`, in order. Their directories are in `root`. Each daemon gets
-/// [`PORTS_PER_DAEMON`] of `ports`.
+/// Plans the daemons of all `nodes`, in order. Their directories are in `root`. Each daemon gets one port
+/// for sessions, and one for metrics and probes.
 pub(super) fn plan(
     nodes: &[OverlayNode],
     root: &Path,
     trust_domain: &str,
-    ports: &[u16],
+    port_of: PortOf<'_>,
 ) -> Result<Vec<Daemon>, PlanError> {
-    let needed = count(nodes) * PORTS_PER_DAEMON;
-    if needed == 0 {
+    if count(nodes) == 0 {
         return Err(PlanError::Nothing);
     }
-    if ports.len() < needed {
-        return Err(PlanError::Ports { needed, given: ports.len() });
-    }
-    let mut pairs = ports.chunks_exact(PORTS_PER_DAEMON).map(|pair| (loopback(pair[0]), loopback(pair[1])));
     let mut daemons = Vec::new();
     for (index, node) in nodes.iter().enumerate() {
         let identity = names::identity(node, trust_domain)
             .map_err(|_| PlanError::TrustDomain { trust_domain: trust_domain.to_owned() })?;
-        let addresses: Vec<_> = pairs.by_ref().take(names::replicas(node) as usize).collect();
+        let mesh = daemon_dir(root, names::namespace(node), names::name(node));
+        let mut pair = |n| Ok((loopback(port_of(&mesh, 2 * n))?, loopback(port_of(&mesh, 2 * n + 1))?));
+        let addresses: Vec<_> = (0..names::replicas(node) as usize).map(&mut pair).collect::<Result<_, PlanError>>()?;
         let address_of = |other| addresses.get(other as usize).map(|(at, _)| at.to_string()).unwrap_or_default();
         let peers = build::peers_configs(node, &identity, |_| identity.clone(), address_of);
         for (peers, at) in peers.iter().zip(&addresses) {
@@ -130,19 +149,18 @@ pub(super) fn plan(
     Ok(daemons)
 }
 
-/// Plans a sidecar for each application, and one for all others. They get the last of `ports`.
+/// Plans a sidecar for each application, and one for all others.
 pub(super) fn sidecars(
     nodes: &[OverlayNode],
     daemons: &[Daemon],
     root: &Path,
-    ports: &[u16],
+    port_of: PortOf<'_>,
 ) -> Result<Vec<Sidecar>, PlanError> {
-    let mut ports = ports.iter().rev();
     let mut sidecars = Vec::new();
     let users = nodes.iter().enumerate().flat_map(|(index, node)| sidecar_users(node).map(move |user| (index, user)));
     for (index, user @ SidecarUser { node, .. }) in users {
         let mut replicas = daemons.iter().filter(|daemon| daemon.node == index).peekable();
-        let (Some(first), Some(port)) = (replicas.peek(), ports.next()) else {
+        let Some(first) = replicas.peek() else {
             continue;
         };
         let (namespace, mesh) = (user.namespace(), first.identity.clone());
@@ -152,7 +170,7 @@ pub(super) fn sidecars(
         let directory = daemon_dir(root, names::namespace(node), &(names::sidecar_secret(node) + &application));
         let Client { id: identity, permissions } = sidecar_client(user, &mesh)?;
         let addresses: Vec<String> = replicas.map(|daemon| daemon.address.to_string()).collect();
-        let listen = loopback(*port);
+        let listen = loopback(port_of(&directory, 0))?;
         sidecars.push(Sidecar {
             arguments: build::sidecar_arguments(node, &mesh, &addresses, &directory, listen),
             variables: build::sidecar_variables(user.octet_stream()),
@@ -163,6 +181,7 @@ pub(super) fn sidecars(
             tenants: node.spec.auth.tenants.clone(),
             permissions: permissions.clone(),
             token: directory.join(SOCKET_TOKEN),
+            shared_token: None,
             directory,
             listen,
         });
@@ -174,8 +193,8 @@ fn sidecar_client<'a>(user: SidecarUser<'a>, mesh: &SpiffeId) -> Result<Client<'
     user.client(mesh).map(|client| client.client).map_err(|_| PlanError::TrustDomain { trust_domain: mesh.to_string() })
 }
 
-fn loopback(port: u16) -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
+fn loopback(port: io::Result<u16>) -> Result<SocketAddr, PlanError> {
+    port.map(|port| (Ipv4Addr::LOCALHOST, port).into()).map_err(|error| PlanError::Ports(error.to_string()))
 }
 
 fn plan_daemon(
@@ -209,6 +228,7 @@ fn plan_daemon(
         grace: Duration::from_millis(config.drain.delay_ms.saturating_add(config.drain.timeout_ms)) + GRACE_MARGIN,
         config_file: directory.join(names::CONFIG_FILE),
         config: config.to_toml().map_err(|e| unwritable(e.to_string()))?,
+        restart_hash: config.restart_hash().map_err(|e| unwritable(e.to_string()))?,
         peers_file: directory.join(names::peers_file(&name)),
         peers: peers.to_toml().map_err(|e| unwritable(e.to_string()))?,
         token: directory.join(SOCKET_TOKEN),
@@ -241,8 +261,8 @@ mod tests {
     }
 
     fn plan_all(nodes: &[OverlayNode]) -> Result<Vec<Daemon>, PlanError> {
-        let ports: Vec<u16> = (20_000..20_100).collect();
-        plan(nodes, Path::new(ROOT), "overlay.local", &ports)
+        let mut ports = 20_000..;
+        plan(nodes, Path::new(ROOT), "overlay.local", &mut |_, _| Ok(ports.next().unwrap()))
     }
 
     #[test]
@@ -299,10 +319,8 @@ mod tests {
         without_daemons.metadata.name = Some("none".into());
         without_daemons.spec.replicas = 0;
         let nodes = [node("default", "mesh", 1), with_sidecar, without_daemons];
-        assert_eq!(port_count(&nodes), 7);
-        let (ports, root) = ((20_000..20_007).collect::<Vec<u16>>(), Path::new(ROOT));
-        let daemons = plan(&nodes, root, "overlay.local", &ports).unwrap();
-        let sidecars = sidecars(&nodes, &daemons, root, &ports).unwrap();
+        assert_eq!(program_count(&nodes), 4);
+        let sidecars = sidecars(&nodes, &plan_all(&nodes).unwrap(), Path::new(ROOT), &mut |_, _| Ok(20_006)).unwrap();
         let [sidecar] = &sidecars[..] else { panic!("{sidecars:?}") };
         assert_eq!(sidecar.identity.as_str(), "spiffe://overlay.local/ns/edge/client/mesh.sidecar");
         assert_eq!(sidecar.listen.to_string(), "127.0.0.1:20006");
@@ -316,9 +334,8 @@ mod tests {
         let table = [
             (plan_all(&[node("default", "mesh", 0)]), "spec.replicas is 0"),
             (plan_all(&[node(&"n".repeat(63), &long, 1)]), "longer than 107 bytes"),
-            (plan(&[node("default", "mesh", 2)], Path::new(ROOT), "overlay.local", &[1, 2, 3]), "4 ports are needed"),
             (
-                plan(&[node("default", "mesh", 1)], Path::new(ROOT), "Not/A/Domain", &[1, 2]),
+                plan(&[node("default", "mesh", 1)], Path::new(ROOT), "Not/A/Domain", &mut |_, _| Ok(1)),
                 "--trust-domain Not/A/Domain",
             ),
         ];

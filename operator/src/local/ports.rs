@@ -1,53 +1,62 @@
 //! Finds free ports for the daemons. It avoids the range from which the kernel takes ports for outgoing
 //! connections, so that a daemon finds its port free after a restart.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
 
 /// The lowest port to use. Ports below belong to well-known services.
 const LOWEST: u16 = 10_000;
 /// Linux' default range for outgoing connections, if `/proc` cannot be read.
 const DEFAULT_EPHEMERAL: RangeInclusive<u16> = 32_768..=60_999;
 
-/// Returns `count` ports of 127.0.0.1 that are free for both TCP and UDP: the same ones for the same `run` if nobody took
-/// them meanwhile, so that its clients find it again.
-///
-/// # Errors
-/// There are fewer.
-pub(super) fn find_free(count: usize, run: &impl Hash) -> io::Result<Vec<u16>> {
-    let ephemeral = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok();
-    let ephemeral = ephemeral.and_then(|text| parse_range(&text)).unwrap_or(DEFAULT_EPHEMERAL);
-    let mut seed = DefaultHasher::new();
-    run.hash(&mut seed);
-    // All ports stay bound until the last one is found, so that none is found twice.
-    let mut bound = Vec::new();
-    for port in candidates(&ephemeral, seed.finish()) {
-        if bound.len() == count {
-            break;
+/// The ports of a run, which are free for both TCP and UDP on 127.0.0.1.
+pub(super) struct Ports {
+    candidates: Vec<u16>,
+    given: BTreeMap<(PathBuf, usize), u16>,
+    used: BTreeSet<u16>,
+}
+
+impl Ports {
+    pub(super) fn new() -> Self {
+        let ephemeral = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok();
+        Self::outside(&ephemeral.and_then(|text| parse_range(&text)).unwrap_or(DEFAULT_EPHEMERAL))
+    }
+
+    fn outside(ephemeral: &RangeInclusive<u16>) -> Self {
+        let candidates = (LOWEST..=u16::MAX).filter(|port| !ephemeral.contains(port)).collect();
+        Self { candidates, given: BTreeMap::new(), used: BTreeSet::new() }
+    }
+
+    /// One of the ports of `owner`. It stays the same in this run. It is also the same in the next run if nobody has taken
+    /// it meanwhile, whatever else is in the manifests, so that clients find it again.
+    pub(super) fn get(&mut self, owner: &Path, index: usize) -> io::Result<u16> {
+        let key = (owner.to_owned(), index);
+        if let Some(port) = self.given.get(&key) {
+            return Ok(*port);
         }
-        bound.extend(bind(port));
+        let mut seed = DefaultHasher::new();
+        owner.hash(&mut seed);
+        let first = usize::try_from(seed.finish() % self.candidates.len().max(1) as u64).unwrap_or(0);
+        let candidates = self.candidates.iter().cycle().skip(first + index).take(self.candidates.len());
+        let free = candidates.filter(|port| !self.used.contains(port)).find_map(|port| bind(*port).ok());
+        let mut port = free.map_or_else(|| bind(0), Ok)?;
+        while !self.used.insert(port) {
+            port = bind(0)?;
+        }
+        self.given.insert(key, port);
+        Ok(port)
     }
-    while bound.len() < count {
-        bound.push(bind(0)?);
-    }
-    bound.iter().map(|(listener, _)| Ok(listener.local_addr()?.port())).collect()
 }
 
-/// Binds a port for TCP and UDP. 0 stands for any port.
-fn bind(port: u16) -> io::Result<(TcpListener, UdpSocket)> {
+/// Returns the port if it can be bound for TCP and UDP. 0 stands for any port.
+fn bind(port: u16) -> io::Result<u16> {
     let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
-    let udp = UdpSocket::bind(tcp.local_addr()?)?;
-    Ok((tcp, udp))
-}
-
-/// All ports from [`LOWEST`] that are not in `ephemeral`. `seed` determines the first one.
-fn candidates(ephemeral: &RangeInclusive<u16>, seed: u64) -> impl Iterator<Item = u16> {
-    let ports: Vec<u16> = (LOWEST..=u16::MAX).filter(|port| !ephemeral.contains(port)).collect();
-    let first = usize::try_from(seed % (ports.len().max(1) as u64)).unwrap_or(0);
-    (0..ports.len()).map(move |n| ports[(first + n) % ports.len()])
+    Ok(UdpSocket::bind(tcp.local_addr()?)?.local_addr()?.port())
 }
 
 fn parse_range(text: &str) -> Option<RangeInclusive<u16>> {
@@ -58,32 +67,26 @@ fn parse_range(text: &str) -> Option<RangeInclusive<u16>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
 
     #[test]
-    fn candidates_are_distinct_and_not_ephemeral() {
-        for (range, count) in
-            [("32768\t60999\n", 27_304), ("10000 65535", 0), ("1024 65535", 0), ("65535 65535", 55_535)]
-        {
-            let range = parse_range(range).unwrap();
-            for seed in [0, 1, u64::MAX] {
-                let all: Vec<_> = candidates(&range, seed).collect();
-                assert_eq!(all.len(), count);
-                assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), count);
-                assert!(all.iter().all(|port| *port >= LOWEST && !range.contains(port)));
-            }
+    fn ports_are_distinct_and_outside_the_ephemeral_range_if_there_are_such() {
+        for (range, count) in [("32768\t60999\n", 27_304), ("1024 65535", 0)] {
+            let mut ports = Ports::outside(&parse_range(range).unwrap());
+            assert_eq!(ports.candidates.len(), count);
+            let all: BTreeSet<_> = (0..12).map(|index| ports.get(Path::new(range), index).unwrap()).collect();
+            assert!(all.len() == 12 && all.iter().all(|port| count == 0 || ports.candidates.contains(port)));
         }
-        assert_eq!(parse_range("x 1"), None);
-        assert_eq!(parse_range("1"), None);
+        assert_eq!([parse_range("x 1"), parse_range("1")], [None, None]);
     }
 
     #[test]
-    fn free_ports_are_free_and_distinct() {
-        let ports = find_free(12, &"mesh").unwrap();
-        assert_eq!(find_free(12, &"mesh").unwrap(), ports);
-        assert_eq!(ports.iter().collect::<BTreeSet<_>>().len(), 12);
-        for port in ports {
-            bind(port).unwrap();
-        }
+    fn a_port_depends_only_on_its_owner_and_stays_while_that_uses_it() {
+        let (sidecar, mut crowded) = (Path::new("sidecar"), Ports::new());
+        let port = Ports::new().get(sidecar, 0).unwrap();
+        crowded.get(Path::new("mesh"), 0).unwrap();
+        assert_eq!(crowded.get(sidecar, 0).unwrap(), port);
+        let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        assert_eq!(crowded.get(sidecar, 0).unwrap(), port);
+        assert_ne!(Ports::new().get(sidecar, 0).unwrap(), port);
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::child::ChildSpec;
 use super::plan::{Daemon, Sidecar};
 use super::probe::Probe;
+use super::tether;
 
 /// Time that a sidecar gets to exit.
 const SIDECAR_GRACE: Duration = Duration::from_secs(5);
@@ -48,6 +49,25 @@ impl Program {
         }
     }
 
+    /// The directory of its files, which no other program has.
+    pub(super) fn directory(&self) -> &Path {
+        match self {
+            Self::Daemon(daemon) => &daemon.directory,
+            Self::Sidecar(sidecar) => &sidecar.directory,
+        }
+    }
+
+    /// Whether it must start again to become `next`. Programs read the rest from their files while they run.
+    pub(super) fn needs_restart(&self, next: &Self) -> bool {
+        match (self, next) {
+            (Self::Daemon(old), Self::Daemon(new)) => old.restart_hash != new.restart_hash,
+            (Self::Sidecar(old), Self::Sidecar(new)) => {
+                old.arguments != new.arguments || old.variables != new.variables
+            }
+            _ => true,
+        }
+    }
+
     /// How to find out whether it is ready.
     pub(super) fn probe(&self) -> Probe {
         match self {
@@ -56,24 +76,18 @@ impl Program {
         }
     }
 
-    /// The child process of the member `index`. `program` is the path of `overlay-daemon`.
-    pub(super) fn child(&self, index: usize, program: &Path) -> ChildSpec {
-        let (arguments, directory, grace) = match self {
-            Self::Daemon(daemon) => (run_arguments(daemon), &daemon.directory, daemon.grace),
+    /// The child process of the member `id`. `program` is the path of `overlay-daemon`.
+    pub(super) fn child(&self, id: usize, program: &Path) -> ChildSpec {
+        let (arguments, grace) = match self {
+            Self::Daemon(daemon) => (run_arguments(daemon), daemon.grace),
             Self::Sidecar(sidecar) => {
                 let arguments = sidecar.arguments.iter().map(OsString::from).collect();
-                (arguments, &sidecar.directory, SIDECAR_GRACE)
+                (arguments, SIDECAR_GRACE)
             }
         };
         let variables = self.sidecar().map(|sidecar| sidecar.variables.clone()).unwrap_or_default();
-        ChildSpec {
-            daemon: index,
-            program: program.to_owned(),
-            arguments,
-            variables,
-            directory: directory.clone(),
-            grace,
-        }
+        let (program, arguments) = tether::wrap([program.into()].into_iter().chain(arguments));
+        ChildSpec { daemon: id, program, arguments, variables, grace }
     }
 
     /// Its address, and those of a daemon's admin server and socket.

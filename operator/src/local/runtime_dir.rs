@@ -9,19 +9,19 @@
 //! ```
 //!
 //! The kernel releases a lock when its process dies. A lock file that is not locked therefore belongs to a
-//! run that was killed. The next run kills its daemons and removes its files.
+//! run that was killed. The next run removes its files.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use overlay_service::stderr::print_line;
 use rustix::fs::{FlockOperation, flock, statfs};
 use rustix::io::Errno;
 
-use super::process_record::ProcessRecord;
 use crate::api::OverlayNode;
 use crate::build::{LOCAL_STORAGE, names};
 
@@ -29,8 +29,6 @@ use crate::build::{LOCAL_STORAGE, names};
 const MEMORY_BACKED: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 const ROOT_LOCK: &str = "lock";
 const TOKEN_ROOT_SUFFIX: &str = ".token-root";
-/// The record of a daemon's process, in its directory.
-const PROCESS_FILE: &str = "process";
 /// A tmpfs on every Linux.
 const SHARED_MEMORY: &str = "/dev/shm";
 
@@ -95,8 +93,7 @@ pub(super) struct RuntimeDir {
     root: PathBuf,
     locks: Vec<(PathBuf, File)>,
     directories: Vec<PathBuf>,
-    files: Vec<PathBuf>,
-    killed_orphans: Vec<PathBuf>,
+    files: BTreeSet<PathBuf>,
 }
 
 impl RuntimeDir {
@@ -106,22 +103,32 @@ impl RuntimeDir {
     /// Other users can access the directory, or another run has one of the OverlayNodes.
     pub(super) fn acquire(root: &Path, nodes: &[OverlayNode], uid: u32) -> Result<Self, RuntimeDirError> {
         // Declared before the root's lock, so dropped after it: dropping `dir` locks the root again.
-        let mut dir = Self {
-            root: root.to_owned(),
-            locks: Vec::new(),
-            directories: Vec::new(),
-            files: Vec::new(),
-            killed_orphans: Vec::new(),
-        };
+        let mut dir =
+            Self { root: root.to_owned(), locks: Vec::new(), directories: Vec::new(), files: BTreeSet::new() };
         let _root_lock = lock_root(root, uid)?;
-        dir.killed_orphans = remove_abandoned(root)?;
+        remove_abandoned(root)?;
+        dir.lock_nodes(nodes)?;
+        Ok(dir)
+    }
+
+    /// Locks those of the OverlayNodes that this run does not have yet.
+    pub(super) fn lock(&mut self, nodes: &[OverlayNode]) -> Result<(), RuntimeDirError> {
+        let _root_lock = lock_existing(&self.root)?;
+        remove_abandoned(&self.root)?;
+        self.lock_nodes(nodes)
+    }
+
+    fn lock_nodes(&mut self, nodes: &[OverlayNode]) -> Result<(), RuntimeDirError> {
         for node in nodes {
             let (namespace, name) = (names::namespace(node), names::name(node));
-            let path = root.join(format!("{namespace}.{name}.lock"));
+            let path = self.root.join(format!("{namespace}.{name}.lock"));
+            if self.locks.iter().any(|(locked, _)| *locked == path) {
+                continue;
+            }
             match try_lock(&path).map_err(io_error(&path, "cannot be locked"))? {
                 Some(mut file) => {
                     write!(file, "{}", std::process::id()).map_err(io_error(&path, "cannot be written"))?;
-                    dir.locks.push((path, file));
+                    self.locks.push((path, file));
                 }
                 None => {
                     let pid = fs::read_to_string(&path).unwrap_or_default();
@@ -129,12 +136,7 @@ impl RuntimeDir {
                 }
             }
         }
-        Ok(dir)
-    }
-
-    /// Directories of the daemons that killed runs had left running, and that [`Self::acquire`] killed.
-    pub(super) fn killed_orphans(&self) -> &[PathBuf] {
-        &self.killed_orphans
+        Ok(())
     }
 
     /// Creates a directory that only this user can access.
@@ -147,9 +149,19 @@ impl RuntimeDir {
     /// Writes an OverlayNode's token root.
     pub(super) fn write_token_root(&mut self, namespace: &str, name: &str, key: &str) -> Result<(), RuntimeDirError> {
         let path = token_root_path(&self.root, namespace, name);
-        write_private(&path, key)?;
-        self.files.push(path);
+        replace_private(&path, key)?;
+        self.remove_at_end(&path);
         Ok(())
+    }
+
+    pub(super) fn remove_at_end(&mut self, file: &Path) {
+        self.files.insert(file.to_owned());
+    }
+
+    /// Removes the files of a program that has ended for good.
+    pub(super) fn remove_directory(&mut self, directory: &Path) -> Result<(), RuntimeDirError> {
+        self.directories.retain(|own| !own.starts_with(directory));
+        remove_with_storage(directory)
     }
 
     /// Removes the files of this run, and the whole directory if no other run uses it.
@@ -165,8 +177,8 @@ impl RuntimeDir {
         while let Some(directory) = self.directories.pop() {
             remove_with_storage(&directory)?;
         }
-        while let Some(file) = self.files.pop() {
-            fs::remove_file(&file).map_err(io_error(&file, "cannot be removed"))?;
+        while let Some(file) = self.files.pop_first() {
+            remove_if_present(&file)?;
         }
         for (path, lock) in self.locks.drain(..) {
             fs::remove_file(&path).map_err(io_error(&path, "cannot be removed"))?;
@@ -195,6 +207,9 @@ impl Drop for RuntimeDir {
 
 /// Gives a daemon a directory for objects on a disk, in `TMPDIR` or `/var/tmp`, and a link to it in its own.
 pub(super) fn create_storage(directory: &Path) -> Result<(), RuntimeDirError> {
+    if directory.join(LOCAL_STORAGE).is_symlink() {
+        return Ok(());
+    }
     let parent = PathBuf::from(std::env::var_os("TMPDIR").filter(|path| !path.is_empty()).unwrap_or("/var/tmp".into()));
     let create = || {
         let storage = tempfile::TempDir::with_prefix_in("overlay-objects-", &parent)?;
@@ -207,11 +222,6 @@ fn remove_with_storage(directory: &Path) -> Result<(), RuntimeDirError> {
     let storage = fs::read_link(directory.join(LOCAL_STORAGE)).ok().filter(|storage| storage.exists());
     let remove = |path: &Path| fs::remove_dir_all(path).map_err(io_error(path, "cannot be removed"));
     storage.as_deref().into_iter().chain([directory]).try_for_each(remove)
-}
-
-/// Records a daemon's process in its directory, for [`RuntimeDir::acquire`] of a later run.
-pub(super) fn record_process(directory: &Path, pid: u32) -> io::Result<()> {
-    ProcessRecord::of(pid)?.save(&directory.join(PROCESS_FILE))
 }
 
 /// Creates the root if it is missing, checks that only this user can access it, and locks it.
@@ -270,10 +280,8 @@ fn try_lock(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Kills the daemons of runs that were killed, and removes their files. Returns the directories of those
-/// that were still running.
-fn remove_abandoned(root: &Path) -> Result<Vec<PathBuf>, RuntimeDirError> {
-    let mut orphans = Vec::new();
+/// Removes the files of runs that were killed.
+fn remove_abandoned(root: &Path) -> Result<(), RuntimeDirError> {
     let unreadable = |error| io_error(root, "cannot be read")(error);
     let entries: Vec<_> = fs::read_dir(root).map_err(unreadable)?.collect::<Result<_, _>>().map_err(unreadable)?;
     let names: Vec<String> = entries.iter().filter_map(|e| e.file_name().into_string().ok()).collect();
@@ -281,20 +289,12 @@ fn remove_abandoned(root: &Path) -> Result<Vec<PathBuf>, RuntimeDirError> {
         let lock = root.join(format!("{node}.lock"));
         let Some(_lock) = try_lock(&lock).map_err(io_error(&lock, "cannot be locked"))? else { continue };
         for directory in names.iter().filter(|name| is_daemon_of(name, node)) {
-            let directory = root.join(directory);
-            let killed = ProcessRecord::load(&directory.join(PROCESS_FILE)).and_then(|process| process.kill());
-            remove_with_storage(&directory)?;
-            if matches!(killed, Ok(true)) {
-                orphans.push(directory);
-            }
+            remove_with_storage(&root.join(directory))?;
         }
-        let key = root.join(format!("{node}{TOKEN_ROOT_SUFFIX}"));
-        if names.iter().any(|name| key.file_name() == Some(OsStr::new(name))) {
-            fs::remove_file(&key).map_err(io_error(&key, "cannot be removed"))?;
-        }
+        remove_if_present(&root.join(format!("{node}{TOKEN_ROOT_SUFFIX}")))?;
         fs::remove_file(&lock).map_err(io_error(&lock, "cannot be removed"))?;
     }
-    Ok(orphans)
+    Ok(())
 }
 
 /// Whether a directory's name is `NODE-ORDINAL`, `NODE-sidecar` or `NODE-sidecar.APPLICATION`.
@@ -304,30 +304,33 @@ fn is_daemon_of(directory: &str, node: &str) -> bool {
         || (!suffix.is_empty() && suffix.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// Writes a new file that only this user can read.
-pub(super) fn write_private(path: &Path, text: &str) -> Result<(), RuntimeDirError> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(io_error(path, "cannot be created"))?;
-    file.write_all(text.as_bytes()).map_err(io_error(path, "cannot be written"))
+fn remove_if_present(file: &Path) -> Result<(), RuntimeDirError> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(file, "cannot be removed")(error)),
+        _ => Ok(()),
+    }
 }
 
-/// Replaces a file atomically: readers find either the old or the new text.
+/// Writes a file that only this user can read. Readers find either the old or the new text.
 pub(super) fn replace_private(path: &Path, text: &str) -> Result<(), RuntimeDirError> {
-    let mut next = path.as_os_str().to_owned();
-    next.push(".next");
-    let next = PathBuf::from(next);
-    match fs::remove_file(&next) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(io_error(&next, "cannot be removed")(error));
-        }
-        _ => {}
-    }
-    write_private(&next, text)?;
-    fs::rename(&next, path).map_err(io_error(path, "cannot be replaced"))
+    replace(path, text, 0o600)
+}
+
+/// The same for a file that everybody with access to its folder can read.
+pub(super) fn replace_shared(path: &Path, text: &str) -> Result<(), RuntimeDirError> {
+    replace(path, text, 0o644)
+}
+
+fn replace(path: &Path, text: &str, mode: u32) -> Result<(), RuntimeDirError> {
+    let next = path.with_added_extension("next");
+    remove_if_present(&next)?;
+    let write = || {
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&next)?;
+        file.write_all(text.as_bytes())?;
+        file.set_permissions(Permissions::from_mode(mode))?;
+        fs::rename(&next, path).inspect_err(|_| drop(fs::remove_file(&next)))
+    };
+    write().map_err(io_error(path, "cannot be written"))
 }
 
 #[cfg(test)]

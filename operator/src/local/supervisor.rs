@@ -1,210 +1,239 @@
 //! Supervises the daemons and sidecars of a run: starts, restarts and stops them, and reports what happens.
 //!
-//! One event loop owns all tasks: a child process and a probe for each program. The state of each program is
-//! a [`Lifecycle`].
+//! One event loop owns all tasks: a child process and a probe for each program.
 
-use std::collections::BTreeSet;
-use std::io::Write;
+use std::ffi::OsString;
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use futures::future::OptionFuture;
 use overlay_service::signals::Signals;
+use rustix::process::Signal;
+use tokio::signal::unix::SignalKind;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use super::child::{self, Exit, LogLine, Request};
-use super::credentials::Tokens;
-use super::events::{Event, ReadyDaemon, ReadySidecar};
-use super::lifecycle::{Lifecycle, ProbeResult};
+use super::child::{self, Exit, LogLine};
+use super::command::UserCommand;
+use super::events::Event;
+use super::lifecycle::ProbeResult;
+use super::members::{Member, Members};
 use super::output::{self, Output, OutputFormat};
-use super::plan::{Daemon, Sidecar};
-use super::probe;
 use super::program::Program;
-use super::table::{self, Row};
+use super::setup::{Setup, SetupError};
+use super::{probe, summary, table};
 
 /// Log lines that wait to be printed. Further ones are dropped.
 const MAX_QUEUED_LINES: usize = 1_024;
 /// Probe results that wait to be handled. Further probes wait.
 const MAX_QUEUED_RESULTS: usize = 64;
-/// How often the table is redrawn, for the countdown to a restart.
-const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the system clock is checked for the renewal of tokens. Timers stop while a machine
+/// How often the manifests and the system clock are looked at, and the table is redrawn. Timers stop while a machine
 /// sleeps, but tokens expire.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const TICK: Duration = Duration::from_millis(500);
 
-/// When a run stops by itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// When a run stops by itself. It fails if its daemons are not ready within the duration.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum StopCondition {
     /// Never: it runs until a signal.
     Signal,
-    /// When all daemons are ready. It fails if that takes longer.
+    /// When all daemons are ready.
     Ready(Duration),
+    /// When this command ends, which starts once they are ready.
+    Command(Duration, Vec<OsString>),
 }
 
-/// The result of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
-    Success,
-    /// The reason has been reported.
-    Failure,
+/// The signals that stop a run: Ctrl-C, `kill`, and the end of the terminal.
+pub(super) struct StopSignals {
+    interrupt: Signals,
+    others: Signals,
 }
 
-struct Member {
-    program: Program,
-    lifecycle: Lifecycle,
-    /// The program's name, with its namespace if there are several.
-    label: String,
+impl StopSignals {
+    pub(super) fn catch() -> io::Result<Self> {
+        let others = Signals::catch(&[SignalKind::terminate(), SignalKind::hangup()])?;
+        Ok(Self { interrupt: Signals::catch(&[SignalKind::interrupt()])?, others })
+    }
 }
 
-pub(super) struct Supervisor<O, E> {
-    members: Vec<Member>,
-    tokens: Tokens,
+pub(super) struct Supervisor<'a, O, E> {
+    setup: &'a mut Setup,
+    members: Members,
+    /// The path of `overlay-daemon`.
     program: PathBuf,
     stop_condition: StopCondition,
-    output: Output<O, E>,
+    command: Option<UserCommand>,
+    output: &'a mut Output<O, E>,
     started_at: Instant,
     /// Whether all daemons have been ready at the same time.
     was_ready: bool,
+    /// The manifests were edited, and the result is not reported yet.
+    is_edited: bool,
     stopping: bool,
-    outcome: Outcome,
-    requests: watch::Sender<Request>,
+    exit_code: u8,
     lines: mpsc::Sender<LogLine>,
     children: JoinSet<Exit>,
+    results: mpsc::Sender<(usize, ProbeResult)>,
+    probes: JoinSet<()>,
+    calm: watch::Sender<bool>,
 }
 
-impl<O: Write, E: Write> Supervisor<O, E> {
-    /// Creates a run of `programs` that has not started yet. `program` is the path of `overlay-daemon`. Pass the receiver to [`Self::run`].
-    pub(super) fn new(
+impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
+    /// Runs `programs` until all have stopped, and returns the exit code. The reason for a failure has been reported.
+    pub(super) async fn run(
+        setup: &'a mut Setup,
         programs: Vec<Program>,
-        tokens: Tokens,
         program: PathBuf,
         stop_condition: StopCondition,
-        output: Output<O, E>,
-    ) -> (Self, mpsc::Receiver<LogLine>) {
-        let namespaces = programs.iter().map(|one| one.namespace().to_owned()).collect::<BTreeSet<_>>().len();
-        let member = |program: Program| {
-            let name = program.name();
-            let label = if namespaces > 1 { format!("{}/{name}", program.namespace()) } else { name.to_owned() };
-            Member { program, lifecycle: Lifecycle::new(), label }
-        };
-        let (lines, received_lines) = mpsc::channel(MAX_QUEUED_LINES);
-        let supervisor = Self {
-            members: programs.into_iter().map(member).collect(),
-            tokens,
+        output: &'a mut Output<O, E>,
+        mut signals: StopSignals,
+    ) -> u8 {
+        let (lines, mut received_lines) = mpsc::channel(MAX_QUEUED_LINES);
+        let (results, mut received_results) = mpsc::channel(MAX_QUEUED_RESULTS);
+        let mut this = Self {
+            setup,
+            members: Members::default(),
             program,
             stop_condition,
+            command: None,
             output,
             started_at: Instant::now(),
             was_ready: false,
+            is_edited: false,
             stopping: false,
-            outcome: Outcome::Success,
-            requests: watch::Sender::new(Request::Run),
+            exit_code: 0,
             lines,
             children: JoinSet::new(),
+            results,
+            probes: JoinSet::new(),
+            calm: watch::Sender::new(false),
         };
-        (supervisor, received_lines)
+        this.handle_programs(programs);
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while this.advance() {
+            let next_timeout = this.next_timeout();
+            tokio::select! {
+                Some(exit) = this.children.join_next() => match exit {
+                    Ok(exit) => this.handle_exit(exit),
+                    Err(error) => this.fail(&format!("a task failed: {error}")),
+                },
+                Some(_) = this.probes.join_next() => {}
+                Some((id, result)) = received_results.recv() => this.handle_probe(id, result),
+                Some(line) = received_lines.recv() => this.print_log(&line),
+                Some(code) = OptionFuture::from(this.command.as_mut().map(UserCommand::wait)) => {
+                    (this.command, this.exit_code) = (None, code);
+                    this.stop("stopping");
+                    // Nobody needs what the daemons would hand over to each other.
+                    this.members.kill();
+                    received_lines.close();
+                }
+                () = signals.interrupt.next() => this.handle_signal(Signal::INT),
+                () = signals.others.next() => this.handle_signal(Signal::TERM),
+                _ = ticks.tick() => this.handle_tick(),
+                () = sleep_until(next_timeout.unwrap_or_else(Instant::now)), if next_timeout.is_some() => {
+                    this.handle_timeout();
+                }
+            }
+        }
+        while let Ok(line) = received_lines.try_recv() {
+            this.print_log(&line);
+        }
+        this.draw_table();
+        this.exit_code
     }
 
-    /// Runs until all daemons have stopped.
-    pub(super) async fn run(
-        mut self,
-        mut lines: mpsc::Receiver<LogLine>,
-        signals: &mut Signals,
-    ) -> (Outcome, Output<O, E>) {
-        let mut probes = JoinSet::new();
-        let (results, mut received_results) = mpsc::channel(MAX_QUEUED_RESULTS);
-        let calm = watch::Sender::new(false);
-        for (index, member) in self.members.iter().enumerate() {
-            probes.spawn(probe::watch(
-                (index, self.members.len()),
-                member.program.probe(),
-                calm.subscribe(),
-                results.clone(),
-            ));
-        }
-        loop {
-            self.start_due();
-            self.draw_table();
-            let is_calm = self.output.format() != OutputFormat::Table && self.are_all_ready();
-            calm.send_if_modified(|was_calm| std::mem::replace(was_calm, is_calm) != is_calm);
-            if self.output.is_closed() && !self.stopping {
-                match self.stop_condition {
-                    StopCondition::Ready(_) if !self.was_ready => self.fail("standard output was closed too early"),
-                    _ => self.stop("standard output was closed, stopping"),
-                }
-            }
-            if self.stopping && self.children.is_empty() {
-                break;
-            }
-            let (next_timeout, renewal) = (self.next_timeout(), self.time_until_renewal());
-            tokio::select! {
-                Some(exit) = self.children.join_next() => match exit {
-                    Ok(exit) => self.handle_exit(exit),
-                    Err(error) => self.fail(&format!("a task failed: {error}")),
-                },
-                Some((index, result)) = received_results.recv() => self.handle_probe(index, result),
-                Some(line) = lines.recv() => self.output.print_log(&self.members[line.daemon].label, &line.text),
-                () = signals.next() => self.handle_signal(),
-                () = sleep(renewal) => self.renew_tokens(),
-                () = sleep_until(next_timeout.unwrap_or_else(Instant::now)), if next_timeout.is_some() => {
-                    self.handle_timeout();
-                }
+    /// Does what the last event has made due. Returns whether the run goes on.
+    fn advance(&mut self) -> bool {
+        for member in self.members.advance(self.now()) {
+            if let Err(error) = self.setup.dir.remove_directory(member.program.directory()) {
+                self.output.warn(&error.to_string());
             }
         }
-        while let Ok(line) = lines.try_recv() {
-            self.output.print_log(&self.members[line.daemon].label, &line.text);
+        self.start_due();
+        let is_settled = self.members.are_settled();
+        if is_settled && (!self.was_ready || self.is_edited) {
+            self.handle_settled();
         }
         self.draw_table();
-        (self.outcome, self.output)
-    }
-
-    fn are_all_ready(&self) -> bool {
-        self.members.iter().all(|member| member.lifecycle.is_ready())
+        let is_calm = self.output.format() != OutputFormat::Table && is_settled;
+        self.calm.send_if_modified(|was_calm| std::mem::replace(was_calm, is_calm) != is_calm);
+        if self.output.is_closed() && !self.stopping {
+            match self.ready_timeout() {
+                Some(_) => self.fail("standard output was closed too early"),
+                None => self.stop("standard output was closed, stopping"),
+            }
+        }
+        !(self.stopping && self.children.is_empty())
     }
 
     fn now(&self) -> Duration {
         self.started_at.elapsed()
     }
 
-    /// The next restart, deadline or redraw.
-    fn next_timeout(&self) -> Option<Instant> {
-        let restarts = self.members.iter().filter_map(|member| member.lifecycle.next_start());
-        let deadline = match self.stop_condition {
-            StopCondition::Ready(timeout) if !self.stopping => Some(timeout),
-            _ => None,
-        };
-        let redraw = (self.output.format() == OutputFormat::Table).then(|| self.now() + REDRAW_INTERVAL);
-        restarts.chain(deadline).chain(redraw).min().map(|at| self.started_at + at)
-    }
-
-    fn time_until_renewal(&self) -> Duration {
-        if self.stopping {
-            return CLOCK_CHECK_INTERVAL;
+    /// When the run fails, if it still waits for its daemons.
+    fn ready_timeout(&self) -> Option<Duration> {
+        match self.stop_condition {
+            _ if self.was_ready || self.stopping => None,
+            StopCondition::Ready(timeout) | StopCondition::Command(timeout, _) => Some(timeout),
+            StopCondition::Signal => None,
         }
-        let renewal = self.tokens.renew_at().duration_since(SystemTime::now()).unwrap_or_default();
-        renewal.min(CLOCK_CHECK_INTERVAL)
     }
 
-    fn renew_tokens(&mut self) {
+    fn next_timeout(&self) -> Option<Instant> {
+        let restarts = self.members.all.iter().filter_map(|member| member.lifecycle.next_start());
+        restarts.chain(self.ready_timeout()).min().map(|at| self.started_at + at)
+    }
+
+    fn handle_tick(&mut self) {
         let now = SystemTime::now();
-        if now < self.tokens.renew_at() {
+        if self.stopping {
             return;
         }
-        if let Err(error) = self.tokens.renew(now) {
+        if now >= self.setup.credentials.renew_at()
+            && let Err(error) = self.setup.credentials.renew(now)
+        {
             self.output.warn(&format!("cannot renew the tokens: {error}"));
+        }
+        if !self.setup.inputs.poll_edit() {
+            return;
+        }
+        self.output.clear_table();
+        match self.setup.inputs.load().map_err(SetupError::from).and_then(|nodes| self.setup.apply(&nodes)) {
+            Ok(programs) => {
+                self.output.report("applying the edited manifests", None);
+                self.is_edited = true;
+                self.handle_programs(programs);
+            }
+            Err(error) => self.output.warn(&format!("the edit is not applied: {error}")),
+        }
+    }
+
+    fn handle_programs(&mut self, programs: Vec<Program>) {
+        let (new, count) = (self.members.handle_programs(programs), self.members.all.len());
+        for member in self.members.all.iter().filter(|member| new.contains(&member.id)) {
+            let (calm, results, mut requests) =
+                (self.calm.subscribe(), self.results.clone(), member.requests.subscribe());
+            let probing = probe::watch((member.id, count), member.program.probe(), calm, results);
+            self.probes.spawn(async move {
+                tokio::select! {
+                    () = probing => {}
+                    _removed = requests.wait_for(|_| false) => {}
+                }
+            });
         }
     }
 
     /// Starts every daemon whose start or restart is due.
     fn start_due(&mut self) {
         let now = self.now();
-        for (index, member) in self.members.iter_mut().enumerate() {
+        for member in &mut self.members.all {
             if !member.lifecycle.poll_start(now) {
                 continue;
             }
-            let spec = member.program.child(index, &self.program);
-            self.children.spawn(child::run(spec, self.requests.subscribe(), self.lines.clone()));
+            let spec = member.program.child(member.id, &self.program);
+            self.children.spawn(child::run(spec, member.requests.subscribe(), self.lines.clone()));
             let is_restart = member.lifecycle.restarts() > 0;
             let text = format!("{} {}", member.label, if is_restart { "restarted" } else { "started" });
             let event = Event::Started { namespace: member.program.namespace(), name: member.program.name() };
@@ -212,9 +241,15 @@ impl<O: Write, E: Write> Supervisor<O, E> {
         }
     }
 
+    fn print_log(&mut self, line: &LogLine) {
+        if let Some(member) = self.members.get(line.daemon) {
+            self.output.print_log(&member.label, &line.text);
+        }
+    }
+
     fn handle_exit(&mut self, exit: Exit) {
         let now = self.now();
-        let Member { program, lifecycle, label } = &mut self.members[exit.daemon];
+        let Some(Member { program, lifecycle, label, .. }) = self.members.get(exit.daemon) else { return };
         let Some(restart_in) = lifecycle.handle_exit(now, exit.reason.clone()) else {
             let status = if exit.success { String::new() } else { format!(": {}", exit.status) };
             return self.output.report(&format!("{label} stopped{status}"), None);
@@ -222,12 +257,15 @@ impl<O: Write, E: Write> Supervisor<O, E> {
         let text = format!("{label} {}; restarts in {} s", exit.reason, restart_in.as_secs());
         let event =
             Event::Exited { namespace: program.namespace(), name: program.name(), reason: &exit.reason, restart_in };
-        self.output.report(&text, Some(&event));
+        match self.stop_condition {
+            StopCondition::Command(..) => self.output.warn(&text),
+            _ => self.output.report(&text, Some(&event)),
+        }
     }
 
-    fn handle_probe(&mut self, index: usize, result: ProbeResult) {
+    fn handle_probe(&mut self, id: usize, result: ProbeResult) {
         let now = self.now();
-        let member = &mut self.members[index];
+        let Some(member) = self.members.get(id) else { return };
         let changed = member.lifecycle.handle_probe(now, result);
         if changed && self.output.format() == OutputFormat::Plain {
             let (address, admin, _) = member.program.addresses();
@@ -238,135 +276,78 @@ impl<O: Write, E: Write> Supervisor<O, E> {
             };
             self.output.report(&text, None);
         }
-        if !self.was_ready && self.are_all_ready() {
-            self.was_ready = true;
-            self.report_ready();
-            if matches!(self.stop_condition, StopCondition::Ready(_)) {
-                self.stop("stopping");
-            }
-        }
     }
 
-    fn report_ready(&mut self) {
-        let programs = || self.members.iter().map(|member| &member.program);
-        let daemons: Vec<_> = programs().filter_map(Program::daemon).map(ready_daemon).collect();
+    /// All daemons are ready for the first time, or for the first time after an edit.
+    fn handle_settled(&mut self) {
+        let (daemons, sidecars) = summary::addresses(&self.members.all);
         let text = match daemons.len() {
             1 => "the daemon is ready".to_owned(),
             n => format!("all {n} daemons are ready"),
         };
-        let sidecars = programs().filter_map(Program::sidecar).map(ready_sidecar).collect();
-        self.output.report(&text, Some(&Event::Ready { daemons, sidecars }));
-        let mut lines = table::render(&rows(&self.members), self.now(), None);
-        if self.stop_condition == StopCondition::Signal {
-            lines.extend(self.next_steps());
+        let event =
+            if self.was_ready { Event::Changed { daemons, sidecars } } else { Event::Ready { daemons, sidecars } };
+        self.output.report(&text, Some(&event));
+        (self.was_ready, self.is_edited) = (true, false);
+        self.output.print_details(&self.lines_of_table(None));
+        match (&self.stop_condition, &self.setup.chosen) {
+            (StopCondition::Ready(_), _) => self.stop("stopping"),
+            (StopCondition::Command(_, words), Some(sidecar)) if self.command.is_none() => {
+                match UserCommand::start(words, sidecar) {
+                    Ok(command) => self.command = Some(command),
+                    Err(error) => self.fail(&format!("cannot start the command: {error}")),
+                }
+            }
+            _ => {}
         }
-        self.output.print_details(&lines);
-    }
-
-    /// Tells the user how to send a first message.
-    fn next_steps(&self) -> Vec<String> {
-        let mut daemons = self.members.iter().filter_map(|member| member.program.daemon());
-        let Some(first) = daemons.next() else { return Vec::new() };
-        // Both daemons must belong to the same mesh.
-        let publisher = daemons.rfind(|daemon| daemon.node == first.node).unwrap_or(first);
-        let [subscribe, publish] = table::example_commands(&self.program, &first.socket, &publisher.socket);
-        let mut lines = vec![
-            String::new(),
-            "Subscribe in another shell, then publish in a third:".to_owned(),
-            format!("  {subscribe}"),
-            format!("  {publish}"),
-        ];
-        for Member { program, label, .. } in &self.members {
-            let Some(sidecar) = program.sidecar() else { continue };
-            lines.push(format!("Or over HTTP, like an application with {label}:"));
-            let commands = table::application_commands(sidecar.listen, &sidecar.token);
-            lines.extend(commands.iter().map(|command| format!("  {command}")));
-        }
-        lines.push("Ctrl-C stops everything.".to_owned());
-        lines
     }
 
     fn handle_timeout(&mut self) {
-        if let StopCondition::Ready(timeout) = self.stop_condition
-            && !self.stopping
-            && self.now() >= timeout
-        {
-            let reasons = self
-                .members
-                .iter()
-                .filter_map(|member| Some(format!("  {}: {}", member.label, member.lifecycle.why_not_ready()?)));
-            let reasons: Vec<_> = reasons.collect();
+        if let Some(timeout) = self.ready_timeout().filter(|timeout| self.now() >= *timeout) {
+            let reason = |member: &Member| Some(format!("  {}: {}", member.label, member.lifecycle.why_not_ready()?));
+            let reasons: Vec<_> = self.members.all.iter().filter_map(reason).collect();
             self.fail(&format!("not ready within {} s:\n{}", timeout.as_secs(), reasons.join("\n")));
         }
     }
 
-    fn handle_signal(&mut self) {
+    fn handle_signal(&mut self, signal: Signal) {
+        if let Some(command) = &mut self.command {
+            return command.handle_signal(signal);
+        }
         if self.stopping {
             self.output.report("killing the daemons", None);
-            self.requests.send_replace(Request::Kill);
-            return;
+            return self.members.kill();
         }
-        if matches!(self.stop_condition, StopCondition::Ready(_)) {
-            self.outcome = Outcome::Failure;
-        }
+        self.exit_code = u8::from(self.stop_condition != StopCondition::Signal);
         self.stop("stopping the daemons; press Ctrl-C again to kill them");
     }
 
     fn fail(&mut self, reason: &str) {
         self.output.warn(reason);
-        self.outcome = Outcome::Failure;
+        self.exit_code = 1;
         self.stop("stopping");
     }
 
     fn stop(&mut self, text: &str) {
-        if self.stopping {
-            return;
+        if !std::mem::replace(&mut self.stopping, true) {
+            self.output.report(text, None);
+            self.members.stop();
         }
-        self.stopping = true;
-        self.output.report(text, None);
-        for member in &mut self.members {
-            member.lifecycle.handle_stop();
+    }
+
+    fn lines_of_table(&self, width: Option<usize>) -> Vec<String> {
+        let mut lines = table::render(&summary::rows(&self.members.all), self.now(), width);
+        if self.was_ready && !self.stopping && self.stop_condition == StopCondition::Signal {
+            lines.extend(summary::next_steps(&self.members.all, &self.program));
         }
-        self.requests.send_replace(Request::Terminate);
+        lines
     }
 
     fn draw_table(&mut self) {
-        if self.output.format() != OutputFormat::Table {
-            return;
+        if self.output.format() == OutputFormat::Table
+            && let Some(size) = output::terminal_size()
+        {
+            self.output.draw_table(self.lines_of_table(Some(size.columns)), size);
         }
-        let Some(size) = output::terminal_size() else { return };
-        let mut lines = table::render(&rows(&self.members), self.now(), Some(size.columns));
-        if self.was_ready && !self.stopping {
-            lines.extend(self.next_steps());
-        }
-        self.output.draw_table(lines, size);
     }
-}
-
-fn ready_daemon(daemon: &Daemon) -> ReadyDaemon<'_> {
-    ReadyDaemon {
-        namespace: &daemon.namespace,
-        name: &daemon.name,
-        socket: &daemon.socket,
-        address: daemon.address,
-        admin: daemon.admin,
-    }
-}
-
-fn ready_sidecar(sidecar: &Sidecar) -> ReadySidecar<'_> {
-    ReadySidecar {
-        namespace: &sidecar.namespace,
-        name: &sidecar.name,
-        url: format!("http://{}", sidecar.listen),
-        token_file: &sidecar.token,
-    }
-}
-
-fn rows(members: &[Member]) -> Vec<Row<'_>> {
-    let mut rows = Vec::new();
-    for Member { program, lifecycle, label } in members {
-        let (address, admin, socket) = program.addresses();
-        rows.push(Row { name: label, lifecycle, address, admin, socket });
-    }
-    rows
 }

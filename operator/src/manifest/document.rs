@@ -35,7 +35,9 @@ pub struct Object {
 /// # Errors
 /// Returns all errors of all documents.
 pub fn parse(text: &str, source: &str) -> Result<Vec<Manifest>, Vec<ManifestError>> {
-    Reader::default().manifests(text.as_bytes(), source)
+    let mut reader = Reader::default();
+    let manifests = reader.manifests(text.as_bytes(), source)?;
+    if manifests.is_empty() { Err(reader.take_passed_over()) } else { Ok(manifests) }
 }
 
 /// Reads the files of one command, and collects warnings about them.
@@ -43,24 +45,28 @@ pub fn parse(text: &str, source: &str) -> Result<Vec<Manifest>, Vec<ManifestErro
 pub(super) struct Reader {
     parser: Parser,
     warnings: Vec<ManifestError>,
+    passed_over: Vec<ManifestError>,
 }
 
 impl Reader {
     /// The OverlayNodes in a file, or all errors of all its documents.
     pub(super) fn manifests(&mut self, bytes: &[u8], source: &str) -> Result<Vec<Manifest>, Vec<ManifestError>> {
-        let (mut manifests, mut errors) = (Vec::new(), Vec::new());
+        let (mut manifests, mut errors, mut passed_over) = (Vec::new(), Vec::new(), Vec::new());
         self.for_each_document(bytes, source, |number, document| match document {
             Ok(root) => {
                 for item in items(&root) {
                     match validate(item, source, number) {
                         Ok(manifest) => manifests.push(manifest),
+                        Err(more) if is_foreign(item) => passed_over = more,
                         Err(more) => errors.extend(more),
                     }
                 }
             }
             Err(error) => errors.push(error),
         });
-        if manifests.is_empty() && errors.is_empty() {
+        if !passed_over.is_empty() {
+            self.passed_over = passed_over;
+        } else if manifests.is_empty() && errors.is_empty() {
             let message = format!("there is no document; expected at least one {KIND} of {API_VERSION}");
             errors.push(ManifestError::file(source, message));
         }
@@ -74,6 +80,11 @@ impl Reader {
         let mut objects = Vec::new();
         self.for_each_document(bytes, source, |_, document| objects.push(document.map(object)));
         objects
+    }
+
+    /// Why the last object of another API group is no OverlayNode.
+    pub(super) fn take_passed_over(&mut self) -> Vec<ManifestError> {
+        std::mem::take(&mut self.passed_over)
     }
 
     pub(super) fn warnings(&self) -> &[ManifestError] {
@@ -108,6 +119,15 @@ fn items(root: &Child) -> &[Child] {
         (Some(Content::Leaf(Value::String(kind))), Some(Content::List(items))) if kind.ends_with("List") => items,
         _ => std::slice::from_ref(root),
     }
+}
+
+/// Whether it is an object such as a Deployment. One with only our group or only our kind is a mistake.
+fn is_foreign(root: &Child) -> bool {
+    let text = |key| match root.node.field(key)?.node.content() {
+        Content::Leaf(Value::String(text)) => Some(text),
+        _ => None,
+    };
+    text("apiVersion").zip(text("kind")).is_some_and(|(version, kind)| !version.starts_with(GROUP) && kind != KIND)
 }
 
 /// Errors are in the order of their lines.

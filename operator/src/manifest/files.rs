@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use overlay_service::stderr::print_line;
@@ -29,7 +31,7 @@ struct Source {
 /// Reads and validates the manifests in `inputs`: files, directories, or `-` for standard input.
 ///
 /// Of a directory it reads the `.yaml`, `.yml` and `.json` files, in the order of their names, but no
-/// subdirectories. Prints warnings to standard error.
+/// subdirectories. It passes over objects such as Deployments, unless there are no others. Prints warnings to standard error.
 ///
 /// # Errors
 /// Returns all errors of all manifests. If a file cannot be read, returns the errors of reading only.
@@ -52,7 +54,27 @@ pub fn load(inputs: &[PathBuf]) -> Result<Vec<Manifest>, Vec<ManifestError>> {
         }
     }
     print_warnings(&reader);
+    if manifests.is_empty() && errors.is_empty() {
+        errors.extend(reader.take_passed_over());
+    }
     if errors.is_empty() { Ok(manifests) } else { Err(errors) }
+}
+
+/// What changes whenever a manifest file does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp(u64);
+
+/// The stamp of `inputs`. None if one is missing, or can be read only once, as a pipe can.
+#[must_use]
+pub fn stamp(inputs: &[PathBuf]) -> Option<Stamp> {
+    let mut hasher = DefaultHasher::new();
+    for input in inputs {
+        for path in list_files(input).ok().filter(|_| input.as_os_str() != STANDARD_INPUT)? {
+            let file = fs::metadata(&path).ok().filter(fs::Metadata::is_file)?;
+            (path, file.ino(), file.len(), file.ctime(), file.ctime_nsec()).hash(&mut hasher);
+        }
+    }
+    Some(Stamp(hasher.finish()))
 }
 
 /// Reads the objects of any kind in `inputs`, as [`load`] does, without validating them.

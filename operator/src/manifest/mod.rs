@@ -2,7 +2,7 @@
 //!
 //! The CRD's schema, defaults and rules apply here too, so a manifest that works with
 //! `overlay-operator local` also works with `kubectl apply`, and the other way round. There are two
-//! differences: documents of another kind are errors here, and errors in `spec.podOverrides` are found here, but in a
+//! differences: objects of other API groups are passed over here, and errors in `spec.podOverrides` are found here, but in a
 //! cluster by the operator. What kubectl reads with a silent loss, such as a key that is used twice, gets a warning.
 
 mod error;
@@ -19,7 +19,7 @@ mod write;
 
 pub use document::{Manifest, Object, parse};
 pub use error::ManifestError;
-pub use files::{load, load_objects};
+pub use files::{Stamp, load, load_objects, stamp};
 pub use write::to_yaml;
 
 #[cfg(test)]

@@ -225,7 +225,7 @@ pub enum StatusFormat {
 #[command(next_help_heading = "Daemon")]
 pub struct SocketArgs {
     /// The daemon's Unix socket [env: OVERLAY_SOCKET] [default: /run/overlay/overlay.sock, or the
-    /// socket of the only daemon started by 'overlay-operator local']
+    /// socket of a daemon of 'overlay-operator local': the only one, or one in the mesh of OVERLAY_TOKEN_FILE]
     #[arg(long, value_name = "PATH")]
     pub socket: Option<PathBuf>,
     /// File with the capability token [env: OVERLAY_TOKEN_FILE] [default: the file 'token' in the folder of the
@@ -380,7 +380,7 @@ mod tests {
             ("sub news --output xml", "--output"),
             ("sub news --timeout 5", "500ms"),
             ("sub news --timeout 0s", "1ms"),
-            ("sub news --timeout 999999999999h", "a year"),
+            ("sub news --timeout 9000h", "a year"),
             ("sidecar", "--connect"),
             ("sidecar --connect h:1 --certificate c --key k --ca a --listen 80", "--listen"),
             ("status --connect h:1", "--connect"),

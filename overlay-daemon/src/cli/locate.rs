@@ -84,7 +84,7 @@ impl Environment {
     }
 
     /// The socket to connect to: the one that is named, else the pod's, else that of the only local
-    /// daemon.
+    /// daemon, or of one in the mesh that `OVERLAY_TOKEN_FILE` belongs to.
     pub(super) fn socket(&self, args: &SocketArgs) -> Result<PathBuf, LocateError> {
         if let Some(path) = args.socket.clone().or_else(|| self.socket.clone().map(Into::into)) {
             return Ok(path);
@@ -111,6 +111,9 @@ impl Environment {
             }
         }
         live.sort();
+        if let Some(socket) = live.iter().find(|socket| self.is_in_own_mesh(socket)) {
+            return Ok(socket.clone());
+        }
         match live.len() {
             0 => Err(LocateError::NoneFound(searched)),
             1 => Ok(live.remove(0)),
@@ -119,6 +122,13 @@ impl Environment {
                 Err(LocateError::SeveralFound(options.collect()))
             }
         }
+    }
+
+    /// Whether the token of the variable is for the mesh of this daemon.
+    fn is_in_own_mesh(&self, socket: &Path) -> bool {
+        let audience = |path| UnverifiedClaims::of(&TokenFile { label: TOKEN_NAME, path }.read().ok()?).aud;
+        let own = self.token_file.as_ref().and_then(|path| audience(path.into()));
+        own.is_some() && own == audience(socket.with_file_name(TOKEN_NAME))
     }
 
     /// The folders in which `overlay-operator local` keeps its daemons. Both are searched, since it may

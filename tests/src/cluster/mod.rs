@@ -255,9 +255,10 @@ impl Cluster {
     /// # Errors
     /// As [`Self::load`].
     pub fn load_ours(&self) -> Result<()> {
-        for program in ["overlay-operator", "overlay-daemon"] {
+        let all = [programs::built("overlay-operator")?, programs::built("overlay-daemon")?];
+        for (program, content) in [("overlay-operator", &all[..]), ("overlay-daemon", &all[1..])] {
             let name = format!("ghcr.io/rustyonions/{program}:{}", env!("CARGO_PKG_VERSION"));
-            self.load(&name, &[programs::built(program)?])?;
+            self.load(&name, content)?;
         }
         Ok(())
     }

@@ -1,7 +1,6 @@
 use super::*;
 use crate::api::OverlayNodeSpec;
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Command, Stdio};
 
 const XDG: &str = "/run/user/1000";
 
@@ -45,7 +44,7 @@ fn nothing_is_left_of_a_run() {
     let directory = daemon_dir(&root, "default", "mesh-0");
     dir.create(&directory).unwrap();
     dir.create(&directory.join("trust")).unwrap();
-    write_private(&directory.join("tls.key"), "key").unwrap();
+    replace_private(&directory.join("tls.key"), "key").unwrap();
     for (path, mode) in [(root.clone(), 0o700), (directory.clone(), 0o700), (directory.join("tls.key"), 0o600)] {
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o7777, mode, "{}", path.display());
     }
@@ -68,22 +67,18 @@ fn only_one_run_can_have_an_overlay_node() {
     assert!(!root.exists());
 }
 
-/// A killed run leaves directories, daemons and an unlocked lock file.
+/// A killed run leaves directories and an unlocked lock file.
 #[test]
-fn the_files_and_daemons_of_a_killed_run_are_removed() {
+fn the_files_of_a_killed_run_are_removed() {
     let parent = tempfile::tempdir().unwrap();
     let root = parent.path().join("overlay");
     let running = RuntimeDir::acquire(&root, &nodes(&["live"]), uid()).unwrap();
-    let mut orphan = Command::new("sleep").arg("600").stdin(Stdio::null()).spawn().unwrap();
     for directory in ["default.mesh-0", "default.mesh-11", "default.live-0", "default.mesh-x-0"] {
         fs::create_dir(root.join(directory)).unwrap();
     }
-    record_process(&root.join("default.mesh-11"), orphan.id()).unwrap();
     fs::write(root.join("default.mesh.lock"), "1").unwrap();
 
     let next = RuntimeDir::acquire(&root, &nodes(&["another"]), uid()).unwrap();
-    assert!(!orphan.wait().unwrap().success(), "the daemon is killed");
-    assert_eq!(next.killed_orphans(), [root.join("default.mesh-11")]);
     let left = |name: &str| root.join(name).exists();
     assert!(!left("default.mesh-0") && !left("default.mesh-11") && !left("default.mesh.lock"));
     assert!(left("default.live-0") && left("default.live.lock"), "a running run keeps its files");

@@ -1,0 +1,100 @@
+//! Turns manifests into programs to run, with their ports and files. It does so again after each edit.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use rustix::process::{Resource, getrlimit};
+
+use super::args::Args;
+use super::credentials::{Credentials, CredentialsError};
+use super::inputs::{Inputs, Invalid};
+use super::plan::{self, PlanError, Sidecar};
+use super::ports::Ports;
+use super::program::Program;
+use super::runtime_dir::{self, RuntimeDir, RuntimeDirError};
+use crate::api::OverlayNode;
+
+/// How many files this process has open for each program: two pipes, a handle and a probe.
+const FILES_PER_PROGRAM: usize = 4;
+
+/// The manifests cannot be run, or an edit of them cannot be applied.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SetupError {
+    #[error(transparent)]
+    Manifests(#[from] Invalid),
+    #[error(transparent)]
+    RuntimeDir(#[from] RuntimeDirError),
+    #[error(transparent)]
+    Plan(#[from] PlanError),
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    #[error("too few files may be open for so many daemons: run `ulimit -n {0}` first")]
+    OpenFiles(usize),
+    #[error("there is no sidecar for applications: add spec.sidecar, such as {{publish: [\"*\"], subscribe: [\"*\"]}}")]
+    NoSidecar,
+    #[error("choose one of the sidecars: --sidecar {0}")]
+    WhichSidecar(String),
+    #[error("--listen {0}: {1}")]
+    Listen(SocketAddr, io::Error),
+}
+
+pub(super) struct Setup {
+    pub(super) inputs: Inputs,
+    pub(super) dir: RuntimeDir,
+    pub(super) credentials: Credentials,
+    /// The sidecar for the command, `--listen` and `--token-file`, if one of these is given.
+    pub(super) chosen: Option<Sidecar>,
+    args: Args,
+    root: PathBuf,
+    ports: Ports,
+}
+
+impl Setup {
+    pub(super) fn new(args: Args, inputs: Inputs, nodes: &[OverlayNode]) -> Result<Self, SetupError> {
+        let uid = rustix::process::geteuid().as_raw();
+        let root = runtime_dir::root(std::env::var_os("XDG_RUNTIME_DIR").as_deref(), uid)?;
+        let dir = RuntimeDir::acquire(&root, nodes, uid)?;
+        if let Some(address) = args.listen {
+            overlay_service::listen::tcp(address).map_err(|error| SetupError::Listen(address, error))?;
+        }
+        let credentials = Credentials::new(SystemTime::now())?;
+        Ok(Self { inputs, dir, credentials, chosen: None, args, root, ports: Ports::new() })
+    }
+
+    /// Writes the files of `nodes`, and returns their programs. Those that run already keep their ports and keys.
+    pub(super) fn apply(&mut self, nodes: &[OverlayNode]) -> Result<Vec<Program>, SetupError> {
+        let Self { args, root, ports, .. } = self;
+        let needed = plan::program_count(nodes) * FILES_PER_PROGRAM;
+        if getrlimit(Resource::Nofile).current.is_some_and(|limit| limit < needed as u64) {
+            return Err(SetupError::OpenFiles((2 * needed).next_power_of_two().max(1_024)));
+        }
+        let mut port_of = |owner: &Path, index| ports.get(owner, index);
+        let daemons = plan::plan(nodes, root, &args.trust_domain, &mut port_of)?;
+        let mut sidecars = plan::sidecars(nodes, &daemons, root, &mut port_of)?;
+        let mut chosen = None;
+        if args.needs_sidecar() {
+            let sidecar = choose(&mut sidecars, args.sidecar.as_deref())?;
+            args.listen.into_iter().for_each(|address| sidecar.listen_on(address));
+            sidecar.shared_token.clone_from(&args.token_file);
+            chosen = Some(sidecar.clone());
+        }
+        self.dir.lock(nodes)?;
+        self.credentials.write(&mut self.dir, nodes, &daemons, &sidecars, SystemTime::now())?;
+        self.chosen = chosen;
+        Ok(daemons.into_iter().map(Program::Daemon).chain(sidecars.into_iter().map(Program::Sidecar)).collect())
+    }
+}
+
+/// The sidecar with this `NAME` or `NAMESPACE/NAME`, or else the only one.
+fn choose<'a>(sidecars: &'a mut [Sidecar], name: Option<&str>) -> Result<&'a mut Sidecar, SetupError> {
+    let full_name = |sidecar: &Sidecar| format!("{}/{}", sidecar.namespace, sidecar.name);
+    let all: Vec<_> = sidecars.iter().map(full_name).collect();
+    let mut named = sidecars.iter_mut().filter(|it| name.is_none_or(|name| name == it.name || name == full_name(it)));
+    match (named.next(), named.next()) {
+        (Some(sidecar), None) => Ok(sidecar),
+        _ if all.is_empty() => Err(SetupError::NoSidecar),
+        _ => Err(SetupError::WhichSidecar(all.join(", or --sidecar "))),
+    }
+}

@@ -1,0 +1,99 @@
+//! The development loop: a command against a mesh, and edits of its manifest.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use overlay_core::config::Profile;
+use overlay_tests::local_mesh::{Mesh, is_alive, one_mesh, runtime_folder};
+use overlay_tests::{http, objects, programs, wait};
+use rustix::process::{Pid, Signal, kill_process};
+
+fn local(folder: &Path, arguments: &[&str]) -> Result<Command> {
+    let mut command = Command::new(programs::built("overlay-operator")?);
+    command.arg("local").args(arguments).current_dir(folder).env("XDG_RUNTIME_DIR", folder).stdin(Stdio::null());
+    command.env("CLIENT", programs::built("overlay-daemon")?).env_remove("OVERLAY_SOCKET");
+    Ok(command)
+}
+
+#[test]
+fn a_command_gets_the_default_mesh_and_its_exit_code_is_passed_on() -> Result<()> {
+    let folder = runtime_folder()?;
+    let script = r#"set -e
+        curl --noproxy '*' -fsS -H "Authorization: Bearer $(cat token)" -d one $OVERLAY_URL/topics/news >&2
+        $CLIENT pub news two >&2
+        $CLIENT sub news --since 1m --count 2 | sort
+        exit 7"#;
+    let arguments = ["--ready-timeout", "5m", "--token-file", "token", "--", "sh", "-c", script];
+    let output = local(folder.path(), &arguments)?.output()?;
+    ensure!(output.status.code() == Some(7) && output.stdout == b"one\ntwo\n", "{output:?}");
+    ensure!(fs::read_dir(folder.path())?.count() == 0, "something is left behind");
+    Ok(())
+}
+
+#[test]
+fn a_folder_may_have_other_objects_and_a_command_needs_one_sidecar() -> Result<()> {
+    let folder = runtime_folder()?;
+    fs::write(folder.path().join("app.yaml"), "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: app}\n")?;
+    let two = "replicas: 1, sidecar: {publish: [a], applications: [{serviceAccount: cart, publish: [b]}]}";
+    for (spec, arguments, code, error) in [
+        ("replicas: 1", ". -- true", 1, "add spec.sidecar"),
+        (two, ". -- true", 1, "--sidecar default/mesh-sidecar, or"),
+        (two, ". --sidecar mesh-sidecar --ready-timeout 5m -- true", 0, ""),
+        (two, ". --sidecar mesh-sidecar --ready-timeout 5m -- ./missing", 127, "cannot run ./missing"),
+    ] {
+        fs::write(folder.path().join("mesh.yaml"), one_mesh("mesh", Profile::Micronode, spec))?;
+        let output = local(folder.path(), &arguments.split(' ').collect::<Vec<_>>())?.output()?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.code() == Some(code) && stderr.contains(error), "{arguments}: {output:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_signal_reaches_the_command() -> Result<()> {
+    for (signal, code) in [(Signal::TERM, Some(143)), (Signal::KILL, None)] {
+        let folder = runtime_folder()?;
+        let mut command = local(folder.path(), &["--ready-timeout", "5m", "--", "sh", "-c", "echo $$; exec sleep 1d"])?;
+        let mut operator = command.stdout(Stdio::piped()).spawn()?;
+        let line = BufReader::new(operator.stdout.take().context("no output")?).lines().next().context("no line")??;
+        let process = Pid::from_raw(line.parse()?).context("no process")?;
+        kill_process(Pid::from_child(&operator), signal)?;
+        assert_eq!(operator.wait()?.code(), code);
+        wait::until_true("the command to end", || Ok(!is_alive(process)))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn edits_apply_while_it_runs_and_keep_addresses_and_objects() -> Result<()> {
+    let manifest = |spec: &str| one_mesh("mesh", Profile::Micronode, &format!("readiness: {{minPeers: 1}}, {spec}"));
+    let mesh = Mesh::start(&manifest("replicas: 2, sidecar: {publish: [a]}"))?;
+    let (daemons, sidecar) = (mesh.ready()?, mesh.event("ready")?["sidecars"][0].take());
+    let text = |key: &str| sidecar[key].as_str().context("no sidecar");
+    let address = text("url")?.trim_start_matches("http://").parse()?;
+    let publish =
+        || anyhow::Ok(http::post(address, "/topics/b", &fs::read_to_string(text("token_file")?)?, "x")?.status);
+    let (first, name) = (mesh.process_of(&daemons[0])?, objects::put(&daemons[0].socket, 1_000)?);
+    let changes = || anyhow::Ok(mesh.events()?.into_iter().filter(|event| event["event"] == "changed"));
+    let edit = |spec: &str| {
+        let before = changes()?.count();
+        mesh.edit(&manifest(spec))?;
+        wait::until_true("the edit to apply", || Ok(changes()?.count() > before))?;
+        anyhow::Ok(changes()?.next_back().context("no event")?["daemons"].as_array().map(Vec::len))
+    };
+    assert_eq!(publish()?, 403);
+
+    mesh.edit(&manifest("replicas: many"))?;
+    wait::until_true("the error", || Ok(mesh.operator.log().contains("the edit is not applied")))?;
+    assert_eq!(edit("replicas: 3, sidecar: {publish: [b]}")?, Some(3));
+    assert_eq!((publish()?, mesh.process_of(&daemons[0])?), (200, first));
+
+    assert_eq!(edit("replicas: 2, sidecar: {publish: [b]}, tls: {keyExchange: PreferHybrid}")?, Some(2));
+    ensure!(mesh.process_of(&daemons[0])? != first && !mesh.folder().join("overlay/default.mesh-2").exists());
+    assert_eq!(publish()?, 200);
+    let mut has = Command::new(programs::built("overlay-daemon")?);
+    objects::output(has.args(["has", &name.to_string(), "--socket"]).arg(&daemons[0].socket)).map(drop)
+}

@@ -210,20 +210,18 @@ mod tests {
     use super::*;
 
     /// A shell script in place of the daemon, because these tests need programs that misbehave.
-    fn shell(script: &str, directory: &std::path::Path, grace: Duration) -> ChildSpec {
+    fn shell(script: &str, grace: Duration) -> ChildSpec {
         ChildSpec {
             daemon: 7,
             program: "/bin/sh".into(),
             arguments: vec!["-c".into(), script.into()],
             variables: Vec::new(),
-            directory: directory.to_owned(),
             grace,
         }
     }
 
     #[tokio::test]
     async fn an_exit_has_a_reason() {
-        let directory = tempfile::tempdir().unwrap();
         let table = [
             ("echo fine; echo error: no port >&2; exit 3", false, "exited with status 3: error: no port"),
             ("exit 0", true, "exited with status 0"),
@@ -233,7 +231,7 @@ mod tests {
         for (script, success, reason) in table {
             let (_requests, request) = watch::channel(Request::Run);
             let (lines, _taken) = mpsc::channel(1);
-            let exit = run(shell(script, directory.path(), Duration::ZERO), request, lines).await;
+            let exit = run(shell(script, Duration::ZERO), request, lines).await;
             assert_eq!((exit.daemon, exit.success, exit.reason.as_str()), (7, success, reason), "{script}");
         }
     }
@@ -259,11 +257,10 @@ mod tests {
             (ignores, Request::Terminate, Duration::from_millis(50), "killed by signal 9 (SIGKILL)"),
             (ignores, Request::Kill, Duration::from_secs(60), "killed by signal 9 (SIGKILL)"),
         ];
-        let directory = tempfile::tempdir().unwrap();
         for (script, request, grace, want) in table {
             let (requests, received) = watch::channel(Request::Run);
             let (lines, mut taken) = mpsc::channel(4);
-            let (exit, ()) = tokio::join!(run(shell(script, directory.path(), grace), received, lines), async {
+            let (exit, ()) = tokio::join!(run(shell(script, grace), received, lines), async {
                 assert_eq!(taken.recv().await.unwrap().text, "up");
                 requests.send(request).unwrap();
             });
@@ -273,10 +270,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_from_before_the_start_counts() {
-        let directory = tempfile::tempdir().unwrap();
         let (_requests, received) = watch::channel(Request::Terminate);
         let (lines, _taken) = mpsc::channel(1);
-        let exit = run(shell("exec sleep 600", directory.path(), Duration::from_secs(60)), received, lines).await;
+        let exit = run(shell("exec sleep 600", Duration::from_secs(60)), received, lines).await;
         assert_eq!(exit.reason, "killed by signal 15 (SIGTERM)");
     }
 }

@@ -240,10 +240,7 @@ mod tests {
     async fn a_missing_program_is_an_exit_too() {
         let (_requests, request) = watch::channel(Request::Run);
         let (lines, _taken) = mpsc::channel(1);
-        let spec = ChildSpec {
-            program: "/nowhere/overlay-daemon".into(),
-            ..shell("", std::path::Path::new("/"), Duration::ZERO)
-        };
+        let spec = ChildSpec { program: "/nowhere/overlay-daemon".into(), ..shell("", Duration::ZERO) };
         let exit = run(spec, request, lines).await;
         assert!(exit.reason.starts_with("cannot start /nowhere/overlay-daemon"), "{}", exit.reason);
     }

@@ -32,7 +32,7 @@ impl UserCommand {
     /// Waits for its exit code. Cancel safe.
     pub(super) async fn wait(&mut self) -> u8 {
         let status = self.child.wait().await.ok();
-        let code = status.and_then(|status| status.code().or(Some(KILLED + status.signal()?)));
+        let code = status.and_then(|status| status.code().or_else(|| Some(KILLED + status.signal()?)));
         code.and_then(|code| code.try_into().ok()).unwrap_or(1)
     }
 

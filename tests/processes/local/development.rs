@@ -91,7 +91,7 @@ fn edits_apply_while_it_runs_and_keep_addresses_and_objects() -> Result<()> {
     assert_eq!(edit("replicas: 3, sidecar: {publish: [b]}")?, Some(3));
     assert_eq!((publish()?, mesh.process_of(&daemons[0])?), (200, first));
 
-    assert_eq!(edit("replicas: 2, sidecar: {publish: [b]}, tls: {keyExchange: PreferHybrid}")?, Some(2));
+    assert_eq!(edit("replicas: 2, sidecar: {publish: [b]}, logging: {format: Text}")?, Some(2));
     ensure!(mesh.process_of(&daemons[0])? != first && !mesh.folder().join("overlay/default.mesh-2").exists());
     assert_eq!(publish()?, 200);
     let mut has = Command::new(programs::built("overlay-daemon")?);

@@ -19,7 +19,7 @@ fn m1_subscriptions_count_against_the_memory_budget() {
     };
     let grant = sim.grant_with(sim::SIGNED_BY, |claims| claims.subscribe = vec![TopicFilter::all()]);
     sim.run(1_000);
-    let (mut codes, unused) = (Vec::new(), sim.nodes[0].memory_used());
+    let (mut codes, unused) = (Vec::new(), sim.nodes[0].cx.engine.memory());
     let clients: Vec<SessionId> = (0..8).map(|_| sim.client(0)).collect();
     for client in &clients {
         for n in 0..200 {
@@ -40,6 +40,9 @@ fn m1_subscriptions_count_against_the_memory_budget() {
     sim.run(5);
     assert!(sim.nodes[0].memory_used() + 30_000 < before);
     clients.into_iter().for_each(|client| sim.nodes[0].handle_closed(client));
+    // No worker takes the events for objects here.
+    sim.nodes[0].poll_object_events();
+    sim.run(1_000);
     assert_eq!(sim.nodes[0].memory_used(), unused);
 }
 

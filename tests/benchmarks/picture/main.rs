@@ -12,11 +12,12 @@ use overlay_tests::programs::repository;
 use crate::svg::Panel;
 
 const RESULTS: &str = "tests/RESULTS.md";
+const SERVER_RESULTS: &str = "tests/RESULTS-SERVER.md";
 const PICTURE: &str = "tests/results.svg";
 const MESHES: [&str; 3] = ["overlay-daemon", "iroh-gossip", "gossipsub"];
 const SERVERS: [&str; 3] = ["overlay-daemon", "zenoh", "nats-server"];
 
-/// Draws tests/results.svg from the tables of `gossip` and `fanout` in tests/RESULTS.md.
+/// Draws tests/results.svg from the tables of `gossip` and `fanout` in tests/RESULTS.md and RESULTS-SERVER.md.
 #[derive(Parser)]
 #[command(name = "tests/bench picture", bin_name = "tests/bench picture")]
 struct Arguments {}
@@ -29,7 +30,8 @@ fn main() -> Result<()> {
 }
 
 fn picture() -> Result<String> {
-    let text = fs::read_to_string(repository().join(RESULTS)).context(RESULTS)?;
+    let read = |page| fs::read_to_string(repository().join(page)).context(page);
+    let text = read(RESULTS)? + "\n" + &read(SERVER_RESULTS)?;
     let bars = |names: [&'static str; 3], row, column| {
         let bar = |name| Ok((name, results::figure(&text, [name, row], column).context(RESULTS)?));
         names.into_iter().map(bar).collect::<Result<Vec<_>>>()

@@ -221,9 +221,8 @@ fn conditions(node: &OverlayNode, status: &OverlayNodeStatus, now: Timestamp, re
             {
                 report.error(format!("{message}; not ready for over an hour"), remedy(node, reason));
             }
-            "Progressing" | "ConfigPending" | "WaitingForMesh" | "AwaitingCollection" => {
-                report.warning(message, "wait, and check again")
-            }
+            "WaitingForMesh" => report.warning(message, format!("wait, or {}", remedy(node, reason))),
+            "Progressing" | "ConfigPending" | "AwaitingCollection" => report.warning(message, "wait, and check again"),
             _ => report.error(message, remedy(node, reason)),
         }
     }
@@ -247,7 +246,9 @@ fn remedy(node: &OverlayNode, reason: &str) -> String {
         "Unschedulable" => {
             "uncordon or add nodes, or ask for less in spec.resources, nodeSelector and affinity".to_owned()
         }
-        "WaitingForMesh" => "add room for objects or mend the sessions, as the message says".to_owned(),
+        "WaitingForMesh" => {
+            "for objects add a replica or capacity, or remove some; for sessions check the network".to_owned()
+        }
         "CrashLooping" => format!("`kubectl logs {pods} --previous` shows the error"),
         "NotReady" => format!("`kubectl logs {pods}` names the failed condition"),
         "Progressing" | "DaemonsNotReady" | "VolumeNotMounted" | "ContainerNotCreated" => {

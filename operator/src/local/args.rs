@@ -37,7 +37,7 @@ pub struct Args {
     /// The sidecar's address. With 0.0.0.0:PORT, other machines and containers reach it, without TLS
     #[arg(long, value_name = "IP:PORT", value_parser = listen_address)]
     pub listen: Option<SocketAddr>,
-    /// Also keep the sidecar's token in this file. Everybody with access to its folder can read it
+    /// Write the sidecar's token to this file, and remove it at the end. Everybody with access to its folder can read it
     #[arg(long, value_name = "PATH")]
     pub token_file: Option<PathBuf>,
     /// Which of several sidecars is meant by COMMAND, --listen and --token-file

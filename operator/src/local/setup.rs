@@ -1,10 +1,12 @@
 //! Turns manifests into programs to run, with their ports and files. It does so again after each edit.
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use std::{fs, io};
 
+use jsonwebtoken::dangerous::insecure_decode_claims;
+use overlay_core::grant::VersionedClaims;
 use rustix::process::{Resource, getrlimit};
 
 use super::args::Args;
@@ -38,6 +40,8 @@ pub(super) enum SetupError {
     WhichSidecar(String),
     #[error("--listen {0}: {1}")]
     Listen(SocketAddr, io::Error),
+    #[error("--token-file {}: this would replace what is there, which is no token: name a new file", .0.display())]
+    TokenFile(PathBuf),
 }
 
 pub(super) struct Setup {
@@ -58,6 +62,9 @@ impl Setup {
         let dir = RuntimeDir::acquire(&root, nodes, uid)?;
         if let Some(address) = args.listen {
             overlay_service::listen::tcp(address).map_err(|error| SetupError::Listen(address, error))?;
+        }
+        if let Some(file) = args.token_file.as_ref().filter(|file| !may_replace(file)) {
+            return Err(SetupError::TokenFile(file.clone()));
         }
         let credentials = Credentials::new(SystemTime::now())?;
         Ok(Self { inputs, dir, credentials, chosen: None, args, root, ports: Ports::new() })
@@ -87,11 +94,18 @@ impl Setup {
     }
 }
 
-/// The sidecar with this `NAME` or `NAMESPACE/NAME`, or else the only one.
+/// Whether nothing is there, or a token such as a killed run leaves.
+fn may_replace(file: &Path) -> bool {
+    let is_token = |text: String| insecure_decode_claims::<VersionedClaims>(text.trim()).is_ok();
+    fs::symlink_metadata(file).ok().is_none_or(|it| it.is_file() && fs::read_to_string(file).is_ok_and(is_token))
+}
+
+/// The sidecar with this `NAME` or `NAMESPACE/NAME`, or else the only one. The name of a mesh means its shared sidecar.
 fn choose<'a>(sidecars: &'a mut [Sidecar], name: Option<&str>) -> Result<&'a mut Sidecar, SetupError> {
     let full_name = |sidecar: &Sidecar| format!("{}/{}", sidecar.namespace, sidecar.name);
     let all: Vec<_> = sidecars.iter().map(full_name).collect();
-    let mut named = sidecars.iter_mut().filter(|it| name.is_none_or(|name| name == it.name || name == full_name(it)));
+    let is_named = |own: &str| name.is_none_or(|name| own == name || own.strip_suffix("-sidecar") == Some(name));
+    let mut named = sidecars.iter_mut().filter(|sidecar| is_named(&sidecar.name) || is_named(&full_name(sidecar)));
     match (named.next(), named.next()) {
         (Some(sidecar), None) => Ok(sidecar),
         _ if all.is_empty() => Err(SetupError::NoSidecar),

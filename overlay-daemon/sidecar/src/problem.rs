@@ -151,7 +151,8 @@ pub(super) async fn not_found(uri: Uri) -> Problem {
 
 pub(super) async fn method_not_allowed(uri: Uri) -> Problem {
     if uri.path().starts_with("/objects") {
-        let detail = "use PUT /objects, without a name or '/' after it, and then GET, HEAD or DELETE for its Location";
+        let detail =
+            "use PUT /objects, without a name or '/' after it, and then GET, HEAD, PATCH or DELETE for its Location";
         return Problem::new(StatusCode::METHOD_NOT_ALLOWED, detail);
     }
     let method = if uri.path().starts_with("/topics/") { "POST" } else { "GET" };

@@ -21,7 +21,7 @@ pub(super) enum Wait {
     Answer(String),
     #[error("{name} has sessions with only {sessions} of its {peers} running peers")]
     Sessions { name: String, sessions: usize, peers: usize },
-    #[error("{name} has the only copy of {count} objects, which another daemon must have room for and copy")]
+    #[error("{name} has the only copy of {count} objects, and no other daemon has copied them yet")]
     Objects { name: String, count: usize },
 }
 
@@ -40,7 +40,7 @@ pub(in crate::reconcile) struct Notes {
 
 impl Notes {
     pub(super) fn waiting(stopping: &Member, wait: &Wait) -> Self {
-        let text = || format!("{} is not stopped yet: {wait}. spec.stopRegardless goes on without that", stopping.name);
+        let text = || format!("{} is not stopped yet: {wait}. To go on anyway, set spec.stopRegardless", stopping.name);
         Self { waiting: Some(text()), next: Some(INTERVAL), ..Self::default() }
     }
 

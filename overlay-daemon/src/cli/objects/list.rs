@@ -30,7 +30,11 @@ pub(in crate::cli) async fn list(args: ListArgs) -> Result<(), CliError> {
             });
             let headings = ["SIZE", "ROLE", "MEDIUM", "EXPIRES", "NAME", "TYPE"].map(str::to_owned);
             let lines = table::align(std::iter::once(headings).chain(rows), 2);
-            format!("{}\n\nThere is room for an object of about {}.\n", lines.join("\n"), bytes(capacity))
+            format!(
+                "{}\n\nThese are the objects of one daemon. It has room for an object of about {}.\n",
+                lines.join("\n"),
+                bytes(capacity)
+            )
         }
     };
     write_text(&mut io::stdout(), &text).map_err(CliError::output)

@@ -190,7 +190,7 @@ fn messages_name_source_document_line_field_and_bound() {
 fn every_error_of_every_document_is_reported() {
     let text = format!(
         "{HEAD}metadata: {{name: m}}\nspec:\n  replicas: -1\n  amnesia: false\n  readiness: {{shedAtPercent: 95}}\n\
-         --- # the second\nkind: Pod\napiVersion: v1\n---\n- a\n---\n# nothing\n---\n\
+         --- # the second\nkind: OverlayNode\napiVersion: v1\n---\n- a\n---\n# nothing\n---\n\
          apiVersion: overlay.rustyonions.io/v1\nkind: OverlayNode\n"
     );
     let got = errors(&text);

@@ -6,6 +6,7 @@ use super::link_id::LinkId;
 use super::links::Link;
 use crate::identity::TenantId;
 use crate::message::MessageId;
+use crate::record::Name;
 use crate::time::Millis;
 
 /// How long a peer may take to confirm a message.
@@ -23,6 +24,8 @@ struct Awaited {
 pub(super) struct Confirmations {
     /// Whether peers on this daemon's own node confirm nothing.
     pub(super) excludes_own_node: bool,
+    /// That node, if the other daemons are told so.
+    pub(super) excluded_node: Option<Name>,
     /// Messages published here that are not accepted yet.
     awaited: BTreeMap<MessageId, Awaited>,
     /// The same, oldest first, with some that were confirmed.

@@ -113,9 +113,10 @@ impl Engine {
         }
     }
 
-    /// Sets this daemon's own node if no peer there may confirm its messages, and otherwise None.
-    pub fn handle_excluded_node(&mut self, node: Option<Name>, now: Millis) {
-        if std::mem::replace(&mut self.confirmations.excludes_own_node, node.is_some()) == node.is_some() {
+    /// Says whether peers on this daemon's own node confirm nothing. `node` is that node if other daemons may rely on it.
+    pub fn handle_placement(&mut self, excludes_own_node: bool, node: Option<Name>, now: Millis) {
+        self.confirmations.excludes_own_node = excludes_own_node;
+        if std::mem::replace(&mut self.confirmations.excluded_node, node) == node {
             return;
         }
         for tenant in self.tenants.values_mut() {

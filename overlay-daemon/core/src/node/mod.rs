@@ -151,8 +151,8 @@ impl Node {
     ) -> Self {
         let cx = Context::new(config, peers, (identity, incarnation), now);
         Self {
+            peering: Peering::new(incarnation, &cx.peers),
             cx,
-            peering: Peering::new(incarnation),
             streams: Streams::default(),
             publishing: Publishing::default(),
             transfers: TransferSessions::default(),

@@ -38,12 +38,12 @@ pub(super) struct Peering {
 }
 
 impl Peering {
-    pub(super) fn new(incarnation: Incarnation) -> Self {
+    pub(super) fn new(incarnation: Incarnation, peers: &PeerTable) -> Self {
         Self {
             own_names: BTreeMap::new(),
             awaited: BTreeSet::new(),
             removed: BTreeMap::new(),
-            placement: Placement::default(),
+            placement: Placement::new(peers.iter().map(|(index, _)| index)),
             health: PeerHealthTable::default(),
             streams: GossipStreams::new(incarnation),
         }
@@ -95,7 +95,8 @@ impl Peering {
 
     fn update_placement(&mut self, cx: &mut Context, now: Millis) {
         let node = self.excluded_node(cx);
-        cx.engine.handle_excluded_node(node, now);
+        let may_exclude = cx.hello.node.as_deref().is_some_and(|node| self.placement.may_exclude(node));
+        cx.engine.handle_placement(may_exclude, node, now);
     }
 
     /// HELLO was exchanged: makes the session a peer's if the other end is a configured one.

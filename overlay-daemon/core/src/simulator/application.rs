@@ -3,6 +3,7 @@
 use super::ledger::{Ledger, Serial};
 use super::network::Network;
 use super::witness::Witness;
+use crate::counts::Cause;
 use crate::subscriber::{Doubt, Item, Position, Reader};
 
 /// The most bytes that the text of any position has.
@@ -68,7 +69,9 @@ impl Application {
 
     pub(super) fn handle_position(&mut self, position: &Position, ledger: &Ledger) {
         if self.has_begun() && position.counts.is_some() {
-            self.witness.handle_counts(ledger);
+            let began_by_time = self.first_position.as_ref().is_some_and(|text| !text.starts_with("v2."));
+            let is_isolated = self.doubt.is_some_and(|doubt| doubt.cause == Cause::Isolated);
+            self.witness.handle_counts(began_by_time && is_isolated, ledger);
         }
     }
 

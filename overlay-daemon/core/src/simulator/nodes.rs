@@ -50,6 +50,23 @@ fn a_node_that_is_cut_off_accepts_nothing_and_says_that_it_is_not_current() {
 }
 
 #[test]
+fn daemons_that_start_on_a_node_that_is_cut_off_accept_nothing() {
+    let mut world = on_nodes(&[0, 0, 1, 1, 2], Gaps::Allowed);
+    let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+    world.cut(FIRST_NODE, OTHERS);
+    FIRST_NODE.iter().for_each(|host| world.crash(*host, false));
+    FIRST_NODE.iter().for_each(|host| world.start(*host));
+    world.run(1_000);
+    world.send(publisher, SMALL);
+    world.run(15_000);
+    assert_eq!(world.ledger.accepted.len(), 0);
+    assert_cause(&mut world, far, None);
+    world.heal();
+    world.run_until("the message to be accepted", |world| world.ledger.accepted.len() == 1);
+    world.finish();
+}
+
+#[test]
 fn a_message_that_is_repeated_on_its_own_node_is_accepted_only_once_another_node_has_it() {
     let mut world = on_three_nodes();
     let publisher = world.add_publisher("news", At::First(0), None);

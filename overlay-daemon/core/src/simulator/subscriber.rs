@@ -161,8 +161,8 @@ impl Subscriber {
                 return application.leave(&feed.follower.position(time), for_ms, network, ledger);
             }
         }
-        application.handle_position(&feed.follower.position(time), ledger);
         application.handle_doubt(feed.follower.doubt(), network, ledger);
+        application.handle_position(&feed.follower.position(time), ledger);
     }
 
     /// Lets an application of a sidecar read all that there is.

@@ -130,9 +130,11 @@ impl Witness {
         self.judge(now, ledger);
     }
 
-    /// The subscription has a position with counts.
-    pub(super) fn handle_counts(&mut self, ledger: &Ledger) {
+    /// The subscription has a position with counts. A limit of the promise: if it began by time, and an isolated daemon
+    /// gives it these, they end the filter by time before that daemon could fetch the old messages.
+    pub(super) fn handle_counts(&mut self, ends_filter_early: bool, ledger: &Ledger) {
         if !std::mem::replace(&mut self.has_counts, true) {
+            self.beginning.iter_mut().filter(|_| ends_filter_early).for_each(|beginning| beginning.heard = 0);
             self.narrow_history(ledger);
         }
     }

@@ -162,7 +162,7 @@ impl Engine {
         let is_busy = !self.clients.is_empty() || self.is_scrubbing || copies.iter().any(|(_, copy)| !copy.is_whole());
         let is_empty =
             copies.iter().next().is_none() && search.is_empty() && censuses.is_empty() && passages.is_empty();
-        let tick = (is_busy || !is_empty).then(|| if is_busy { BUSY_TICK_MS } else { IDLE_TICK_MS });
+        let tick = (is_busy || !is_empty).then_some(if is_busy { BUSY_TICK_MS } else { IDLE_TICK_MS });
         tick.map(|ms| self.ticked_at.after(ms)).into_iter().chain(self.send_queue.poll_timeout()).min()
     }
 

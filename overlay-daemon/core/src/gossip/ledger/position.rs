@@ -43,12 +43,12 @@ impl Ledger {
         self.listed.iter().map(|origin| Serial { origin: *origin, number: self.passed(*origin) }).collect()
     }
 
-    /// The counts that a daemon in doubt has heard of and does not have yet. A subscription that begins now skips them.
+    /// The counts that a daemon in doubt has heard of and has not logged yet. A subscription that begins now skips them.
     pub(in crate::gossip) fn backlog(&self) -> Counts {
         let listed = self.listed.iter().filter(|_| self.doubt().is_some() && self.is_counting());
         let heard =
             listed.filter_map(|origin| Some(Serial { origin: *origin, number: self.sequence(*origin)?.heard() }));
-        heard.filter(|serial| serial.number > self.have(serial.origin)).collect()
+        heard.filter(|serial| serial.number > self.passed(serial.origin)).collect()
     }
 
     /// The position of a subscription that has read the whole log, and that began with the counts `floor`.

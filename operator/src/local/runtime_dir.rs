@@ -12,7 +12,7 @@
 //! run that was killed. The next run removes its files.
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -322,7 +322,7 @@ pub(super) fn replace_shared(path: &Path, text: &str) -> Result<(), RuntimeDirEr
 }
 
 fn replace(path: &Path, text: &str, mode: u32) -> Result<(), RuntimeDirError> {
-    let next = path.with_added_extension("next");
+    let next = PathBuf::from(OsString::from_iter([path.as_os_str(), ".next".as_ref()]));
     remove_if_present(&next)?;
     let write = || {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&next)?;

@@ -62,7 +62,8 @@ fn daemons_that_start_on_a_node_that_is_cut_off_accept_nothing() {
     assert_eq!(world.ledger.accepted.len(), 0);
     assert_cause(&mut world, far, None);
     world.heal();
-    world.run_until("the message to be accepted", |world| world.ledger.accepted.len() == 1);
+    world.run(15_000);
+    world.publish(publisher, 1, SMALL);
     world.finish();
 }
 

@@ -41,3 +41,27 @@ impl Pursuit {
         self.reached_at.is_some_and(|at| now.since(at) <= MAX_LAG_MS)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::Incarnation;
+
+    #[test]
+    fn a_daemon_keeps_up_while_it_has_what_it_had_heard_of_five_seconds_ago() {
+        let mut pursuit = Pursuit::default();
+        // The origin that it lacks, up to which number, and how much it has of each origin.
+        for (ms, (origin, heard), have, keeps_up, case) in [
+            (0, (1, 2), 0, false, "it has never had everything"),
+            (1_000, (1, 4), 2, true, "it has reached its first goal"),
+            (5_000, (1, 6), 3, true, "that was heard of five seconds ago"),
+            (5_001, (1, 6), 3, false, "and now longer"),
+            (5_002, (2, 9), 3, true, "nobody offers the first origin any more"),
+            (6_001, (2, 9), 3, false, "its second goal was from 1,000"),
+        ] {
+            let lacking = vec![Serial { origin: Incarnation(origin), number: heard }];
+            assert_eq!(pursuit.update(lacking, |serial| serial.number <= have, Millis(ms)), keeps_up, "{case}");
+        }
+        assert!(pursuit.update(Vec::new(), |_| false, Millis(60_000)));
+    }
+}

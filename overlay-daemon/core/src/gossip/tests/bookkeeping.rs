@@ -292,3 +292,37 @@ fn a_change_that_was_told_is_not_told_again() {
     items.iter().for_each(|item| changes.remove(item));
     assert!(!items.is_empty() && changes.is_empty());
 }
+
+#[test]
+fn two_peers_that_end_together_are_a_gap_but_one_is_not() {
+    for (ended, losses) in [(&[70, 80][..], 1), (&[70], 0)] {
+        let mut books = Books::new(&[60]);
+        ended.iter().for_each(|id| books.row(*id, Stage::Running, &[150 - id]));
+        books.run(6);
+        assert_eq!((books.lost().len(), books.retirements().len()), (losses, ended.len()));
+    }
+}
+
+#[test]
+fn a_daemon_that_cannot_fetch_the_log_starts_after_thirty_seconds_and_retires_nobody_until_then() {
+    let mut books = Books::starting(&[60]);
+    books.hear(ENDED, 0);
+    books.hear(Incarnation(60), 1);
+    books.run(29);
+    assert!(books.ledger.is_starting() && books.retirements().is_empty());
+    books.run(1);
+    assert!(!books.ledger.is_starting());
+    books.run(1);
+    assert_eq!(books.retirements().len(), 1);
+}
+
+#[test]
+fn a_start_needs_the_table_of_a_peer_and_the_log_of_an_older_one() {
+    let (open, live) = (Contact::Open(Incarnation(60)), Contact::Live(Incarnation(60)));
+    for (contact, reads_older, is_starting) in [(open, false, true), (live, true, true), (live, false, false)] {
+        let mut books = Books::starting(&[60]);
+        (books.around.peers[0].1, books.around.reads_older) = (contact, reads_older);
+        books.run(10);
+        assert_eq!(books.ledger.is_starting(), is_starting, "{contact:?} {reads_older}");
+    }
+}

@@ -251,3 +251,30 @@ fn a_new_subscription_begins_after_what_a_daemon_in_doubt_has_heard_of() {
     }
     assert_eq!((by_time.read(&mut test), by_time.count(ORIGIN)), (vec![], Some(3)));
 }
+
+#[test]
+fn only_a_client_without_counted_positions_is_told_how_many_messages_of_a_publisher_are_missing() {
+    let (mut test, mut chain) = (with_origin(), Chain::new(1));
+    let (mut counting, mut older) = (Follower::new(&mut test, "*", None), Follower::new(&mut test, "*", None));
+    older.cursor.told = None;
+    let [first, _, _, fourth] = ["1", "2", "3", "4"].map(|payload| chain.next(payload));
+    test.push_numbered(0, 1, &first);
+    push_moved(&mut test, 2, &fourth);
+    test.run(70_000);
+    let deliveries: Vec<_> = std::iter::from_fn(|| test.engine.poll_delivery()).collect();
+    let seen = [&mut counting, &mut older].map(|follower| {
+        let steps: Vec<_> = deliveries.iter().map(|it| follower.cursor.offer(it, test.engine.log_end(), 9)).collect();
+        steps.into_iter().flat_map(|step| follower.take(step)).collect::<Vec<_>>()
+    });
+    assert_eq!(seen, [&["1", "2"][..], &["ahead", "gap of 2", "ahead"]]);
+}
+
+#[test]
+fn rows_that_are_not_reviewed_yet_delay_only_a_subscription_that_is_not_current() {
+    let mut test = with_origin();
+    let (mut current, mut resumed) = (Follower::new(&mut test, "*", None), since(&mut test, 1));
+    test.tell(0, vec![Item::Row(Row { version: 9, ..Row::new(ORIGIN, Name(99)) })]);
+    current.read(&mut test);
+    resumed.read(&mut test);
+    assert_eq!((current.cause, resumed.cause), (None, Some(Cause::Behind)));
+}

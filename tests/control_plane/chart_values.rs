@@ -60,7 +60,7 @@ pub(crate) fn unusual_names_and_values_are_valid(world: &World) -> Result<()> {
         assert_eq!(monitor["metadata"]["labels"]["app.kubernetes.io/instance"], "prometheus");
         assert_eq!(monitor["spec"]["namespaceSelector"]["matchNames"], json!(["4711", "no"]));
         let alerts = find(&objects, "PrometheusRule")?["spec"]["groups"][0]["rules"].as_array().context("no rules")?;
-        assert_eq!(alerts.iter().filter(|alert| alert["labels"]["namespace"] == namespace).count(), 4);
+        assert_eq!(alerts.iter().filter(|alert| alert["labels"]["namespace"] == namespace).count(), 5);
     }
     Ok(())
 }

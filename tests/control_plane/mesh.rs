@@ -387,7 +387,7 @@ pub(crate) fn pods_are_restricted(world: &World) -> Result<()> {
     ensure!(!pods.is_empty(), "there are no pods");
     for pod in pods {
         assert_eq!(pod["spec"]["automountServiceAccountToken"], false);
-        ensure!(pod["spec"]["containers"][0]["readinessProbe"]["httpGet"]["path"] == "/readyz", "{pod}");
+        ensure!(pod["spec"]["containers"][0]["readinessProbe"]["httpGet"]["path"] == "/readyz?joined", "{pod}");
     }
     Ok(())
 }

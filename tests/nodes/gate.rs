@@ -103,3 +103,24 @@ pub(crate) fn scaling_down_waits_for_room_or_tells_of_the_loss(world: &World) ->
         Ok(())
     })
 }
+
+pub(crate) fn a_single_daemon_with_objects_is_neither_restarted_nor_evicted(world: &World) -> Result<()> {
+    with_mesh(world, "{replicas: 1}", || {
+        world.wait_ready(APPS, "mesh")?;
+        let names = [put(world, "mesh-0", 100_000)?];
+        let budget = "--for=jsonpath={.spec.maxUnavailable}=0 --timeout=300s poddisruptionbudget/mesh";
+        world.kubectl(&format!("wait -n {APPS} {budget}"))?;
+        world.kubectl(&format!("rollout restart -n {APPS} statefulset/mesh"))?;
+        world.until("the status to say what it waits for", || {
+            let [_, _, message] = world.condition(APPS, "mesh", "Ready")?;
+            Ok(if message.contains("mesh-0 has the only copy") { Poll::Ready(()) } else { Poll::Pending(message) })
+        })?;
+        has_all(world, &names)?;
+
+        world.kubectl(&format!("delete -n {APPS} pod/mesh-0 --wait=false"))?;
+        world.until("the event about the loss", || {
+            let events = world.kubectl(&format!("get events -n {APPS} --field-selector=reason=ObjectsLost"))?;
+            Ok(if events.contains("mesh-0 is stopped") { Poll::Ready(()) } else { Poll::Pending(events) })
+        })
+    })
+}

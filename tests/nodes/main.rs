@@ -21,6 +21,7 @@ const CASES: &[Case<World>] = &[
     ("scheduling_a_node_gets_no_more_storage_than_it_has", scheduling::a_node_gets_no_more_storage_than_it_has),
     ("check_reads_daemons_behind_a_network_policy", check::reads_daemons_behind_a_network_policy),
     ("gate_restarts_and_rotations_wait_for_slow_copies", gate::restarts_and_rotations_wait_for_slow_copies),
+    ("gate_a_single_daemon_with_objects_stays", gate::a_single_daemon_with_objects_is_neither_restarted_nor_evicted),
     ("gate_scaling_down_waits_for_room_or_tells_of_the_loss", gate::scaling_down_waits_for_room_or_tells_of_the_loss),
     ("three_micronodes_hide_every_fault_of_one_node", |world| losses::three_daemons(world, Micronode)),
     ("three_macronodes_hide_every_fault_of_one_node", |world| losses::three_daemons(world, Macronode)),

@@ -305,7 +305,8 @@ fn pending_rollout(facts: &Facts<'_>) -> Option<(Reason, String)> {
 }
 
 fn ready_count(facts: &Facts<'_>) -> String {
-    format!("{} of {} daemons are ready", facts.pods.ready, facts.replicas)
+    // A mesh that is scaled down has more pods for a while.
+    format!("{} of {} daemons are ready", facts.pods.ready.min(facts.replicas), facts.replicas)
 }
 
 fn upgrade_note(facts: &Facts<'_>) -> String {

@@ -191,7 +191,8 @@ fn table(report: &Report, unix_ms: u64) -> String {
     let _ = writeln!(out, "  messages     {} kept, {}", messages.held, bytes(messages.bytes));
     let _ = writeln!(out, "  history      {}, for subscribers that begin earlier or resume", age(messages.history_ms));
     if objects.memory_bytes > 0 {
-        let (kept, unpaired, cached) = (objects.kept, objects.unpaired, objects.cached);
+        let (kept, cached) = (objects.kept, objects.cached);
+        let unpaired = if report.peers.is_empty() { kept } else { objects.unpaired };
         let room = format!("{} in memory, {} on disk", bytes(objects.memory_bytes), bytes(objects.disk_bytes));
         let _ =
             writeln!(out, "  objects      {kept} kept ({unpaired} without a second keeper), {cached} cached; {room}");

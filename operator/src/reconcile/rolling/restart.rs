@@ -37,7 +37,7 @@ const TEMPLATE_DIGEST: &str = "overlay.rustyonions.io/template";
 const FOREIGN_RESTART: &str = "overlay.rustyonions.io/foreign-restart";
 /// The label in which Kubernetes notes the template of a pod.
 const REVISION: &str = "controller-revision-hash";
-/// How often a restart is looked at if its StatefulSet doesn't change.
+/// How often a restart, or a single daemon, is looked at if its StatefulSet doesn't change.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// What is left to do after the StatefulSet is applied.
@@ -100,7 +100,8 @@ pub(in crate::reconcile) async fn pace(
             let due = turn.due.iter().filter(|n| **n >= partition);
             step.delete = due.filter_map(|n| members.get(*n)?.pod.clone()).collect();
             (partition, is_foreign, holds_evictions) = (turn.partition, turn.is_foreign, turn.holds_evictions);
-            step.notes = Notes { next: turn.notes.next.or((!turn.is_done).then_some(INTERVAL)), ..turn.notes };
+            let looks_again = !turn.is_done || holds_evictions || is_single(&set);
+            step.notes = Notes { next: turn.notes.next.or(looks_again.then_some(INTERVAL)), ..turn.notes };
             if let Some((ca, _)) = renewal.filter(|_| turn.is_done && members.iter().all(|it| it.pod.is_some())) {
                 desired.annotations_mut().insert(labels::CERTIFIED_BY.to_owned(), ca.to_owned());
             }
@@ -134,13 +135,19 @@ fn is_edited(set: &StatefulSet) -> bool {
     foreign_fields::taken_over(ObjectKind::StatefulSet, &json!({ "metadata": set.metadata })).is_some()
 }
 
-/// Whether pods are being replaced, or a daemon is missing beside others, which may then have only copies.
+/// Whether the mesh is one daemon that runs. Any object that it accepts is an only copy.
+fn is_single(set: &StatefulSet) -> bool {
+    replicas(set) == 1 && PodCounts::of(set).ready == 1
+}
+
+/// Whether pods are being replaced, or a daemon may have only copies: it is alone, or another one is missing.
 fn is_unsettled(set: &StatefulSet) -> bool {
     let pods = PodCounts::of(set);
     let lacks_some = usize::try_from(pods.ready).is_ok_and(|ready| (1..replicas(set)).contains(&ready));
     partition_of(set) > 0
         || pods.updated < pods.existing
         || lacks_some
+        || is_single(set)
         || set.annotations().contains_key(FOREIGN_RESTART)
 }
 

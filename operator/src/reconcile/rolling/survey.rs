@@ -139,14 +139,15 @@ pub(super) async fn members(
 }
 
 /// Gets `path` from the daemons of all started pods, by their names. `read` keeps what matters of a response, since a pod
-/// may run any image. A daemon without a usable response has None.
+/// may run any image. A daemon without a usable response has None. One that is stopping is asked only if it is the last.
 pub(super) async fn query<T>(
     pods: &[Pod],
     path: &str,
     max_bytes: usize,
     read: impl Fn(&str, StatusCode, &str) -> Option<T>,
 ) -> BTreeMap<String, Option<T>> {
-    let running: Vec<_> = pods.iter().filter_map(|pod| Some((pod.name_any(), admin_address(pod)?))).collect();
+    let asked = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none() || pods.len() == 1);
+    let running: Vec<_> = asked.filter_map(|pod| Some((pod.name_any(), admin_address(pod)?))).collect();
     let mut answers: BTreeMap<_, _> = running.iter().map(|(name, _)| (name.clone(), None)).collect();
     let queries = futures::stream::iter(running).map(|(name, admin)| async move {
         (name, timeout(DAEMON_TIMEOUT, admin_client::get(admin, path, max_bytes)).await.ok().flatten())
@@ -167,7 +168,7 @@ fn container(pod: &Pod) -> Option<&ContainerStatus> {
 
 /// The address of the daemon's admin server, once its container has started.
 fn admin_address(pod: &Pod) -> Option<SocketAddr> {
-    let has_started = pod.metadata.deletion_timestamp.is_none() && container(pod)?.started == Some(true);
+    let has_started = container(pod)?.started == Some(true);
     let ip: IpAddr = pod.status.as_ref()?.pod_ip.as_ref().filter(|_| has_started)?.parse().ok()?;
     Some(SocketAddr::new(ip, ADMIN_PORT))
 }

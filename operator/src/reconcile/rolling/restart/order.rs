@@ -40,13 +40,16 @@ impl Restart<'_> {
         let count = self.updated.len();
         let only_keeper = self.members.iter().find(|member| member.report.is_some_and(|it| it.only_copies > 0));
         let is_unknown = self.held_evictions && self.members.iter().any(|it| it.is_alive() && it.report.is_none());
-        // A single daemon always has the only copies, and no drain could ever evict it.
-        let holds_evictions = !self.regardless && count > 1 && (only_keeper.is_some() || is_unknown);
+        let holds_evictions = !self.regardless && count > 0 && (only_keeper.is_some() || is_unknown);
         let is_calm = self.outdated().next().is_none() && !self.members.iter().any(|member| member.is_changing);
         let held = only_keeper.filter(|_| holds_evictions && is_calm).map(|Member { name, .. }| {
             format!("no drain can evict a daemon until another one has copied the objects that only {name} has")
         });
-        let notes = Notes { held, next: holds_evictions.then_some(gate::INTERVAL), ..Notes::default() };
+        // A single daemon has nobody to hand its objects to, and nobody else could report their loss.
+        let is_single = self.members.len() == 1;
+        let loss = gate::loss(self.members).filter(|_| is_single && self.members.iter().all(|it| it.pod.is_none()));
+        let next = (holds_evictions && !is_single).then_some(gate::INTERVAL);
+        let notes = Notes { held, loss, next, ..Notes::default() };
         let turn = Turn { holds_evictions, notes, ..Turn::default() };
         let Some((next, member)) = self.outdated().next_back() else {
             // A foreign restart goes on until its last pod is ready. The next one must not begin at an only copy.
@@ -206,6 +209,15 @@ mod tests {
         assert!(held("R1 R111 T").holds_evictions && held("R1 R111 T").notes.held.is_none());
         assert!(held("R2 M R2").holds_evictions && !held("R1 L R1").holds_evictions);
         assert!(!turn("R2 M R2", 0, |_| ()).holds_evictions);
+    }
+
+    #[test]
+    fn a_single_daemon_is_held_while_it_keeps_objects() {
+        let (empty, keeping) = (turn("R0", 0, |_| ()), turn("R011", 0, |_| ()));
+        assert!(empty.partition == 0 && !empty.holds_evictions);
+        assert!(keeping.partition == 1 && keeping.holds_evictions && keeping.notes.loss.is_none());
+        assert!(turn("r011", 1, |_| ()).due.is_empty());
+        assert!(turn("T011", 0, |_| ()).notes.loss.is_some() && turn("T0", 0, |_| ()).notes.loss.is_none());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use super::mesh::{LIMITS, Mesh, code, content};
 use crate::config::ObjectLimits;
 use crate::control::Put;
-use crate::object::ObjectName;
+use crate::object::{ObjectName, ObjectRecord};
 use crate::transfer::Purpose;
 
 fn put_many(mesh: &mut Mesh, members: usize) -> Vec<ObjectName> {
@@ -229,6 +229,17 @@ fn a_cache_whose_distant_keepers_have_crashed_does_not_expire() {
     mesh.keepers(name).into_iter().for_each(|member| mesh.kill(member));
     mesh.run(5_000);
     assert!(mesh.keepers(name).contains(&reader));
+}
+
+#[test]
+fn an_object_that_a_census_has_counted_is_never_called_absent() {
+    let mut mesh = Mesh::new((12, 2), 1, LIMITS);
+    let name = mesh.put(0, 100_000);
+    mesh.tamper = Some(Box::new(move |_, record| match record {
+        ObjectRecord::Offer(_) => vec![(0, ObjectRecord::NotHere(name))],
+        record => vec![(0, record)],
+    }));
+    assert_eq!(code(mesh.request(6, Purpose::Has(name))), 503);
 }
 
 #[test]

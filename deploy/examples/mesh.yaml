@@ -19,8 +19,8 @@ spec:
     keyExchange: RequireHybrid
 
   # Applications in pods with the label overlay.rustyonions.io/sidecar: mesh may publish and subscribe to all topics,
-  # and get and put objects.
-  sidecar: {publish: ["*"], subscribe: ["*"], objects: [get, put]}
+  # get and put objects, and read and write all values.
+  sidecar: {publish: ["*"], subscribe: ["*"], objects: [get, put], values: {read: ["*"], write: ["*"]}}
 
   # Limits of each daemon. Requests over a limit are rejected with 429 and a time to retry.
   limits:

@@ -30,7 +30,7 @@ pub enum FileError {
     },
 }
 
-/// Reads and validates the `overlay.toml` at `path`, or the [newer one](config::NEWER_FILE_SUFFIX) beside it.
+/// Reads and validates the `overlay.toml` at `path`, or the [newer one](config::NEWER_FILE_SUFFIXES) beside it.
 ///
 /// # Errors
 /// The file cannot be read or is not valid.
@@ -59,15 +59,17 @@ pub fn read_peers(path: &Path, daemon: Option<&DaemonConfig>) -> Result<PeersCon
 /// The file that is read for the `overlay.toml` at `path`.
 #[must_use]
 pub fn newest(path: &Path) -> PathBuf {
-    Some(newer(path)).filter(|newer| newer.exists()).unwrap_or_else(|| path.to_owned())
+    newer(path).into_iter().rfind(|newer| newer.exists()).unwrap_or_else(|| path.to_owned())
 }
 
-/// The file that takes the place of the `overlay.toml` at `path`, if it exists.
+/// The files that take the place of the `overlay.toml` at `path`, if they exist.
 #[must_use]
-pub fn newer(path: &Path) -> PathBuf {
-    let mut newer = path.as_os_str().to_owned();
-    newer.push(config::NEWER_FILE_SUFFIX);
-    newer.into()
+pub fn newer(path: &Path) -> [PathBuf; 2] {
+    config::NEWER_FILE_SUFFIXES.map(|suffix| {
+        let mut newer = path.as_os_str().to_owned();
+        newer.push(suffix);
+        newer.into()
+    })
 }
 
 fn read(path: &Path) -> Result<String, FileError> {

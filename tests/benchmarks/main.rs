@@ -2,21 +2,26 @@
 //! floor). They take turns in one run. It prints tables and asserts nothing.
 
 mod accept;
+mod applications;
 mod codec;
 mod dialect;
 mod fanout;
 mod figures;
+mod fleet;
 mod floor;
 mod gossip;
 mod idle;
 mod latency;
 mod link;
 mod machine;
+mod nats_cluster;
 mod objects;
 mod operator;
 mod servers;
 mod sessions;
 mod sidecars;
+mod values;
+mod wire;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -33,7 +38,7 @@ use machine::Cores;
 /// minimum and maximum. All traffic stays on loopback.
 #[derive(Parser)]
 #[command(name = "tests/bench", bin_name = "tests/bench", version)]
-#[command(after_help = "`tests/bench scale` simulates meshes of 1,000 and 10,000 daemons.\n\
+#[command(after_help = "`tests/bench scale` simulates meshes of 100 and 1,000 daemons.\n\
                         `tests/bench picture` draws tests/results.svg from tests/RESULTS.md.")]
 struct Arguments {
     /// Rounds of each benchmark
@@ -87,6 +92,14 @@ enum Row {
         #[arg(long, value_enum, value_delimiter = ',', value_name = "MESH,...", default_values_t = gossip::MESHES)]
         only: Vec<gossip::Kind>,
     },
+    /// From a POST through sidecars to 8 subscribers, beside JetStream and NATS core: latency, throughput, CPU time
+    Applications {
+        /// Only these systems
+        #[arg(long, value_enum, value_delimiter = ',', value_name = "SYSTEM,...", default_values_t = applications::KINDS)]
+        only: Vec<applications::Kind>,
+    },
+    /// Values beside NATS KV and etcd: a write to 100 watchers, 100,000 values to a new one, and what they cost a daemon
+    Values,
     /// One object to all daemons at once, with a rate and beside nginx: time, copies, latency of messages
     Objects,
     /// 10,000 sessions that come and go for ten minutes: memory, rejections, readiness, latency
@@ -142,9 +155,9 @@ fn bench(arguments: &Arguments) -> Result<()> {
     let scale = Scale { repeat: arguments.repeat, short: arguments.short };
     raise_open_files_limit()?;
     println!("{}", machine::describe());
-    if !matches!(
+    if matches!(
         arguments.row,
-        Some(Row::Sessions | Row::Sidecars(_) | Row::Codec | Row::Objects | Row::Gossip { .. } | Row::Operator { .. })
+        None | Some(Row::Fanout { .. } | Row::Small { .. } | Row::Latency | Row::Idle | Row::Accept)
     ) {
         println!("limits of overlay-daemon: {}", servers::RAISED);
     }
@@ -155,6 +168,8 @@ fn bench(arguments: &Arguments) -> Result<()> {
         Some(Row::Sessions) => sessions::rows(&cores, scale),
         Some(Row::Operator { nodes, idle }) => operator::rows(nodes, scale.time(Duration::from_secs(idle))),
         Some(Row::Sidecars(options)) => sidecars::rows(options, scale),
+        Some(Row::Applications { only }) => applications::rows(scale, &only),
+        Some(Row::Values) => values::rows(scale),
         Some(Row::Objects) => objects::rows(scale),
         Some(Row::Latency) => latency::rows(&cores, scale),
         Some(Row::Idle) => idle::rows(&cores, scale),

@@ -51,8 +51,8 @@ pub(crate) fn floor(authority: &Authority) -> Result<Server> {
     listening(process, folder, |log| log.lines().next()?.parse().ok())
 }
 
-/// Starts nats-server with TLS and limits above the load.
-pub(crate) fn nats(program: &Path, authority: &Authority) -> Result<Server> {
+/// Starts nats-server with TLS and limits above the load. `more` gets its folder, and adds to its configuration.
+pub(crate) fn nats(program: &Path, authority: &Authority, more: impl FnOnce(&str) -> String) -> Result<Server> {
     let folder = folder(authority)?;
     let path = |name: &str| folder.path().join(name).display().to_string();
     let ports = folder.path().join("ports");
@@ -64,7 +64,7 @@ pub(crate) fn nats(program: &Path, authority: &Authority) -> Result<Server> {
         path("tls.crt"),
         path("tls.key"),
     );
-    fs::write(folder.path().join("nats.conf"), config)?;
+    fs::write(folder.path().join("nats.conf"), config + &more(&folder.path().to_string_lossy()))?;
     let process = Process::start("nats-server", program, &folder.path().join("log"), |command| {
         command.arg("-c").arg(folder.path().join("nats.conf"));
     })?;
@@ -137,7 +137,7 @@ impl Servers {
         cores.start_servers(|| {
             let daemon = daemon()?;
             let authority = &daemon.authority;
-            let (floor, nats) = (floor(authority)?, nats(&nats_program()?, authority)?);
+            let (floor, nats) = (floor(authority)?, nats(&nats_program()?, authority, |_| String::new())?);
             let oap = Dialect::Oap(daemon.token(CLIENT)?);
             Ok(Self {
                 to_floor: Reach::new("floor", floor.address, Dialect::Floor, authority)?,

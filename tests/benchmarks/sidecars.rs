@@ -4,7 +4,6 @@
 //! every message once and in order. All programs share all cores.
 
 mod usage;
-mod fleet;
 mod subscribers;
 mod table;
 
@@ -13,14 +12,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::value_parser;
+use overlay_core::config::{DEFAULT_LISTEN, Overlay, Profile};
 use overlay_tests::wait::now;
 
 use crate::Scale;
-use fleet::{DAEMONS, Fleet, MESSAGE_BYTES};
+use crate::fleet::{Fleet, MESSAGE_BYTES};
 use subscribers::Subscribers;
 use table::{Column, Table};
-use usage::{Memory, ensure_memory_for};
+use usage::{Activity, Memory, ensure_memory_for};
 
+const DAEMONS: usize = 5;
 /// How long the mesh is watched before it has subscribers.
 const ALONE: Duration = Duration::from_secs(4);
 /// Time for the work that only a new subscription causes.
@@ -85,22 +86,28 @@ fn run(Population { processes, subscriptions_each, clients }: Population, scale:
     let total = over_http + clients;
     usage::ensure_descriptors_for(total)?;
     ensure_memory_for(processes, clients)?;
-    let mut run =
-        Run { fleet: Fleet::start(processes + clients)?, subscribers: Subscribers::new(total)?, published: Vec::new() };
+    // The mesh has room for all even without one of its daemons.
+    let default = Overlay::defaults(Profile::Micronode, DEFAULT_LISTEN).max_sessions as usize;
+    let max_sessions = default.max(2 * (processes + clients) / DAEMONS);
+    let mut run = Run {
+        fleet: Fleet::start(DAEMONS, &format!("limits: {{maxSessions: {max_sessions}}}"))?,
+        subscribers: Subscribers::new(total)?,
+        published: Vec::new(),
+    };
     println!(
         "{DAEMONS} daemons with the defaults of a Micronode and limits.maxSessions: {}; messages of {MESSAGE_BYTES} bytes",
-        run.fleet.max_sessions()
+        max_sessions
     );
     let alone = run.idle(scale.time(ALONE))?;
 
     let began = now();
     for started in (0..processes).step_by(STARTING) {
         ensure_memory_for(processes - started, clients)?;
-        let addresses = run.fleet.start_sidecars(STARTING.min(processes - started))?;
+        let addresses = run.fleet.start_sidecars(STARTING.min(processes - started), false)?;
         run.subscribers.add_applications(&addresses.repeat(subscriptions_each), run.fleet.token())?;
     }
     run.subscribers.add_clients((0..clients).map(|_| run.fleet.client()))?;
-    let start_ms = run.fleet.activity()?.sidecars.as_secs_f64() * 1e3 / processes as f64;
+    let start_ms = Activity::of(&run.fleet)?.sidecars.as_secs_f64() * 1e3 / processes as f64;
     println!(
         "all subscribed after {:.1?}, and after {start_ms:.0} ms of CPU time in each sidecar process",
         began.elapsed()
@@ -167,10 +174,10 @@ impl Run {
 
     /// Measures from the start of `load` until everybody has its messages.
     fn measure(&mut self, title: &str, load: impl FnOnce(&mut Self) -> Result<()>) -> Result<Column> {
-        let (earlier, before, began) = (self.published.len(), self.fleet.activity()?, now());
+        let (earlier, before, began) = (self.published.len(), Activity::of(&self.fleet)?, now());
         load(self)?;
         let completed = self.subscribers.wait_for(self.published.len())?;
-        let (elapsed, activity) = (began.elapsed(), self.fleet.activity()?.since(&before));
+        let (elapsed, activity) = (began.elapsed(), Activity::of(&self.fleet)?.since(&before));
         let times = self.published.iter().zip(completed).skip(earlier);
         let mut latencies_ms: Vec<f64> = times.map(|(from, to)| (to - *from).as_secs_f64() * 1e3).collect();
         latencies_ms.sort_by(f64::total_cmp);

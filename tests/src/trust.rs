@@ -148,6 +148,7 @@ impl Authority {
             publish: vec![TopicFilter::all()],
             subscribe: vec![TopicFilter::all()],
             objects: overlay_core::grant::ObjectRights::ALL,
+            values: overlay_core::grant::ValueRights::all(),
             admin: true,
             nbf: now,
             exp: now + LIFETIME.as_secs(),

@@ -1,7 +1,7 @@
 //! `spec.sidecar` and `spec.auth.clients`: who uses the mesh from other pods, and on which topics.
 
 use overlay_core::config::{MAX_APPLICATIONS, bounds};
-use overlay_core::grant::ObjectRights;
+use overlay_core::grant::{ObjectRights, ValueRights};
 use overlay_core::identity::TopicFilter;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
@@ -115,6 +115,37 @@ pub struct Permissions {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 2))]
     pub objects: Vec<ObjectAction>,
+    /// What is allowed with values. That includes the objects that are their content. A change issues new tokens, which reach
+    /// running pods without a restart.
+    #[serde(default, skip_serializing_if = "ValuePermissions::is_empty")]
+    pub values: ValuePermissions,
+}
+
+/// The keys that a client or an application may use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ValuePermissions {
+    /// Keys that may be read and watched: exact, or the beginning of keys and `*`, such as flags/*. At most 64. A change
+    /// issues new tokens, which reach running pods without a restart.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "keys")]
+    pub read: Vec<TopicFilter>,
+    /// Keys that may be set and deleted, in the same form. At most 64. A change issues new tokens, which reach running pods
+    /// without a restart.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "keys")]
+    pub write: Vec<TopicFilter>,
+}
+
+impl ValuePermissions {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The claims of a token that allows these.
+    #[must_use]
+    pub fn rights(&self) -> ValueRights {
+        ValueRights { read: self.read.clone(), write: self.write.clone() }
+    }
 }
 
 /// Something to do with objects.
@@ -136,7 +167,7 @@ impl ObjectAction {
 
 impl Permissions {
     /// The opposite of [`Self::is_empty`], in CEL.
-    const ANY: &str = "(has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) && size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0)";
+    const ANY: &str = "(has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) && size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0) || (has(self.values) && (has(self.values.read) && size(self.values.read) > 0 || has(self.values.write) && size(self.values.write) > 0))";
 
     /// Whether nothing is allowed.
     #[must_use]
@@ -228,6 +259,20 @@ fn topics(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
+/// The same for keys.
+fn keys(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({
+        "type": "array", "maxItems": 64, "x-kubernetes-list-type": "set",
+        "items": {
+            "type": "string", "minLength": 1, "maxLength": 255,
+            "x-kubernetes-validations": [{
+                "rule": r"size(bytes(self)) <= 255 && !self.matches('[*].|\\p{Cc}')",
+                "message": "must have at most 255 bytes, no control characters, and '*' only at its end, as in flags/*",
+            }],
+        },
+    })
+}
+
 fn require_topics(schema: &mut Schema) {
     require(schema, Permissions::ANY);
 }
@@ -239,7 +284,7 @@ fn require_topics_or_applications(schema: &mut Schema) {
 fn require(schema: &mut Schema, rule: &str) {
     let rule = json!([{
         "rule": rule,
-        "message": "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects",
+        "message": "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects or values",
     }]);
     schema.insert("x-kubernetes-validations".to_owned(), rule);
 }

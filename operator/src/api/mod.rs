@@ -20,6 +20,7 @@ mod address;
 mod limits;
 mod gossip;
 mod objects;
+mod values;
 mod readiness;
 mod logging;
 mod duration;
@@ -51,6 +52,7 @@ pub use status::{
 };
 pub use transports::{Quic, Tcp, Tor, TorTimeouts, Transports};
 pub use trust::{KeyStatus, RotationPhase, TrustStatus};
+pub use values::Values;
 
 /// The API group.
 pub const GROUP: &str = "overlay.rustyonions.io";

@@ -20,6 +20,7 @@ use super::security::{Auth, Tls};
 use super::service::ClientService;
 use super::status::OverlayNodeStatus;
 use super::transports::Transports;
+use super::values::Values;
 
 /// The most replicas that version 0.1 allowed. Larger meshes need later daemons, and have further rules.
 pub const MAX_SMALL_MESH: u32 = 100;
@@ -75,6 +76,14 @@ pub const MAX_SMALL_MESH: u32 = 100;
     validation = Rule::new("!has(self.cache) || !has(self.cache.memory) || !isQuantity(self.cache.memory) || has(self.limits.memory) && !isQuantity(self.limits.memory) || quantity(self.cache.memory).asApproximateFloat() <= 0.75 * quantity(has(self.limits.memory) ? self.limits.memory : (self.profile == 'Micronode' ? '128Mi' : '1Gi')).asApproximateFloat()")
         .message("must be at most three quarters of limits.memory (default 128Mi with profile Micronode, 1Gi with Macronode): raise that too")
         .field_path(".cache.memory")
+        .reason(Reason::FieldValueInvalid),
+    validation = Rule::new("!has(self.values) || !has(self.values.memory) || !isQuantity(self.values.memory) || has(self.limits.memory) && !isQuantity(self.limits.memory) || quantity(self.values.memory).asApproximateFloat() <= 0.25 * quantity(has(self.limits.memory) ? self.limits.memory : (self.profile == 'Micronode' ? '128Mi' : '1Gi')).asApproximateFloat()")
+        .message("must be at most a quarter of limits.memory (default 128Mi with profile Micronode, 1Gi with Macronode): raise that too")
+        .field_path(".values.memory")
+        .reason(Reason::FieldValueInvalid),
+    validation = Rule::new("!self.amnesia || !has(self.values) || !has(self.values.maxLifetime) || !self.values.maxLifetime.matches('^([0-9.]+(ms|s|m|h))+$') || duration(self.values.maxLifetime) <= duration('720h')")
+        .message("must be at most 720h with amnesia, which keeps nothing for longer than 30 days")
+        .field_path(".values.maxLifetime")
         .reason(Reason::FieldValueInvalid),
     validation = Rule::new("!self.transports.quic.enabled || self.tls.keyExchange == 'RequireHybrid'")
         .message("must be false unless tls.keyExchange is RequireHybrid: QUIC does not report which key exchange a session used")
@@ -200,6 +209,9 @@ pub struct OverlayNodeSpec {
     /// Room for objects on a disk. Needs profile Macronode and amnesia: false. A change restarts the pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
+    /// Limits for values, which are set and watched by key. Changes apply without a restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub values: Option<Values>,
     /// When a daemon is ready, and when it rejects publishing. Percentages are utilization: how full the
     /// fullest of requests in flight, memory, file descriptors and queues to peers is. Changes apply
     /// without a restart.
@@ -295,6 +307,7 @@ impl Default for OverlayNodeSpec {
             limits: Limits::default(),
             gossip: Gossip::default(),
             cache: None,
+            values: None,
             storage: None,
             readiness: Readiness::default(),
             drain: Drain::default(),

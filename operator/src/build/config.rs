@@ -45,6 +45,7 @@ pub fn daemon_config(node: &OverlayNode, layout: &Layout) -> DaemonConfig {
     limits(node, &mut out.overlay);
     gossip(node, &mut out.gossip);
     out.cache = spec.cache.as_ref().map(cache).unwrap_or_default();
+    out.values = spec.values.as_ref().map(values).unwrap_or_default();
     out.storage = spec
         .storage
         .as_ref()
@@ -97,6 +98,16 @@ fn limits(node: &OverlayNode, out: &mut config::Overlay) {
     out.read_timeout_ms = limits.timeouts.read.as_millis();
     out.write_timeout_ms = limits.timeouts.write.as_millis();
     out.idle_timeout_ms = limits.timeouts.idle.as_millis();
+}
+
+fn values(values: &api::Values) -> config::Values {
+    config::Values {
+        memory_bytes: values.memory.as_ref().map(Size::bytes),
+        max_keys: values.max_keys.map(u64::from),
+        max_lifetime_ms: values.max_lifetime.map(api::Duration::as_millis),
+        tombstone_lifetime_ms: values.tombstone_lifetime.map(api::Duration::as_millis),
+        sources: values.sources.clone(),
+    }
 }
 
 fn cache(cache: &api::Cache) -> config::Cache {

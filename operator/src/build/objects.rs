@@ -11,7 +11,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use overlay_core::config::{DaemonConfig, NEWER_FILE_SUFFIX};
+use overlay_core::config::{DaemonConfig, NEWER_FILE_SUFFIXES};
 
 use super::clients::client_secrets;
 use super::inputs::{Credentials, Inputs, TlsSecret};
@@ -165,9 +165,9 @@ fn tls_secret(node: &OverlayNode, credentials: &Credentials) -> Option<Secret> {
 fn config_map(inputs: &Inputs<'_>) -> Result<ConfigMap, BuildError> {
     let mut data = BTreeMap::new();
     data.insert(names::CONFIG_FILE.to_owned(), inputs.earlier_config.to_toml().map_err(|e| toml_error(&e))?);
-    if inputs.config != inputs.earlier_config {
-        let name = format!("{}{NEWER_FILE_SUFFIX}", names::CONFIG_FILE);
-        data.insert(name, inputs.config.to_toml().map_err(|e| toml_error(&e))?);
+    let versions = [inputs.earlier_config, &inputs.config.for_version_0_2(), inputs.config];
+    for (pair, suffix) in versions.windows(2).zip(NEWER_FILE_SUFFIXES).filter(|(pair, _)| pair[0] != pair[1]) {
+        data.insert(format!("{}{suffix}", names::CONFIG_FILE), pair[1].to_toml().map_err(|e| toml_error(&e))?);
     }
     let is_large = names::replicas(inputs.node) > MAX_SMALL_MESH;
     for peers in inputs.peers {

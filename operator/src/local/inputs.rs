@@ -13,7 +13,10 @@ const DEFAULT_MESH: &str = r#"
 apiVersion: overlay.rustyonions.io/v1alpha1
 kind: OverlayNode
 metadata: {name: mesh}
-spec: {replicas: 3, readiness: {minPeers: 1}, sidecar: {publish: ["*"], subscribe: ["*"], objects: [get, put]}}
+spec:
+  replicas: 3
+  readiness: {minPeers: 1}
+  sidecar: {publish: ["*"], subscribe: ["*"], objects: [get, put], values: {read: ["*"], write: ["*"]}}
 "#;
 
 /// The manifests cannot run.

@@ -81,7 +81,7 @@ Exit codes: 0 success, 1 error, 2 wrong arguments.";
 /// Arguments of `overlay-operator token create`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("source").required(true).args(["file", "key"])))]
-#[command(group(clap::ArgGroup::new("allowed").required(true).multiple(true).args(["publish", "subscribe", "objects", "admin", "topics"])))]
+#[command(group(clap::ArgGroup::new("allowed").required(true).multiple(true).args(["publish", "subscribe", "objects", "read", "write", "admin", "topics"])))]
 pub struct CreateArgs {
     /// Manifest of the OverlayNode: a file, a directory, or - for standard input
     #[arg(long, short = 'f', value_name = "FILE")]
@@ -104,12 +104,18 @@ pub struct CreateArgs {
     /// What it allows with objects; put also allows to remove them. Daemons of version 0.1 reject such a token
     #[arg(long, value_enum, value_delimiter = ',', value_name = "ACTION,…")]
     pub objects: Vec<api::ObjectAction>,
+    /// Keys of values that it allows to read and watch: exact, or a prefix followed by *. At most 64
+    #[arg(long, value_delimiter = ',', value_name = "KEY,…")]
+    pub read: Vec<TopicFilter>,
+    /// Keys that it allows to set and delete, in the same form
+    #[arg(long, value_delimiter = ',', value_name = "KEY,…")]
+    pub write: Vec<TopicFilter>,
     /// Allow to read the daemon's state, for 'overlay-daemon status'. Only on its Unix socket
     #[arg(long, conflicts_with_all = ["client", "principal"])]
     pub admin: bool,
     /// For clients that know only version 1 of the protocol: topics for --actions, in the same form
     #[arg(long, value_delimiter = ',', value_name = "TOPIC,…", requires = "actions",
-          conflicts_with_all = ["publish", "subscribe", "objects", "admin"])]
+          conflicts_with_all = ["publish", "subscribe", "objects", "read", "write", "admin"])]
     pub topics: Vec<TopicFilter>,
     /// What the token allows on --topics
     #[arg(long, value_enum, value_delimiter = ',', value_name = "ACTION,…", requires = "topics")]

@@ -229,6 +229,7 @@ fn sign(
         publish: args.publish.clone(),
         subscribe: args.subscribe.clone(),
         objects: crate::api::ObjectAction::rights(&args.objects),
+        values: overlay_core::grant::ValueRights { read: args.read.clone(), write: args.write.clone() },
         admin: args.admin,
         nbf: seconds(now),
         exp: seconds(now + args.ttl),

@@ -35,7 +35,7 @@ impl From<ActionName> for Version1Action {
 
 /// The claims of a token that allows `args.actions` on `args.topics`.
 pub(super) fn claims(args: &CreateArgs, common: Claims) -> Result<Version1Claims, TokenError> {
-    let Claims { aud, sub, tenants, nbf, exp, .. } = common;
+    let Claims { aud, sub, tenants, values, nbf, exp, .. } = common;
     let mut actions: Vec<Version1Action> = args.actions.iter().copied().map(Version1Action::from).collect();
     actions.sort_unstable();
     actions.dedup();
@@ -43,7 +43,7 @@ pub(super) fn claims(args: &CreateArgs, common: Claims) -> Result<Version1Claims
         let message = "admin is only possible on the Unix socket: leave out --client and --principal";
         return Err(option("--actions", message));
     }
-    Ok(Version1Claims { aud, sub, tenants, topics: args.topics.clone(), actions, nbf, exp })
+    Ok(Version1Claims { aud, sub, tenants, topics: args.topics.clone(), actions, values, nbf, exp })
 }
 
 /// The identity of the client `name` in the namespace of `mesh`, whether the OverlayNode lists it or not.

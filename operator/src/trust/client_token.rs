@@ -70,6 +70,7 @@ fn claims(mesh: &SpiffeId, tenants: &[TenantId], client: &Client<'_>, now: Syste
         publish: client.permissions.publish.clone(),
         subscribe: client.permissions.subscribe.clone(),
         objects: ObjectAction::rights(&client.permissions.objects),
+        values: client.permissions.values.rights(),
         ..peer_claims(mesh, tenants, now)
     }
 }

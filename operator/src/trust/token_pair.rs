@@ -7,7 +7,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use overlay_core::grant::{
-    Claims, LOCAL_SUBJECT, ObjectRights, TOKEN_VERSION, Version1Action, Version1Claims, VersionedClaims,
+    Claims, LOCAL_SUBJECT, ObjectRights, TOKEN_VERSION, ValueRights, Version1Action, Version1Claims, VersionedClaims,
 };
 use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
 use zeroize::Zeroizing;
@@ -95,7 +95,7 @@ pub fn token_version(token: &str) -> u16 {
 
 /// The claims of a daemon's token in version 1. All topics that it lists are for all its actions.
 fn version1(claims: &Claims) -> Version1Claims {
-    let Claims { aud, sub, tenants, publish, subscribe, objects, admin, nbf, exp } = claims.clone();
+    let Claims { aud, sub, tenants, publish, subscribe, objects, values, admin, nbf, exp } = claims.clone();
     let actions = [
         (!publish.is_empty(), Version1Action::Publish),
         (!subscribe.is_empty(), Version1Action::Subscribe),
@@ -104,7 +104,7 @@ fn version1(claims: &Claims) -> Version1Claims {
         (admin, Version1Action::Admin),
     ];
     let actions = actions.into_iter().filter_map(|(allowed, action)| allowed.then_some(action)).collect();
-    Version1Claims { aud, sub, tenants, topics: publish, actions, nbf, exp }
+    Version1Claims { aud, sub, tenants, topics: publish, actions, values, nbf, exp }
 }
 
 /// When a token with these claims has to be replaced.
@@ -126,15 +126,22 @@ pub(super) fn peer_claims(id: &SpiffeId, tenants: &[TenantId], now: SystemTime) 
         publish: vec![TopicFilter::all()],
         subscribe: Vec::new(),
         objects: ObjectRights::default(),
+        values: ValueRights::default(),
         admin: false,
         nbf: seconds(now),
         exp: seconds(now + TOKEN_LIFETIME),
     }
 }
 
-/// What a client on a daemon's Unix socket may do: publish and subscribe to every topic, and
+/// What a client on a daemon's Unix socket may do: publish and subscribe to every topic, read and write every value, and
 /// read the daemon's state.
 pub(super) fn local_claims(id: &SpiffeId, tenants: &[TenantId], now: SystemTime) -> Claims {
     let subscribe = vec![TopicFilter::all()];
-    Claims { sub: LOCAL_SUBJECT.to_owned(), subscribe, admin: true, ..peer_claims(id, tenants, now) }
+    Claims {
+        sub: LOCAL_SUBJECT.to_owned(),
+        subscribe,
+        values: ValueRights::all(),
+        admin: true,
+        ..peer_claims(id, tenants, now)
+    }
 }

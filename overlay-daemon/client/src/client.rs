@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::attempts::Attempts;
 use super::backlog::{Backlog, Ticket, WhenThrottled};
 use super::driver::{Driver, SubscribeError};
-use super::endpoint::{AnySession, ConnectError, Connector, Endpoint, MeshEndpoint};
+use super::endpoint::{AnySession, ByteStream, ConnectError, Connector, Endpoint, MeshEndpoint, Route};
 use super::error::PublishError;
 use super::message::{Content, OutgoingMessage};
 use super::objects::Objects;
@@ -29,6 +29,8 @@ use super::subscription::{SubscribeOptions, Subscription};
 use super::timeouts;
 use super::token::{Token, TokenFile, UnverifiedClaims};
 use super::topic_queue::Pending;
+use super::tunnel::Tunnel;
+use super::values::{self, Values};
 
 /// Commands that wait for the publishing task. Messages are limited before.
 const MAX_COMMANDS: usize = 16;
@@ -50,6 +52,7 @@ pub struct Client {
 struct Shared {
     connector: Arc<Connector>,
     backlog: Arc<Backlog>,
+    values: OnceLock<Arc<values::Cache>>,
     publisher: OnceLock<PublisherTask>,
 }
 
@@ -64,10 +67,22 @@ impl Client {
     /// A client of the daemon or mesh at `endpoint`, with the tenant 0.
     #[must_use]
     pub fn new(endpoint: Endpoint, token: impl Into<Token>) -> Self {
-        let connector = Arc::new(Connector::new(endpoint));
+        Self::with_route(Route::Direct(endpoint), token.into())
+    }
+
+    /// A client that reaches the mesh through the sidecar at `url`, which is `$OVERLAY_URL` in an application's pod. Its token
+    /// is the file that `$OVERLAY_TOKEN_FILE` names.
+    #[must_use]
+    pub fn sidecar(url: impl Into<String>, token: impl Into<Token>) -> Self {
+        let token = token.into();
+        Self::with_route(Route::Sidecar(Tunnel { url: url.into(), token: token.clone() }), token)
+    }
+
+    fn with_route(route: Route, token: Token) -> Self {
+        let (connector, backlog) = (Arc::new(Connector::new(route)), Arc::default());
         Self {
-            shared: Arc::new(Shared { connector, backlog: Arc::default(), publisher: OnceLock::new() }),
-            token: token.into(),
+            shared: Arc::new(Shared { connector, backlog, values: OnceLock::new(), publisher: OnceLock::new() }),
+            token,
             tenant: TenantId(0),
             publish_timeout: timeouts::PUBLISH,
         }
@@ -142,6 +157,12 @@ impl Client {
     /// There is no connection, or the daemon rejects the session.
     pub async fn open_session(&self) -> Result<AnySession, ConnectError> {
         self.shared.connector.connect().await
+    }
+
+    /// Connects to any daemon without beginning a session, for the sidecar. Any version may change this.
+    #[doc(hidden)]
+    pub async fn open_connection(&self) -> Result<Box<dyn ByteStream>, ConnectError> {
+        self.shared.connector.connect_any().await
     }
 
     /// Publishes a message, and waits until the mesh has accepted it. If a session ends before that, the message is
@@ -232,6 +253,13 @@ impl Client {
     #[must_use]
     pub fn objects(&self) -> Objects {
         Objects::new(Arc::clone(&self.shared.connector), self.token.clone(), self.tenant)
+    }
+
+    /// Sets, gets and watches values, with this client's token and tenant.
+    #[must_use]
+    pub fn values(&self) -> Values {
+        let cache = Arc::clone(self.shared.values.get_or_init(Arc::default));
+        Values::new(Arc::clone(&self.shared.connector), cache, self.token.clone(), self.tenant)
     }
 
     /// Closes the session for publishing. Messages without an answer are given up: await their receipts first.

@@ -22,6 +22,7 @@ use super::attempts::{Attempts, FailedAttempt};
 use super::error::SessionError;
 use super::session::Session;
 use super::timeouts;
+use super::tunnel::Tunnel;
 
 /// The daemons that a client may use. It has a session with one of them at a time.
 #[derive(Clone, Debug)]
@@ -63,7 +64,7 @@ pub enum ConnectError {
         /// The cause.
         source: io::Error,
     },
-    /// A host name has no address.
+    /// A host name has no address, or a sidecar gives no connection.
     #[error("{address}: {source}")]
     Lookup {
         /// The address.
@@ -117,10 +118,17 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 /// A session over any transport.
 pub type AnySession = Session<Box<dyn ByteStream>>;
 
+/// How a client reaches its daemons.
+#[derive(Debug)]
+pub(super) enum Route {
+    Direct(Endpoint),
+    Sidecar(Tunnel),
+}
+
 /// Establishes sessions. It prefers the daemon that it used last.
 #[derive(Debug)]
 pub(super) struct Connector {
-    endpoint: Endpoint,
+    route: Route,
     pub(super) clock: Clock,
     quic: QuicEndpoints,
     last: Mutex<Option<LastUsed>>,
@@ -149,9 +157,9 @@ impl LastUsed {
 }
 
 impl Connector {
-    pub(super) fn new(endpoint: Endpoint) -> Self {
+    pub(super) fn new(route: Route) -> Self {
         let failure = watch::Sender::new(None);
-        Self { endpoint, clock: Clock::start(), quic: QuicEndpoints::default(), last: Mutex::default(), failure }
+        Self { route, clock: Clock::start(), quic: QuicEndpoints::default(), last: Mutex::default(), failure }
     }
 
     pub(super) fn attempts(&self) -> Attempts {
@@ -166,33 +174,54 @@ impl Connector {
     }
 
     async fn attempt(&self) -> Result<AnySession, ConnectError> {
-        match &self.endpoint {
-            Endpoint::Unix(path) => {
-                let connection = timeout(timeouts::HELLO, UnixStream::connect(path))
-                    .await
-                    .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-                    .map_err(|source| ConnectError::Socket { path: path.clone(), source })?;
-                establish(Box::new(connection), path.display().to_string()).await
+        let name = match &self.route {
+            Route::Direct(Endpoint::Mesh(mesh)) => return self.connect_mesh(mesh, None).await,
+            Route::Direct(Endpoint::Unix(path)) => path.display().to_string(),
+            Route::Sidecar(tunnel) => tunnel.url.clone(),
+        };
+        establish(self.connect_any().await?, name).await
+    }
+
+    /// A connection to a daemon that is chosen at random, before HELLO.
+    pub(super) async fn connect_any(&self) -> Result<Box<dyn ByteStream>, ConnectError> {
+        let late = || io::Error::from(io::ErrorKind::TimedOut);
+        match &self.route {
+            Route::Direct(Endpoint::Unix(path)) => {
+                let connection =
+                    timeout(timeouts::HELLO, UnixStream::connect(path)).await.unwrap_or_else(|_| Err(late()));
+                Ok(Box::new(connection.map_err(|source| ConnectError::Socket { path: path.clone(), source })?))
             }
-            Endpoint::Mesh(mesh) => self.connect_mesh(mesh, None).await,
+            Route::Sidecar(tunnel) => {
+                let connection = timeout(timeouts::HELLO, tunnel.open()).await.unwrap_or_else(|_| Err(late()));
+                Ok(Box::new(connection.map_err(|source| ConnectError::Lookup { address: tunnel.url.clone(), source })?))
+            }
+            Route::Direct(Endpoint::Mesh(mesh)) => {
+                let ((keys, addresses), mut error) = (self.prepare(mesh).await?, None);
+                let connected =
+                    first_success(addresses.into_iter(), |address| self.dial(mesh, &keys, address), &mut error);
+                connected.await.ok_or_else(|| error.unwrap_or_else(|| no_address(mesh)))
+            }
         }
     }
 
     /// Whether there may be more than one daemon.
     pub(super) fn is_mesh(&self) -> bool {
-        matches!(self.endpoint, Endpoint::Mesh(_))
+        !matches!(self.route, Route::Direct(Endpoint::Unix(_)))
     }
 
     /// Establishes a session with any daemon process but this one.
     pub(super) async fn connect_to_another(&self, daemon: Option<Incarnation>) -> Option<AnySession> {
-        let Endpoint::Mesh(mesh) = &self.endpoint else { return None };
         self.handle_unavailable(daemon);
-        self.connect_mesh(mesh, daemon).await.ok()
+        match &self.route {
+            Route::Direct(Endpoint::Mesh(mesh)) => self.connect_mesh(mesh, daemon).await.ok(),
+            Route::Direct(Endpoint::Unix(_)) => None,
+            Route::Sidecar(_) => self.attempt().await.ok().filter(|session| session.daemon() != daemon),
+        }
     }
 
     /// Starts to connect to each daemon of the mesh, or to `max` of them. Nothing if there is no choice.
     pub(super) async fn connect_to_each(&self, max: usize) -> Vec<impl Future<Output = Option<AnySession>>> {
-        let Endpoint::Mesh(mesh) = &self.endpoint else { return Vec::new() };
+        let Route::Direct(Endpoint::Mesh(mesh)) = &self.route else { return Vec::new() };
         let mut addresses = lookup(&mesh.addresses).await.ok().filter(|all| all.len() > 1).unwrap_or_default();
         fastrand::shuffle(&mut addresses);
         let connect = |address| async move {
@@ -211,10 +240,7 @@ impl Connector {
     }
 
     async fn connect_mesh(&self, mesh: &MeshEndpoint, except: Option<Incarnation>) -> Result<AnySession, ConnectError> {
-        let keys = ClientKeys::read(&mesh.tls, self.clock.unix_ms()).map_err(ConnectError::Keys)?;
-        let mut addresses = lookup(&mesh.addresses).await?;
-        // Resolvers sort addresses, and would send every client to the same daemon.
-        fastrand::shuffle(&mut addresses);
+        let (keys, mut addresses) = self.prepare(mesh).await?;
         if let Some(last) = *self.last.lock().unwrap_or_else(PoisonError::into_inner) {
             addresses.sort_by_key(|address| last.rank(*address));
         }
@@ -232,21 +258,34 @@ impl Connector {
                 *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(last);
                 Ok(session)
             }
-            None => Err(error.unwrap_or_else(|| ConnectError::Lookup {
-                address: mesh.addresses.join(", "),
-                source: io::Error::new(io::ErrorKind::NotFound, "the name has no address"),
-            })),
+            None => Err(error.unwrap_or_else(|| no_address(mesh))),
         }
     }
 
-    /// Connects to one address. Nothing is sent to a daemon with another identity, so a token is safe with the one
-    /// that is returned.
+    async fn prepare(&self, mesh: &MeshEndpoint) -> Result<(ClientKeys, Vec<SocketAddr>), ConnectError> {
+        let keys = ClientKeys::read(&mesh.tls, self.clock.unix_ms()).map_err(ConnectError::Keys)?;
+        let mut addresses = lookup(&mesh.addresses).await?;
+        // Resolvers sort addresses, and would send every client to the same daemon.
+        fastrand::shuffle(&mut addresses);
+        Ok((keys, addresses))
+    }
+
     async fn connect_address(
         &self,
         mesh: &MeshEndpoint,
         keys: &ClientKeys,
         address: SocketAddr,
     ) -> Result<(SocketAddr, AnySession), ConnectError> {
+        Ok((address, establish(self.dial(mesh, keys, address).await?, address.to_string()).await?))
+    }
+
+    /// Nothing is sent to a daemon with another identity, so a token is safe with the one that is returned.
+    async fn dial(
+        &self,
+        mesh: &MeshEndpoint,
+        keys: &ClientKeys,
+        address: SocketAddr,
+    ) -> Result<Box<dyn ByteStream>, ConnectError> {
         let name = address.to_string();
         let connection = if mesh.quic {
             dial_quic(&name, keys.quic.as_ref(), &TRANSPORT, self.clock, &self.quic).await?
@@ -257,7 +296,7 @@ impl Connector {
             let (actual, expected) = (connection.peer, mesh.identity.clone());
             return Err(ConnectError::Identity { address: name, actual, expected });
         }
-        Ok((address, establish(Box::new(connection.stream), name).await?))
+        Ok(Box::new(connection.stream))
     }
 }
 
@@ -271,6 +310,11 @@ const TRANSPORT: TransportConfig = TransportConfig {
     max_pending: 1,
     max_read_bytes: u64::MAX,
 };
+
+fn no_address(mesh: &MeshEndpoint) -> ConnectError {
+    let source = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    ConnectError::Lookup { address: mesh.addresses.join(", "), source }
+}
 
 /// The addresses of all names. Fails only if no name has one.
 async fn lookup(names: &[String]) -> Result<Vec<SocketAddr>, ConnectError> {

@@ -24,14 +24,16 @@
 //! # }
 //! ```
 //!
-//! A [`Client`] connects by a Unix socket, or over the network with [`Client::remote`]; [`Endpoint`] has more choices.
+//! A [`Client`] connects by a Unix socket, through a [sidecar](Client::sidecar), or over the network with [`Client::remote`].
+//! [`Endpoint`] has more choices.
 //! A client reconnects by itself, also to another daemon of the mesh. It repeats messages until the mesh has accepted
 //! them, and subscribers get each once and in order. Subscriptions go on where they were interrupted.
 //!
 //! A subscription that may lack messages says so, for example in a partition: see [`Subscription::doubt`] and
 //! [`Subscription::next_update`]. To go on in another process, save its [`Checkpoint`] and call [`Client::resume`].
 //!
-//! What is larger than a message is put and read by name: see [`Objects`].
+//! What is larger than a message is put and read by name: see [`Objects`]. What a program needs whenever it starts, such as
+//! a flag, is set and watched by key: see [`Values`].
 //!
 //! Underneath is a [`Session`], which speaks OAP/1 as `docs/client-protocol.md` describes it.
 //!
@@ -45,6 +47,7 @@ mod token;
 mod send_queue;
 mod session;
 mod attempts;
+mod tunnel;
 mod endpoint;
 
 mod message;
@@ -61,6 +64,7 @@ mod driver;
 mod subscription;
 
 mod objects;
+mod values;
 
 mod client;
 
@@ -82,9 +86,12 @@ pub use overlay_core::config::{KeyExchange, Tls};
 pub use overlay_core::identity::{SpiffeId, TenantId, Topic, TopicFilter};
 pub use overlay_core::message::MessageId;
 pub use overlay_core::object::{InvalidObjectName, ObjectName};
+pub use overlay_core::values::{Unknown, Version};
 pub use overlay_transport::credentials::KmsError;
 pub use position::{Checkpoint, InvalidPosition, Position, PositionError};
 pub use received::ReceivedMessage;
 pub use session::{Session, StreamId};
 pub use subscription::{Event, SubscribeOptions, Subscription, Update};
 pub use token::{FixedToken, Token, TokenFile, UnverifiedClaims};
+pub use tunnel::TUNNEL_PROTOCOL;
+pub use values::{Change, SetOptions, Value, ValueError, ValueState, Values, Watch};

@@ -172,7 +172,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         self.start_encoded(app, tenant, token, json(operation))
     }
 
-    fn start_encoded(
+    pub(super) fn start_encoded(
         &mut self,
         app: AppProto,
         tenant: TenantId,
@@ -224,6 +224,14 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.send_queue.has_room()
+    }
+
+    /// Writes until [`Self::has_room`]. What arrives meanwhile waits for [`Self::next`].
+    pub(super) async fn make_room(&mut self) -> Result<(), SessionError> {
+        while !self.has_room() {
+            self.step().await?;
+        }
+        Ok(())
     }
 
     /// Receives the next frame of any stream, and writes what is queued meanwhile. Cancel safe.

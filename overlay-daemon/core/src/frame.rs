@@ -96,6 +96,8 @@ impl AppProto {
     pub const GOSSIP: Self = Self(3);
     /// The state of the daemon, for clients on the Unix socket.
     pub const ADMIN: Self = Self(4);
+    /// Values, for clients.
+    pub const VALUES: Self = Self(5);
 }
 
 /// An OAP/1 frame. Clones share `cap` and `payload`, so one encoded message can wait in many queues.

@@ -30,6 +30,12 @@ pub enum Action<'a> {
     Get,
     /// Store and remove objects.
     Put,
+    /// Read and watch these values.
+    Read(&'a TopicFilter),
+    /// Set and delete these values.
+    Write(&'a TopicFilter),
+    /// Set any value at all. That includes storing objects, since they are the content of large values.
+    WriteSome,
     /// Read the state of the daemon.
     Admin,
     /// Send gossip. Needs leave to publish on every topic. In version 1 of the tokens, on any.
@@ -56,6 +62,9 @@ pub struct Claims {
     /// What it allows to do with objects.
     #[serde(flatten)]
     pub objects: ObjectRights,
+    /// What it allows to do with values.
+    #[serde(flatten)]
+    pub values: ValueRights,
     /// Whether it allows to read the state of the daemon.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub admin: bool,
@@ -79,6 +88,26 @@ pub struct ObjectRights {
 impl ObjectRights {
     /// Both.
     pub const ALL: Self = Self { get: true, put: true };
+}
+
+/// The claims about values.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ValueRights {
+    /// Keys that it allows to read and watch.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub read: Vec<TopicFilter>,
+    /// Keys that it allows to set and delete.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub write: Vec<TopicFilter>,
+}
+
+impl ValueRights {
+    /// Both, for all keys.
+    #[must_use]
+    pub fn all() -> Self {
+        Self { read: vec![TopicFilter::all()], write: vec![TopicFilter::all()] }
+    }
 }
 
 /// The Ed25519 public key that verifies a token. Not its `kid`, which is a name that another key may get.
@@ -169,7 +198,8 @@ impl Grant {
     ) -> Result<Self, Rejection> {
         let no = |message| Err(Rejection::new(Status::Unauthorized, message));
         let claims = claims.into();
-        if claims.tenants.len().max(claims.publish.len()).max(claims.subscribe.len()) > MAX_CLAIM_ENTRIES {
+        let lists = [&claims.publish, &claims.subscribe, &claims.values.read, &claims.values.write];
+        if lists.map(Vec::len).into_iter().chain([claims.tenants.len()]).any(|len| len > MAX_CLAIM_ENTRIES) {
             return no("the token lists too many tenants or topics");
         }
         if claims.aud != *audience {
@@ -221,11 +251,19 @@ impl Grant {
             return no("the token is for another tenant");
         }
         let every_topic = TopicFilter::all();
+        let covers = |patterns: &[TopicFilter], names| patterns.iter().any(|pattern| pattern.covers(names));
         let (patterns, topics) = match action {
             Action::Gossip if self.version == 1 && !self.claims.publish.is_empty() => return Ok(()),
             Action::Gossip => (&self.claims.publish, &every_topic),
             Action::Publish(topics) => (&self.claims.publish, topics),
             Action::Subscribe(topics) => (&self.claims.subscribe, topics),
+            Action::Read(keys) if covers(&self.claims.values.read, keys) => return Ok(()),
+            Action::Write(keys) if covers(&self.claims.values.write, keys) => return Ok(()),
+            Action::WriteSome if !self.claims.values.write.is_empty() => return Ok(()),
+            Action::Read(_) => return no("the token does not allow to read these keys: add them to its right 'read'"),
+            Action::Write(_) | Action::WriteSome => {
+                return no("the token does not allow to write these keys: add them to its right 'write'");
+            }
             Action::Get if self.claims.objects.get => return Ok(()),
             Action::Put if self.claims.objects.put => return Ok(()),
             Action::Get => return no("the token does not allow to get objects"),
@@ -236,7 +274,7 @@ impl Grant {
         if patterns.is_empty() {
             return no("the token does not allow this action");
         }
-        if !patterns.iter().any(|pattern| pattern.covers(topics)) {
+        if !covers(patterns, topics) {
             return no("the token does not allow this topic");
         }
         Ok(())

@@ -18,9 +18,10 @@
 //! | [`session`], [`outbox`] | one session: its streams, and what it still has to send |
 //! | [`topology`], [`gossip`] | which daemons are peers; messages between them |
 //! | [`transfer`] | objects between them |
+//! | [`subscriber`] | the other end of a subscription: positions, repeats, gaps, and whether it is current |
+//! | [`values`] | the current value of each key, in daemons and in clients |
 //! | [`readiness`] | whether the daemon is ready, and whether it sheds writes |
 //! | [`node`] | a whole daemon |
-//! | [`subscriber`] | the other end of a subscription: positions, repeats, gaps, and whether it is current |
 
 pub mod time;
 pub mod identity;
@@ -50,10 +51,10 @@ pub mod outbox;
 pub mod topology;
 pub mod gossip;
 pub mod transfer;
+pub mod subscriber;
+pub mod values;
 pub mod readiness;
 pub mod node;
-
-pub mod subscriber;
 
 #[cfg(test)]
 mod simulator;

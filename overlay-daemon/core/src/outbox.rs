@@ -435,7 +435,7 @@ fn three_quarters(total: usize) -> usize {
 /// Bytes that a queued frame takes of the memory budget. All queues share a message's payload, so that is
 /// counted in the log.
 fn cost(class: TrafficClass, frame: &Frame) -> u64 {
-    let own = if class == TrafficClass::Control || frame.app == AppProto::OBJECTS {
+    let own = if class == TrafficClass::Control || matches!(frame.app, AppProto::OBJECTS | AppProto::VALUES) {
         frame.payload.len() + frame.cap.len()
     } else {
         0

@@ -182,7 +182,7 @@ impl ReadinessTracker {
             condition(
                 "history",
                 !observed.is_starting,
-                "since its start, the daemon has not got recent messages from a peer",
+                "since its start, the daemon has not got recent messages and the values from its peers",
             ),
             detailed("descriptors", is_calm(descriptors_percent), format!("{descriptors_percent}% in use")),
             condition(DRAINING, !observed.draining, "the daemon is stopping"),

@@ -280,7 +280,7 @@ impl<K> Session<K> {
         if frame.corr_id <= self.last_remote_id {
             return bad("corr_id was used before");
         }
-        if ![AppProto::PUBSUB, AppProto::OBJECTS, AppProto::GOSSIP, AppProto::ADMIN].contains(&frame.app) {
+        if !(AppProto::PUBSUB.0..=AppProto::VALUES.0).contains(&frame.app.0) {
             return bad("app_proto_id is not known");
         }
         self.last_remote_id = frame.corr_id;

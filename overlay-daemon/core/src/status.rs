@@ -151,6 +151,16 @@ pub struct Rejection {
     pub retry_after_ms: u64,
 }
 
+/// A rejection, and the text after its message.
+#[derive(Debug)]
+pub(crate) struct Refusal(pub(crate) Rejection, pub(crate) String);
+
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Self {
+        Self(rejection, String::new())
+    }
+}
+
 impl Rejection {
     /// A rejection of a request that would be rejected again.
     #[must_use]

@@ -6,9 +6,10 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use axum::Router;
 use axum::extract::DefaultBodyLimit;
-use axum::{Router, middleware};
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
@@ -16,9 +17,11 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 mod invalid_head;
+mod tunnel;
 mod unread_body;
 
 use invalid_head::Socket;
+pub use tunnel::Tunnel;
 
 /// The pause after a failed accept. The usual cause is a lack of file descriptors, and an
 /// immediate retry would fail too.
@@ -92,7 +95,6 @@ pub async fn serve(
     cancel: CancellationToken,
 ) {
     let router = router.layer(DefaultBodyLimit::max(limits.max_body_bytes));
-    let router = router.layer(middleware::from_fn(unread_body::announce_close));
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
     loop {
@@ -154,9 +156,19 @@ async fn answer_requests(stream: &mut TcpStream, router: Router, limits: Limits,
         .keep_alive(limits.keep_alive)
         .max_headers(max_headers)
         .max_buf_size(max_bytes);
+    let (router, tunnel) = (TowerToHyperService::new(router), Tunnel::default());
+    let service = service_fn(|request| {
+        let (request, reading) = unread_body::watch(request);
+        let (answering, tunnel) = (router.call(request), &tunnel);
+        async move {
+            let mut response = answering.await?;
+            reading.announce_close(&mut response);
+            response.extensions().get().into_iter().for_each(|far_end| tunnel.adopt(far_end));
+            Ok::<_, std::convert::Infallible>(response)
+        }
+    });
     let served = {
-        let mut connection =
-            pin!(builder.serve_connection(TokioIo::new(&mut socket), TowerToHyperService::new(router)));
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(&mut socket), service));
         tokio::select! {
             // A request that has arrived is begun first.
             biased;
@@ -176,6 +188,7 @@ async fn answer_requests(stream: &mut TcpStream, router: Router, limits: Limits,
         Ok(()) => "the request is not valid".to_owned(),
     };
     let _ = tokio::time::timeout(limits.head_timeout, socket.explain(&detail)).await;
+    cancel.run_until_cancelled(tunnel.run(stream)).await;
 }
 
 #[cfg(test)]

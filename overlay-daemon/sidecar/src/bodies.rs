@@ -15,9 +15,9 @@ use super::problem::Problem;
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the bodies in a [`Budget`] may take together.
-const BUDGET_BYTES: usize = 16 << 20;
+pub(super) const BUDGET_BYTES: usize = 16 << 20;
 
-/// Bounds the bodies that don't become new messages: forms of subscriptions, and repeated requests. A further request
+/// Bounds the bodies that don't become new messages: forms of subscriptions, values, and repeated requests. A further request
 /// waits before its body is read.
 #[derive(Debug)]
 pub(super) struct Budget(Semaphore);
@@ -32,7 +32,8 @@ impl Budget {
     /// Waits until a body of `bytes` fits.
     pub(super) async fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Problem> {
         let permit = timeout(BODY_TIMEOUT, self.0.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX))).await;
-        let detail = "the sidecar reads at most 16 MiB of subscriptions' parameters and repeated requests at once";
+        let detail =
+            "the sidecar reads at most 16 MiB of values, subscriptions' parameters and repeated requests at once";
         permit.ok().and_then(Result::ok).ok_or_else(|| Problem::unavailable(detail))
     }
 }
@@ -43,7 +44,7 @@ pub(super) fn max_bytes(request: &Request) -> usize {
     size.unwrap_or(MAX_MESSAGE_BYTES).min(MAX_MESSAGE_BYTES)
 }
 
-/// Reads a body of at most 1 MiB. `too_large` says what that limit means for this request.
+/// Reads a body of at most 1 MiB, unless its route has another limit. `too_large` says what that limit means for this request.
 pub(super) async fn read(request: Request, too_large: &str) -> Result<Bytes, Problem> {
     let body = timeout(BODY_TIMEOUT, Bytes::from_request(request, &())).await;
     let body = body.map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive within 30 s"))?;

@@ -13,12 +13,22 @@ use crate::format::content_type::essence;
 use crate::format::doubt::State;
 use crate::format::json_line;
 
-const EVENT_STREAM: &str = "text/event-stream";
-const JSON_LINES: [&str; 4] = ["application/x-ndjson", "application/ndjson", "application/jsonl", "application/json"];
+pub(super) const EVENT_STREAM: &str = "text/event-stream";
+pub(super) const JSON_LINES: [&str; 4] =
+    ["application/x-ndjson", "application/ndjson", "application/jsonl", "application/json"];
 /// A larger event is not copied for each of its subscribers.
 const MAX_COPIED_BYTES: usize = 16 * 1_024;
 /// Room for what surrounds an event's JSON, most of which is the position.
 const FRAMING_BYTES: usize = 224;
+
+fn names(accept: &str, wanted: &[&str]) -> bool {
+    accept.split(',').any(|part| wanted.contains(&essence(part).as_str()))
+}
+
+/// Lines are for a client whose `Accept` names a kind of JSON, but not server-sent events.
+pub(super) fn wants_lines(accept: &str) -> bool {
+    names(accept, &JSON_LINES) && !names(accept, &[EVENT_STREAM])
+}
 
 /// How a client learns its position while there is no message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,13 +50,11 @@ pub(super) struct Framing {
 }
 
 impl Framing {
-    /// Lines are for a client whose `Accept` names a kind of JSON, but not server-sent events.
     pub(super) fn new(accept: &str, positions: Option<bool>) -> Self {
-        let names = |wanted: &[&str]| accept.split(',').any(|part| wanted.contains(&essence(part).as_str()));
-        let is_lines = names(&JSON_LINES) && !names(&[EVENT_STREAM]);
+        let is_lines = wants_lines(accept);
         let positions = match positions {
             Some(true) => Positions::Events,
-            None if names(&[EVENT_STREAM]) => Positions::Events,
+            None if names(accept, &[EVENT_STREAM]) => Positions::Events,
             None if !is_lines => Positions::Ids,
             Some(false) | None => Positions::Never,
         };

@@ -12,6 +12,8 @@
 //! | `POST /topics/TOPIC` | `publish` |
 //! | `GET /messages?topic=TOPIC`, `POST /messages` | `subscribe` |
 //! | `PUT /objects`; `GET`, `HEAD`, `PATCH` and `DELETE /objects/NAME` | `objects` |
+//! | `/values` and `/values/KEY` | `values` |
+//! | `GET /session` | `session` |
 //! | `GET /readyz` | `readiness` |
 //! | `GET /healthz`, `GET /openapi.json` | here |
 //! | `GET /metrics`, on another port | `metrics` |
@@ -22,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use axum::extract::{Request, State};
+use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::middleware::Next;
 use axum::response::Response;
@@ -34,6 +36,7 @@ use overlay_service::http::{self, Limits, WhenFull};
 use overlay_service::listen;
 use overlay_service::signals::{Signals, TERMINATION};
 use overlay_transport::DescriptorLimit;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -51,9 +54,12 @@ mod feed;
 mod parameters;
 mod framing;
 mod subscriptions;
+mod heartbeat;
 mod subscribe;
 mod object_turns;
 mod objects;
+mod values;
+mod session;
 mod metrics;
 mod readiness;
 mod connection_log;
@@ -112,6 +118,10 @@ struct Sidecar {
     feeds: Arc<Feeds>,
     subscriptions: Subscriptions,
     object_turns: Arc<object_turns::Turns>,
+    /// The turns of those that pass a session through.
+    sessions: Arc<Semaphore>,
+    /// The bytes that its container may take.
+    memory_limit: Option<usize>,
     metrics: Arc<Metrics>,
     readiness: Arc<Readiness>,
 }
@@ -135,17 +145,17 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
     // Every request brings its own token.
     let client = Client::new(endpoint, Token::Fixed(FixedToken::default()));
     let (cancel, drained) = (CancellationToken::new(), CancellationToken::new());
-    let metrics = Arc::new(Metrics::new()?);
+    let (metrics, memory_limit) = (Arc::new(Metrics::new()?), memory_limit::read());
     let sidecar = Arc::new(Sidecar {
         client: client.clone(),
         octet_stream,
         bodies: bodies::Budget::default(),
-        idempotency: Idempotency::new(
-            max_idempotency_keys.unwrap_or_else(|| Idempotency::capacity_in(memory_limit::read())),
-        ),
+        idempotency: Idempotency::new(max_idempotency_keys.unwrap_or_else(|| Idempotency::capacity_in(memory_limit))),
         feeds: Arc::new(Feeds::new(client.clone(), octet_stream)),
         subscriptions: Subscriptions::new(cancel.clone()),
         object_turns: object_turns::Turns::new(),
+        sessions: Arc::new(Semaphore::new(session::MAX_SESSIONS)),
+        memory_limit,
         readiness: Arc::new(Readiness::new(Arc::clone(&metrics))),
         metrics,
     });
@@ -187,9 +197,13 @@ fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
         .route("/topics/{*topic}", post(publish::publish))
         .route("/objects", post(objects::put).put(objects::put))
         .route("/objects/{name}", get(objects::get).patch(objects::extend).delete(objects::remove))
+        .route("/values/{*key}", get(values::get).put(values::set).delete(values::delete))
+        .route("/values", post(values::fill).layer(DefaultBodyLimit::max(values::MAX_FILL_BYTES)))
         // Not for subscriptions: EventSource tries again after a lost connection, but not after an error status.
         .route_layer(middleware::from_fn_with_state(drained, answer_at_stop))
         .route("/messages", get(subscribe::subscribe).post(subscribe::subscribe))
+        .route("/values", get(values::list_or_watch))
+        .route("/session", get(session::open))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(async |State(sidecar): State<Arc<Sidecar>>| sidecar.readiness.check()))
         .route("/openapi.json", get(async || ([(CONTENT_TYPE, "application/json")], OPENAPI)))

@@ -18,7 +18,8 @@ use prometheus::{
 use super::feed::Item;
 
 /// The beginning of a path, and its label `route`. Other requests are not counted.
-const ROUTES: [(&str, &str); 3] = [("/topics/", "publish"), ("/messages", "subscribe"), ("/objects", "objects")];
+const ROUTES: [(&str, &str); 4] =
+    [("/topics/", "publish"), ("/messages", "subscribe"), ("/objects", "objects"), ("/values", "values")];
 /// The values of the label `result`.
 const RESULTS: [&str; 5] = ["ok", "invalid", "denied", "throttled", "unavailable"];
 
@@ -101,6 +102,8 @@ pub(super) async fn observe(State(metrics): State<Arc<Metrics>>, request: Reques
     let [ok, invalid, denied, throttled, unavailable] = RESULTS;
     let result = match response.status().as_u16() {
         200..=399 => ok,
+        // That a key is absent is an answer.
+        404 if route == "values" => ok,
         401 | 403 => denied,
         429 => throttled,
         500.. => unavailable,

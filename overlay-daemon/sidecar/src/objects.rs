@@ -30,7 +30,7 @@ use crate::format::time::parse_ttl;
 /// How long a request waits for its turn, and for a daemon.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-async fn admit(sidecar: &Sidecar, token: &BearerToken) -> Result<(Objects, Turn), Problem> {
+pub(super) async fn admit(sidecar: &Sidecar, token: &BearerToken) -> Result<(Objects, Turn), Problem> {
     let Ok(Some(turn)) = timeout(TIMEOUT, sidecar.object_turns.take()).await else {
         let detail =
             format!("the sidecar handles {MAX_TURNS} requests for objects at a time, and none has ended in 10 s");
@@ -40,19 +40,19 @@ async fn admit(sidecar: &Sidecar, token: &BearerToken) -> Result<(Objects, Turn)
 }
 
 /// The conditions of a request (RFC 9110, 13.1). An object's name is its entity tag, so none needs a lookup.
-struct Conditions {
+pub(super) struct Conditions {
     /// `If-None-Match` names the object.
-    is_known: bool,
+    pub(super) is_known: bool,
     /// There is no `If-Range`, or it names the object.
     allows_range: bool,
 }
 
 impl Conditions {
-    fn of(headers: &HeaderMap, name: ObjectName) -> Result<Self, Problem> {
-        let tag: ETag = etag(name).parse().map_err(|_| Problem::bad_request("the name is no entity tag"))?;
+    pub(super) fn of(headers: &HeaderMap, etag: &str) -> Result<Self, Problem> {
+        let tag: ETag = etag.parse().map_err(|_| Problem::bad_request("the name is no entity tag"))?;
         let matches = headers.typed_get::<IfMatch>().is_some_and(|tags| tags.precondition_passes(&tag));
         if headers.contains_key(header::IF_MATCH) && !matches {
-            return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "If-Match names another object, or a weak tag"));
+            return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "If-Match names other content, or a weak tag"));
         }
         let is_unchanged = headers.typed_get::<IfRange>().is_some_and(|it| !it.is_modified(Some(&tag), None));
         Ok(Self {
@@ -61,9 +61,14 @@ impl Conditions {
         })
     }
 
+    /// The `Range` that applies.
+    pub(super) fn range<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        text(headers, header::RANGE).filter(|_| self.allows_range)
+    }
+
     /// Refuses a change that its conditions forbid.
     fn check_change(headers: &HeaderMap, name: ObjectName) -> Result<(), Problem> {
-        match Self::of(headers, name)?.is_known {
+        match Self::of(headers, &etag(name))?.is_known {
             true => Err(Problem::new(StatusCode::PRECONDITION_FAILED, "If-None-Match names this object")),
             false => Ok(()),
         }
@@ -109,12 +114,18 @@ pub(super) async fn put(
 }
 
 fn put_options(query: &str, headers: &HeaderMap) -> Result<PutOptions, Problem> {
+    let options = PutOptions::default().with_content_type(content_type(headers)?.unwrap_or_default());
+    Ok(ttl(query)?.into_iter().fold(options, PutOptions::with_ttl))
+}
+
+/// The type of a body that is stored as it is.
+pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
     if text(headers, header::CONTENT_ENCODING).is_some_and(|coding| !coding.eq_ignore_ascii_case("identity")) {
-        let detail = "an object has no Content-Encoding: say it in its Content-Type, such as application/gzip";
+        let detail = "what is stored has no Content-Encoding: say it in its Content-Type, such as application/gzip";
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
     }
     if headers.contains_key(header::CONTENT_RANGE) {
-        return Err(Problem::bad_request("an object is put as a whole, without Content-Range"));
+        return Err(Problem::bad_request("content is put as a whole, without Content-Range"));
     }
     let content_type = text(headers, header::CONTENT_TYPE);
     if content_type.is_some_and(|text| Form::of(text).is_none()) {
@@ -126,8 +137,7 @@ fn put_options(query: &str, headers: &HeaderMap) -> Result<PutOptions, Problem> 
             "send the file itself as the body, as curl -T does, not a form",
         ));
     }
-    let options = PutOptions::default().with_content_type(content_type.unwrap_or_default());
-    Ok(ttl(query)?.into_iter().fold(options, PutOptions::with_ttl))
+    Ok(content_type)
 }
 
 fn ttl(query: &str) -> Result<Option<Duration>, Problem> {
@@ -146,16 +156,26 @@ pub(super) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let name = parse_name(&name)?;
-    let Conditions { is_known, allows_range } = Conditions::of(&headers, name)?;
-    let (objects, turn) = admit(&sidecar, &token).await?;
-    if is_known || method == Method::HEAD {
-        let info = objects.has(name).await?.ok_or(ObjectError::NotFound)?;
-        let status = if is_known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
-        return Ok((status, describe(&info, info.size)).into_response());
+    let conditions = Conditions::of(&headers, &etag(name))?;
+    if !conditions.is_known && method != Method::HEAD {
+        return download(&sidecar, &token, name, conditions.range(&headers)).await;
     }
+    let (objects, _turn) = admit(&sidecar, &token).await?;
+    let info = objects.has(name).await?.ok_or(ObjectError::NotFound)?;
+    let status = if conditions.is_known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
+    Ok((status, describe(&info, info.size)).into_response())
+}
+
+/// A response with an object, or with the range of it that is `asked` for.
+pub(super) async fn download(
+    sidecar: &Sidecar,
+    token: &BearerToken,
+    name: ObjectName,
+    asked: Option<&str>,
+) -> Result<Response, Problem> {
+    let (objects, turn) = admit(sidecar, token).await?;
     let reader = objects.get(name).await?;
     let size = reader.info().size;
-    let asked = text(&headers, header::RANGE).filter(|_| allows_range);
     let part = asked.and_then(|asked| range(asked, size));
     if part.as_ref().is_some_and(Range::is_empty) {
         let problem = Problem::new(StatusCode::RANGE_NOT_SATISFIABLE, format!("the object has {size} bytes"));

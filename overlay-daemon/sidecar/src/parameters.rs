@@ -12,7 +12,7 @@ use crate::format::time::parse_duration;
 const MAX_TOPICS: usize = 65_536;
 /// Libraries add these by themselves: `padding` for old browsers, the others against caches. Any other unknown
 /// parameter is refused, since a misspelt `since` or `after` would lose messages silently.
-const IGNORED: [&str; 3] = ["padding", "_", "r"];
+pub(super) const IGNORED: [&str; 3] = ["padding", "_", "r"];
 
 /// The parameters of a subscription.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use overlay_client::{ObjectError, PublishError, Rejection, SessionError, SubscribeError};
+use overlay_client::{ObjectError, PublishError, Rejection, SessionError, SubscribeError, ValueError};
 use serde::Serialize;
 
 const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
@@ -124,6 +124,17 @@ impl From<ObjectError> for Problem {
     }
 }
 
+impl From<ValueError> for Problem {
+    fn from(error: ValueError) -> Self {
+        match error {
+            ValueError::Rejected(rejection) => rejection.into(),
+            ValueError::Invalid(detail) => Self::bad_request(detail),
+            ValueError::Unconfirmed(_) => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()).or_repeat(),
+            error => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let retry_after = self.retry_after.map(|wait| wait.as_millis().div_ceil(1_000).max(1).to_string());
@@ -143,7 +154,7 @@ impl IntoResponse for Problem {
 
 pub(super) async fn not_found(uri: Uri) -> Problem {
     let detail = format!(
-        "there is no {}: publish with POST /topics/TOPIC, subscribe with GET /messages?topic=TOPIC, store with PUT /objects",
+        "there is no {}: publish with POST /topics/TOPIC, subscribe with GET /messages?topic=TOPIC, store with PUT /objects, set with PUT /values/KEY",
         uri.path()
     );
     Problem::new(StatusCode::NOT_FOUND, detail)
@@ -155,7 +166,12 @@ pub(super) async fn method_not_allowed(uri: Uri) -> Problem {
             "use PUT /objects, without a name or '/' after it, and then GET, HEAD, PATCH or DELETE for its Location";
         return Problem::new(StatusCode::METHOD_NOT_ALLOWED, detail);
     }
-    let method = if uri.path().starts_with("/topics/") { "POST" } else { "GET" };
+    let method = match uri.path() {
+        path if path.starts_with("/topics/") => "POST",
+        path if path.starts_with("/values/") => "GET, HEAD, PUT or DELETE",
+        "/values" => "GET or POST",
+        _ => "GET",
+    };
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("use {method} for {}", uri.path()))
 }
 

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
@@ -12,22 +11,18 @@ use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 
 use super::Sidecar;
 use super::authorization::BearerToken;
 use super::bodies;
 use super::feed::{Interest, Next, Reader};
 use super::framing::Framing;
+use super::heartbeat::{Heartbeat, Waited};
 use super::metrics::OpenSubscription;
 use super::parameters::Parameters;
 use super::problem::Problem;
 use super::readiness::Member;
 
-/// Without an event for this long, a client gets a sign of life. With the position in it, the client doesn't ask for old
-/// messages when it comes back.
-const HEARTBEAT: Duration = Duration::from_secs(15);
 const FORM_TOO_LARGE: &str = "the parameters of a subscription have at most 1 MiB: name prefixes such as orders.*, or open several subscriptions";
 const NOT_UTF8: HeaderValue = HeaderValue::from_static("a topic is not percent-encoded UTF-8, and gets no messages");
 
@@ -58,10 +53,11 @@ pub(super) async fn subscribe(
         ("overlay-current", if doubt.is_none() { "true" } else { "false" }),
     ];
     let first = stream::iter([Ok(framing.start(&position, doubt))]);
-    let stopping = sidecar.subscriptions.stopping.clone();
+    let heartbeat = Heartbeat::new(sidecar.subscriptions.stopping.clone());
     let metrics = OpenSubscription::new(Arc::clone(&sidecar.metrics));
     let readiness = Member::new(Arc::clone(&sidecar.readiness), doubt);
-    let events = Events { metrics, readiness, reader, framing, stopping, stage: Stage::Open, _permit: permit };
+    let events =
+        Box::new(Events { metrics, readiness, reader, framing, heartbeat, stage: Stage::Open, _permit: permit });
     let parts =
         first.chain(stream::unfold(events, Events::next)).map_ok(|parts| stream::iter(parts).map(Ok::<_, io::Error>));
     let mut response = (headers, Body::from_stream(parts.try_flatten())).into_response();
@@ -81,7 +77,7 @@ enum Stage {
 struct Events {
     reader: Reader,
     framing: Framing,
-    stopping: CancellationToken,
+    heartbeat: Heartbeat,
     stage: Stage,
     metrics: OpenSubscription,
     readiness: Member,
@@ -89,7 +85,7 @@ struct Events {
 }
 
 impl Events {
-    async fn next(mut self) -> Option<(io::Result<Vec<Bytes>>, Self)> {
+    async fn next(mut self: Box<Self>) -> Option<(io::Result<Vec<Bytes>>, Box<Self>)> {
         match self.stage {
             Stage::Open => {}
             Stage::Failed => return None,
@@ -97,24 +93,27 @@ impl Events {
                 // The server writes the last event while the body has nothing more.
                 yield_now().await;
                 // An error cuts the connection: some libraries don't reconnect after a complete response.
-                return Some((Err(io::ErrorKind::ConnectionAborted.into()), Self { stage: Stage::Failed, ..self }));
+                self.stage = Stage::Failed;
+                return Some((Err(io::ErrorKind::ConnectionAborted.into()), self));
             }
         }
-        let next = self.stopping.run_until_cancelled(timeout(HEARTBEAT, self.reader.next())).await;
+        let next = self.heartbeat.wait(self.reader.next()).await;
         let (position, doubt) = (&self.reader.position(), self.reader.doubt());
         let (parts, stage) = match next {
-            Some(Ok(Ok(Next::Doubt))) => {
+            Waited::Ready(Ok(Next::Doubt)) => {
                 self.readiness.set(doubt, self.reader.is_replaying());
                 (self.framing.state(position, doubt), Stage::Open)
             }
-            Some(Ok(Ok(Next::Item(item)))) => {
+            Waited::Ready(Ok(Next::Item(item))) => {
                 self.metrics.count(&item);
                 (self.framing.item(item, position), Stage::Open)
             }
-            Some(Ok(Err(problem))) => (self.framing.error(&problem, position), Stage::Failed),
-            Some(Err(_)) => (self.framing.heartbeat(position, doubt), Stage::Open),
-            None => (self.framing.stop(position, doubt), Stage::Stopped),
+            Waited::Ready(Err(problem)) => (self.framing.error(&problem, position), Stage::Failed),
+            // With the position in its sign of life, the client doesn't ask for old messages when it comes back.
+            Waited::Quiet => (self.framing.heartbeat(position, doubt), Stage::Open),
+            Waited::Stopping => (self.framing.stop(position, doubt), Stage::Stopped),
         };
-        Some((Ok(parts), Self { stage, ..self }))
+        self.stage = stage;
+        Some((Ok(parts), self))
     }
 }

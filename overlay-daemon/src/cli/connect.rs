@@ -7,12 +7,22 @@ use overlay_core::config::{KeyExchange, Tls};
 
 use super::args::{RemoteArgs, SocketArgs, TargetArgs};
 use super::error::CliError;
-use super::locate::{Environment, read_token};
+use super::locate::{Environment, LocateError, read_token};
 
-/// Connects to a daemon on this machine or elsewhere. Also returns the file with the token for it.
+/// Connects to a daemon on this machine, elsewhere, or through the sidecar of `OVERLAY_URL`. Also returns the file with the token for it.
 pub(super) async fn connect(args: &TargetArgs) -> Result<(Client, TokenFile), CliError> {
     if args.remote.connect.is_empty() {
-        return connect_local(&args.local).await;
+        let environment = Environment::of_process();
+        return match (connect_local(&args.local).await, &environment.url) {
+            (Err(CliError::Locate(LocateError::NoneFound(_) | LocateError::SeveralFound(_))), Some(url)) => {
+                let token_file = environment.token_file(&args.local, None)?;
+                read_token(&token_file)?;
+                let client = Client::sidecar(url, token_file.clone());
+                client.connect().await?;
+                Ok((client, token_file))
+            }
+            (connected, _) => connected,
+        };
     }
     let token_file = Environment::of_process().token_file(&args.local, None)?;
     let audience = UnverifiedClaims::of(&read_token(&token_file)?).aud;

@@ -5,7 +5,9 @@ use std::io;
 use rustls::AlertDescription;
 
 use super::locate::LocateError;
-use overlay_client::{ConnectError, ObjectError, PublishError, Rejection, SessionError, SubscribeError, TokenFile};
+use overlay_client::{
+    ConnectError, ObjectError, PublishError, Rejection, SessionError, SubscribeError, TokenFile, ValueError,
+};
 use overlay_transport::credentials::{KmsError, read_problem};
 use overlay_transport::{DialError, HandshakeError};
 
@@ -48,6 +50,12 @@ pub(super) enum CliError {
     /// A request for an object failed.
     #[error("{}{}", .0, retry_hint(.0))]
     Object(#[from] ObjectError),
+    /// A request for values failed.
+    #[error(transparent)]
+    Value(#[from] ValueError),
+    /// A key has no value.
+    #[error("{0}")]
+    Absent(String),
     /// Any other failure.
     #[error("{0}")]
     Failed(String),
@@ -67,7 +75,7 @@ impl CliError {
         let rejection = match &self {
             Self::Session(SessionError::Rejected(rejection)) => rejection,
             Self::Publish { error: PublishError::Rejected(rejection), .. } => rejection,
-            Self::Object(ObjectError::Rejected(rejection)) => rejection,
+            Self::Object(ObjectError::Rejected(rejection)) | Self::Value(ValueError::Rejected(rejection)) => rejection,
             _ => return self,
         };
         if !matches!(rejection.code, 401 | 403) {

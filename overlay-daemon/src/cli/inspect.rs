@@ -183,6 +183,8 @@ fn report(header: &Header, claims: &Claims, signature: Option<&Result<(), &'stat
                     .collect(),
             ),
         ),
+        ("read", topics(&claims.values.read)),
+        ("write", topics(&claims.values.write)),
         ("admin", if claims.admin { "yes" } else { "no" }.to_owned()),
         ("valid from", valid_from),
         ("expires", expires),

@@ -32,8 +32,8 @@ const MAX_ENTRIES: usize = 4_096;
 pub(super) enum LocateError {
     /// No daemon runs where local daemons have their sockets.
     #[error(
-        "no daemon found on this machine. Searched:{}\nStart one with 'overlay-operator local FILE', or pass --socket \
-         PATH to use another socket (pub and sub: or --connect HOST:PORT)",
+        "no daemon found on this machine. Searched:{}\nStart one with 'overlay-operator local FILE', set OVERLAY_URL to a \
+         sidecar, or pass --socket PATH or --connect HOST:PORT",
         indent(.0)
     )]
     NoneFound(Vec<String>),
@@ -47,7 +47,7 @@ pub(super) enum LocateError {
     #[error("no token at {}: pass --token-file PATH or set OVERLAY_TOKEN_FILE", .0.display())]
     NoTokenBesideSocket(PathBuf),
     /// A daemon elsewhere has no socket beside which a token could be.
-    #[error("--connect needs a token: pass --token-file PATH or set OVERLAY_TOKEN_FILE")]
+    #[error("--connect and OVERLAY_URL need a token: pass --token-file PATH or set OVERLAY_TOKEN_FILE")]
     NoTokenGiven,
 }
 
@@ -61,6 +61,8 @@ pub(super) struct Environment {
     socket: Option<OsString>,
     /// `OVERLAY_TOKEN_FILE`.
     token_file: Option<OsString>,
+    /// `OVERLAY_URL`.
+    pub(super) url: Option<String>,
     /// `XDG_RUNTIME_DIR`.
     runtime_dir: Option<OsString>,
     uid: u32,
@@ -76,6 +78,7 @@ impl Environment {
         Self {
             socket: variable("OVERLAY_SOCKET"),
             token_file: variable("OVERLAY_TOKEN_FILE"),
+            url: variable("OVERLAY_URL").map(|url| url.to_string_lossy().into_owned()),
             runtime_dir: variable("XDG_RUNTIME_DIR"),
             uid: rustix::process::geteuid().as_raw(),
             pod_socket: POD_SOCKET.into(),
@@ -243,6 +246,7 @@ mod tests {
             Environment {
                 socket: None,
                 token_file: None,
+                url: None,
                 runtime_dir: None,
                 uid: rustix::process::geteuid().as_raw(),
                 pod_socket: self.path("pod/overlay.sock"),

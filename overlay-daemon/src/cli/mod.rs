@@ -24,6 +24,7 @@ mod output;
 mod subscribe;
 
 mod objects;
+mod values;
 
 mod status;
 mod sidecar;
@@ -40,11 +41,14 @@ pub use args::{
 pub use check::CheckArgs;
 pub use inspect::InspectArgs;
 pub use objects::{ExtendArgs, GetArgs, HasArgs, ListArgs, ObjectArgs, PutArgs, RemoveArgs};
+pub use values::ValueCommand;
 
 /// Exit code if the command failed.
 const FAILED: u8 = 1;
 /// Exit code if the command line is wrong. clap uses the same.
 const USAGE: u8 = 2;
+/// Exit code if a key has no value. A script must be able to tell that from not knowing.
+const ABSENT: u8 = 3;
 
 /// The commands.
 #[derive(Debug, Subcommand)]
@@ -53,6 +57,9 @@ pub enum Command {
     Pub(Box<PublishArgs>),
     /// Receive the messages of one or more topics
     Sub(Box<SubscribeArgs>),
+    /// Set, get and watch the current value of keys
+    #[command(subcommand, alias = "values")]
+    Value(Box<ValueCommand>),
     /// Store files in the mesh as objects, and print their names
     Put(Box<PutArgs>),
     /// Fetch objects by name
@@ -92,6 +99,7 @@ pub fn execute(command: Command) -> ExitCode {
     match command {
         Command::Pub(args) => run_async(publish::run(*args)),
         Command::Sub(args) => run_async(subscribe::run(*args)),
+        Command::Value(command) => run_async(values::run(*command)),
         Command::Put(args) => run_async(objects::put(*args)),
         Command::Get(args) => run_async(objects::get(*args)),
         Command::Has(args) => run_async(objects::has(*args)),
@@ -138,7 +146,11 @@ fn run_async(command: impl Future<Output = Result<(), CliError>>) -> ExitCode {
         Ok(()) | Err(CliError::OutputClosed) => ExitCode::SUCCESS,
         Err(error) => {
             stderr::print_line(format_args!("error: {error}"));
-            ExitCode::from(if matches!(error, CliError::Usage(_)) { USAGE } else { FAILED })
+            ExitCode::from(match error {
+                CliError::Usage(_) => USAGE,
+                CliError::Absent(_) => ABSENT,
+                _ => FAILED,
+            })
         }
     }
 }

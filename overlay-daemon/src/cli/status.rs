@@ -12,9 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::args::{StatusArgs, StatusFormat};
-use super::connect::connect_local;
+use super::connect::{connect, connect_local};
 use super::error::CliError;
 use super::locate::read_token;
+use super::locate::{Environment, LocateError};
 use overlay_client::{Rejection, Session, SessionError, printable};
 use overlay_service::stdout::write_text;
 use overlay_sidecar::format::time::{duration, rfc3339};
@@ -46,6 +47,8 @@ struct Report {
     messages: MessagesReport,
     #[serde(default)]
     objects: overlay_core::transfer::ObjectStats,
+    #[serde(default)]
+    values: overlay_core::values::ValueStats,
 }
 
 #[derive(Debug, Deserialize)]
@@ -128,7 +131,10 @@ struct MessagesReport {
 }
 
 pub(super) async fn run(args: StatusArgs) -> Result<(), CliError> {
-    let (client, token_file) = connect_local(&args.local).await?;
+    let (client, token_file) = match (connect_local(&args.local).await, Environment::of_process().url) {
+        (Err(CliError::Locate(LocateError::NoneFound(_))), Some(_)) => return through_sidecar(args).await,
+        (connected, _) => connected?,
+    };
     let (mut session, token) = (client.open_session().await?, read_token(&token_file)?);
     let (json, report) =
         request_report(&mut session, &token).await.map_err(|error| error.with_token_file(&token_file))?;
@@ -138,6 +144,40 @@ pub(super) async fn run(args: StatusArgs) -> Result<(), CliError> {
         StatusFormat::Json => format!("{}\n", String::from_utf8_lossy(&json).trim_end()),
     };
     write_text(&mut std::io::stdout(), &text).map_err(CliError::Output)
+}
+
+/// An application's token shows no report. So this says whether the sidecar reaches a daemon, and where the report is.
+async fn through_sidecar(args: StatusArgs) -> Result<(), CliError> {
+    let (client, _) = connect(&super::TargetArgs { local: args.local, remote: super::RemoteArgs::default() }).await?;
+    let incarnation = client.open_session().await?.daemon().map(String::from);
+    let text = match args.output {
+        StatusFormat::Json => {
+            format!("{}\n", serde_json::json!({ "format": 1, "daemon": { "incarnation": incarnation } }))
+        }
+        StatusFormat::Table => format!(
+            "The sidecar reaches a daemon (incarnation {}). Only a daemon's own socket gives its report:\n  \
+             kubectl exec MESH-0 -- overlay-daemon status\n",
+            incarnation.unwrap_or_default()
+        ),
+    };
+    write_text(&mut std::io::stdout(), &text).map_err(CliError::Output)
+}
+
+/// Says how many values there are, and what is wrong with them. None if there is nothing to say.
+fn values(stats: overlay_core::values::ValueStats) -> Option<String> {
+    let problems = [
+        (!stats.is_current, "not current"),
+        (stats.unknown_sources > 0, "a source has to fill its prefix"),
+        (stats.is_full, "some were dropped for lack of room"),
+        (stats.differing_peers > 0, "a peer has other values"),
+        (stats.has_wrong_clock, "writes are refused, since the clock is far from those of the peers"),
+    ];
+    let problems: String =
+        problems.iter().filter(|(applies, _)| *applies).map(|(_, text)| format!("; {text}")).collect();
+    let (keys, deleted, used, limit) = (stats.values, stats.tombstones, bytes(stats.bytes), bytes(stats.max_bytes));
+    (stats.bytes > 0 || stats.unknown_sources > 0 || stats.has_wrong_clock).then(|| {
+        format!("{keys} keys and {deleted} deleted, of at most {}; {used} of {limit}{problems}", stats.max_keys)
+    })
 }
 
 /// Requests the daemon's report. Returns its JSON text too.
@@ -196,6 +236,9 @@ fn table(report: &Report, unix_ms: u64) -> String {
         let room = format!("{} in memory, {} on disk", bytes(objects.memory_bytes), bytes(objects.disk_bytes));
         let _ =
             writeln!(out, "  objects      {kept} kept ({unpaired} without a second keeper), {cached} cached; {room}");
+    }
+    if let Some(values) = values(report.values) {
+        let _ = writeln!(out, "  values       {values}");
     }
 
     let conditions = report.conditions.iter().map(|condition| {

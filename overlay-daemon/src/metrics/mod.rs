@@ -15,6 +15,7 @@ mod registry;
 mod reloads;
 mod route;
 mod sessions;
+mod values;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +25,7 @@ pub use objects::ObjectMetrics;
 pub use reloads::ReloadMetrics;
 pub use route::Route;
 pub use sessions::{ActiveSession, SessionMetrics};
+pub use values::ValueMetrics;
 
 /// The media type of [`Metrics::render`].
 pub const TEXT_FORMAT: &str = prometheus::TEXT_FORMAT;
@@ -41,6 +43,8 @@ pub struct Metrics {
     pub gossip: GossipMetrics,
     /// Objects.
     pub objects: ObjectMetrics,
+    /// Values.
+    pub values: ValueMetrics,
     /// Configuration and keys.
     pub reloads: ReloadMetrics,
     inflight: IntGaugeVec,
@@ -89,6 +93,7 @@ impl Metrics {
             applications: ApplicationMetrics::new(&registry)?,
             gossip: GossipMetrics::new(&registry)?,
             objects: ObjectMetrics::new(&registry)?,
+            values: ValueMetrics::new(&registry)?,
             reloads: ReloadMetrics::new(&registry, config_hash)?,
             inflight: registry.gauges(
                 "overlay_inflight",

@@ -54,7 +54,7 @@ pub struct ConfigFiles {
 impl ConfigFiles {
     /// Every file that a reload may read.
     fn paths(&self) -> Vec<PathBuf> {
-        vec![self.config.clone(), config_file::newer(&self.config), self.peers.clone()]
+        [[self.config.clone(), self.peers.clone()], config_file::newer(&self.config)].concat()
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::fleet::TOPIC;
+use crate::fleet::TOPIC;
 
 /// Subscribers that connect at the same time.
 const CONNECTING: usize = 16;

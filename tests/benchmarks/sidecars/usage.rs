@@ -24,8 +24,9 @@ pub(super) struct Activity {
 }
 
 impl Activity {
-    /// Sums since the start of the processes with these ids.
-    pub(super) fn of(sidecars: &[u32], daemons: &[u32]) -> Result<Self> {
+    /// Sums since the start of the processes.
+    pub(super) fn of(fleet: &crate::fleet::Fleet) -> Result<Self> {
+        let (sidecars, daemons) = (&fleet.sidecar_ids(), fleet.daemon_ids());
         let cpu = |processes: &[u32]| processes.iter().copied().map(cpu_time).sum::<Result<Duration>>();
         Ok(Self {
             generator: cpu_time(std::process::id())?,

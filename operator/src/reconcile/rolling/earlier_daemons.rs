@@ -57,7 +57,7 @@ pub(in crate::reconcile) fn token_version(release: Release) -> Option<u16> {
 #[must_use]
 pub(in crate::reconcile) fn config(oldest: Release, config: &DaemonConfig) -> DaemonConfig {
     let mut config =
-        DaemonConfig { applications: Vec::new(), cache: Default::default(), storage: None, ..config.clone() };
+        DaemonConfig { applications: Vec::new(), cache: Default::default(), storage: None, ..config.for_version_0_2() };
     config
         .overlay
         .clients

@@ -27,8 +27,8 @@ const MAX_RESPONSE: usize = 16 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::reconcile) struct TargetConfig {
     config: String,
-    /// What daemons of the first and the second release report instead.
-    earlier: [String; 2],
+    /// What daemons of the first, the second and the third release report instead.
+    earlier: [String; 3],
     /// The oldest release that files and tokens were written for.
     oldest: Release,
     /// The hash of each daemon's peers file, by the daemon's name.
@@ -42,7 +42,8 @@ impl TargetConfig {
     /// One of them cannot be written as TOML.
     pub(in crate::reconcile) fn new(inputs: &Inputs<'_>, oldest: Release) -> Result<Self, toml::ser::Error> {
         let peers = inputs.peers.iter().map(|peers| peers.hash().map(|hash| (peers.name.clone(), hash)));
-        let earlier = [inputs.earlier_config.first_release_hash()?, inputs.earlier_config.hash()?];
+        let (first, third) = (inputs.earlier_config.first_release_hash()?, inputs.config.for_version_0_2().hash()?);
+        let earlier = [first, inputs.earlier_config.hash()?, third];
         Ok(Self { config: inputs.config.hash()?, earlier, oldest, peers: peers.collect::<Result<_, _>>()? })
     }
 
@@ -51,8 +52,9 @@ impl TargetConfig {
         let running: RunningConfig<'_> = serde_json::from_str(readyz).ok()?;
         let release = match (&running.version, &self.earlier) {
             (Some(_), _) if running.config == self.config => Release::Later,
-            (None, [first, _]) if running.config == *first => Release::First,
-            (None, [_, second]) if running.config == *second => Release::Second,
+            (Some(version), [.., third]) if version.starts_with("0.2.") && running.config == *third => Release::Later,
+            (None, [first, ..]) if running.config == *first => Release::First,
+            (None, [_, second, _]) if running.config == *second => Release::Second,
             _ => return Some(DaemonState::Outdated),
         };
         let has_peers = self.peers.get(name).is_some_and(|peers| running.peers == *peers);
@@ -69,7 +71,7 @@ impl TargetConfig {
     #[must_use]
     pub(in crate::reconcile) fn hash(&self) -> String {
         let mut hasher = blake3::Hasher::new();
-        hasher.update(self.config.as_bytes()).update(self.earlier.concat().as_bytes());
+        hasher.update(self.config.as_bytes()).update(self.earlier[..2].concat().as_bytes());
         hasher.update(&[u8::from(self.oldest == Release::First)]); // its tokens differ
         for (name, hash) in &self.peers {
             // The zero byte ends the name, and hashes have a fixed length, so the input is
@@ -240,7 +242,7 @@ mod tests {
 
     fn target(peers: &[(&str, &str)]) -> TargetConfig {
         let text = |(a, b): &(&str, &str)| ((*a).to_owned(), (*b).to_owned());
-        let earlier = ["first".into(), "second".into()];
+        let earlier = ["first".into(), "second".into(), "second".into()];
         TargetConfig { config: "c".into(), earlier, oldest: Release::Later, peers: peers.iter().map(text).collect() }
     }
 

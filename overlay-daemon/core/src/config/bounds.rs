@@ -59,5 +59,13 @@ pub const CACHE_TTL_MS: Bounds<u64> = Bounds { min: 1_000, max: *crate::object::
 pub const OBJECT_BYTES: Bounds<u64> = Bounds { min: 1, max: crate::object::MAX_OBJECT_BYTES };
 /// `cache.bytes_per_second`. Below it, peers would take this daemon for stalled.
 pub const TRANSFER_RATE: Bounds<u64> = Bounds { min: 1_000_000, max: 1 << 40 };
+/// `values.memory_bytes`.
+pub const VALUE_BYTES: Bounds<u64> = Bounds { min: 1 << 20, max: 1 << 38 };
+/// `values.max_keys`.
+pub const VALUE_KEYS: Bounds<u64> = Bounds { min: 1, max: 10_000_000 };
+/// `values.max_lifetime_ms`, up to ten years.
+pub const VALUE_LIFETIME_MS: Bounds<u64> = Bounds { min: 10_000, max: 3_650 * 86_400_000 };
+/// `values.tombstone_lifetime_ms`.
+pub const TOMBSTONE_MS: Bounds<u64> = Bounds { min: 10_000, max: *crate::object::TTL_MS.end() };
 /// `storage.size_bytes`.
 pub const STORAGE_BYTES: Bounds<u64> = Bounds { min: 1 << 20, max: 1 << 44 };

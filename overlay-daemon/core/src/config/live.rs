@@ -5,7 +5,7 @@ use super::{DaemonConfig, KeyExchange, Observability, Overlay, Profile, Tls, Tor
 
 impl DaemonConfig {
     /// Returns this configuration with the settings of `new` that don't need a restart: limits, timeouts, the Tor
-    /// proxy, gossip, readiness, cache, applications, key exchange and log level.
+    /// proxy, gossip, readiness, cache, values, applications, key exchange and log level.
     #[must_use]
     pub fn with_live_settings(&self, new: &Self) -> Self {
         let Self {
@@ -21,6 +21,7 @@ impl DaemonConfig {
             drain: _,
             cache,
             storage: _,
+            values,
             applications,
         } = new;
         let Observability { metrics: _, log_level, log_format: _ } = observability;
@@ -33,6 +34,7 @@ impl DaemonConfig {
             gossip: gossip.clone(),
             readiness: readiness.clone(),
             cache: *cache,
+            values: values.clone(),
             applications: applications.clone(),
             ..self.clone()
         }
@@ -47,7 +49,7 @@ impl DaemonConfig {
             return Vec::new();
         };
         for table in [&mut own, &mut other] {
-            for optional in ["cache", "storage"] {
+            for optional in ["cache", "storage", "values"] {
                 table.entry(optional).or_insert(toml::Table::new().into());
             }
         }

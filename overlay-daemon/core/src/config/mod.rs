@@ -21,11 +21,13 @@ mod peer_groups;
 mod peer_table;
 mod read;
 mod tor;
+mod values;
 
 pub use objects::{Cache, ObjectLimits, Storage};
 pub use peer_table::{PeerIndex, PeerTable};
 pub use read::{ConfigError, ignored_fields, parse_daemon, parse_peers, parse_peers_for};
 pub use tor::{Tor, is_onion};
+pub use values::{MAX_SOURCES, ValueLimits, Values};
 
 /// The version of the files' format. A daemon rejects any other, except that of
 /// [compact peers files](PeersConfig::to_compact_toml).
@@ -34,9 +36,9 @@ pub const FORMAT: u32 = 1;
 /// The default of `overlay.listen` (C-6).
 pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9500);
 
-/// A daemon reads the file that has this after the name of its `overlay.toml` instead, if there is one. Daemons of
-/// version 0.1 don't, and reject fields that they don't know: so one folder can serve both.
-pub const NEWER_FILE_SUFFIX: &str = ".since-0.2";
+/// Instead of its `overlay.toml`, a daemon reads the last file that has one of these after that name. Earlier versions know
+/// fewer of them, and reject fields that they don't know: so one folder can serve all versions.
+pub const NEWER_FILE_SUFFIXES: [&str; 2] = [".since-0.2", ".since-0.3"];
 
 /// The size of a daemon, which sets the defaults of its limits. Both profiles behave the same (P-3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -108,6 +110,9 @@ pub struct DaemonConfig {
     pub cache: Cache,
     /// Room for objects on a disk.
     pub storage: Option<Storage>,
+    /// Limits of values, and the prefixes with a source.
+    #[serde(skip_serializing_if = "Values::is_unset")]
+    pub values: Values,
     /// Clients with a name and a quota of their own, at most [`MAX_APPLICATIONS`].
     #[serde(rename = "application", skip_serializing_if = "Vec::is_empty")]
     pub applications: Vec<Application>,
@@ -321,6 +326,7 @@ impl DaemonConfig {
             drain: Drain::default(),
             cache: Cache::default(),
             storage: None,
+            values: Values::default(),
             applications: Vec::new(),
         }
     }
@@ -340,6 +346,12 @@ impl DaemonConfig {
     /// As [`Self::to_toml`].
     pub fn hash(&self) -> Result<String, toml::ser::Error> {
         Ok(short_hash(&self.to_toml()?))
+    }
+
+    /// The same without what daemons of version 0.2 don't know.
+    #[must_use]
+    pub fn for_version_0_2(&self) -> Self {
+        Self { values: Values::default(), ..self.clone() }
     }
 
     /// The [`Self::hash`] that a daemon of the first release reports for this file. It has one more setting.

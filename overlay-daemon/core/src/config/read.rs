@@ -16,6 +16,7 @@ mod peers;
 mod syntax;
 mod table;
 mod transports;
+mod values;
 
 use formats::{CLIENT, FilePath, NAME, Name, PATH, QUIC_NEEDS_HYBRID, SOCKET_ADDRESS, TENANT};
 pub use table::ConfigError;
@@ -56,6 +57,7 @@ pub fn parse_daemon(text: &str) -> Result<DaemonConfig, Vec<ConfigError>> {
     let drain = drain(root.table("drain", e), e);
     let cache = objects::cache(root.table("cache", e), overlay.as_ref().zip(gossip.as_ref()), e);
     let storage = objects::storage(root.table("storage", e), overlay.as_ref(), e);
+    let values = values::values(root.table("values", e), overlay.as_ref(), e);
     let applications = applications::parse(&mut root, overlay.as_ref(), e);
     root.finish(e);
     let config = (|| {
@@ -72,6 +74,7 @@ pub fn parse_daemon(text: &str) -> Result<DaemonConfig, Vec<ConfigError>> {
             drain: drain?,
             cache: cache?,
             storage: storage?,
+            values: values?,
             applications,
         })
     })();

@@ -7,7 +7,7 @@ pub struct LinkId(pub(super) u8);
 
 /// A set of links.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct LinkSet(u64);
+pub(crate) struct LinkSet(u64);
 
 impl LinkSet {
     /// Adds a link.
@@ -21,7 +21,7 @@ impl LinkSet {
     }
 
     /// Whether it contains a link.
-    pub(super) fn contains(self, link: LinkId) -> bool {
+    pub(crate) fn contains(self, link: LinkId) -> bool {
         self.0 & (1 << link.0) != 0
     }
 

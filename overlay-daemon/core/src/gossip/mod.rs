@@ -32,6 +32,7 @@ mod publish;
 mod receive;
 mod tree;
 mod senders;
+mod situation;
 mod push;
 mod announce_timer;
 mod announce;
@@ -78,6 +79,7 @@ pub use link_id::LinkId;
 pub use links::{MAX_LINKS, Remote};
 pub use log::{Content, Entry, Standing};
 pub use message::{Message, digest};
+pub(crate) use situation::Situation;
 
 /// A message that is older when it arrives is history: it is announced, not pushed.
 const HISTORY_MS: u64 = 1_000;

@@ -14,6 +14,7 @@ fn claims() -> Claims {
         publish: ["news", "log.*"].map(|topics| topics.parse().unwrap()).to_vec(),
         subscribe: vec!["alarm".parse().unwrap()],
         objects: crate::grant::ObjectRights::default(),
+        values: crate::grant::ValueRights::default(),
         admin: false,
         nbf: 100,
         exp: 200,
@@ -130,6 +131,7 @@ fn both_versions_of_tokens_are_read() {
     assert!(read(r#","topics":["news"],"actions":["fly"]"#).is_err());
 
     let claims = Version1Claims {
+        values: Default::default(),
         aud: NODE.parse().unwrap(),
         sub: "local".into(),
         tenants: vec![TenantId(0)],

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Claims, ObjectRights};
+use super::{Claims, ObjectRights, ValueRights};
 use crate::identity::{SpiffeId, TenantId, TopicFilter};
 
 /// The version of tokens with [`Claims`].
@@ -23,6 +23,9 @@ pub struct Version1Claims {
     pub topics: Vec<TopicFilter>,
     /// What it allows.
     pub actions: Vec<Version1Action>,
+    /// See [`Claims::values`]. Only daemons of version 0.3 and later read them.
+    #[serde(flatten)]
+    pub values: ValueRights,
     /// See [`Claims::nbf`].
     pub nbf: u64,
     /// See [`Claims::exp`].
@@ -70,6 +73,10 @@ struct AnyClaims {
     #[serde(default)]
     put: bool,
     #[serde(default)]
+    read: Vec<TopicFilter>,
+    #[serde(default)]
+    write: Vec<TopicFilter>,
+    #[serde(default)]
     admin: bool,
     /// Any text: version 1 has no rules for patterns.
     topics: Option<Vec<String>>,
@@ -80,10 +87,26 @@ struct AnyClaims {
 
 impl From<AnyClaims> for VersionedClaims {
     fn from(any: AnyClaims) -> Self {
-        let AnyClaims { aud, sub, tenants, publish, subscribe, get, put, admin, topics, actions, nbf, exp } = any;
+        let AnyClaims {
+            aud,
+            sub,
+            tenants,
+            publish,
+            subscribe,
+            get,
+            put,
+            read,
+            write,
+            admin,
+            topics,
+            actions,
+            nbf,
+            exp,
+        } = any;
+        let values = ValueRights { read, write };
         let (Some(topics), Some(actions)) = (topics, actions) else {
-            let claims =
-                Claims { aud, sub, tenants, publish, subscribe, objects: ObjectRights { get, put }, admin, nbf, exp };
+            let objects = ObjectRights { get, put };
+            let claims = Claims { aud, sub, tenants, publish, subscribe, objects, values, admin, nbf, exp };
             return Self { claims, version: TOKEN_VERSION };
         };
         // What isn't a filter matches no topic.
@@ -93,7 +116,7 @@ impl From<AnyClaims> for VersionedClaims {
         let admin = actions.contains(&Version1Action::Admin);
         let objects =
             ObjectRights { get: actions.contains(&Version1Action::Get), put: actions.contains(&Version1Action::Put) };
-        Self { claims: Claims { aud, sub, tenants, publish, subscribe, objects, admin, nbf, exp }, version: 1 }
+        Self { claims: Claims { aud, sub, tenants, publish, subscribe, objects, values, admin, nbf, exp }, version: 1 }
     }
 }
 

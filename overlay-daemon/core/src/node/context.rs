@@ -1,4 +1,4 @@
-//! What every part of the node works with: the configuration, the sessions and the gossip engine.
+//! What every part of the node works with: the configuration, the sessions, and the engines of gossip and values.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,7 @@ use crate::identity::{Incarnation, SpiffeId, TenantId};
 use crate::session::Stream;
 use crate::time::Millis;
 use crate::transfer::Purpose;
+use crate::values;
 
 #[derive(Debug)]
 pub(super) struct Context {
@@ -24,6 +25,7 @@ pub(super) struct Context {
     pub(super) hello: DaemonHello,
     pub(super) sessions: SessionTable,
     pub(super) engine: Engine,
+    pub(super) values: values::Engine,
     pub(super) is_shedding: bool,
     pub(super) is_draining: bool,
 }
@@ -39,6 +41,7 @@ impl Context {
         let names = peers.peers.iter().map(|peer| peer.name.as_str().into()).collect();
         Self {
             engine: Engine::new(own, config.gossip.clone(), &config.overlay.tenants, names, now),
+            values: values::Engine::new(config.value_limits(), &config.overlay.tenants),
             peers: PeerTable::new(&peers.peers),
             identity,
             hello: DaemonHello::new(peers.name.clone(), incarnation, crate::record::VERSION),

@@ -13,8 +13,9 @@ use crate::record::Record;
 use crate::status::{Rejection, Status};
 use crate::time::Millis;
 
-/// Pauses reading from a peer that sends too much gossip. This drops no message and closes no session.
-pub(super) fn limit_gossip(cx: &mut Context, id: SessionId, record: &Record, now: Millis) {
+/// Pauses reading from a peer that sends too much gossip. This drops no message and closes no session. A record of
+/// values is None.
+pub(super) fn limit_gossip(cx: &mut Context, id: SessionId, record: Option<&Record>, now: Millis) {
     if cx.sessions.get_mut(id).is_some_and(|state| !state.limits.admit_gossip(record, now)) {
         cx.sessions.output(Output::PauseReading(id, now.after(PAUSE_MS)));
     }
@@ -29,7 +30,7 @@ pub(super) fn acknowledge(cx: &mut Context, id: SessionId, request: &Frame) {
     let buffered = match stream.filter(|stream| !stream.opened_here).map(|stream| &stream.kind) {
         Some(StreamKind::Publish { upload: Upload::Open { received, .. }, .. }) => *received,
         Some(StreamKind::Publish { .. } | StreamKind::GossipIn) => 0,
-        Some(StreamKind::Subscribe(_) | StreamKind::Objects | StreamKind::GossipOut { .. }) | None => return,
+        _ => return,
     };
     let window = u32::try_from(MAX_MESSAGE_BYTES.saturating_sub(buffered)).unwrap_or(u32::MAX);
     cx.sessions.count_useless(id, 1);

@@ -12,12 +12,12 @@ use crate::control::{DaemonHello, Hello, HelloReply};
 use crate::frame::{AppProto, Flags, Frame};
 use crate::grant::Grant;
 use crate::record::version1::Received;
-use crate::record::{ENVELOPES_SINCE, Record};
+use crate::record::{COUNTS_SINCE, ENVELOPES_SINCE, Record};
 use crate::session::Event;
 use crate::session::State;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::{Millis, Time};
-use crate::transfer;
+use crate::{transfer, values};
 
 impl Node {
     /// A frame arrived. `token` is the verified capability token of a START.
@@ -82,7 +82,7 @@ impl Node {
                     Some(StreamKind::Publish { .. }) => {
                         answers::reject_message(&mut self.cx, id, header.corr_id, rejection.clone())
                     }
-                    Some(StreamKind::Objects) => {
+                    Some(StreamKind::Objects | StreamKind::Values(_)) => {
                         self.streams.reset_stream(&mut self.cx, id, header.corr_id, rejection);
                     }
                     _ => self.cx.sessions.reject(id, &header, rejection, false),
@@ -155,6 +155,7 @@ impl Node {
         match stream.map(|stream| &stream.kind) {
             Some(StreamKind::Publish { .. }) => self.handle_publish(id, frame, time),
             Some(StreamKind::Objects) => self.handle_object_record(id, frame),
+            Some(StreamKind::Values(_)) => self.handle_value_request(id, &frame, time),
             Some(StreamKind::GossipIn) => self.handle_gossip(id, frame, time),
             Some(StreamKind::Subscribe(_) | StreamKind::GossipOut { .. }) => {
                 let rejection = Rejection::new(Status::BadRequest, "a subscription takes no requests");
@@ -168,6 +169,15 @@ impl Node {
     fn handle_gossip(&mut self, id: SessionId, frame: Frame, time: Time) {
         let peer = self.cx.sessions.get(id).and_then(|state| state.peer());
         let Some((link, version)) = peer.map(|peer| (peer.link, peer.records)) else { return };
+        if version >= COUNTS_SINCE && frame.payload.first() == Some(&values::RECORD_KIND) {
+            flow_control::limit_gossip(&mut self.cx, id, None, time.now);
+            self.cx.engine.handle_activity(link, time.now);
+            if !self.cx.values.handle_record(link, frame.tenant, &frame.payload, time) {
+                self.cx.sessions.count_rejection(Reason::Protocol);
+                self.cx.sessions.count_useless(id, 1);
+            }
+            return self.update_other_memory();
+        }
         // A copy: the engine keeps messages as they came, and a slice would keep the whole read buffer.
         let payload = Bytes::copy_from_slice(&frame.payload);
         if version < ENVELOPES_SINCE {
@@ -176,7 +186,7 @@ impl Node {
             received
                 .record()
                 .into_iter()
-                .for_each(|record| flow_control::limit_gossip(&mut self.cx, id, record, time.now));
+                .for_each(|record| flow_control::limit_gossip(&mut self.cx, id, Some(record), time.now));
             let result =
                 self.cx.engine.handle_version1_record(link, frame.tenant, &received, time, &mut self.cx.sessions);
             return self.finish_gossip(result, time.now);
@@ -190,7 +200,7 @@ impl Node {
         {
             return self.cx.sessions.count_rejection(Reason::Auth);
         }
-        flow_control::limit_gossip(&mut self.cx, id, &record, time.now);
+        flow_control::limit_gossip(&mut self.cx, id, Some(&record), time.now);
         if record == Record::DialTransfers {
             return self.transfers.want();
         }

@@ -13,6 +13,7 @@ use crate::control::{Operation, json, parse};
 use crate::frame::{AppProto, Flags, Frame};
 use crate::grant::PeerTokens;
 use crate::identity::{Incarnation, TenantId};
+use crate::record::COUNTS_SINCE;
 use crate::session::State;
 use crate::status::{ErrorBody, Reason, Status};
 use crate::time::{Millis, Time};
@@ -30,6 +31,15 @@ fn wait_ms(rejection: &Frame) -> u64 {
         return REJECTED_MS;
     }
     parse::<ErrorBody>(&rejection.payload).and_then(|body| body.retry_after_ms).unwrap_or(0)
+}
+
+/// Tells the engines that a peer takes the records of a tenant, and may have missed earlier ones.
+fn tenant_up(cx: &mut Context, id: SessionId, tenant: TenantId, time: Time) {
+    let Some(peer) = cx.sessions.get(id).and_then(|state| state.peer()) else { return };
+    cx.engine.handle_tenant_up(peer.link, tenant, time.now);
+    if peer.records >= COUNTS_SINCE {
+        cx.values.handle_stream_up(peer.link, tenant, time);
+    }
 }
 
 #[derive(Debug)]
@@ -129,8 +139,7 @@ impl GossipStreams {
                 state.limits.handle_success();
                 let Some(peer) = state.peer_mut() else { return };
                 if peer.streams.insert(tenant, corr_id).is_none() {
-                    let link = peer.link;
-                    cx.engine.handle_tenant_up(link, tenant, time.now);
+                    tenant_up(cx, id, tenant, time);
                     self.renew_gossip(cx, id);
                     health.handle_gossip_accepted(cx, id);
                 }
@@ -244,7 +253,7 @@ impl GossipStreams {
         if is_open {
             peer.streams.insert(rejection.tenant, old);
             peer.renew_at = Some(time.now.after(wait_ms(rejection).clamp(INITIAL_DELAY_MS, MAX_DELAY_MS)));
-            cx.engine.handle_tenant_up(peer.link, rejection.tenant, time.now);
+            tenant_up(cx, id, rejection.tenant, time);
         } else {
             // The old stream ended meanwhile: open another one.
             peer.streams.remove(&rejection.tenant);

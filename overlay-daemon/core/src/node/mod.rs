@@ -56,7 +56,7 @@
 //! | `token_expiry`, `object_queue`, `streams` | what waits for [`crate::transfer`], and when and how a stream ends |
 //! | `publisher`, `answers`, `uploads`, `publishing` | when a message is complete, and when its publisher is answered |
 //!
-//! The methods of [`Node`] are here, and in `frames`, `start`, `queries` and `report`.
+//! The methods of [`Node`] are here, and in `frames`, `start`, `value_streams`, `queries` and `report`.
 
 mod peer_problem;
 mod events;
@@ -83,6 +83,7 @@ mod uploads;
 mod publishing;
 mod frames;
 mod start;
+mod value_streams;
 mod queries;
 mod report;
 
@@ -108,6 +109,7 @@ use crate::session::{Role, Session, TimerAction, Timers};
 use crate::status::{Reason, Rejection, Status};
 use crate::time::{Millis, Time};
 use crate::transfer::{Command, Event, ObjectStats};
+use crate::values::LEASE_MS;
 
 pub use admission::STOPPING;
 pub use events::{CredentialExpiry, NewSession, Output, SessionId};
@@ -167,6 +169,7 @@ impl Node {
         self.cx.config = self.cx.config.with_live_settings(new);
         self.cx.engine.handle_config(&self.cx.config.gossip);
         self.cx.sessions.handle_config(&self.cx.config, now);
+        self.cx.values.handle_limits(self.cx.config.value_limits());
         self.update_other_memory();
         self.streams.objects.push(Event::Limits(self.cx.config.object_limits()));
         admission::close_removed_clients(&mut self.cx);
@@ -188,15 +191,13 @@ impl Node {
         self.update_other_memory();
     }
 
-    /// Tells the sessions what objects, messages and read buffers leave of the memory budget.
+    /// Tells the sessions what objects, messages, values and read buffers leave of the memory budget.
     fn update_other_memory(&mut self) {
         let budget = self.cx.config.overlay.memory_bytes;
         // Objects that are kept may exceed a budget that was lowered.
         let limit = budget.saturating_sub(self.streams.objects.stats.memory_bytes).max(budget / 8);
-        self.cx.sessions.set_memory(
-            limit,
-            (self.cx.engine.memory() + self.streams.objects.bytes()).saturating_add(self.observed.reader_memory),
-        );
+        let held = self.cx.engine.memory() + self.cx.values.memory() + self.streams.objects.bytes();
+        self.cx.sessions.set_memory(limit, held.saturating_add(self.observed.reader_memory));
     }
 
     /// Adds a session. One that can't be admitted gets a rejection as the answer to its HELLO. If too
@@ -253,6 +254,7 @@ impl Node {
     /// A writer has sent its batch and is idle.
     pub fn handle_sent(&mut self, id: SessionId, now: Millis) {
         self.cx.sessions.handle_sent(id, now);
+        self.cx.values.handle_sent();
         self.streams.subscriptions.catch_up(&mut self.cx, id, now);
         self.streams.finish_subscriptions(&mut self.cx, id);
         self.cx.sessions.resume_sending(id);
@@ -260,6 +262,7 @@ impl Node {
 
     /// The next batch for an idle writer: frames in order, at most [`BATCH_BYTES`].
     pub fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<Frame>)> {
+        self.flush_values(now);
         self.cx.engine.flush(&mut self.cx.sessions);
         if self.cx.is_draining && self.has_finished() {
             self.cx.engine.leave(now, &mut self.cx.sessions);
@@ -287,6 +290,12 @@ impl Node {
             self.peering.close_removed_peers(&mut self.cx, now);
             self.peering.streams.retry_renewals(&mut self.cx, now);
             self.transfers.check_soon();
+        }
+        if is_tick || !self.cx.values.has_ticked() {
+            let leases = self.cx.values.tick(time);
+            if !leases.is_empty() {
+                self.streams.objects.push(Event::Leases(leases, LEASE_MS));
+            }
         }
         self.transfers.maintain_transfers(&mut self.cx, self.peering.streams.token());
         while let Some(stream) = self.streams.tokens.pop_expired(time) {
@@ -326,7 +335,7 @@ impl Node {
             self.streams.tokens.poll_timeout(),
             self.cx.engine.poll_timeout(),
             self.streams.subscriptions.poll_timeout(),
-            self.transfers.is_due().then_some(Millis(0)),
+            (self.transfers.is_due() || !self.cx.values.has_ticked()).then_some(Millis(0)),
             Some(self.housekeeping_at),
         ]
         .into_iter()
@@ -339,12 +348,13 @@ impl Node {
     pub fn handle_drain(&mut self) {
         self.cx.is_draining = true;
         self.streams.objects.push(Event::Drain);
+        self.cx.values.handle_drain(&STOPPING);
         for id in self.streams.subscriptions.end_subscriptions(&mut self.cx) {
             self.streams.finish_subscriptions(&mut self.cx, id);
         }
     }
 
-    /// Whether the drain is complete: every frame was sent, every message has its answer, objects are handed over, and
+    /// Whether the drain is complete: every frame was sent, every message has its answer, objects and values are handed over, and
     /// peers have the daemon's last word.
     #[must_use]
     pub fn is_drained(&self) -> bool {
@@ -352,7 +362,8 @@ impl Node {
     }
 
     fn has_finished(&self) -> bool {
-        self.cx.engine.unconfirmed() == 0 && self.cx.sessions.all_sent() && !self.streams.objects.stats.delays_drain
+        let has_handed_over = self.cx.values.has_handed_over() && !self.streams.objects.stats.delays_drain;
+        self.cx.engine.unconfirmed() == 0 && self.cx.sessions.all_sent() && has_handed_over
     }
 
     /// Closes every session, after the drain or when it takes too long.
@@ -400,6 +411,7 @@ impl Node {
     fn handle_gossip_output(&mut self, now: Millis) {
         self.update_other_memory();
         if self.cx.engine.poll_news() {
+            self.cx.values.handle_gossip_news();
             self.streams.subscriptions.review_subscriptions(&mut self.cx, true, now);
             let cause = self.cx.engine.doubt().map(|doubt| doubt.cause);
             if std::mem::replace(&mut self.observed.cause, cause) != cause {
@@ -427,7 +439,7 @@ impl Node {
             self.transfers.want();
         }
         for command in commands {
-            self.streams.handle_object_command(&mut self.cx, command);
+            self.streams.handle_command(&mut self.cx, command);
         }
     }
 

@@ -60,7 +60,7 @@ fn cost(event: &Event) -> (u64, u64) {
     match event {
         Event::Record(stream, payload) => (stream.session, FRAME_BYTES + payload.len() as u64),
         Event::Opened(stream, ..) | Event::Closed(stream) => (stream.session, FRAME_BYTES),
-        Event::Limits(_) | Event::Peers(_) | Event::Drain => (0, FRAME_BYTES),
+        Event::Limits(_) | Event::Peers(_) | Event::Leases(..) | Event::Drain => (0, FRAME_BYTES),
     }
 }
 

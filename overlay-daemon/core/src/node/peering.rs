@@ -263,6 +263,7 @@ impl Peering {
     /// A peer's session is closed: its link goes, and the peer is down unless it has another session.
     pub(super) fn remove_peer(&mut self, cx: &mut Context, peer: &PeerSession) {
         cx.engine.handle_link_down(peer.link, &mut cx.sessions);
+        cx.values.handle_link_down(peer.link);
         let Some(index) = peer.index else { return };
         if !cx.sessions.peers().any(|(_, _, other)| other.index == Some(index)) {
             cx.sessions.output(Output::PeerStatus { peer: index, connected: false });

@@ -9,8 +9,15 @@ use crate::counts::Cause;
 use crate::gossip::GossipStats;
 use crate::session::State;
 use crate::time::Millis;
+use crate::values::ValueStats;
 
 impl Node {
+    /// The figures of values.
+    #[must_use]
+    pub fn value_stats(&self) -> ValueStats {
+        self.cx.values.stats()
+    }
+
     /// Whether any peer is configured.
     #[must_use]
     pub fn has_configured_peers(&self) -> bool {
@@ -86,7 +93,7 @@ impl Node {
     /// Whether the daemon has just started, and lacks recent messages.
     #[must_use]
     pub fn is_starting(&self, now: Millis) -> bool {
-        self.cx.engine.is_starting(now)
+        self.cx.engine.is_starting(now) || self.cx.values.is_loading()
     }
 
     /// Whether there is no session with a peer that is known to run.

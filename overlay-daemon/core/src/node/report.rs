@@ -48,6 +48,7 @@ impl Node {
             "sessions": sessions,
             "messages": {"held": messages, "bytes": bytes, "history_ms": self.cx.engine.history_ms(now)},
             "objects": self.streams.objects.stats,
+            "values": self.cx.values.stats(),
             "memory": {"used": self.memory_used(), "limit": self.cx.config.overlay.memory_bytes},
         }))
     }

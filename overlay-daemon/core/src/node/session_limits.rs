@@ -36,12 +36,12 @@ impl SessionLimits {
     }
 
     /// Whether a gossip record is within the limit. It is counted in either case.
-    pub(super) fn admit_gossip(&mut self, record: &Record, now: Millis) -> bool {
+    pub(super) fn admit_gossip(&mut self, record: Option<&Record>, now: Millis) -> bool {
         let cost = match record {
-            Record::IHave { messages, .. } => 1 + messages.len() / IDS_PER_RECORD,
-            Record::Want(ranges) => 1 + ranges.len() / IDS_PER_RECORD,
-            Record::Table(table) => 1 + table.items.len() / IDS_PER_RECORD,
-            Record::Ack(ids) => 1 + ids.len() / IDS_PER_RECORD,
+            Some(Record::IHave { messages, .. }) => 1 + messages.len() / IDS_PER_RECORD,
+            Some(Record::Want(ranges)) => 1 + ranges.len() / IDS_PER_RECORD,
+            Some(Record::Table(table)) => 1 + table.items.len() / IDS_PER_RECORD,
+            Some(Record::Ack(ids)) => 1 + ids.len() / IDS_PER_RECORD,
             _ => 1,
         };
         self.gossip.as_mut().is_none_or(|bucket| (0..cost).filter(|_| bucket.take(now)).count() == cost)

@@ -108,6 +108,8 @@ pub(super) enum StreamKind {
     Subscribe(Cursor),
     /// Anything that [`crate::transfer`] handles.
     Objects,
+    /// Anything that [`crate::values`] handles, with the bytes of its request.
+    Values(usize),
     /// A peer's gossip.
     GossipIn,
     /// This daemon's gossip.
@@ -129,6 +131,8 @@ impl StreamKind {
                     subscription.memory() + subscription.topics().iter().map(|it| topic_bytes(it.as_str())).sum::<u64>()
                 }
                 Self::Publish { topic, .. } => topic_bytes(topic.as_str()),
+                // A watcher keeps its filters, and a writer some stamps.
+                Self::Values(request_bytes) => 4_096 + 4 * *request_bytes as u64,
                 Self::Objects | Self::GossipIn | Self::GossipOut { .. } => 0,
             }
     }
@@ -220,9 +224,7 @@ impl SessionState {
     pub(super) fn upload_mut(&mut self, corr_id: u64) -> Option<&mut Upload> {
         match &mut self.protocol.stream_mut(corr_id)?.kind {
             StreamKind::Publish { upload, .. } => Some(upload),
-            StreamKind::Subscribe(_) | StreamKind::Objects | StreamKind::GossipIn | StreamKind::GossipOut { .. } => {
-                None
-            }
+            _ => None,
         }
     }
 }

@@ -53,7 +53,15 @@ impl Node {
         if start.flags.has(Flags::END) {
             return Err(Rejection::new(Status::BadRequest, "the START of an object's stream must not have END"));
         }
-        grant.permit(action, start.tenant)?;
+        // The content of a large value is an object, and the rights for the value are enough for it.
+        let is_for_value = || match &purpose {
+            Purpose::Get(name) | Purpose::Has(name) => self.cx.values.shows_object(*name, grant, start.tenant),
+            Purpose::Put(_) | Purpose::Extend(..) | Purpose::Capacity => {
+                grant.permit(Action::WriteSome, start.tenant).is_ok()
+            }
+            Purpose::Remove(_) | Purpose::List | Purpose::Link { .. } => false,
+        };
+        grant.permit(action, start.tenant).or_else(|rejection| if is_for_value() { Ok(()) } else { Err(rejection) })?;
         let kind = admission::admit_stream(&self.cx, StreamKind::Objects)?;
         match purpose {
             Purpose::Link { daemon, .. } => self.transfers.accept_link(&mut self.cx, id, daemon, start.tenant)?,
@@ -105,7 +113,7 @@ impl Node {
                 self.streams.subscriptions.topics.add(tenant, topics, (id, start.corr_id));
             }
             StreamKind::GossipIn => grant.permit(Action::Gossip, tenant)?,
-            StreamKind::Objects | StreamKind::GossipOut { .. } => {
+            StreamKind::Objects | StreamKind::Values(_) | StreamKind::GossipOut { .. } => {
                 return Err(Rejection::new(Status::NotFound, "the stream to renew is not open"));
             }
         }
@@ -133,6 +141,7 @@ impl Node {
                 self.cx.sessions.push(id, Frame::response(start, 200, ended, answer));
                 if is_gossip {
                     self.cx.engine.handle_streams(time.now);
+                    self.cx.values.handle_gossip_news();
                     self.peering.streams.retry_gossip(&mut self.cx, id); // a peer that had not known this daemon does now
                     self.peering.health.handle_gossip_accepted(&mut self.cx, id);
                     self.transfers.check_soon();
@@ -167,6 +176,9 @@ impl Node {
             return Err(FOREIGN_TENANT);
         }
         self.cx.sessions.admit_for_daemon(id, 1, time.now)?;
+        if start.app == AppProto::VALUES {
+            return self.open_value_stream(id, start, &grant, time).map(|()| None);
+        }
         let Some(operation) = parse(&start.payload) else {
             let (action, purpose) = match parse(&start.payload).ok_or(NO_OPERATION)? {
                 LaterOperation::Follow(request) => {

@@ -24,13 +24,14 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    pub(super) fn handle_object_command(&mut self, cx: &mut Context, command: Command) {
+    /// Carries out what the engine of objects or of values has decided.
+    pub(super) fn handle_command(&mut self, cx: &mut Context, command: Command) {
         let (Command::Send(to, _) | Command::Finish(to, _) | Command::Reject(to, ..)) = command;
         let (id, corr_id) = (SessionId(to.session), to.corr_id);
         let Some(state) = cx.sessions.open_mut(id) else { return };
         let Some(stream) = state.protocol.stream(corr_id) else { return };
         let (is_client, is_own) = (state.is_client(), stream.opened_here);
-        let request = Frame::new(Flags::REQ, AppProto::OBJECTS, stream.tenant, corr_id, Bytes::new());
+        let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         // Readers give way before messages are shed.
         let has_memory = !is_client || cx.sessions.has_memory_for(1 << 20, cx.config.readiness.shed_at_percent);
         let frame = match command {
@@ -80,6 +81,7 @@ impl Streams {
                 cx.sessions.finish_requests(id, publisher.unconfirmed());
             }
             StreamKind::Objects => drop(self.objects.push(Event::Closed(stream_id(id, corr_id)))),
+            StreamKind::Values(_) => cx.values.handle_closed(stream_id(id, corr_id), stream.tenant),
             StreamKind::GossipIn | StreamKind::GossipOut { .. } => {}
         }
         Some(stream)
@@ -96,7 +98,7 @@ impl Streams {
     ) -> Option<AppProto> {
         let Stream { app, tenant, kind, .. } = self.close_stream(cx, id, corr_id)?;
         let end = Frame::rejection(app, tenant, corr_id, rejection);
-        if matches!(kind, StreamKind::Subscribe(_) | StreamKind::Objects) {
+        if matches!(kind, StreamKind::Subscribe(_) | StreamKind::Objects | StreamKind::Values(_)) {
             cx.sessions.push_last(id, end);
         } else {
             cx.sessions.push(id, end);
@@ -124,6 +126,8 @@ impl Streams {
                 self.subscriptions.topics.remove(stream.tenant, subscription.topics(), (id, corr_id));
             } else if stream.app == AppProto::OBJECTS {
                 self.objects.push(Event::Closed(stream_id(id, corr_id)));
+            } else if stream.app == AppProto::VALUES {
+                cx.values.handle_closed(stream_id(id, corr_id), stream.tenant);
             }
         }
         self.subscriptions.remove_session(id);

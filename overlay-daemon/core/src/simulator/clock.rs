@@ -26,6 +26,11 @@ impl Clock {
         self.unix_ms = random.within(UNIX_MS - error_ms..UNIX_MS + error_ms);
     }
 
+    /// Sets the wall clock so far ahead of the right time.
+    pub(super) fn set_error(&mut self, error_ms: i64) {
+        self.unix_ms = UNIX_MS.saturating_add_signed(error_ms);
+    }
+
     pub(super) fn at(self, now: u64) -> Time {
         Time { now: Millis(self.monotonic_ms + now), unix_ms: self.unix_ms + now }
     }

@@ -28,6 +28,8 @@ pub(super) enum Notice {
     Frame(Frame),
     /// The daemon answered a ping that was sent at this time.
     Pong(u64),
+    /// A request for values has its last answer, and the session is closed.
+    Finished(Bytes),
     Lost,
 }
 
@@ -63,6 +65,9 @@ pub(super) struct Connection {
     /// The daemon that is tried last.
     avoided: Option<Host>,
     tenant: TenantId,
+    protocol: AppProto,
+    /// The payload of the last rejection.
+    pub(super) rejection: Option<Bytes>,
     state: State,
     pause_ms: u64,
 }
@@ -90,9 +95,15 @@ impl Connection {
             heard: 0,
             avoided: None,
             tenant,
+            protocol: AppProto::PUBSUB,
+            rejection: None,
             state,
             pause_ms,
         }
+    }
+
+    pub(super) fn with_protocol(self, protocol: AppProto) -> Self {
+        Self { protocol, ..self }
     }
 
     /// The daemon that has accepted the stream.
@@ -185,9 +196,20 @@ impl Connection {
         if let Some((_, sent)) = session.ping.take_if(|(id, _)| *id == frame.corr_id) {
             return Some(Notice::Pong(sent));
         }
+        if frame.app == AppProto::VALUES && frame.code == 200 {
+            self.pause_ms = MIN_PAUSE_MS;
+            self.close(network);
+            return Some(Notice::Finished(frame.payload));
+        }
         if frame.code >= 400 || (frame.corr_id == STREAM_ID && frame.flags.has(Flags::END)) {
             trace!(network, "client {} gets {} {:?}", self.host, frame.code, frame.payload);
-            assert!(matches!(frame.code, 200 | 429 | 503), "a client gets {} {:?}", frame.code, frame.payload);
+            self.rejection = Some(frame.payload.clone());
+            assert!(
+                matches!((frame.app, frame.code), (_, 200 | 429 | 503) | (AppProto::VALUES, 400)),
+                "a client gets {} {:?}",
+                frame.code,
+                frame.payload
+            );
             self.leave(network);
             return Some(Notice::Lost);
         }
@@ -214,13 +236,13 @@ impl Connection {
         let State::Open(session) = &mut self.state else { return };
         trace!(network, "client {} asks daemon {} for {operation:?}", self.host, session.daemon);
         session.awaited = Some((STREAM_ID, network.now + ANSWER_MS));
-        let start = Frame::new(Flags::REQ | Flags::START, AppProto::PUBSUB, self.tenant, STREAM_ID, operation);
+        let start = Frame::new(Flags::REQ | Flags::START, self.protocol, self.tenant, STREAM_ID, operation);
         network.send(session.socket, [start], 0);
     }
 
     pub(super) fn send(&mut self, payload: Bytes, network: &mut Network) {
         let State::Open(session) = &self.state else { return };
-        network.send(session.socket, [Frame::new(Flags::REQ, AppProto::PUBSUB, self.tenant, STREAM_ID, payload)], 0);
+        network.send(session.socket, [Frame::new(Flags::REQ, self.protocol, self.tenant, STREAM_ID, payload)], 0);
     }
 
     /// Ends the session, and prefers other daemons for the next.

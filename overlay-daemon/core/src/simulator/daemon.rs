@@ -10,7 +10,7 @@ use crate::config::{
     DaemonConfig, Drain, FORMAT, KeyExchange, Peer, PeerIndex, PeerTable, PeersConfig, Profile, Tls, Token,
 };
 use crate::frame::{AppProto, Flags, Frame};
-use crate::grant::{Claims, Grant, LOCAL_SUBJECT, ObjectRights, Principal, SignedBy, TokenKey};
+use crate::grant::{Claims, Grant, LOCAL_SUBJECT, ObjectRights, Principal, SignedBy, TokenKey, ValueRights};
 use crate::identity::{Incarnation, SpiffeId, TenantId, TopicFilter};
 use crate::message::MessageId;
 use crate::node::{NewSession, Node, Output, SessionId};
@@ -52,6 +52,7 @@ fn grant(holder: Host) -> Grant {
         publish: vec![TopicFilter::all()],
         subscribe: vec![TopicFilter::all()],
         objects: ObjectRights::default(),
+        values: ValueRights::all(),
         admin: false,
         nbf: 0,
         exp: u64::MAX / 1000,
@@ -278,7 +279,7 @@ impl Daemon {
         }
         if to < MAX_DAEMONS {
             *if frame.app == AppProto::CONTROL { &mut self.traffic.pings } else { &mut self.traffic.others } += 1;
-        } else if let (200, Ok(id)) = (frame.code, frame.payload[..].try_into()) {
+        } else if let (AppProto::PUBSUB, 200, Ok(id)) = (frame.app, frame.code, frame.payload[..].try_into()) {
             ledger.handle_holders(MessageId(id), self.host, self.last_speaker);
         }
     }

@@ -89,7 +89,7 @@ impl Feed {
                 }
             }
             Some(Notice::Pong(sent)) => self.follower.handle_pong(clock.at(sent).now, time),
-            Some(Notice::Lost) => self.follower.handle_disconnected(time),
+            Some(Notice::Lost | Notice::Finished(_)) => self.follower.handle_disconnected(time),
             None if is_frame => self.follower.handle_activity(time),
             None => {}
         }

@@ -36,6 +36,7 @@ mod audit;
 mod modes;
 mod cases;
 mod nodes;
+mod values;
 
 use std::sync::LazyLock;
 

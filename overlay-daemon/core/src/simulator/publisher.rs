@@ -94,7 +94,7 @@ impl Publisher {
                 self.handle_accepted(MessageId(frame.payload[..].try_into().unwrap()), network, ledger);
             }
             Some(Notice::Lost) => self.in_flight = 0,
-            Some(Notice::Started(_) | Notice::Pong(_)) | None => {}
+            Some(Notice::Started(_) | Notice::Pong(_) | Notice::Finished(_)) | None => {}
         }
         self.transmit(network, ledger);
     }

@@ -11,6 +11,7 @@ use super::network::{Host, Input, MAX_DAEMONS, MAX_HOSTS, Network};
 use super::publisher::{Habit, Publisher};
 use super::random::Random;
 use super::subscriber::Subscriber;
+use super::values::ValueClient;
 use crate::config::DaemonConfig;
 use crate::identity::TenantId;
 use crate::topology::plan;
@@ -42,6 +43,9 @@ pub(super) struct World {
     pub(super) daemons: BTreeMap<Host, Daemon>,
     pub(super) publishers: BTreeMap<Host, Publisher>,
     pub(super) subscribers: BTreeMap<Host, Subscriber>,
+    pub(super) value_clients: BTreeMap<Host, ValueClient>,
+    /// By how much each daemon's clock is ahead when it starts. Without an entry, it is wrong by up to a day.
+    pub(super) clock_errors: Vec<i64>,
     /// The peers of each member of the mesh.
     pub(super) plan: Vec<BTreeSet<Host>>,
     /// The configuration with which each daemon starts.
@@ -67,6 +71,8 @@ impl World {
             daemons: BTreeMap::new(),
             publishers: BTreeMap::new(),
             subscribers: BTreeMap::new(),
+            value_clients: BTreeMap::new(),
+            clock_errors: Vec::new(),
             plan: Vec::new(),
             configs: vec![default_config(); MAX_DAEMONS],
             nodes: Vec::new(),
@@ -134,6 +140,9 @@ impl World {
         } else if let Some(subscriber) = self.subscribers.get_mut(&host) {
             subscriber.handle(input, network, ledger);
             subscriber.poll_timeout()
+        } else if let Some(client) = self.value_clients.get_mut(&host) {
+            client.handle(input, network);
+            client.poll_timeout()
         } else {
             None
         };
@@ -196,6 +205,7 @@ impl World {
             if let Some(node) = self.nodes.get(host) {
                 daemon.node.set_node(format!("node-{node}"));
             }
+            self.clock_errors.get(host).into_iter().for_each(|error_ms| daemon.clock.set_error(*error_ms));
             self.daemons.insert(host, daemon);
             self.wake(host);
             self.survey();
@@ -292,8 +302,8 @@ impl World {
         }
     }
 
-    fn settings(&self, at: At) -> Settings {
-        let host = MAX_DAEMONS + self.publishers.len() + self.subscribers.len();
+    pub(super) fn settings(&self, at: At) -> Settings {
+        let host = MAX_DAEMONS + self.publishers.len() + self.subscribers.len() + self.value_clients.len();
         let (addresses, first) = match at {
             At::Only(daemon) => (vec![daemon], daemon),
             At::First(daemon) => ((0..MAX_DAEMONS).collect(), daemon),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::context::{Refusal, STOPPING};
+use super::context::STOPPING;
 use super::events::{Command, Key, Purpose, StreamId};
 use super::keepers::{self, MAX_ROUNDS};
 use super::lookup::{Finding, Lookup, NO_PEER, unavailable};
@@ -14,7 +14,7 @@ use super::role::Keeping;
 use super::upload::{Upload, check_ttl};
 use crate::identity::TenantId;
 use crate::object::{CensusId, Counted, Description, Holding, ObjectRecord, Offer, Subject, Tally, WINDOW_PIECES};
-use crate::status::{Rejection, Status};
+use crate::status::{Refusal, Rejection, Status};
 use crate::time::Millis;
 
 /// The most streams of clients. Further ones are refused.

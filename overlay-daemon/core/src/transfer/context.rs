@@ -13,16 +13,6 @@ pub(super) const MAX_SKEW_MS: u64 = 3_600_000;
 
 pub(super) const STOPPING: Rejection = Rejection::retry_after(Status::Unavailable, "the daemon is stopping", 100);
 
-/// A rejection, and the text after its message.
-#[derive(Debug)]
-pub(super) struct Refusal(pub(super) Rejection, pub(super) String);
-
-impl From<Rejection> for Refusal {
-    fn from(rejection: Rejection) -> Self {
-        Self(rejection, String::new())
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct Context {
     /// The time of the current call.

@@ -67,6 +67,8 @@ pub enum Event {
     Limits(ObjectLimits),
     /// The peers have changed.
     Peers(Peers),
+    /// Values name these objects, so any copy here is to be kept for so many milliseconds from now.
+    Leases(Vec<(TenantId, ObjectName)>, u64),
     /// The daemon is about to stop.
     Drain,
 }

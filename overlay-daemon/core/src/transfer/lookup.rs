@@ -1,11 +1,10 @@
 //! A client's search for an object, from its request to an offer or the certainty that there is none.
 
-use super::context::Refusal;
 use super::events::Key;
 use super::parts::Parts;
 use super::search::MAX_HOPS;
 use crate::object::{CensusId, Counted, Offer, Subject};
-use crate::status::{Rejection, Status};
+use crate::status::{Refusal, Rejection, Status};
 use crate::time::Millis;
 
 /// How long only the peers are asked for an object, before the whole mesh is.

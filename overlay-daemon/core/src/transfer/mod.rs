@@ -47,7 +47,7 @@ use self::role::{Keeping, LISTEN_MS, RETURN_MS};
 use self::send::SendQueue;
 use crate::config::ObjectLimits;
 use crate::identity::{Incarnation, TenantId};
-use crate::object::ObjectRecord;
+use crate::object::{ObjectRecord, Subject};
 use crate::time::{Millis, Time};
 
 pub use copies::{Disk, LaterFormat};
@@ -181,6 +181,10 @@ impl Engine {
             Event::Closed(id) => self.handle_closed(id),
             Event::Limits(limits) => parts.cx.limits = limits,
             Event::Peers(peers) => parts.cx.links.set_peers(peers),
+            Event::Leases(keys, ms) => {
+                let extension = Subject::Extension(parts.cx.time.unix_ms.saturating_add(ms));
+                keys.into_iter().for_each(|key| _ = parts.take_part(key, extension));
+            }
             Event::Drain => {
                 parts.cx.is_draining = true;
                 let links = &mut parts.cx.links;

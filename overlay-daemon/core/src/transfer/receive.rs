@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use super::context::{Refusal, STOPPING};
+use super::context::STOPPING;
 use super::events::{Key, StreamId};
 use super::parts::Parts;
 use super::search::MAX_HOPS;
 use super::swarm::Fetch;
 use crate::object::{Description, MAX_RANGES, ObjectRecord};
-use crate::status::{Rejection, Status};
+use crate::status::{Refusal, Rejection, Status};
 
 /// The most objects that are fetched at the same time. Further ones are passed through.
 const MAX_FETCHES: usize = 32;

@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 
-use super::context::Refusal;
 use super::copies::{Body, Copies};
 use super::events::Key;
 use super::parts::Parts;
 use crate::control::Put;
 use crate::identity::TenantId;
 use crate::object::{DEFAULT_TTL_MS, Description, TTL_MS, TreeBuilder, is_content_type};
-use crate::status::{Rejection, Status};
+use crate::status::{Refusal, Rejection, Status};
 
 /// An object that a client is sending.
 #[derive(Debug)]

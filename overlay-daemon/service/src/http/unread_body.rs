@@ -6,13 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::body::{Body, Bytes, HttpBody};
+use axum::body::{Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::http::header::CONNECTION;
-use axum::middleware::Next;
 use axum::response::Response;
-use hyper::body::{Frame, SizeHint};
+use hyper::body::{Frame, Incoming, SizeHint};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -20,15 +19,21 @@ use tokio::time::timeout;
 /// A client that sends nothing for this long has sent everything.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// Adds `Connection: close` to such an answer. hyper may close the connection after it, and doesn't say so.
-pub(super) async fn announce_close(request: Request, next: Next) -> Response {
+/// Whether the body of a request was read to its end.
+pub(super) struct Reading(Arc<AtomicBool>);
+
+pub(super) fn watch(request: Request<Incoming>) -> (Request<WatchedBody>, Reading) {
     let is_read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
-    let request = request.map(|body| Body::new(WatchedBody { body, is_read: Arc::clone(&is_read) }));
-    let mut response = next.run(request).await;
-    if !is_read.load(Ordering::Relaxed) {
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    (request.map(|body| WatchedBody { body, is_read: Arc::clone(&is_read) }), Reading(is_read))
+}
+
+impl Reading {
+    /// Adds `Connection: close` to an answer that comes too early. hyper may close the connection after it, and doesn't say so.
+    pub(super) fn announce_close(self, response: &mut Response) {
+        if !self.0.load(Ordering::Relaxed) {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
     }
-    response
 }
 
 /// Discards what the client still sends. Closing a socket with unread bytes resets the connection, and the client would
@@ -40,16 +45,16 @@ pub(super) async fn linger(stream: &mut TcpStream) {
 }
 
 /// A body that notes when it was read to its end.
-struct WatchedBody {
-    body: Body,
+pub(super) struct WatchedBody {
+    body: Incoming,
     is_read: Arc<AtomicBool>,
 }
 
 impl HttpBody for WatchedBody {
     type Data = Bytes;
-    type Error = axum::Error;
+    type Error = hyper::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         self.is_read.store(frame.is_none(), Ordering::Relaxed);
         Poll::Ready(frame)

@@ -7,8 +7,8 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::attributes::Attributes;
-use super::portable_json;
 use crate::format::content_type::{Form, essence};
+use crate::format::portable_json;
 
 pub(super) const CONTENT_TYPE: &str = "datacontenttype";
 

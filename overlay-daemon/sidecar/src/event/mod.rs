@@ -4,7 +4,6 @@
 //! It checks everything again, because other clients of the mesh can publish any bytes.
 
 mod attributes;
-mod portable_json;
 mod data;
 mod structured;
 mod headers;

@@ -6,9 +6,10 @@ use serde_json::Value;
 
 use super::attributes::{self, Attributes, CARRIED, EVENT_ID, Notice, POSITION};
 use super::data::{CONTENT_TYPE, Data, OctetStream, content_type};
-use super::{portable_json, structured};
+use super::structured;
 use crate::format::content_type::{Form, essence};
 use crate::format::json_line;
+use crate::format::portable_json;
 use crate::format::time::rfc3339;
 
 /// The attribute that names the application that published a message.

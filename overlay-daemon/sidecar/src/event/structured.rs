@@ -8,8 +8,8 @@ use serde_json::value::RawValue;
 
 use super::attributes::{self, Attributes, InvalidEvent};
 use super::data::{Data, content_type};
-use super::portable_json;
 use crate::format::content_type::Form;
+use crate::format::portable_json;
 
 pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";
 

@@ -1,6 +1,8 @@
 //! How the sidecar writes and reads things. The command line uses the same forms.
 
+pub(crate) mod portable_json;
 pub mod time;
+pub mod value_json;
 pub mod content_type;
 pub mod json_line;
 pub mod doubt;

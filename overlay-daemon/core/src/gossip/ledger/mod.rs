@@ -76,6 +76,8 @@ struct Membership {
     is_stale: bool,
     /// The origins that have ended and are not retired: since when, and with which count.
     ending: BTreeMap<Incarnation, (Millis, u64)>,
+    /// How often this daemon has retired origins whose end nobody could report.
+    losses: u64,
 }
 
 #[derive(Debug)]

@@ -135,6 +135,7 @@ impl Ledger {
             return;
         }
         if due.iter().any(|origin| view.unreported.contains(origin)) {
+            self.membership.losses += 1;
             self.push_lost(self.own, None, now);
             self.vouch(self.have(self.own));
         }
@@ -253,6 +254,11 @@ impl Ledger {
     /// Whether a peer that is stopping too needs this daemon to pass on its last word.
     pub(in crate::gossip) fn has_dependant(&self) -> bool {
         self.membership.view.has_dependant
+    }
+
+    /// Whether some daemon is of an earlier version, how many have a row, and how often this one has reported a loss.
+    pub(in crate::gossip) fn census(&self) -> (bool, usize, u64) {
+        (self.membership.view.has_older, self.membership.rows.len(), self.membership.losses)
     }
 
     /// The counts of the origins that positions list.

@@ -19,7 +19,9 @@ use crate::record::version1::{to_version1, to_version1_event};
 use crate::session::Stream;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::Millis;
+use crate::transfer::StreamId;
 use crate::transport::Transport;
+use crate::values;
 
 /// The lane of everything that subscribers get: the same for all, so that no message overtakes another.
 const EVENTS: TrafficClass = TrafficClass::Bulk;
@@ -303,6 +305,26 @@ impl LinkOutboxes for SessionTable {
     }
 }
 
+/// How the engine of values reaches its watchers. While memory is short, each gets one update at a time.
+impl values::Outboxes for SessionTable {
+    fn has_room(&self, stream: StreamId) -> bool {
+        let (frames, bytes) = self.queued(SessionId(stream.session));
+        let is_open = !self.is_closing(SessionId(stream.session));
+        is_open
+            && bytes < BATCH_BYTES
+            && frames < 64
+            && self.has_memory_for(BATCH_BYTES as u64, if frames == 0 { 100 } else { 60 })
+    }
+
+    fn send_update(&mut self, StreamId { session, corr_id }: StreamId, payload: Bytes) {
+        let Some(stream) = self.get(SessionId(session)).and_then(|state| state.protocol.stream(corr_id)) else {
+            return;
+        };
+        let request = Frame::new(Flags::REQ, AppProto::VALUES, stream.tenant, corr_id, Bytes::new());
+        self.push_last(SessionId(session), Frame::response(&request, PARTIAL, false, payload));
+    }
+}
+
 /// An event of a subscription.
 fn event(tenant: TenantId, corr_id: u64, attributes: u8, payload: Bytes) -> Frame {
     let e2e = if attributes & 1 == 1 { Flags::APP_E2E } else { Flags::default() };
@@ -315,6 +337,6 @@ fn counts_as_in_flight(frame: &Frame) -> bool {
     let accepted = frame.code < Status::BadRequest.code() && frame.code != PARTIAL;
     frame.flags.has(Flags::RESP)
         && !frame.flags.has(Flags::END)
-        && !matches!(frame.app, AppProto::CONTROL | AppProto::OBJECTS)
+        && !matches!(frame.app, AppProto::CONTROL | AppProto::OBJECTS | AppProto::VALUES)
         && accepted
 }

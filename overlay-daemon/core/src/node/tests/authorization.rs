@@ -133,6 +133,7 @@ fn verify(case: &Case, sim: &Sim) -> Result<Grant, Rejection> {
         publish: case.publish.iter().map(|pattern| pattern.parse().unwrap()).collect(),
         subscribe: case.subscribe.iter().map(|pattern| pattern.parse().unwrap()).collect(),
         objects: crate::grant::ObjectRights::default(),
+        values: crate::grant::ValueRights::default(),
         admin: case.admin,
         nbf: now.checked_add_signed(case.nbf).unwrap(),
         exp: now.checked_add_signed(case.exp).unwrap(),

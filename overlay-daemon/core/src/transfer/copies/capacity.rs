@@ -6,8 +6,8 @@ use bytes::Bytes;
 use super::store::{Body, Capacity, MAX_OBJECTS, Medium};
 use super::{Copies, LocalCopy};
 use crate::object::PIECE_BYTES;
-use crate::status::{Rejection, Status};
-use crate::transfer::context::{Context, Refusal};
+use crate::status::{Refusal, Rejection, Status};
+use crate::transfer::context::Context;
 use crate::transfer::events::{Key, Warning};
 use crate::transfer::role::Keeping;
 

@@ -4,12 +4,13 @@ mod disk;
 mod store;
 mod capacity;
 
+use crate::status::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use self::disk::Manifest;
 use self::store::{Medium, Store};
-use super::context::{Context, Refusal};
+use super::context::Context;
 use super::events::{Key, StreamId, Warning};
 use super::role::{Keeping, RETURN_MS};
 use super::swarm::Fetch;

@@ -7,26 +7,24 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_client::{Client, UnverifiedClaims};
-use overlay_core::config::{DEFAULT_LISTEN, Overlay, Profile};
 use overlay_tests::local_mesh::{Daemon, Mesh};
 use overlay_tests::process::Process;
 use overlay_tests::wait::{self, Poll};
 use overlay_tests::{http, programs};
 
-use super::usage::Activity;
-
-pub(super) const DAEMONS: usize = 5;
-pub(super) const TOPIC: &str = "news";
+/// The limits of a spec that no benchmark reaches.
+pub(crate) const RAISED_SPEC: &str = "profile: Macronode, values: {maxKeys: 1000000}, gossip: {burstFrames: 65536}, \
+    limits: {requestsPerSecond: 1000000, perPeerRequestsPerSecond: 1000000, inflight: 10000, perPeerInflight: 1000}";
+pub(crate) const TOPIC: &str = "news";
 /// A payload is the number of its message, padded with zeros to this size.
-pub(super) const MESSAGE_BYTES: usize = 256;
+pub(crate) const MESSAGE_BYTES: usize = 256;
 
 /// A running mesh and its sidecars.
-pub(super) struct Fleet {
+pub(crate) struct Fleet {
     sidecars: Vec<Process>,
     mesh: Mesh,
     daemons: Vec<Daemon>,
     daemon_ids: Vec<u32>,
-    max_sessions: usize,
     publisher: SocketAddr,
     /// The folder with the sidecars' certificate, key, CA and token.
     credentials: PathBuf,
@@ -34,19 +32,15 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    /// Starts a mesh that has room for so many sidecars, even without one of its daemons.
-    pub(super) fn start(sidecars: usize) -> Result<Self> {
-        let default = Overlay::defaults(Profile::Micronode, DEFAULT_LISTEN).max_sessions as usize;
-        let max_sessions = default.max(2 * sidecars / DAEMONS);
+    /// Starts a mesh. `spec` is in flow form, without braces.
+    pub(crate) fn start(replicas: usize, spec: &str) -> Result<Self> {
         let mesh = Mesh::start(&format!(
             "apiVersion: overlay.rustyonions.io/v1alpha1
 kind: OverlayNode
 metadata: {{name: mesh}}
 spec:
-  replicas: {DAEMONS}
-  sidecar: {{publish: [{TOPIC}], subscribe: [{TOPIC}]}}
-  limits: {{maxSessions: {max_sessions}}}
-  drain: {{delay: 0s, timeout: 1s}}
+  {{replicas: {replicas}, {spec}, drain: {{delay: 0s, timeout: 1s}},
+  sidecar: {{publish: [{TOPIC}], subscribe: [{TOPIC}], values: {{read: ['*'], write: ['*']}}}}}}
 "
         ))?;
         let daemons = mesh.ready()?;
@@ -58,11 +52,11 @@ spec:
         let token_file = Path::new(member("token_file")?);
         let credentials = token_file.parent().context("the token has no folder")?.to_owned();
         let token = fs::read_to_string(token_file)?.trim().to_owned();
-        Ok(Self { sidecars: Vec::new(), mesh, daemons, daemon_ids, max_sessions, publisher, credentials, token })
+        Ok(Self { sidecars: Vec::new(), mesh, daemons, daemon_ids, publisher, credentials, token })
     }
 
-    /// Starts more sidecar processes, and returns where they listen.
-    pub(super) fn start_sidecars(&mut self, count: usize) -> Result<Vec<SocketAddr>> {
+    /// Starts more sidecar processes, and returns where they listen. They take turns at the daemons, or each chooses by itself.
+    pub(crate) fn start_sidecars(&mut self, count: usize, takes_turns: bool) -> Result<Vec<SocketAddr>> {
         let program = programs::built("overlay-daemon")?;
         let identity = UnverifiedClaims::of(self.token.as_bytes()).aud.context("the token has no audience")?;
         let first = self.sidecars.len();
@@ -70,7 +64,9 @@ spec:
             let log = self.mesh.folder().join(format!("sidecar-{index}"));
             self.sidecars.push(Process::start("overlay-daemon sidecar", &program, &log, |command| {
                 command.args(["sidecar", "--listen", "127.0.0.1:0", "--identity", &identity.to_string()]);
-                command.args(self.daemons.iter().map(|daemon| format!("--connect={}", daemon.address)));
+                let own =
+                    self.daemons.iter().enumerate().filter(|(at, _)| !takes_turns || *at == index % self.daemons.len());
+                command.args(own.map(|(_, daemon)| daemon).map(|daemon| format!("--connect={}", daemon.address)));
                 for (option, file) in [("--certificate", "tls.crt"), ("--key", "tls.key"), ("--ca", "ca.crt")] {
                     command.arg(option).arg(self.credentials.join(file));
                 }
@@ -80,12 +76,12 @@ spec:
     }
 
     /// A client with the sidecars' credentials. Like a sidecar, it chooses its daemon at random.
-    pub(super) fn client(&self) -> Result<Client> {
+    pub(crate) fn client(&self) -> Result<Client> {
         Ok(Client::remote(self.daemons.iter().map(|daemon| daemon.address.to_string()), &self.credentials)?)
     }
 
     /// Publishes a message, and waits until the mesh has accepted it.
-    pub(super) fn publish(&self, number: usize) -> Result<()> {
+    pub(crate) fn publish(&self, number: usize) -> Result<()> {
         let payload = format!("{number:0MESSAGE_BYTES$}");
         let answer = http::post(self.publisher, &format!("/topics/{TOPIC}"), &self.token, &payload)?;
         ensure!(answer.status < 300, "message {number} was not accepted: {}", answer.body);
@@ -93,28 +89,28 @@ spec:
     }
 
     /// The sum of a metric over all daemons.
-    pub(super) fn metric(&self, name: &str) -> Result<f64> {
+    pub(crate) fn metric(&self, name: &str) -> Result<f64> {
         let of = |daemon: &Daemon| http::metric_sum(&daemon.metrics()?, name).with_context(|| format!("no {name}"));
         self.daemons.iter().map(of).sum()
     }
 
-    pub(super) fn activity(&self) -> Result<Activity> {
-        Activity::of(&self.sidecar_ids(), &self.daemon_ids)
+    pub(crate) fn mesh(&self) -> &Mesh {
+        &self.mesh
     }
 
-    pub(super) fn sidecar_ids(&self) -> Vec<u32> {
+    pub(crate) fn daemons(&self) -> &[Daemon] {
+        &self.daemons
+    }
+
+    pub(crate) fn sidecar_ids(&self) -> Vec<u32> {
         self.sidecars.iter().map(Process::id).collect()
     }
 
-    pub(super) fn daemon_ids(&self) -> &[u32] {
+    pub(crate) fn daemon_ids(&self) -> &[u32] {
         &self.daemon_ids
     }
 
-    pub(super) fn max_sessions(&self) -> usize {
-        self.max_sessions
-    }
-
-    pub(super) fn token(&self) -> &str {
+    pub(crate) fn token(&self) -> &str {
         &self.token
     }
 }

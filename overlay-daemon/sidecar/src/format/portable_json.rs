@@ -9,7 +9,12 @@ const MAX_DEPTH: usize = 63;
 const MAX_NUMBER_BYTES: usize = 1_000;
 
 /// The JSON as it was written, if it is portable.
-pub(super) fn parse(payload: &[u8]) -> Option<Box<RawValue>> {
+pub(crate) fn parse(payload: &[u8]) -> Option<Box<RawValue>> {
+    check(payload).map(ToOwned::to_owned)
+}
+
+/// The same without a copy.
+pub(crate) fn check(payload: &[u8]) -> Option<&RawValue> {
     let json: &RawValue = serde_json::from_slice(payload).ok()?;
     let (mut rest, mut depth) = (json.get(), 0);
     while let Some(first) = rest.bytes().next() {
@@ -29,11 +34,17 @@ pub(super) fn parse(payload: &[u8]) -> Option<Box<RawValue>> {
         };
         rest = rest.get(length..)?;
     }
-    Some(json.to_owned())
+    Some(json)
 }
 
 /// The length of the string that `json` begins with, if it is Unicode.
 fn string_length(json: &str) -> Option<usize> {
+    // Only an escape can be half a surrogate pair.
+    if let Some(end) =
+        memchr::memchr2(b'"', b'\\', json.as_bytes().get(1..)?).filter(|at| json.as_bytes()[at + 1] == b'"')
+    {
+        return Some(end + 2);
+    }
     let mut strings = serde_json::Deserializer::from_str(json).into_iter::<String>();
     strings.next()?.ok().map(|_| strings.byte_offset())
 }

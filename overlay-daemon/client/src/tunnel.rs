@@ -1,0 +1,46 @@
+//! Reaches a daemon through a sidecar, which has the certificate for it: `GET /session`, and then the bytes of a session.
+
+use std::io;
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+
+use super::token::Token;
+
+/// The protocol in the header `Upgrade`.
+#[doc(hidden)]
+pub const TUNNEL_PROTOCOL: &str = "oap/1";
+/// The most bytes of the sidecar's answer that are read.
+const MAX_ANSWER_BYTES: u64 = 4_096;
+
+#[derive(Debug)]
+pub(super) struct Tunnel {
+    pub(super) url: String,
+    pub(super) token: Token,
+}
+
+impl Tunnel {
+    pub(super) async fn open(&self) -> io::Result<TcpStream> {
+        let address = self.url.strip_prefix("http://").map(|rest| rest.trim_end_matches('/'));
+        let is_address =
+            |text: &&str| text.contains(':') && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
+        let address =
+            address.filter(is_address).ok_or_else(|| io::Error::other("a sidecar's URL is http://HOST:PORT"))?;
+        let token = self.token.read().map_err(io::Error::other)?;
+        let mut stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        let head = format!(
+            "GET /session HTTP/1.1\r\nhost: {address}\r\nconnection: upgrade\r\nupgrade: {TUNNEL_PROTOCOL}\r\n"
+        );
+        stream.write_all(&[head.as_bytes(), b"authorization: Bearer ", &token, b"\r\n\r\n"].concat()).await?;
+        // A daemon says nothing before HELLO, so the buffer takes only the sidecar's answer.
+        let (mut answer, mut head) = (BufReader::new((&mut stream).take(MAX_ANSWER_BYTES)), String::new());
+        while !head.ends_with("\r\n\r\n") && answer.read_line(&mut head).await? > 0 {}
+        let problem = serde_json::from_slice::<serde_json::Value>(answer.buffer()).unwrap_or_default();
+        match head.split(' ').nth(1) {
+            Some("101") => Ok(stream),
+            Some("404") => Err(io::Error::other("this is no sidecar of version 0.3 or later")),
+            _ => Err(io::Error::other(super::printable(problem["detail"].as_str().unwrap_or("this is no sidecar")))),
+        }
+    }
+}

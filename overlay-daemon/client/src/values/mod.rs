@@ -1,0 +1,223 @@
+//! Values by key.
+
+mod types;
+mod request;
+mod cache;
+mod receiver;
+mod watch;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use overlay_core::identity::{TenantId, Topic, TopicFilter};
+use overlay_core::object::ObjectName;
+use overlay_core::values::{Entry, Kind, LEASE_MS, MAX_CONTENT_BYTES, State, Unknown};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use crate::endpoint::Connector;
+use crate::error::Rejection;
+use crate::objects::{Objects, PutOptions};
+use crate::timeouts;
+use crate::token::Token;
+
+pub(crate) use cache::Cache;
+pub use types::{Change, SetOptions, Value, ValueError, ValueState};
+pub use watch::Watch;
+
+const LEASE: Duration = Duration::from_millis(LEASE_MS);
+
+/// The values of a mesh, in a client's tenant. A key has the same form as a topic.
+///
+/// Through one [`Client`](crate::Client) and its clones, a program sees its own writes, and never an older version after a
+/// newer one.
+///
+/// ```no_run
+/// use overlay_client::{Change, Client, SetOptions};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let values = Client::local("/run/overlay/overlay.sock").values();
+/// values.set(&"flags/checkout".parse()?, b"on", SetOptions::default()).await?;
+///
+/// let mut flags = values.watch(vec!["flags/*".parse()?]).await?;
+/// loop {
+///     match flags.next().await? {
+///         Change::Set(value) => println!("{} is {:?}", value.key(), value.bytes()),
+///         Change::Removed(key) => println!("{key} is gone"),
+///         Change::State(state) => println!("these are all current flags: {}", state.is_synced()),
+///         _ => {}
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Values {
+    connector: Arc<Connector>,
+    cache: Arc<Cache>,
+    token: Token,
+    tenant: TenantId,
+    timeout: Duration,
+    max_watched_bytes: u64,
+}
+
+impl Values {
+    pub(crate) fn new(connector: Arc<Connector>, cache: Arc<Cache>, token: Token, tenant: TenantId) -> Self {
+        Self { connector, cache, token, tenant, timeout: timeouts::PUBLISH, max_watched_bytes: 4 << 30 }
+    }
+
+    /// Sets for how long a request is repeated while no daemon is available, at most a day. The default is 10 s.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout: timeout.min(timeouts::MAX_PUBLISH), ..self }
+    }
+
+    /// Sets how much memory the values of all watches may take together. A watch that exceeds it ends. The default is 4 GiB.
+    #[must_use]
+    pub fn with_max_watched_bytes(self, max_watched_bytes: u64) -> Self {
+        Self { max_watched_bytes, ..self }
+    }
+
+    fn objects(&self) -> Objects {
+        Objects::new(Arc::clone(&self.connector), self.token.clone(), self.tenant).with_timeout(self.timeout)
+    }
+
+    /// The value of a key, or None if it is absent.
+    ///
+    /// # Errors
+    /// [`ValueError::Unknown`] if the key has a source and the mesh can't vouch for its absence. Otherwise the token doesn't
+    /// allow to read it, or no daemon is available.
+    pub async fn get(&self, key: &Topic) -> Result<(Option<Value>, ValueState), ValueError> {
+        let answer = self.read(key).await?;
+        let standing = answer.standing.as_ref().ok_or(request::MALFORMED)?;
+        let entry = self.cache.change(self.tenant, |view| view.handle_read(key, &answer, self.connector.clock.time()));
+        let state = State::from(standing);
+        let unknown = match (&state.unknown, state.doubt, &entry) {
+            (Some(unknown @ Unknown::Full), ..) | (Some(unknown), _, None) => unknown.to_string(),
+            (None, Some(doubt), None) if standing.has_source() => {
+                format!(
+                    "the key has a source, and may have been set out of this daemon's sight: {}",
+                    doubt.cause.detail()
+                )
+            }
+            _ => return Ok((entry.map(Value), ValueState(state))),
+        };
+        Err(ValueError::Unknown(unknown))
+    }
+
+    /// The content of a value, whether it is small or an object.
+    ///
+    /// # Errors
+    /// The object is lost, or no daemon is available. If the value has been replaced meanwhile, a token without the right to
+    /// get objects gets 403.
+    pub async fn content(&self, value: &Value) -> Result<BoxStream<'static, Result<Bytes, ValueError>>, ValueError> {
+        Ok(match value.object() {
+            Some(name) => self.objects().get(name).await?.into_stream().map_err(ValueError::from).boxed(),
+            None => stream::iter(value.bytes().map(Ok)).boxed(),
+        })
+    }
+
+    /// Sets a key, and waits until two daemons have its value. Content above 64 KiB becomes an object.
+    ///
+    /// # Errors
+    /// The token doesn't allow to write the key, the mesh has no room, or the write was not confirmed in time.
+    pub async fn set(&self, key: &Topic, content: &[u8], options: SetOptions) -> Result<Value, ValueError> {
+        self.set_from(key, content, options.with_size(content.len() as u64)).await
+    }
+
+    /// The same for content of any size that is read from `source`.
+    ///
+    /// # Errors
+    /// As [`Self::set`], or `source` fails.
+    pub async fn set_from(
+        &self,
+        key: &Topic,
+        source: impl AsyncRead,
+        options: SetOptions,
+    ) -> Result<Value, ValueError> {
+        let (mut source, mut first) = (pin!(source), Vec::new());
+        let read = (&mut source).take(MAX_CONTENT_BYTES as u64 + 1).read_to_end(&mut first).await;
+        if read.map_err(|error| ValueError::Invalid(format!("cannot read the content: {error}")))? <= MAX_CONTENT_BYTES
+        {
+            return self.write_one(Kind::Bytes, key, &first, &options).await;
+        }
+        let put =
+            PutOptions::default().with_size(options.size).with_ttl(LEASE).with_content_type(&options.content_type);
+        let object = self.objects().put(first.chain(source), put).await?;
+        self.write_one(Kind::Object, key, &Entry::object_content(object.name, object.size), &options).await
+    }
+
+    /// Sets a key to an object that the mesh has, without an upload. The content type is the object's, unless the options
+    /// give one.
+    ///
+    /// # Errors
+    /// As [`Self::set`], or 404 if there is no such object.
+    pub async fn set_object(
+        &self,
+        key: &Topic,
+        name: ObjectName,
+        mut options: SetOptions,
+    ) -> Result<Value, ValueError> {
+        let Some(object) = self.objects().extend(name, LEASE).await? else {
+            let message = format!("no daemon has the object {name} any more: set the value to its content");
+            return Err(ValueError::Rejected(Rejection {
+                code: 404,
+                name: "not_found".into(),
+                message,
+                retry_after: None,
+            }));
+        };
+        if options.content_type.is_empty() {
+            options.content_type = object.content_type.unwrap_or_default();
+        }
+        self.write_one(Kind::Object, key, &Entry::object_content(name, object.size), &options).await
+    }
+
+    /// Deletes a key, whether it has a value or not. Of the options, only the idempotency key counts.
+    ///
+    /// # Errors
+    /// As [`Self::set`].
+    pub async fn delete(&self, key: &Topic, options: SetOptions) -> Result<(), ValueError> {
+        self.write_one(Kind::Deleted, key, &[], &SetOptions { id: options.id, ..SetOptions::default() }).await.map(drop)
+    }
+
+    /// Sets many keys in one request, each to at most 64 KiB. That is no transaction: readers get them one by one.
+    ///
+    /// `complete` is a prefix with a source, of which these are all the keys. It is known afterwards. If it was unknown, its
+    /// other keys are deleted, except those that were set since it became unknown.
+    ///
+    /// # Errors
+    /// As [`Self::set`]. Some keys may be set then, but the prefix is not marked as complete.
+    pub async fn fill(
+        &self,
+        values: impl IntoIterator<Item = (Topic, impl AsRef<[u8]>)>,
+        complete: Option<TopicFilter>,
+        options: SetOptions,
+    ) -> Result<(), ValueError> {
+        let drafts = values.into_iter().map(|(key, content)| draft(Kind::Bytes, &key, content.as_ref(), &options));
+        let drafts = drafts.collect::<Result<Vec<_>, _>>()?;
+        self.write(&drafts, options.id, complete).await.map(drop)
+    }
+
+    async fn write_one(
+        &self,
+        kind: Kind,
+        key: &Topic,
+        content: &[u8],
+        options: &SetOptions,
+    ) -> Result<Value, ValueError> {
+        let written = self.write(&[draft(kind, key, content, options)?], options.id, None).await?;
+        Ok(written.into_iter().next().map(Value).ok_or(request::MALFORMED)?)
+    }
+}
+
+fn draft(kind: Kind, key: &Topic, content: &[u8], options: &SetOptions) -> Result<Entry, ValueError> {
+    Entry::new(kind, key.as_str(), &options.content_type, content, options.ttl_ms).ok_or_else(|| {
+        ValueError::Invalid(match content.len() {
+            ..=MAX_CONTENT_BYTES => "a content type has at most 255 printable ASCII characters".to_owned(),
+            _ => format!("the value of {:?} has more than 64 KiB: set it in a request of its own", key.as_str()),
+        })
+    })
+}

@@ -1,0 +1,61 @@
+//! Connects the engine of [`crate::values`] with streams and sessions.
+
+use super::Node;
+use super::admission::{self, STOPPING};
+use super::events::SessionId;
+use super::object_queue::stream_id;
+use super::session_state::StreamKind;
+use crate::control::parse;
+use crate::frame::{Flags, Frame};
+use crate::grant::Grant;
+use crate::status::{Rejection, Status};
+use crate::time::{Millis, Time};
+use crate::values::Request;
+
+const NO_REQUEST: Rejection =
+    Rejection::new(Status::BadRequest, "the START is no read, watch or write of values, or it has END");
+
+impl Node {
+    /// Opens a stream of values. The engine sends all its answers.
+    pub(super) fn open_value_stream(
+        &mut self,
+        id: SessionId,
+        start: &Frame,
+        grant: &Grant,
+        time: Time,
+    ) -> Result<(), Rejection> {
+        let request: Request = parse(&start.payload).filter(|_| !start.flags.has(Flags::END)).ok_or(NO_REQUEST)?;
+        match request {
+            Request::Write { .. } => admission::admit_write(&self.cx, 0)?,
+            _ if self.cx.is_draining => return Err(STOPPING),
+            _ => {}
+        }
+        let kind = admission::admit_stream(&self.cx, StreamKind::Values(start.payload.len()))?;
+        self.cx.values.handle_start((stream_id(id, start.corr_id), start.tenant), request, grant, time)?;
+        self.cx.sessions.add_stream(id, start, kind);
+        self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
+        self.carry_out_value_commands();
+        Ok(())
+    }
+
+    pub(super) fn handle_value_request(&mut self, id: SessionId, frame: &Frame, time: Time) {
+        if let Err(rejection) = admission::admit_write(&self.cx, frame.payload.len() as u64) {
+            self.streams.reset_stream(&mut self.cx, id, frame.corr_id, &rejection);
+            return;
+        }
+        self.cx.values.handle_request((stream_id(id, frame.corr_id), frame.tenant), &frame.payload, time);
+        self.update_other_memory();
+        self.carry_out_value_commands();
+    }
+
+    pub(super) fn flush_values(&mut self, now: Millis) {
+        self.cx.values.flush(&self.cx.engine, now, &mut self.cx.sessions);
+        self.carry_out_value_commands();
+    }
+
+    fn carry_out_value_commands(&mut self) {
+        for command in self.cx.values.take_commands() {
+            self.streams.handle_command(&mut self.cx, command);
+        }
+    }
+}

@@ -1,0 +1,347 @@
+//! One case for each promise about values.
+
+use super::client::Write;
+use super::scene::{REVOKED, Scene, deletion, draft};
+use crate::config::Values;
+use crate::counts::Cause;
+use crate::simulator::network::Host;
+use crate::values::{Entry, Kind, Unknown};
+
+fn mesh(members: usize) -> Scene {
+    Scene::new(1, (members, 6), Values::default())
+}
+
+fn cause(scene: &Scene, watcher: Host) -> Option<Cause> {
+    scene.client(watcher).state.as_ref()?.doubt.map(|doubt| doubt.cause)
+}
+
+fn unknown(scene: &Scene, watcher: Host) -> Option<Unknown> {
+    scene.client(watcher).state.as_ref()?.unknown.clone()
+}
+
+fn restart_all(scene: &mut Scene) {
+    scene.members().into_iter().for_each(|daemon| scene.crash(daemon, false));
+    scene.pass(1_000);
+    scene.start_all();
+}
+
+#[test]
+fn a_daemon_that_starts_later_is_ready_once_it_has_all_values() {
+    let mut scene = mesh(3);
+    scene.stop(2);
+    let source = scene.watcher("none/*", 0);
+    scene.fill(source, 0..20_000);
+    scene.is_exempt = true;
+    scene.pass(300_000);
+    scene.start(2);
+    let watcher = scene.add(REVOKED, crate::simulator::world::At::Only(2));
+    while scene.daemons[&2].node.is_starting(scene.daemons[&2].clock.at(scene.now()).now) {
+        scene.run(1);
+    }
+    assert_eq!(scene.stats(2).values, 20_000);
+    scene.until("the watcher is synced", |scene| scene.client(watcher).is_synced());
+    assert_eq!(scene.client(watcher).values().len(), 20_000);
+}
+
+#[test]
+fn a_mark_does_not_overtake_a_key_that_has_changed_since() {
+    let mut scene = Scene::new(1, (2, 6), Values::default());
+    let source = scene.watcher("none/*", 0);
+    scene.fill(source, 0..10);
+    let large = "x".repeat(60_000);
+    scene.send(
+        source,
+        (0..40).map(|key| draft(&format!("revoked/{}", key % 10 + key / 10 * 100), &large)).collect(),
+        false,
+    );
+    scene.await_accepted(source);
+    scene.crash(1, false);
+    scene.start(1);
+    let mut partial = 0;
+    while scene.stats(1).values < 40 {
+        assert_eq!(scene.stats(1).unknown_sources, 1, "it is complete with {} keys", scene.stats(1).values);
+        partial += u64::from(scene.stats(1).values > 0);
+        scene.run(1);
+    }
+    scene.pass(100);
+    assert!(partial > 0 && scene.stats(1).unknown_sources == 0);
+}
+
+#[test]
+fn both_sides_of_a_partition_write_and_end_with_the_last_write() {
+    let mut scene = Scene::new(1, (6, 2), Values::default());
+    let [left, right] = [4, 2].map(|daemon| scene.watcher("flags/*", daemon));
+    scene.write(left, draft("flags/gone", "soon"));
+    // These are the two halves of the ring.
+    scene.cut(&[0, 4, 1], &[3, 2, 5]);
+    scene.write(left, draft("flags/a", "left"));
+    scene.pass(1_000);
+    scene.write(right, draft("flags/a", "right"));
+    scene.write(left, deletion("flags/gone"));
+    scene.pass(60_000);
+    assert_eq!([cause(&scene, left), cause(&scene, right)], [Some(Cause::Partition); 2]);
+    scene.heal();
+    scene.until("both are synced", |scene| scene.client(left).is_synced() && scene.client(right).is_synced());
+    assert_eq!(scene.client(left).values(), [("flags/a", "right")].into());
+    assert_eq!(scene.assert_equal().len(), 1);
+}
+
+#[test]
+fn a_daemon_is_not_current_while_values_from_the_other_side_are_still_hops_away() {
+    let mut scene = Scene::new(1, (8, 2), Values::default());
+    let (pair, others): (Vec<_>, Vec<_>) =
+        (0..8).partition(|daemon| *daemon == 0 || scene.plan[0].first() == Some(daemon));
+    scene.cut(&pair, &others);
+    let (writer, large) = (scene.watcher("none/*", 0), "x".repeat(60_000));
+    scene.send(writer, (0..120).map(|key| draft(&format!("flags/{key}"), &large)).collect(), false);
+    scene.await_accepted(writer);
+    scene.pass(60_000);
+    scene.heal();
+    while !scene.members().into_iter().all(|daemon| scene.stats(daemon).is_current) {
+        scene.run(1);
+        assert!(
+            scene.members().into_iter().map(|daemon| scene.stats(daemon)).all(|it| !it.is_current || it.values == 120)
+        );
+    }
+}
+
+#[test]
+fn a_repeated_request_does_not_undo_a_later_write() {
+    let mut scene = mesh(3);
+    let [first, second] = [0, 1].map(|daemon| scene.watcher("flags/*", daemon));
+    let write = Write { drafts: vec![draft("flags/a", "old")], id: 7, complete: None };
+    scene.queue(first, write.clone());
+    scene.pass(1_000);
+    scene.write(second, draft("flags/a", "new"));
+    scene.pass(1_000);
+    scene.move_to(first, 2, false);
+    scene.queue(first, write);
+    scene.await_accepted(first);
+    let accepted = &scene.client(first).accepted;
+    assert_eq!(accepted[0].1.version(), accepted[1].1.version());
+    assert_eq!(scene.assert_equal()["flags/a"], "new");
+}
+
+#[test]
+fn a_write_is_accepted_only_with_a_second_copy_on_another_node() {
+    let mut scene = mesh(4);
+    scene.place(&[0, 0, 1, 2]);
+    restart_all(&mut scene);
+    scene.await_ready();
+    let writer = scene.watcher("flags/*", 0);
+    scene.cut(&[0, 1], &[2, 3]);
+    scene.send(writer, vec![draft("flags/a", "1")], false);
+    scene.pass(30_000);
+    assert!(scene.client(writer).accepted.is_empty() && scene.client(writer).refusal().unwrap().contains("no peer"));
+    scene.heal();
+    scene.await_accepted(writer);
+}
+
+#[test]
+fn a_daemon_with_a_wrong_clock_refuses_writes_and_expires_nothing_early() {
+    for error_ms in [-40 * 86_400_000, 40 * 86_400_000] {
+        let mut scene = mesh(3);
+        let [right, wrong] = [0, 2].map(|daemon| scene.watcher("flags/*", daemon));
+        scene.write(right, draft("flags/a", "1"));
+        scene.daemons.get_mut(&2).unwrap().clock.set_error(error_ms);
+        scene.pass(5_000);
+        assert!(scene.refusal(wrong, draft("flags/a", "2")).contains("clock"));
+        scene.write(right, draft("flags/b", "3"));
+        scene.daemons.get_mut(&2).unwrap().clock.set_error(0);
+        scene.write(wrong, draft("flags/c", "4"));
+        assert_eq!(scene.assert_equal().len(), 3);
+    }
+}
+
+#[test]
+fn a_client_sees_its_own_write_and_no_older_version_at_a_daemon_that_lacks_it() {
+    let mut scene = mesh(4);
+    let client = scene.watcher("flags/*", 0);
+    scene.write(client, draft("flags/a", "old"));
+    scene.cut(&[0, 1], &[2, 3]);
+    scene.move_to(client, 3, true);
+    scene.write(client, draft("flags/a", "new"));
+    for daemon in [3, 0, 2] {
+        scene.move_to(client, daemon, true);
+        scene.pass(3_000);
+        assert_eq!(scene.client(client).values(), [("flags/a", "new")].into());
+    }
+}
+
+#[test]
+fn a_watcher_that_was_away_hears_of_deletions_and_expiry_although_their_tombstones_are_purged() {
+    let mut scene = Scene::new(1, (3, 6), Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() });
+    scene.is_exempt = true;
+    let [writer, away] = [0, 1].map(|daemon| scene.watcher("flags/*", daemon));
+    scene.pass(1_000);
+    let brief = Entry::new(Kind::Bytes, "flags/brief", "", b"1", Some(5_000)).unwrap();
+    scene.send(writer, vec![draft("flags/stays", "1"), draft("flags/goes", "1"), brief], false);
+    scene.until("the watcher has them", |scene| scene.client(away).values().len() == 3);
+    scene.cut(&[away], &[1]);
+    scene.write(writer, deletion("flags/goes"));
+    scene.pass(8_000);
+    assert_eq!(scene.client(writer).held["flags/brief"].kind(), Kind::Expired);
+    assert_eq!(cause(&scene, away), Some(Cause::Disconnected));
+    scene.pass(40_000);
+    assert_eq!(scene.stats(1).tombstones, 0);
+    scene.heal();
+    scene.until("the watcher is synced", |scene| scene.client(away).is_synced());
+    assert_eq!(scene.client(away).values(), [("flags/stays", "1")].into());
+}
+
+#[test]
+fn a_key_that_returns_after_a_long_separation_makes_its_source_unknown() {
+    let mut scene = Scene::new(1, (3, 6), Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() });
+    scene.is_exempt = true;
+    let source = scene.watcher(REVOKED, 0);
+    scene.fill(source, 0..3);
+    scene.pass(1_000);
+    scene.cut(&[0, 1], &[2]);
+    scene.write(source, deletion("revoked/2"));
+    scene.pass(60_000);
+    scene.heal();
+    scene.until("the prefix is unknown", |scene| {
+        scene.members().into_iter().all(|it| scene.stats(it).unknown_sources == 1)
+    });
+    assert!(scene.stats(0).returned + scene.stats(1).returned > 0);
+    scene.pass(1_000);
+    scene.fill(source, 0..2);
+    assert_eq!(scene.assert_equal().len(), 2);
+    assert!(scene.client(source).is_synced() && scene.client(source).values().len() == 2);
+}
+
+#[test]
+fn a_mesh_that_has_forgotten_says_so_and_its_watchers_keep_what_they_have() {
+    let mut scene = mesh(3);
+    let (source, flags) = (scene.watcher(REVOKED, 0), scene.watcher("flags/*", 1));
+    assert_eq!(unknown(&scene, source), Some(Unknown::Unfilled(REVOKED.parse().unwrap())));
+    scene.fill(source, 0..5);
+    scene.write(flags, draft("flags/a", "1"));
+    scene.pass(20_000);
+    let since = |scene: &Scene| scene.client(flags).state.as_ref().unwrap().remembers_since_ms;
+    let before = since(&scene);
+    restart_all(&mut scene);
+    scene.until("both are told", |scene| unknown(scene, source).is_some() && since(scene) > before);
+    scene.pass(60_000);
+    assert_eq!([source, flags].map(|host| scene.client(host).values().len()), [5, 1]);
+    // The source has dropped a key meanwhile.
+    scene.is_exempt = true;
+    scene.fill(source, 0..4);
+    scene.until("it is synced", |scene| scene.client(source).is_synced());
+    assert_eq!(scene.client(source).values().len(), 4);
+}
+
+#[test]
+fn a_prefix_is_unknown_after_both_holders_of_a_write_have_crashed() {
+    let mut scene = mesh(5);
+    let [source, watcher] = [0, 4].map(|daemon| scene.watcher(REVOKED, daemon));
+    scene.fill(source, 0..5);
+    scene.pass(1_000);
+    scene.cut(&[0, 1], &[2, 3, 4]);
+    scene.write(source, draft("revoked/5", "yes"));
+    [0, 1].into_iter().for_each(|daemon| scene.crash(daemon, true));
+    scene.pass(20_000);
+    scene.heal();
+    scene.start_all();
+    scene.until("the watcher is current", |scene| cause(scene, watcher).is_none());
+    scene.pass(20_000);
+    assert!(unknown(&scene, watcher).is_some());
+    scene.fill(source, 0..6);
+    scene.until("it is synced", |scene| scene.client(watcher).is_synced());
+}
+
+#[test]
+fn a_daemon_that_was_away_while_the_others_forgot_does_not_make_its_old_list_complete() {
+    let mut scene = mesh(3);
+    let source = scene.watcher(REVOKED, 0);
+    scene.fill(source, 0..5);
+    scene.pass(1_000);
+    scene.cut(&[0, 1], &[2]);
+    scene.write(source, draft("revoked/5", "yes"));
+    [0, 1].into_iter().for_each(|daemon| scene.crash(daemon, false));
+    scene.start_all();
+    scene.pass(30_000);
+    let late = scene.watcher(REVOKED, 1);
+    scene.heal();
+    scene.until("the old keys have come", |scene| {
+        scene.client(late).values().len() == 5 && cause(scene, late).is_none()
+    });
+    scene.pass(30_000);
+    assert!(unknown(&scene, late).is_some());
+}
+
+#[test]
+fn the_end_of_the_longest_lifetime_makes_a_prefix_unknown_and_no_key_absent() {
+    let mut scene = Scene::new(1, (3, 6), Values { max_lifetime_ms: Some(30_000), ..Values::default() });
+    let (source, flags) = (scene.watcher(REVOKED, 0), scene.watcher("flags/*", 1));
+    scene.fill(source, 0..5);
+    scene.write(flags, draft("flags/a", "1"));
+    let long = Entry::new(Kind::Bytes, "flags/b", "", b"1", Some(30_001)).unwrap();
+    assert!(scene.refusal(flags, long).contains("values.maxLifetime"));
+    scene.pass(35_000);
+    assert!(unknown(&scene, source).is_some() && scene.client(source).values().len() == 5);
+    assert_eq!(scene.client(flags).held["flags/a"].kind(), Kind::Expired);
+}
+
+#[test]
+fn limits_refuse_writes_evict_nothing_and_are_exceeded_only_up_to_the_hard_cap() {
+    let mut scene = Scene::new(1, (6, 6), Values { max_keys: Some(10), ..Values::default() });
+    scene.cut(&[0, 1], &[2, 3, 4, 5]);
+    scene.cut(&[2, 3], &[4, 5]);
+    let clients = [0, 2, 4].map(|daemon| scene.watcher("flags/*", daemon));
+    for client in clients {
+        scene.send(client, (0..10).map(|key| draft(&format!("flags/{client}/{key}"), "1")).collect(), false);
+        scene.await_accepted(client);
+        assert!(scene.refusal(client, draft("flags/more", "1")).contains("raise values.maxKeys"));
+        scene.write(client, draft(&format!("flags/{client}/0"), "2"));
+    }
+    scene.pass(20_000);
+    scene.heal();
+    scene.until("all say that they are full", |scene| {
+        clients.iter().all(|it| unknown(scene, *it) == Some(Unknown::Full))
+    });
+    assert!(scene.members().into_iter().all(|daemon| scene.stats(daemon).values == 20));
+    for daemon in scene.members() {
+        scene.configs[daemon].values.max_keys = Some(30);
+        let (config, now) = (scene.configs[daemon].clone(), scene.daemons[&daemon].clock.at(scene.now()).now);
+        scene.daemons.get_mut(&daemon).unwrap().node.handle_config(&config, now);
+    }
+    scene.until("all are synced", |scene| clients.iter().all(|it| scene.client(*it).is_synced()));
+    assert_eq!(scene.assert_equal().len(), 30);
+}
+
+#[test]
+fn values_outlast_a_rolling_restart_and_scaling_from_seven_to_two() {
+    let mut scene = mesh(7);
+    let source = scene.add(REVOKED, crate::simulator::world::At::First(6));
+    scene.fill(source, 0..50);
+    for daemon in scene.members() {
+        scene.stop(daemon);
+        scene.start(daemon);
+        scene.await_ready();
+        scene.write(source, draft(&format!("revoked/{}", 50 + daemon), "yes"));
+    }
+    (2..7).for_each(|daemon| scene.terminate(daemon));
+    scene.until("five have stopped", |scene| scene.daemons.len() == 2);
+    scene.replan(2);
+    (0..2).for_each(|daemon| scene.reload_peers(daemon));
+    scene.pass(60_000);
+    let late = scene.watcher(REVOKED, 1);
+    assert!(scene.client(late).is_synced() && scene.client(late).values().len() == 57);
+}
+
+#[test]
+fn idle_traffic_does_not_grow_with_the_keys() {
+    let frames = [1, 10_000].map(|keys| {
+        let mut scene = mesh(3);
+        let source = scene.watcher("none/*", 0);
+        scene.fill(source, 0..keys);
+        scene.run(30_000);
+        let sent = |scene: &Scene| scene.daemons.values().map(|daemon| daemon.traffic.others).sum::<u64>();
+        let before = sent(&scene);
+        scene.run(180_000);
+        assert!(scene.members().into_iter().all(|daemon| scene.stats(daemon).differing_peers == 0));
+        sent(&scene) - before
+    });
+    assert!(frames[0] == frames[1] && (1..=60).contains(&frames[0]), "{frames:?}");
+}

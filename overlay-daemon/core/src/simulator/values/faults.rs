@@ -1,0 +1,103 @@
+//! Random faults, while a source revokes keys and others write to the same flags.
+
+use super::scene::{REVOKED, Scene, deletion, draft};
+use crate::config::Values;
+use crate::simulator::network::Host;
+use crate::simulator::random::{Random, for_each_seed};
+use crate::simulator::world::At;
+
+struct Run {
+    scene: Scene,
+    source: Host,
+    writers: [Host; 2],
+    /// The source's own list has the keys below this number.
+    revoked: usize,
+}
+
+impl Run {
+    /// The source fills its prefix whenever it is told to, and otherwise revokes another key.
+    fn act(&mut self, adds: bool) {
+        let scene = &mut self.scene;
+        if scene.client(self.source).writes.is_empty() {
+            if scene.client(self.source).state.as_ref().is_some_and(|state| state.unknown.is_some()) {
+                scene.send(
+                    self.source,
+                    (0..self.revoked).map(|key| draft(&format!("revoked/{key}"), "yes")).collect(),
+                    true,
+                );
+            } else if adds {
+                scene.send(self.source, vec![draft(&format!("revoked/{}", self.revoked), "yes")], false);
+                self.revoked += 1;
+            }
+        }
+        let writer = scene.random().pick(&self.writers);
+        if adds && scene.client(writer).writes.is_empty() {
+            let key = format!("flags/{}", scene.random().index(4));
+            let write = if scene.random().one_in(4) { deletion(&key) } else { draft(&key, &scene.now().to_string()) };
+            scene.send(writer, vec![write], false);
+        }
+    }
+
+    fn pass(&mut self, ms: u64, adds: bool) {
+        for _ in 0..ms.div_ceil(1_500) {
+            self.act(adds);
+            let pause = self.scene.random().within(1..3_000);
+            self.scene.pass(pause);
+        }
+    }
+
+    fn cause_fault(&mut self) {
+        let (scene, mut members) = (&mut self.scene, Vec::new());
+        members.extend(scene.members());
+        scene.random().shuffle(&mut members);
+        let (one, split, is_silent) =
+            (members[0], 1 + scene.random().index(members.len() - 1), scene.random().one_in(2));
+        match scene.random().index(9) {
+            0 => scene.cut(&members[..split], &members[split..]),
+            1 => scene.cut_one_way(&members[..split], &members[split..]),
+            2 => scene.crash(one, is_silent),
+            3 => members[..2].iter().for_each(|daemon| scene.crash(*daemon, is_silent)),
+            4 => scene.terminate(one),
+            5 => scene.pause(one),
+            6 if is_silent => members.iter().for_each(|daemon| scene.crash(*daemon, false)),
+            _ => self.mend(),
+        }
+    }
+
+    fn mend(&mut self) {
+        self.scene.heal();
+        self.scene.members().into_iter().for_each(|daemon| self.scene.unpause(daemon));
+        self.scene.start_all();
+    }
+}
+
+#[test]
+fn whatever_fails_no_watcher_is_synced_without_a_key_and_all_daemons_end_the_same() {
+    for_each_seed(0..12, |seed| {
+        let mut random = Random::new(!seed);
+        let shape = (2 + random.index(5), random.pick(&[2, 6]));
+        let mut scene = Scene::new(seed, shape, Values::default());
+        let (source, writers) =
+            (scene.add(REVOKED, At::First(0)), [0, 1].map(|at| scene.add("flags/*", At::First(at))));
+        let mut run = Run { scene, source, writers, revoked: 3 };
+        let mut watchers = vec![source];
+        for step in 0..10 {
+            if step % 3 == 0 {
+                let daemon = random.index(shape.0);
+                watchers.push(run.scene.add(REVOKED, random.pick(&[At::Only(daemon), At::First(daemon)])));
+            }
+            run.pass(random.pick(&[1_500, 6_000, 25_000]), true);
+            run.cause_fault();
+        }
+        for _ in 0..2 {
+            run.mend();
+            run.pass(45_000, false);
+        }
+        let values = run.scene.assert_equal();
+        assert_eq!(values.keys().filter(|key| key.starts_with("revoked/")).count(), run.revoked);
+        for client in watchers.into_iter().map(|host| run.scene.client(host)) {
+            assert!(client.is_synced() && client.values().len() == run.revoked, "{:?} {:?}", client.state, client.held);
+        }
+        assert!(run.scene.checked > 100, "only {} comparisons", run.scene.checked);
+    });
+}

@@ -1,0 +1,266 @@
+//! One version of one key. It is stored in the form in which it travels, and all who hold it share its memory.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::frame::CHUNK_BYTES;
+use crate::identity::{MAX_TOPIC_BYTES, TopicFilter};
+use crate::object::ObjectName;
+
+/// The most bytes that an entry holds itself. Larger content is an object.
+pub const MAX_CONTENT_BYTES: usize = CHUNK_BYTES;
+/// The most bytes of a content type.
+pub const MAX_CONTENT_TYPE_BYTES: usize = 255;
+/// The time of a value that never ends.
+pub const NEVER: u64 = u64::MAX;
+
+/// The bytes of a [`Stamp`], with which an entry begins.
+pub(super) const STAMP_BYTES: usize = 24;
+/// The stamp is followed by the kind, the length of the key, and that of the content type.
+const HEAD_BYTES: usize = STAMP_BYTES + 3;
+/// A bit beside the kind: the daemon has chosen the lifetime, not the writer.
+const IMPOSED: u8 = 0x80;
+/// The bytes of an object's name and size.
+const OBJECT_BYTES: usize = 40;
+/// What the allocator and the indexes of a store take for each entry.
+const OVERHEAD_BYTES: u64 = 112;
+/// The bits of a clock that count writes within a millisecond.
+const COUNTER_BITS: u32 = 16;
+
+/// Orders the writes to a key: the higher one wins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Version {
+    /// A hybrid logical clock: milliseconds since 1970, and a counter.
+    pub(super) clock: u64,
+    /// A hash of the request and its content. It breaks ties, and identifies a request that is repeated.
+    pub(super) tag: u64,
+}
+
+impl Version {
+    /// The first clock of a millisecond.
+    pub(super) fn clock_at(unix_ms: u64) -> u64 {
+        unix_ms.saturating_mul(1 << COUNTER_BITS)
+    }
+
+    /// What is displayed, without an allocation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn digits(self) -> [u8; 32] {
+        let number = u128::from(self.clock) << 64 | u128::from(self.tag);
+        std::array::from_fn(|index| b"0123456789abcdef"[(number >> (124 - 4 * index) & 15) as usize])
+    }
+
+    /// When it was written, in milliseconds since 1970.
+    #[must_use]
+    pub fn unix_ms(self) -> u64 {
+        self.clock >> COUNTER_BITS
+    }
+}
+
+/// 32 hexadecimal digits, which sort like the versions.
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(str::from_utf8(&self.digits()).unwrap_or_default())
+    }
+}
+
+/// What a daemon adds to a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stamp {
+    /// The version.
+    pub version: Version,
+    /// When a value ends, or when a tombstone began, in milliseconds since 1970. In a write, it is the lifetime or 0.
+    pub at_ms: u64,
+}
+
+impl Stamp {
+    pub(super) fn encode(self) -> [u8; STAMP_BYTES] {
+        let mut bytes = [0; STAMP_BYTES];
+        bytes.copy_from_slice([self.version.clock, self.version.tag, self.at_ms].map(u64::to_be_bytes).as_flattened());
+        bytes
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Self {
+        let number = |index: usize| bytes.as_chunks().0.get(index).copied().map_or(0, u64::from_be_bytes);
+        Self { version: Version { clock: number(0), tag: number(1) }, at_ms: number(2) }
+    }
+}
+
+/// What an entry says about its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// The entry has the content.
+    Bytes,
+    /// The entry names an object, which is the content.
+    Object,
+    /// A writer has deleted the key.
+    Deleted,
+    /// The lifetime of the value has ended.
+    Expired,
+    /// The mesh no longer knows what the source says. The key may still exist there.
+    Forgotten,
+}
+
+impl Kind {
+    const ALL: [Self; 5] = [Self::Bytes, Self::Object, Self::Deleted, Self::Expired, Self::Forgotten];
+}
+
+/// A value, a tombstone, or the mark that a prefix is complete. The key of a mark is the prefix with its `*`.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Entry(Arc<[u8]>);
+
+impl Entry {
+    /// An entry as a writer sends it. None if the key, the content type or the content is not valid.
+    #[must_use]
+    pub fn new(kind: Kind, key: &str, content_type: &str, content: &[u8], ttl_ms: Option<u64>) -> Option<Self> {
+        let head = [kind as u8, key.len().try_into().ok()?, content_type.len().try_into().ok()?];
+        let stamp = Stamp { at_ms: ttl_ms.unwrap_or(0), ..Stamp::default() }.encode();
+        Self::decode(&[&stamp, &head[..], key.as_bytes(), content_type.as_bytes(), content].concat())
+    }
+
+    /// The content of an entry of [`Kind::Object`].
+    #[must_use]
+    pub fn object_content(name: ObjectName, size: u64) -> Vec<u8> {
+        [&name.0[..], &size.to_be_bytes()].concat()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let ([.., kind, key_bytes, type_bytes], rest) = bytes.split_first_chunk::<HEAD_BYTES>()?;
+        let (key, rest) = rest.split_at_checked((*key_bytes).into())?;
+        let (content_type, content) = rest.split_at_checked((*type_bytes).into())?;
+        let key = str::from_utf8(key).ok().filter(|key| (1..=MAX_TOPIC_BYTES).contains(&key.len()))?;
+        let is_valid = !key.strip_suffix('*').unwrap_or(key).contains(|c: char| c.is_control() || c == '*')
+            && content_type.iter().all(|byte| (b' '..=b'~').contains(byte))
+            && match Kind::ALL.get(usize::from(kind & !IMPOSED))? {
+                Kind::Bytes => content.len() <= MAX_CONTENT_BYTES,
+                Kind::Object => content.len() == OBJECT_BYTES,
+                Kind::Deleted | Kind::Expired | Kind::Forgotten => content.is_empty(),
+            };
+        is_valid.then(|| Self(bytes.into()))
+    }
+
+    pub(super) fn encoded(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// The same with another stamp.
+    #[must_use]
+    pub fn stamped(&self, stamp: Stamp) -> Self {
+        Self([&stamp.encode(), &self.0[STAMP_BYTES..]].concat().into())
+    }
+
+    /// The same, with a lifetime that its writer has not asked for.
+    pub(super) fn imposed(&self, stamp: Stamp) -> Self {
+        Self([&stamp.encode()[..], &[self.kind() as u8 | IMPOSED], &self.0[STAMP_BYTES + 1..]].concat().into())
+    }
+
+    /// The tombstone of this very version.
+    pub(super) fn ended(&self, kind: Kind, at_ms: u64) -> Self {
+        let (stamp, key) = (Stamp { at_ms, ..self.stamp() }.encode(), self.key_bytes());
+        Self([&stamp[..], &[kind as u8, self.0[STAMP_BYTES + 1], 0], key].concat().into())
+    }
+
+    /// Its version and time.
+    #[must_use]
+    pub fn stamp(&self) -> Stamp {
+        Stamp::decode(&self.0)
+    }
+
+    /// Its version.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        self.stamp().version
+    }
+
+    /// Whether it replaces `other`. A tombstone replaces the value of the same version.
+    #[must_use]
+    pub fn supersedes(&self, other: &Self) -> bool {
+        (self.version(), self.is_tombstone()) > (other.version(), other.is_tombstone())
+    }
+
+    /// What it says.
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        Kind::ALL.get(usize::from(self.0[STAMP_BYTES] & !IMPOSED)).copied().unwrap_or(Kind::Forgotten)
+    }
+
+    /// Whether the key has no value.
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        !matches!(self.kind(), Kind::Bytes | Kind::Object)
+    }
+
+    pub(super) fn is_imposed(&self) -> bool {
+        self.0[STAMP_BYTES] & IMPOSED != 0
+    }
+
+    pub(super) fn is_mark(&self) -> bool {
+        self.key_bytes().ends_with(b"*")
+    }
+
+    /// Whether a filter asks for it. None asks for a mark.
+    #[must_use]
+    pub fn matches(&self, filter: &TopicFilter) -> bool {
+        match filter.prefix() {
+            Some(prefix) => self.key_bytes().starts_with(prefix.as_bytes()) && !self.is_mark(),
+            None => self.key_bytes() == filter.as_str().as_bytes(),
+        }
+    }
+
+    fn key_end(&self) -> usize {
+        HEAD_BYTES + usize::from(self.0[STAMP_BYTES + 1])
+    }
+
+    fn content_start(&self) -> usize {
+        self.key_end() + usize::from(self.0[STAMP_BYTES + 2])
+    }
+
+    pub(super) fn key_bytes(&self) -> &[u8] {
+        &self.0[HEAD_BYTES..self.key_end()]
+    }
+
+    /// Its key.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        str::from_utf8(self.key_bytes()).unwrap_or_default()
+    }
+
+    /// Its content type, which may be empty.
+    #[must_use]
+    pub fn content_type(&self) -> &str {
+        str::from_utf8(&self.0[self.key_end()..self.content_start()]).unwrap_or_default()
+    }
+
+    /// Its content, or the name and size of its object.
+    #[must_use]
+    pub fn content(&self) -> &[u8] {
+        &self.0[self.content_start()..]
+    }
+
+    /// [`Self::content`] without a copy.
+    #[must_use]
+    pub fn shared_content(&self) -> Bytes {
+        Bytes::from_owner(Arc::clone(&self.0)).slice(self.content_start()..)
+    }
+
+    /// The name and size of the object that is its content.
+    #[must_use]
+    pub fn object(&self) -> Option<(ObjectName, u64)> {
+        let (name, size) = self.content().split_first_chunk().filter(|_| self.kind() == Kind::Object)?;
+        Some((ObjectName(*name), u64::from_be_bytes(size.try_into().ok()?)))
+    }
+
+    /// The bytes that it takes in a store.
+    pub(super) fn memory(&self) -> u64 {
+        OVERHEAD_BYTES + self.0.len() as u64
+    }
+}
+
+/// The content may be a secret, and is not shown.
+impl fmt::Debug for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {:?} {}", self.kind(), self.key(), self.version())
+    }
+}

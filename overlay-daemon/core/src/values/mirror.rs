@@ -1,0 +1,210 @@
+//! A client's copy of the values that it watches. It outlasts sessions and daemons, and any number of readers follow it.
+
+use super::client_record::{Standing, Unknown, Update};
+use super::entry::{Entry, Kind};
+use super::store::{Cursor, Store};
+use crate::counts::Cause;
+use crate::identity::TopicFilter;
+use crate::subscriber::{Doubt, SILENCE_MS};
+use crate::time::{Millis, Time};
+
+/// Whether a reader has all current values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct State {
+    /// Why it may lack writes that were accepted more than 10 s ago.
+    pub doubt: Option<Doubt>,
+    /// Why it may lack keys that the mesh does not know.
+    pub unknown: Option<Unknown>,
+    /// Since when the mesh has lost no write, in milliseconds since 1970. None until a daemon has said so.
+    pub remembers_since_ms: Option<u64>,
+}
+
+impl From<&Standing> for State {
+    fn from(standing: &Standing) -> Self {
+        let remembers_since_ms = Some(standing.horizon.remembers_since_ms());
+        Self { doubt: standing.doubt, unknown: standing.unknown(), remembers_since_ms }
+    }
+}
+
+/// What a reader gets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// A value or a tombstone.
+    Entry(Entry),
+    /// The state after all changes so far.
+    State(State),
+}
+
+/// A reader was so slow that a tombstone was purged before it came to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TooSlow;
+
+/// A reader's place in a mirror.
+#[derive(Debug)]
+pub struct Reader {
+    cursor: Cursor,
+    told: Option<State>,
+}
+
+/// What the present session has brought.
+#[derive(Debug, Default)]
+struct Session {
+    standing: Option<Standing>,
+    /// The daemon had nothing more to send with its last update.
+    is_drained: bool,
+}
+
+/// The values of some keys and prefixes. The daemon's limits bound it.
+#[derive(Debug)]
+pub struct Mirror {
+    keys: Vec<TopicFilter>,
+    store: Store,
+    /// Values from before the present session that its daemon has not sent. They stay until they are known to be deleted.
+    unseen: Store,
+    session: Session,
+    /// When a daemon last showed that it had nothing more to send.
+    heard_at: Millis,
+    /// None until it has been synced, or has waited too long for that.
+    state: Option<State>,
+    /// The tombstones of versions up to this time are purged.
+    purged_ms: u64,
+}
+
+impl Mirror {
+    pub(super) fn new(keys: Vec<TopicFilter>, now: Millis) -> Self {
+        let (store, unseen, session) = Default::default();
+        Self { keys, store, unseen, session, heard_at: now, state: None, purged_ms: 0 }
+    }
+
+    pub(super) fn keys(&self) -> &[TopicFilter] {
+        &self.keys
+    }
+
+    pub(super) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Whether its daemon has accepted the token.
+    pub(super) fn is_admitted(&self) -> bool {
+        self.session.standing.is_some() || self.store.len() > 0
+    }
+
+    /// Takes an entry that the client has come to know in any way. Returns whether it is new.
+    pub(super) fn learn(&mut self, entry: &Entry) -> bool {
+        self.keys.iter().any(|keys| entry.matches(keys)) && self.store.merge(entry)
+    }
+
+    /// A new session begins, in which the daemon sends everything again.
+    pub fn handle_start(&mut self) {
+        (self.session, self.unseen) = Default::default();
+        self.store
+            .iter()
+            .filter(|entry| !entry.is_tombstone())
+            .for_each(|entry| drop(self.unseen.insert(entry.clone())));
+    }
+
+    /// Whether the daemon had nothing more to send with its last update.
+    pub(super) fn is_drained(&self) -> bool {
+        self.session.is_drained
+    }
+
+    pub(super) fn handle_update(&mut self, update: Update, time: Time) {
+        for entry in &update.entries {
+            self.unseen.remove(entry.key_bytes());
+            self.learn(entry);
+        }
+        self.session =
+            Session { standing: update.standing.or(self.session.standing.take()), is_drained: update.is_drained };
+        self.handle_activity(time);
+    }
+
+    /// The daemon has sent something, such as the answer to a ping. Returns whether readers have news.
+    pub fn handle_activity(&mut self, time: Time) -> bool {
+        let Some(standing) = self.session.standing.as_ref().filter(|_| self.session.is_drained) else {
+            return self.handle_timeout(time);
+        };
+        let head = self.store.head();
+        let end = |entry: &Entry| match entry.stamp().at_ms {
+            at_ms if at_ms <= time.unix_ms && !entry.is_imposed() => Some(entry.ended(Kind::Expired, at_ms)),
+            _ => standing.rules_out(entry).then(|| entry.ended(Kind::Deleted, time.unix_ms)),
+        };
+        for tombstone in self.unseen.iter().filter_map(end).collect::<Vec<_>>() {
+            self.unseen.remove(tombstone.key_bytes());
+            self.store.merge(&tombstone);
+        }
+        // One purge behind the daemon, so that readers have had time for the tombstones that were added just now.
+        if standing.horizon.purged_ms > self.purged_ms {
+            let is_purged = |entry: &&Entry| entry.is_tombstone() && entry.stamp().at_ms <= self.purged_ms;
+            for tombstone in self.store.iter().filter(is_purged).cloned().collect::<Vec<_>>() {
+                self.store.remove(tombstone.key_bytes());
+            }
+            self.purged_ms = standing.horizon.purged_ms;
+        }
+        self.heard_at = time.now;
+        self.state.replace(standing.into()) != self.state || self.store.head() > head
+    }
+
+    /// When [`Self::handle_timeout`] has something to do.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Millis> {
+        let cause = self.state.as_ref().and_then(|state| state.doubt).map(|doubt| doubt.cause);
+        (cause != Some(Cause::Disconnected)).then(|| self.heard_at.after(SILENCE_MS))
+    }
+
+    /// Notes that no daemon has been heard for too long. Returns whether readers have news.
+    pub fn handle_timeout(&mut self, time: Time) -> bool {
+        let is_due = self.poll_timeout().is_some_and(|at| at <= time.now);
+        if is_due {
+            let state = self.state.get_or_insert(State { doubt: None, unknown: None, remembers_since_ms: None });
+            let since_unix_ms = state.doubt.map_or(time.unix_ms, |doubt| doubt.since_unix_ms);
+            state.doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms });
+        }
+        is_due
+    }
+
+    /// Its values by key, and their state. None until a daemon has sent them all.
+    #[must_use]
+    pub fn list(&self) -> Option<(Vec<Entry>, State)> {
+        let (state, mut values) = (self.state.clone().filter(|state| state.remembers_since_ms.is_some())?, Vec::new());
+        Cursor::new(&self.keys, &self.store).read(&self.store, |entry| {
+            values.extend((!entry.is_tombstone()).then(|| entry.clone()));
+            true
+        });
+        Some((values, state))
+    }
+
+    /// Whether another daemon might be current while this one is not.
+    #[must_use]
+    pub fn wants_another_daemon(&self) -> bool {
+        let cause = self.state.as_ref().and_then(|state| state.doubt).map(|doubt| doubt.cause);
+        matches!(cause, Some(Cause::Isolated | Cause::Disconnected))
+    }
+
+    /// A reader that begins with all values.
+    #[must_use]
+    pub fn reader(&self) -> Reader {
+        Reader { cursor: Cursor::new(&self.keys, &self.store), told: None }
+    }
+
+    /// The next changes for a reader: at most `max` entries, and the state if there are no more and it has changed.
+    ///
+    /// # Errors
+    /// The reader may have missed a deletion.
+    pub fn read(&self, reader: &mut Reader, max: usize) -> Result<Vec<Change>, TooSlow> {
+        if reader.cursor.has_missed(&self.store) {
+            return Err(TooSlow);
+        }
+        let mut changes = Vec::new();
+        let is_drained = reader.cursor.read(&self.store, |entry| {
+            let has_room = changes.len() < max;
+            // Nobody is told to drop a value because the mesh has forgotten it.
+            changes.extend((has_room && entry.kind() != Kind::Forgotten).then(|| Change::Entry(entry.clone())));
+            has_room
+        });
+        if is_drained && reader.told != self.state {
+            reader.told.clone_from(&self.state);
+            changes.extend(self.state.clone().map(Change::State));
+        }
+        Ok(changes)
+    }
+}

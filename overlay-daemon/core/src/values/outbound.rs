@@ -1,0 +1,134 @@
+//! What goes to one peer: the entries in which it differs, then every change, and how much of that it has confirmed.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::inbound::WINDOW;
+use super::peer_record::{BUCKETS, PeerRecord, Progress, Role};
+use super::table::{Table, bucket};
+use super::wire::Batch;
+
+/// The answer to one comparison.
+#[derive(Debug)]
+struct Feed {
+    /// Everything up to here was sent, or the peer has it.
+    position: u64,
+    /// The head at the time of the comparison, and the buckets that differed. Of the others, only later entries are sent.
+    differing: Option<(u64, Vec<bool>)>,
+    next: u64,
+    acknowledged: u64,
+    /// The records after which there was nothing more to send, each with the head at that time.
+    ends: VecDeque<(u64, u64)>,
+    told: Option<Progress>,
+    /// The highest head for which an acknowledgement was asked.
+    asked: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Outbound {
+    /// The first number and the digests of a comparison that is not answered yet.
+    request: Option<(u64, Vec<u64>)>,
+    feed: Option<Feed>,
+    /// The peer has every entry up to this position, or a later version of it.
+    received: u64,
+    /// The same, as far as it said so while it was not draining.
+    confirmed: u64,
+    /// By how much each bucket differed at the last comparison, if it did.
+    differences: Vec<(usize, u64)>,
+    /// A bucket has differed in the same way at two comparisons in a row.
+    differs: bool,
+}
+
+impl Outbound {
+    pub(super) fn received(&self) -> u64 {
+        self.received
+    }
+
+    pub(super) fn confirmed(&self) -> u64 {
+        self.confirmed
+    }
+
+    pub(super) fn differs(&self) -> bool {
+        self.differs
+    }
+
+    /// Whether the peer has asked for a comparison.
+    pub(super) fn is_asked(&self) -> bool {
+        self.request.is_some() || self.feed.is_some()
+    }
+
+    /// Nothing more is sent until the peer asks again.
+    pub(super) fn stop(&mut self) {
+        (self.request, self.feed) = (None, None);
+    }
+
+    pub(super) fn handle_comparison(&mut self, first: u64, digests: Vec<u64>) {
+        (self.request, self.feed) = (Some((first, digests)), None);
+    }
+
+    pub(super) fn handle_ack(&mut self, number: u64, role: Role) {
+        let Some(feed) = self.feed.as_mut().filter(|feed| (feed.acknowledged..feed.next).contains(&number)) else {
+            return;
+        };
+        feed.acknowledged = number + 1;
+        while let Some((_, head)) = feed.ends.front().copied().filter(|(end, _)| *end <= number) {
+            feed.ends.pop_front();
+            if !role.is_full {
+                self.received = head;
+                self.confirmed = if role.is_draining { self.confirmed } else { head };
+            }
+        }
+    }
+
+    /// The store has grown from `before` to `after` by what this peer has sent, which need not go back.
+    pub(super) fn skip(&mut self, before: u64, after: u64) {
+        self.feed.iter_mut().filter(|feed| feed.position == before).for_each(|feed| feed.position = after);
+    }
+
+    /// Tells the progress again, also if it has not changed.
+    pub(super) fn repeat_progress(&mut self) {
+        self.feed.iter_mut().for_each(|feed| feed.told = None);
+    }
+
+    fn compare(&mut self, first: u64, theirs: &[u64], table: &Table) -> Feed {
+        let digest = |digests: &[u64], bucket: usize| digests.get(bucket).copied().unwrap_or(0);
+        let differences = (0..BUCKETS).map(|bucket| (bucket, digest(table.digests(), bucket) ^ digest(theirs, bucket)));
+        let differences: Vec<_> = differences.filter(|(_, difference)| *difference != 0).collect();
+        self.differs = differences.iter().any(|difference| self.differences.binary_search(difference).is_ok());
+        let (mut buckets, head) = (vec![false; BUCKETS], table.store().head());
+        differences.iter().for_each(|(bucket, _)| buckets[*bucket] = true);
+        let (position, differing) = if differences.is_empty() { (head, None) } else { (0, Some((head, buckets))) };
+        self.differences = differences;
+        let (ends, asked) = (VecDeque::new(), self.received);
+        Feed { position, differing, next: first, acknowledged: first, ends, told: None, asked }
+    }
+
+    /// The next record, which must be sent. The peer is to acknowledge once it has everything up to `wanted`.
+    pub(super) fn poll(&mut self, table: &Table, progress: Progress, wanted: u64, unix_ms: u64) -> Option<Bytes> {
+        if let Some((first, digests)) = self.request.take() {
+            self.feed = Some(self.compare(first, &digests, table));
+        }
+        let feed = self.feed.as_mut().filter(|feed| feed.next - feed.acknowledged < WINDOW)?;
+        let (mut batch, head) = (Batch::default(), table.store().head());
+        let is_lacking = |position, entry| {
+            feed.differing.as_ref().is_none_or(|(compared, buckets)| position > *compared || buckets[bucket(entry)])
+        };
+        let mut lacking = table.store().after(feed.position).filter(|(position, entry)| is_lacking(*position, *entry));
+        let left_out = lacking.find(|(_, entry)| !batch.push(entry)).map(|(position, _)| position);
+        drop(lacking);
+        feed.position = left_out.map_or(head, |position| position - 1);
+        let wants_ack = left_out.is_none() && feed.asked < wanted;
+        if batch.is_empty() && !wants_ack && feed.told == Some(progress) {
+            return None;
+        }
+        let (number, progress) = (feed.next, left_out.is_none().then_some(progress));
+        (feed.next, feed.told) = (number.checked_add(1)?, progress);
+        if progress.is_some() {
+            feed.differing = None;
+            feed.ends.push_back((number, head));
+            feed.asked = if wants_ack { head } else { feed.asked };
+        }
+        Some(PeerRecord::Entries { unix_ms, number, wants_ack, progress, entries: Vec::new() }.encode(batch))
+    }
+}

@@ -1,0 +1,104 @@
+//! What daemons tell each other about values, on their gossip streams.
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::entry::Entry;
+use super::wire::{Batch, Horizon, pack, unpack};
+
+/// The first byte of these records, beside the kinds in [`crate::record`].
+pub const RECORD_KIND: u8 = 32;
+/// Daemons compare their entries in so many buckets.
+pub(super) const BUCKETS: usize = 1_024;
+
+const HELLO: u8 = 0;
+const COMPARE: u8 = 1;
+const ENTRIES: u8 = 2;
+const ACK: u8 = 3;
+
+/// What a daemon says about itself whenever it has sent everything that it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Progress {
+    /// The sender's round of catching up, and the last one of the receiver's that it has heard of: see `currency`.
+    pub(super) round: u32,
+    pub(super) echo: u32,
+    pub(super) depth: u8,
+    pub(super) horizon: Horizon,
+    pub(super) role: Role,
+}
+
+/// Whether a daemon can be relied on to hold what it is sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Role {
+    /// It has dropped entries for lack of memory.
+    pub(super) is_full: bool,
+    pub(super) is_draining: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum PeerRecord {
+    /// The sender's stream is open, and what it has sent before may be lost.
+    Hello { unix_ms: u64, is_empty: bool },
+    /// The sender asks for the buckets whose digests differ, and then for every change, in records from number `first` on.
+    /// A daemon without entries sends no digests.
+    Compare { unix_ms: u64, first: u64, digests: Vec<u64> },
+    /// With `progress`, the sender has nothing more to send.
+    Entries { unix_ms: u64, number: u64, wants_ack: bool, progress: Option<Progress>, entries: Vec<Entry> },
+    /// The sender has handled the entries up to this record.
+    Ack { number: u64, role: Role },
+}
+
+impl PeerRecord {
+    /// Encodes the record. `batch` stands for the entries.
+    pub(super) fn encode(&self, batch: Batch) -> Bytes {
+        let mut head = vec![RECORD_KIND];
+        let mut begin = |kind: u8, numbers: &[u64], flags: u8| {
+            head.put_slice(&[kind, flags]);
+            numbers.iter().for_each(|number| head.put_u64(*number));
+        };
+        match self {
+            Self::Hello { unix_ms, is_empty } => begin(HELLO, &[*unix_ms], pack([*is_empty])),
+            Self::Compare { unix_ms, first, digests } => {
+                begin(COMPARE, &[&[*unix_ms, *first], &digests[..]].concat(), 0)
+            }
+            Self::Ack { number, role } => begin(ACK, &[*number], pack([role.is_full, role.is_draining])),
+            Self::Entries { unix_ms, number, wants_ack, progress, .. } => {
+                let role = progress.map(|progress| progress.role).unwrap_or_default();
+                let flags = pack([role.is_full, role.is_draining, *wants_ack, progress.is_some()]);
+                begin(ENTRIES, &[*unix_ms, *number], flags);
+                if let Some(progress) = progress {
+                    head.put_u32(progress.round);
+                    head.put_u32(progress.echo);
+                    head.put_u8(progress.depth);
+                    progress.horizon.encode(&mut head);
+                }
+            }
+        }
+        batch.encode(&head)
+    }
+
+    /// None if the payload is not well-formed.
+    pub(super) fn decode(payload: &[u8]) -> Option<Self> {
+        let (&[RECORD_KIND, kind], mut rest) = payload.split_first_chunk()? else { return None };
+        let [first_flag, is_draining, wants_ack, has_progress] = unpack(&mut rest)?;
+        let (role, leading) = (Role { is_full: first_flag, is_draining }, rest.try_get_u64().ok()?);
+        Some(match kind {
+            HELLO => Self::Hello { unix_ms: leading, is_empty: first_flag },
+            ACK => Self::Ack { number: leading, role },
+            COMPARE => {
+                let first = rest.try_get_u64().ok().filter(|_| [0, 8 * BUCKETS].contains(&rest.len()))?;
+                let digests = rest.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect();
+                Self::Compare { unix_ms: leading, first, digests }
+            }
+            ENTRIES => {
+                let (number, mut progress) = (rest.try_get_u64().ok()?, None);
+                if has_progress {
+                    let (round, echo) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);
+                    let (depth, horizon) = (rest.try_get_u8().ok()?, Horizon::decode(&mut rest)?);
+                    progress = Some(Progress { round, echo, depth, horizon, role });
+                }
+                Self::Entries { unix_ms: leading, number, wants_ack, progress, entries: Batch::decode(rest)? }
+            }
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,341 @@
+//! Keeps the table of one tenant equal to those of the peers.
+
+use std::collections::BTreeMap;
+
+use super::client_record::{Source, Standing};
+use super::clock::{MeshClock, Offset};
+use super::currency::{Currency, SETTLED};
+use super::entry::Entry;
+use super::inbound::Inbound;
+use super::outbound::Outbound;
+use super::peer_record::{PeerRecord, Progress, Role};
+use super::table::{Rules, Table};
+use super::wire::Batch;
+use crate::config::ValueLimits;
+use crate::counts::Cause;
+use crate::gossip::{LinkId, LinkOutboxes, Situation};
+use crate::identity::TenantId;
+use crate::outbox::{self, TrafficClass};
+use crate::status::{Rejection, Status};
+use crate::time::{Millis, Time};
+
+/// How often a daemon that has entries compares them with each peer's while their session lasts.
+const COMPARE_MS: u64 = 60_000;
+const CONTROL: (TrafficClass, outbox::Source) = (TrafficClass::Control, outbox::Source::Local);
+/// All entries take one lane, so that they stay in order, and that no small message waits behind many of them.
+const ENTRIES: (TrafficClass, outbox::Source) = (TrafficClass::Bulk, outbox::Source::Local);
+
+const OLDER_PEER: Rejection =
+    unavailable("values need version 0.3 in every daemon, and one of this mesh is older: finish the upgrade");
+const LOADING: Rejection = unavailable("the daemon has just started, and has not got the values of its peers yet");
+const NO_PEER: Rejection = unavailable("no peer is connected that could confirm it");
+const WRONG_CLOCK: Rejection =
+    unavailable("the daemon's clock differs by more than 30 s from those of most of its peers: set the nodes' clocks");
+const FULL: Rejection =
+    unavailable("the daemon has more values than it can hold: raise values.memory and values.maxKeys");
+
+pub(super) const fn unavailable(message: &'static str) -> Rejection {
+    Rejection::retry_after(Status::Unavailable, message, 500)
+}
+
+#[derive(Debug, Default)]
+struct Link {
+    /// Whether Hello was sent on this daemon's stream. None until that is open.
+    has_greeted: Option<bool>,
+    /// Whether the peer had no entries. None until its Hello has come.
+    was_empty: Option<bool>,
+    clock: Offset,
+    role: Role,
+    inbound: Inbound,
+    outbound: Outbound,
+}
+
+impl Link {
+    /// Whether the first comparison is being answered.
+    fn is_loading(&self) -> bool {
+        self.inbound.has_compared() && self.outbound.is_asked() && self.inbound.progress().is_none()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Room {
+    Enough,
+    /// Entries of a peer were dropped.
+    Full,
+    /// There is room again, and what was dropped is being fetched.
+    Recovering,
+}
+
+#[derive(Debug)]
+pub(super) struct Replica {
+    pub(super) table: Table,
+    links: BTreeMap<LinkId, Link>,
+    situation: Situation,
+    clock: MeshClock,
+    currency: Currency,
+    room: Room,
+    /// It has once had the values of all its connected peers.
+    is_loaded: bool,
+    is_draining: bool,
+    /// Peers are to say when they have everything up to this position.
+    wanted: u64,
+    compare_at: Millis,
+}
+
+impl Replica {
+    pub(super) fn new() -> Self {
+        Self {
+            table: Table::new(),
+            links: BTreeMap::new(),
+            situation: Situation::default(),
+            clock: MeshClock::default(),
+            currency: Currency::default(),
+            room: Room::Enough,
+            is_loaded: false,
+            is_draining: false,
+            wanted: 0,
+            compare_at: Millis(0),
+        }
+    }
+
+    /// The links that are not silent, and whose peers have values.
+    fn working(&self) -> impl Iterator<Item = (LinkId, &Link)> {
+        let works = |id: LinkId, link: &Link| link.was_empty.is_some() && self.situation.working.contains(id);
+        self.links.iter().map(|(id, link)| (*id, link)).filter(move |(id, link)| works(*id, link))
+    }
+
+    pub(super) fn clock(&self) -> &MeshClock {
+        &self.clock
+    }
+
+    pub(super) fn handle_time(&mut self, time: Time) {
+        if self.clock.handle_time(time) {
+            self.links.values_mut().for_each(|link| link.outbound.repeat_progress());
+        }
+    }
+
+    /// This daemon's stream to a peer is open. What it has sent before may be lost.
+    pub(super) fn handle_stream_up(&mut self, id: LinkId) {
+        let link = self.links.entry(id).or_default();
+        if link.has_greeted.replace(false).is_some() {
+            link.inbound.restart();
+            link.outbound.stop();
+        }
+    }
+
+    pub(super) fn handle_link_down(&mut self, id: LinkId) {
+        self.links.remove(&id);
+    }
+
+    pub(super) fn handle_drain(&mut self) {
+        self.is_draining = true;
+        self.ask_for_confirmation();
+    }
+
+    pub(super) fn handle_record(&mut self, id: LinkId, record: PeerRecord, rules: Rules<'_>, now: Millis) {
+        let link = self.links.entry(id).or_default();
+        match record {
+            PeerRecord::Hello { unix_ms, is_empty } => {
+                (link.clock, link.was_empty) = (Offset::new(unix_ms, now), Some(is_empty));
+                link.inbound.restart();
+            }
+            PeerRecord::Compare { unix_ms, first, digests } => {
+                link.clock = Offset::new(unix_ms, now);
+                link.outbound.handle_comparison(first, digests);
+            }
+            PeerRecord::Ack { number, role } => {
+                link.role = role;
+                link.outbound.handle_ack(number, role);
+            }
+            PeerRecord::Entries { unix_ms, number, wants_ack, progress, entries } => {
+                link.clock = Offset::new(unix_ms, now);
+                let is_next = link.inbound.accept(number, wants_ack, now);
+                let (marks, entries): (Vec<_>, _) =
+                    entries.into_iter().partition(|it| it.is_mark() && !it.is_tombstone());
+                marks.into_iter().filter(|_| is_next).for_each(|mark| link.inbound.hold(mark));
+                self.merge(id, entries, rules);
+                progress.into_iter().filter(|_| is_next).for_each(|progress| self.handle_progress(id, progress, rules));
+            }
+        }
+    }
+
+    fn merge(&mut self, from: LinkId, entries: Vec<Entry>, rules: Rules<'_>) {
+        let (before, returned) = (self.table.store().head(), self.table.counts().returned);
+        if entries.into_iter().map(|entry| self.table.merge(entry, rules)).filter(|fits| !fits).count() > 0 {
+            self.room = Room::Full;
+        }
+        // A key that returns ends a mark, and its sender must hear of that too.
+        if let Some(link) = self.links.get_mut(&from).filter(|_| self.table.counts().returned == returned) {
+            link.outbound.skip(before, self.table.store().head());
+        }
+    }
+
+    /// This daemon has everything that a peer has.
+    fn handle_progress(&mut self, id: LinkId, progress: Progress, rules: Rules<'_>) {
+        let Some(link) = self.links.get_mut(&id) else { return };
+        link.role = progress.role;
+        let (marks, before) = (link.inbound.handle_progress(progress), self.table.store().head());
+        if !progress.role.is_full && self.room != Room::Full {
+            self.table.horizon.merge(progress.horizon);
+            self.merge(id, marks, rules);
+        }
+        // A mark is only as good as its sender, who may have been away while the rest of the mesh forgot.
+        if progress.depth < SETTLED && self.table.store().head() > before {
+            self.currency.restart();
+        }
+        if self.is_draining && progress.role.is_draining {
+            self.ask_for_confirmation();
+        }
+    }
+
+    /// Draws the conclusions from what has changed, here and in gossip.
+    pub(super) fn review(&mut self, situation: Situation, now: Millis) {
+        let losses = std::mem::replace(&mut self.situation, situation).losses;
+        let clocks: Vec<Offset> = self.working().map(|(_, link)| link.clock).collect();
+        self.clock.update(clocks.into_iter(), situation.has_peers);
+        let now_ms = self.clock.mesh_ms(now);
+        if situation.losses > losses {
+            self.table.horizon.lost_ms = self.table.horizon.lost_ms.max(now_ms);
+        }
+        if !self.is_loaded && situation.cause != Some(Cause::Starting) {
+            let has_loaded = self.working().map(|(_, link)| link.inbound.progress().is_some()).min();
+            self.is_loaded = has_loaded.unwrap_or(!situation.has_peers);
+            if self.is_loaded && self.table.horizon.began_ms == u64::MAX {
+                self.table.horizon.began_ms = now_ms;
+            }
+        }
+        // That gossip lacks messages says nothing about values.
+        let cause =
+            situation.cause.filter(|cause| *cause != Cause::Behind).or((!self.is_loaded).then_some(Cause::Starting));
+        let relied_on = self.working().filter(|(_, link)| !link.role.is_full);
+        let depths: Vec<_> = relied_on.map(|(_, link)| link.inbound.progress().map(|it| (it.echo, it.depth))).collect();
+        let is_lagging = self.working().any(|(_, link)| link.inbound.is_lagging(now));
+        self.currency.update(cause, (depths.into_iter(), situation.daemons), is_lagging, now_ms);
+        if self.room == Room::Recovering && self.currency.depth() == SETTLED {
+            self.room = Room::Enough;
+        }
+    }
+
+    /// Does what is due, about once a second.
+    pub(super) fn tick(&mut self, rules: Rules<'_>, now: Millis) {
+        self.table.expire(rules);
+        let recovers = self.room == Room::Full && self.table.has_recovered(rules);
+        if recovers {
+            self.room = Room::Recovering;
+            self.currency.restart();
+        }
+        if self.table.store().len() == 0 && !recovers {
+            self.compare_at = now.after(COMPARE_MS);
+        } else if recovers || now >= self.compare_at {
+            self.compare_at = now.after(COMPARE_MS);
+            let is_calm =
+                |link: &&mut Link| recovers || link.inbound.progress().is_some() && !link.inbound.is_lagging(now);
+            self.links.values_mut().filter(is_calm).for_each(|link| link.inbound.restart());
+        }
+    }
+
+    /// Sends what peers are owed. Returns false if a lane was too full for something.
+    pub(super) fn flush(&mut self, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) -> bool {
+        let (unix_ms, is_empty, mut has_sent_all) = (self.clock.own_ms(now), self.table.store().len() == 0, true);
+        let role = Role { is_full: self.room == Room::Full, is_draining: self.is_draining };
+        let (round, depth, horizon) = (self.currency.round(), self.currency.depth(), self.table.horizon);
+        // A daemon that starts gets everything from one peer, and from the others only what it lacks then.
+        let mut is_loading = self.working().any(|(_, link)| link.is_loading());
+        for (id, link) in self
+            .links
+            .iter_mut()
+            .filter(|(id, link)| link.has_greeted.is_some() && out.has_stream(**id, tenant))
+            .collect::<Vec<_>>()
+        {
+            let mut send = |record: PeerRecord| {
+                let is_sent = out.send(*id, tenant, CONTROL, record.encode(Batch::default()));
+                has_sent_all &= is_sent;
+                is_sent
+            };
+            if link.has_greeted == Some(false) {
+                link.has_greeted = Some(send(PeerRecord::Hello { unix_ms, is_empty }));
+            }
+            let Some(was_empty) = link.was_empty.filter(|_| link.has_greeted == Some(true)) else { continue };
+            let has_turn =
+                link.inbound.has_compared() || !is_loading && (!is_empty || was_empty || link.outbound.is_asked());
+            if link.inbound.owes_comparison() && has_turn {
+                let (first, digests) = (link.inbound.next_first(), self.table.digests().to_vec());
+                if send(PeerRecord::Compare { unix_ms, first, digests }) {
+                    link.inbound.handle_comparison_sent();
+                    is_loading |= link.is_loading();
+                }
+            }
+            if link.inbound.due_ack().is_some_and(|number| send(PeerRecord::Ack { number, role })) {
+                link.inbound.handle_ack_sent();
+            }
+            let echo = link.inbound.progress().map_or(0, |progress| progress.round);
+            let progress = Progress { round, echo, depth, horizon, role };
+            while link.inbound.has_compared() {
+                if out.capacity(*id, tenant, ENTRIES.0, ENTRIES.1) == 0 {
+                    has_sent_all = false;
+                    break;
+                }
+                let Some(record) = link.outbound.poll(&self.table, progress, self.wanted, unix_ms) else { break };
+                out.send(*id, tenant, ENTRIES, record);
+            }
+        }
+        has_sent_all
+    }
+
+    /// Whether the daemon can answer readers.
+    pub(super) fn admit_read(&self) -> Result<(), Rejection> {
+        match (self.is_loaded, self.situation.has_older) {
+            (true, _) => Ok(()),
+            (false, true) => Err(OLDER_PEER),
+            (false, false) => Err(LOADING),
+        }
+    }
+
+    /// Whether a write can be stamped and confirmed.
+    pub(super) fn admit_write(&self) -> Result<(), Rejection> {
+        self.admit_read()?;
+        let has_holder = self.holders().any(|link| link.role == Role::default()) || !self.situation.has_peers;
+        let obstacles = [
+            (self.situation.has_older, OLDER_PEER),
+            (self.room != Room::Enough, FULL),
+            (!has_holder, NO_PEER),
+            (self.clock.is_far(), WRONG_CLOCK),
+        ];
+        obstacles.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, rejection)| Err(rejection))
+    }
+
+    /// The peers that may hold the second copy of a write: the same as for a message, since gossip's doubt relies on that.
+    fn holders(&self) -> impl Iterator<Item = &Link> {
+        self.working().filter(|(id, _)| self.situation.confirming.contains(*id)).map(|(_, link)| link)
+    }
+
+    /// Asks peers to say when they have everything that is here now. Returns that position.
+    pub(super) fn ask_for_confirmation(&mut self) -> u64 {
+        self.wanted = self.table.store().head();
+        self.wanted
+    }
+
+    pub(super) fn is_confirmed(&self, position: u64) -> bool {
+        !self.situation.has_peers || self.holders().any(|link| link.outbound.confirmed() >= position)
+    }
+
+    /// Whether every peer has what this daemon held when it began to drain, and what others have handed to it since.
+    pub(super) fn has_handed_over(&self) -> bool {
+        self.working().all(|(_, link)| link.role.is_full || link.outbound.received() >= self.wanted)
+    }
+
+    /// Whether the daemon has just started, and is getting the values of its connected peers.
+    pub(super) fn is_loading(&self) -> bool {
+        !self.is_loaded && self.working().any(|(_, link)| link.inbound.progress().is_none())
+    }
+
+    pub(super) fn differing_peers(&self) -> u64 {
+        self.working().filter(|(_, link)| link.outbound.differs()).count() as u64
+    }
+
+    pub(super) fn standing(&self, limits: &ValueLimits) -> Standing {
+        let source = |keys: &_| Source { filled_ms: self.table.filled_ms(keys).ok(), keys: keys.clone() };
+        let (sources, is_full) = (limits.sources.iter().map(source).collect(), self.room != Room::Enough);
+        Standing { doubt: self.currency.doubt(), is_full, horizon: self.table.horizon, sources }
+    }
+}

@@ -1,0 +1,117 @@
+//! What one client knows of a tenant's values, from all its sessions. These may be with daemons that differ for a moment,
+//! or for the length of a partition. Through a view, the client still sees its own writes, and never an older version after
+//! a newer one.
+
+use std::collections::BTreeMap;
+
+use super::client_record::{Standing, Update};
+use super::entry::Entry;
+use super::mirror::Mirror;
+use super::store::Store;
+use crate::identity::{Topic, TopicFilter};
+use crate::time::{Millis, Time};
+
+/// The bytes of the entries that were last read or written. Above it, the oldest are evicted.
+const MAX_RECENT_BYTES: u64 = 4 << 20;
+
+/// Names a mirror of a view.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MirrorId(u64);
+
+/// A client's mirrors, and the entries that it has last read or written.
+#[derive(Debug, Default)]
+pub struct View {
+    recent: Store,
+    mirrors: BTreeMap<MirrorId, Mirror>,
+    last: MirrorId,
+}
+
+impl View {
+    /// Adds a mirror without values.
+    pub fn add_mirror(&mut self, keys: Vec<TopicFilter>, now: Millis) -> MirrorId {
+        self.last.0 += 1;
+        self.mirrors.insert(self.last, Mirror::new(keys, now));
+        self.last
+    }
+
+    /// Removes a mirror.
+    pub fn remove_mirror(&mut self, id: MirrorId) {
+        self.mirrors.remove(&id);
+    }
+
+    /// A mirror.
+    pub fn mirror(&mut self, id: MirrorId) -> Option<&mut Mirror> {
+        self.mirrors.get_mut(&id)
+    }
+
+    /// The bytes that the mirrors take.
+    #[must_use]
+    pub fn mirrored_bytes(&self) -> u64 {
+        self.mirrors.values().map(|mirror| mirror.store().bytes()).sum()
+    }
+
+    fn stores(&self) -> impl Iterator<Item = &Store> {
+        std::iter::once(&self.recent).chain(self.mirrors.values().map(Mirror::store))
+    }
+
+    /// Takes an entry that the client has written or read. Returns the mirrors that have changed.
+    pub fn learn(&mut self, entry: &Entry) -> Vec<MirrorId> {
+        self.recent.merge(entry);
+        while self.recent.bytes() > MAX_RECENT_BYTES {
+            let oldest = self.recent.iter().next().cloned();
+            oldest.and_then(|oldest| self.recent.remove(oldest.key_bytes()));
+        }
+        self.share(entry, None)
+    }
+
+    fn share(&mut self, entry: &Entry, except: Option<MirrorId>) -> Vec<MirrorId> {
+        let others = self.mirrors.iter_mut().filter(|(id, mirror)| Some(**id) != except && mirror.is_admitted());
+        others.filter_map(|(id, mirror)| mirror.learn(entry).then_some(*id)).collect()
+    }
+
+    /// Handles an update for a mirror. Returns the other mirrors that have changed with it.
+    pub fn handle_update(&mut self, id: MirrorId, mut update: Update, time: Time) -> Vec<MirrorId> {
+        let Some(mirror) = self.mirrors.get(&id) else { return Vec::new() };
+        let is_change = mirror.is_drained();
+        if let Some(standing) = update.standing.as_ref().filter(|_| !mirror.is_admitted()) {
+            let known = self.stores().flat_map(|store| mirror.keys().iter().flat_map(|keys| store.matching(keys)));
+            let known: Vec<Entry> = known.filter(|entry| is_to_come(entry, standing, time)).cloned().collect();
+            if let Some(mirror) = self.mirrors.get_mut(&id) {
+                known.iter().for_each(|entry| _ = mirror.learn(entry));
+                mirror.handle_start();
+            }
+        }
+        let mut changed = Vec::new();
+        for entry in &mut update.entries {
+            if let Some(newer) = self.recent.get(entry.key_bytes()).filter(|recent| recent.supersedes(entry)) {
+                *entry = newer.clone();
+            }
+            changed.extend(if is_change { self.learn(entry) } else { self.share(entry, Some(id)) });
+        }
+        if let Some(mirror) = self.mirrors.get_mut(&id) {
+            mirror.handle_update(update, time);
+        }
+        changed.sort_unstable();
+        changed.dedup();
+        changed
+    }
+
+    /// Handles the answer to a read. Returns the value of the key, if it has one, and the mirrors that have changed.
+    pub fn handle_read(&mut self, key: &Topic, answer: &Update, time: Time) -> (Option<Entry>, Vec<MirrorId>) {
+        let changed = answer.entries.first().map(|entry| self.learn(entry)).unwrap_or_default();
+        let known = self.stores().filter_map(|store| store.get(key.as_str().as_bytes()));
+        let newest = known.reduce(|newest, entry| if entry.supersedes(newest) { entry } else { newest });
+        let is_valid = |entry: &&Entry| match (answer.entries.first(), &answer.standing) {
+            (Some(sent), _) if sent.version() == entry.version() => true,
+            (Some(_), _) => entry.stamp().at_ms > time.unix_ms,
+            (None, standing) => standing.as_ref().is_some_and(|standing| is_to_come(entry, standing, time)),
+        };
+        (newest.filter(is_valid).filter(|entry| !entry.is_tombstone()).cloned(), changed)
+    }
+}
+
+/// Whether an entry that the client knows still holds, even if a daemon lacks it.
+fn is_to_come(entry: &Entry, standing: &Standing, time: Time) -> bool {
+    let is_over = !entry.is_tombstone() && entry.stamp().at_ms <= time.unix_ms;
+    !is_over && standing.may_expect(entry)
+}

@@ -1,0 +1,39 @@
+//! Connections that go on as a stream of bytes to somewhere else, after the answer 101.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
+use tokio::net::TcpStream;
+use tokio::sync::OwnedSemaphorePermit;
+
+trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+
+type FarEnd = (Box<dyn Duplex>, OwnedSemaphorePermit);
+
+/// The extension of a response with the status 101. The client must wait for that before it sends more.
+#[derive(Clone, Default)]
+pub struct Tunnel(Arc<Mutex<Option<FarEnd>>>);
+
+impl Tunnel {
+    /// A tunnel to `far_end`, which holds `permit` until it closes.
+    pub fn new(far_end: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, permit: OwnedSemaphorePermit) -> Self {
+        Self(Arc::new(Mutex::new(Some((Box::new(far_end), permit)))))
+    }
+
+    fn take(&self) -> Option<FarEnd> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    /// Takes over the far end of a response's tunnel.
+    pub(super) fn adopt(&self, other: &Self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = other.take();
+    }
+
+    /// Passes bytes in both directions until they end, if there is a far end.
+    pub(super) async fn run(&self, stream: &mut TcpStream) {
+        if let Some((mut far_end, _permit)) = self.take() {
+            let _ = copy_bidirectional(stream, &mut far_end).await;
+        }
+    }
+}

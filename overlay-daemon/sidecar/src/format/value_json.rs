@@ -1,0 +1,152 @@
+//! Values, their changes and their state as JSON, for the sidecar and the command line. Programs depend on the member names.
+
+use std::io::Write;
+
+use base64::engine::general_purpose::STANDARD;
+use base64::write::EncoderWriter;
+use encoding_rs::UTF_8;
+use overlay_core::values::{Change, Entry, Kind, NEVER, State};
+use serde_json::{Value, json};
+
+use super::content_type::Form;
+use super::time::rfc3339;
+use super::{doubt, json_line, portable_json};
+
+/// Writes objects that are one line each. It remembers what many values in a row have in common.
+#[derive(Debug, Default)]
+pub struct Encoder {
+    /// The last content type, and its form.
+    form: Option<(String, Option<Form>)>,
+    /// The last end of a lifetime, and its text.
+    expires: (u64, Option<String>),
+}
+
+/// Writing to a vector cannot fail.
+fn string(to: &mut Vec<u8>, text: &str) {
+    if text.is_ascii() { drop(serde_json::to_writer(to, text)) } else { to.extend(json_line::to_string(&text).bytes()) }
+}
+
+impl Encoder {
+    /// Appends an event of a watch. Its `type` is `set`, `delete`, `expire`, `synced` or `unsynced`.
+    pub fn change(&mut self, change: &Change, to: &mut Vec<u8>) {
+        match change {
+            Change::Entry(entry) => {
+                to.extend_from_slice(match entry.kind() {
+                    Kind::Bytes | Kind::Object => br#"{"type":"set","#,
+                    Kind::Deleted => br#"{"type":"delete","#,
+                    Kind::Expired | Kind::Forgotten => br#"{"type":"expire","#,
+                });
+                self.members(entry, true, to);
+            }
+            Change::State(own) => {
+                let name = if own.doubt.is_none() && own.unknown.is_none() { "synced" } else { "unsynced" };
+                let members = json_line::to_string(&state(own));
+                let _ = write!(to, r#"{{"type":"{name}",{}"#, members.trim_start_matches('{'));
+            }
+        }
+    }
+
+    /// Appends a value, with its content or without.
+    pub fn value(&mut self, entry: &Entry, has_content: bool, to: &mut Vec<u8>) {
+        to.push(b'{');
+        self.members(entry, has_content, to);
+    }
+
+    fn members(&mut self, entry: &Entry, has_content: bool, to: &mut Vec<u8>) {
+        to.extend_from_slice(br#""key":"#);
+        string(to, entry.key());
+        to.extend_from_slice(br#","version":""#);
+        to.extend_from_slice(&entry.version().digits());
+        to.push(b'"');
+        if !entry.is_tombstone() {
+            self.description(entry, to);
+            match entry.object() {
+                Some((name, size)) => drop(write!(to, r#","object":"{name}","size":{size}"#)),
+                None if has_content => self.content(entry, to),
+                None => {}
+            }
+        }
+        to.push(b'}');
+    }
+
+    fn description(&mut self, entry: &Entry, to: &mut Vec<u8>) {
+        let (at_ms, content_type) = (entry.stamp().at_ms, entry.content_type());
+        if self.expires.0 != at_ms {
+            self.expires = (at_ms, rfc3339(at_ms).filter(|_| at_ms != NEVER));
+        }
+        for (name, text) in
+            [(r#","expires":"#, self.expires.1.as_deref().unwrap_or("")), (r#","content_type":"#, content_type)]
+        {
+            if !text.is_empty() {
+                to.extend_from_slice(name.as_bytes());
+                string(to, text);
+            }
+        }
+    }
+
+    /// The content type decides between JSON, text and base64. Without one, UTF-8 is text.
+    fn content(&mut self, entry: &Entry, to: &mut Vec<u8>) {
+        let (content_type, content) = (entry.content_type(), entry.content());
+        self.form.take_if(|(known, _)| known != content_type);
+        let form = || if content_type.is_empty() { Some(Form::Text(UTF_8)) } else { Form::of(content_type) };
+        let (_, form) = self.form.get_or_insert_with(|| (content_type.to_owned(), form()));
+        if *form == Some(Form::Json)
+            && let Some(json) = portable_json::check(content)
+        {
+            to.extend_from_slice(br#","data":"#);
+            to.extend_from_slice(json_line::of_json(json.get().into()).as_bytes());
+        } else if let (true, Ok(text)) = (*form == Some(Form::Text(UTF_8)), str::from_utf8(content)) {
+            to.extend_from_slice(br#","data":"#);
+            string(to, text);
+        } else {
+            to.extend_from_slice(br#","data_base64":""#);
+            let _ = EncoderWriter::new(&mut *to, &STANDARD).write_all(content);
+            to.push(b'"');
+        }
+    }
+}
+
+/// Whether values are current and complete, and why not.
+#[must_use]
+pub fn state(state: &State) -> Value {
+    let mut members = json!(doubt::State::from(state.doubt));
+    members["complete"] = (state.unknown.is_none() && state.remembers_since_ms.is_some()).into();
+    if let Some(unknown) = &state.unknown {
+        members["unknown"] = unknown.to_string().into();
+    }
+    if let Some(since) = state.remembers_since_ms.and_then(rfc3339) {
+        members["remembers_since"] = since.into();
+    }
+    members
+}
+
+/// The keys of a JSON object, each with its value as it was written.
+///
+/// # Errors
+/// Says what is wrong with the text, or with which key.
+pub fn members(text: &[u8]) -> Result<Vec<(overlay_client::Topic, &str)>, String> {
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+    let members: std::collections::BTreeMap<String, &serde_json::value::RawValue> = serde_json::from_slice(text)
+        .map_err(|error| {
+            format!(r#"expected a JSON object with a member for each key, such as {{"flags/a": true}}: {error}"#)
+        })?;
+    members.into_iter().map(|(name, value)| Ok((key(&name)?, value.get()))).collect()
+}
+
+/// Parses a key.
+///
+/// # Errors
+/// Says what a key looks like.
+pub fn key(text: &str) -> Result<overlay_client::Topic, String> {
+    text.parse()
+        .map_err(|_| format!("the key {text:.80?} must have 1 to 255 bytes, without control characters and '*'"))
+}
+
+/// Parses a key or a prefix.
+///
+/// # Errors
+/// Says what these look like.
+pub fn keys(text: &str) -> Result<overlay_client::TopicFilter, String> {
+    let advice = "must be a key, or the beginning of keys followed by '*', such as flags/*";
+    overlay_client::TopicFilter::from_input(text).map_err(|_| format!("{text:.80?} {advice}"))
+}

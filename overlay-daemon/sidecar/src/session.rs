@@ -1,0 +1,42 @@
+//! `GET /session`: the connection becomes a session with a daemon. With that, the command line and the library need only
+//! the sidecar's URL and the token. The daemon checks the token of every stream, as it does for all other requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::header::{CONNECTION, UPGRADE};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use overlay_client::TUNNEL_PROTOCOL;
+use overlay_service::http::Tunnel;
+use tokio::time::timeout;
+
+use super::Sidecar;
+use super::authorization::BearerToken;
+use super::problem::Problem;
+
+/// How many may be open at a time.
+pub(super) const MAX_SESSIONS: usize = 64;
+/// The client waits a second longer.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub(super) async fn open(
+    State(sidecar): State<Arc<Sidecar>>,
+    _: BearerToken,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let upgrade = [(CONNECTION, "upgrade"), (UPGRADE, TUNNEL_PROTOCOL)];
+    if headers.get(UPGRADE).is_none_or(|protocol| protocol != TUNNEL_PROTOCOL) {
+        let detail = "this is for overlay-daemon and its library, which send 'Upgrade: oap/1'";
+        return Ok((upgrade, Problem::new(StatusCode::UPGRADE_REQUIRED, detail)).into_response());
+    }
+    let permit = Arc::clone(&sidecar.sessions).try_acquire_owned();
+    let permit =
+        permit.map_err(|_| Problem::unavailable(format!("the sidecar passes on at most {MAX_SESSIONS} sessions")))?;
+    let connected = timeout(CONNECT_TIMEOUT, sidecar.client.open_connection()).await;
+    let connected = connected.map_err(|_| Problem::unavailable("no daemon answers the sidecar"))?;
+    let connection =
+        connected.map_err(|error| Problem::unavailable(format!("the sidecar reaches no daemon: {error}")))?;
+    Ok((StatusCode::SWITCHING_PROTOCOLS, upgrade, axum::Extension(Tunnel::new(connection, permit)), ()).into_response())
+}

@@ -1,0 +1,58 @@
+//! `/values`: the current content of each key.
+//!
+//! | Request | Module |
+//! | --- | --- |
+//! | `GET` and `HEAD /values/KEY` | `read` |
+//! | `PUT` and `DELETE /values/KEY`, `POST /values` | `write` |
+//! | `GET /values?key=KEYS`, with `watch` or without | `watch` |
+
+mod read;
+mod write;
+mod watch;
+
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use overlay_client::{ValueState, Values};
+use overlay_core::values::Entry;
+
+use super::Sidecar;
+use super::authorization::BearerToken;
+use crate::format::time::rfc3339;
+
+pub(super) use read::get;
+pub(super) use watch::list_or_watch;
+pub(super) use write::{MAX_FILL_BYTES, delete, fill, set};
+
+/// How long a read waits for a mesh that is away. httpx gives up after 5 s.
+const READ_TIMEOUT: Duration = Duration::from_secs(4);
+
+fn values(sidecar: &Sidecar, token: &BearerToken) -> Values {
+    let values = sidecar.client.with_token(token.token()).values();
+    sidecar.memory_limit.into_iter().fold(values, |values, limit| values.with_max_watched_bytes(limit as u64 / 2))
+}
+
+/// The entity tag depends on the content alone, so that a source which sets it again causes no download.
+fn etag(entry: &Entry) -> String {
+    let hash = blake3::Hasher::new()
+        .update(&[entry.kind() as u8])
+        .update(entry.content_type().as_bytes())
+        .update(b"\n")
+        .update(entry.content())
+        .finalize();
+    format!("\"{}\"", &hash.to_hex()[..32])
+}
+
+fn insert(headers: &mut HeaderMap, name: &'static str, text: Option<String>) {
+    if let Some(value) = text.and_then(|text| HeaderValue::try_from(text).ok()) {
+        headers.insert(HeaderName::from_static(name), value);
+    }
+}
+
+fn state_headers(state: &ValueState) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    insert(&mut headers, "overlay-current", Some(state.doubt().is_none().to_string()));
+    insert(&mut headers, "overlay-remembers-since", state.state().remembers_since_ms.and_then(rfc3339));
+    insert(&mut headers, "cache-control", Some("no-cache".to_owned()));
+    headers
+}

@@ -1,0 +1,192 @@
+//! `GET /values?key=KEYS`: all their values at once, or with `watch` as events, which their changes follow.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{RawQuery, State};
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
+use futures::stream;
+use overlay_client::{TopicFilter, Value, ValueState, Watch};
+use overlay_core::values::Change;
+use serde_json::json;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::yield_now;
+use tokio_util::sync::CancellationToken;
+
+use super::{READ_TIMEOUT, state_headers, values};
+use crate::Sidecar;
+use crate::authorization::BearerToken;
+use crate::format::json_line;
+use crate::format::value_json::{self, Encoder};
+use crate::framing::{EVENT_STREAM, JSON_LINES, wants_lines};
+use crate::heartbeat::{Heartbeat, Waited};
+use crate::parameters::IGNORED;
+use crate::problem::Problem;
+use crate::readiness::Member;
+
+/// About so many bytes of a response are made at a time.
+const PART_BYTES: usize = 64 << 10;
+
+/// The state at which a watch ends by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Until {
+    Ever,
+    Synced,
+    Unknown,
+}
+
+fn parse(query: &str) -> Result<(Vec<TopicFilter>, Option<Until>), Problem> {
+    let (mut keys, mut until) = (Vec::new(), None);
+    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+        match (&*name, &*value) {
+            ("key", text) => keys.push(value_json::keys(text).map_err(Problem::bad_request)?),
+            ("watch", "" | "true" | "True" | "1") => until = until.or(Some(Until::Ever)),
+            ("watch", "false" | "False" | "0") => {}
+            ("until", "synced") => until = Some(Until::Synced),
+            ("until", "unknown") => until = Some(Until::Unknown),
+            ("watch", _) => return Err(Problem::bad_request("watch is true or false")),
+            ("until", _) => return Err(Problem::bad_request("until is synced or unknown")),
+            (other, _) if IGNORED.contains(&other) => {}
+            (other, _) => {
+                return Err(Problem::bad_request(format!(
+                    "there is no parameter {other:.80?}: key, watch and until are possible"
+                )));
+            }
+        }
+    }
+    if keys.is_empty() {
+        return Err(Problem::bad_request("name keys or prefixes, such as ?key=flags/*"));
+    }
+    Ok((keys, until))
+}
+
+pub(crate) async fn list_or_watch(
+    State(sidecar): State<Arc<Sidecar>>,
+    RawQuery(query): RawQuery,
+    token: BearerToken,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let (keys, until) = parse(&query.unwrap_or_default())?;
+    let (permit, values) =
+        (sidecar.subscriptions.admit(keys.len())?, values(&sidecar, &token).with_timeout(READ_TIMEOUT));
+    let Some(until) = until else {
+        let (values, state) = values.list(keys).await?;
+        return Ok(list(values, &state, permit));
+    };
+    let is_lines = wants_lines(headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default());
+    let events = Events {
+        watch: values.watch(keys).await?,
+        encoder: Encoder::default(),
+        changes: Vec::new().into_iter(),
+        heartbeat: Heartbeat::new(CancellationToken::clone(&sidecar.subscriptions.stopping)),
+        readiness: Member::new(Arc::clone(&sidecar.readiness), None),
+        stage: Stage::Open,
+        is_lines,
+        until,
+        _permit: permit,
+    };
+    let headers = [
+        ("content-type", if is_lines { JSON_LINES[0] } else { EVENT_STREAM }),
+        ("cache-control", "no-store, no-transform"),
+        ("x-accel-buffering", "no"),
+    ];
+    Ok((headers, Body::from_stream(stream::unfold(Box::new(events), Events::next))).into_response())
+}
+
+fn list(values: Vec<Value>, state: &ValueState, permit: OwnedSemaphorePermit) -> Response {
+    let members = json_line::to_string(&value_json::state(state.state()));
+    let mut head = Some(format!(r#"{},"values":["#, members.trim_end_matches('}')).into_bytes());
+    let (mut values, mut encoder, mut permit) = (values.into_iter().peekable(), Encoder::default(), Some(permit));
+    let parts = std::iter::from_fn(move || {
+        permit.as_ref()?;
+        let mut part = head.take().unwrap_or_default();
+        while let Some(value) = values.next_if(|_| part.len() < PART_BYTES) {
+            encoder.value(value.entry(), true, &mut part);
+            part.extend(values.peek().map(|_| b','));
+        }
+        if values.peek().is_none() {
+            part.extend(b"]}\n");
+            permit = None;
+        }
+        Some(Ok::<_, Infallible>(part))
+    });
+    (state_headers(state), [(header::CONTENT_TYPE, "application/json")], Body::from_stream(stream::iter(parts)))
+        .into_response()
+}
+
+enum Stage {
+    Open,
+    /// The state that the client has waited for is reached.
+    Done,
+    Failed,
+}
+
+/// The body of a watch.
+struct Events {
+    watch: Watch,
+    encoder: Encoder,
+    /// What was taken from the watch, and is not sent yet.
+    changes: std::vec::IntoIter<Change>,
+    heartbeat: Heartbeat,
+    readiness: Member,
+    stage: Stage,
+    is_lines: bool,
+    until: Until,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Events {
+    async fn next(mut self: Box<Self>) -> Option<(io::Result<Bytes>, Box<Self>)> {
+        match self.stage {
+            Stage::Open => {}
+            Stage::Done => return None,
+            Stage::Failed => {
+                // The server writes the last event meanwhile. Then the connection is cut, so that no client takes this for `until`.
+                yield_now().await;
+                self.stage = Stage::Done;
+                return Some((Err(io::ErrorKind::ConnectionAborted.into()), self));
+            }
+        }
+        let mut part = Vec::with_capacity(512);
+        if self.changes.as_slice().is_empty() {
+            match self.heartbeat.wait(self.watch.next_batch()).await {
+                Waited::Ready(Ok(changes)) => self.changes = changes.into_iter(),
+                Waited::Ready(Err(error)) => self.fail(&error.into(), &mut part),
+                Waited::Stopping => self.fail(&Problem::unavailable("the sidecar is stopping: watch again"), &mut part),
+                // JSON may begin with spaces, but an empty line is no JSON.
+                Waited::Quiet => part.extend(if self.is_lines { &b" "[..] } else { b":\n" }),
+            }
+        }
+        while part.len() < PART_BYTES
+            && let Some(change) = self.changes.next()
+        {
+            let encoder = &mut self.encoder;
+            frame(self.is_lines, &mut part, |to| encoder.change(&change, to));
+            if let Change::State(state) = change {
+                self.readiness.set(state.doubt, false);
+                match (self.until, state.doubt, state.unknown) {
+                    (Until::Synced, None, None) | (Until::Unknown, _, Some(_)) => self.stage = Stage::Done,
+                    _ => {}
+                }
+            }
+        }
+        Some((Ok(part.into()), self))
+    }
+
+    fn fail(&mut self, problem: &Problem, part: &mut Vec<u8>) {
+        let mut members = json!(problem);
+        members["type"] = "error".into();
+        frame(self.is_lines, part, |to| to.extend(json_line::to_string(&members).bytes()));
+        self.stage = Stage::Failed;
+    }
+}
+
+fn frame(is_lines: bool, part: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    let (before, after): (&[u8], &[u8]) = if is_lines { (b"", b"\n") } else { (b"data: ", b"\n\n") };
+    part.extend_from_slice(before);
+    write(part);
+    part.extend_from_slice(after);
+}

@@ -1,0 +1,171 @@
+//! Arguments of `overlay-daemon value`, with their help texts.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use overlay_client::{ObjectName, TenantId, Topic, TopicFilter};
+use overlay_sidecar::format::time::parse_duration;
+use overlay_sidecar::format::value_json::{key, keys};
+
+use crate::cli::args::{StatusFormat, TargetArgs, content_type};
+
+const SET_HELP: &str = "\
+Ends once two daemons have the value. Content above 64 KiB becomes an object, whose name is printed.
+With that name, --object sets a key without an upload, for 15 minutes after the last key had it.
+
+Examples:
+  overlay-daemon value set flags/checkout on
+  overlay-daemon value set models/prod --file model.bin
+  overlay-daemon value set models/prod --object b3:…
+
+Exit code: 0 the value is set; 1 it is not, or may not be; 2 wrong usage.";
+
+const GET_HELP: &str = "\
+Prints the content as it was set. A warning says if the daemon is not current.
+
+Exit code: 0 the content was printed; 3 the key is absent; 1 it is unknown whether the key has a
+value, or there is no connection; 2 wrong usage.";
+
+const WATCH_HELP: &str = "\
+Prints a line of JSON for each value, then one of the type 'synced', and then one for each change.
+A line of the type 'unsynced' says that values may be missing or old, until the next 'synced'.
+
+Examples:
+  overlay-daemon value watch 'flags/*'
+  while overlay-daemon value watch 'revoked/*' --until unknown > /dev/null; do
+      export-revoked-keys | overlay-daemon value fill --complete 'revoked/*'
+  done
+
+Exit code: 0 the state of --until is reached, or the reader of the output is gone; 1 the watch was
+refused or has ended; 2 wrong usage.";
+
+const FILL_HELP: &str = "\
+Reads one JSON object, and sets a key to the JSON of each member. Readers get them one by one.
+
+Example:
+  echo '{\"revoked/7\": true}' | overlay-daemon value fill --complete 'revoked/*'
+
+Exit code: 0 all keys are set; 1 some may not be; 2 wrong usage.";
+
+/// The commands of `overlay-daemon value`.
+#[derive(Debug, Subcommand)]
+pub enum ValueCommand {
+    /// Set the value of a key
+    #[command(alias = "put", after_long_help = SET_HELP)]
+    Set(SetArgs),
+    /// Print the value of a key
+    #[command(after_long_help = GET_HELP)]
+    Get(KeyArgs),
+    /// List keys with their size, end of lifetime and content type
+    #[command(alias = "ls")]
+    List(ListArgs),
+    /// Print all values of some keys, and then their changes
+    #[command(after_long_help = WATCH_HELP)]
+    Watch(WatchArgs),
+    /// Delete a key, whether it has a value or not
+    #[command(aliases = ["rm", "remove", "del"])]
+    Delete(KeyArgs),
+    /// Set many keys at once, and mark a prefix as complete
+    #[command(after_long_help = FILL_HELP)]
+    Fill(FillArgs),
+}
+
+/// What all commands for values take.
+#[derive(Debug, Args)]
+pub(super) struct CommonArgs {
+    /// The tenant
+    #[arg(long, default_value = "0", value_name = "TENANT")]
+    pub(super) tenant: TenantId,
+    /// How long to try while no daemon can answer
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = parse_duration)]
+    pub(super) timeout: Duration,
+    #[command(flatten)]
+    pub(super) target: TargetArgs,
+}
+
+/// Arguments of `overlay-daemon value get` and `delete`.
+#[derive(Debug, Args)]
+pub struct KeyArgs {
+    /// The key, such as flags/checkout
+    #[arg(value_parser = key)]
+    pub(super) key: Topic,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// Arguments of `overlay-daemon value set`.
+#[derive(Debug, Args)]
+#[command(group(clap::ArgGroup::new("source").required(true).args(["content", "file", "object"])))]
+pub struct SetArgs {
+    /// The key, such as flags/checkout
+    #[arg(value_parser = key)]
+    pub(super) key: Topic,
+    /// The content
+    pub(super) content: Option<std::ffi::OsString>,
+    /// Take the content from this file. '-' stands for standard input
+    #[arg(long, short = 'f', value_name = "FILE")]
+    pub(super) file: Option<PathBuf>,
+    /// Take an object that the mesh has as the content
+    #[arg(long, value_name = "NAME")]
+    pub(super) object: Option<ObjectName>,
+    /// The media type of the content, such as application/json
+    #[arg(long, value_name = "TYPE", value_parser = content_type)]
+    pub(super) content_type: Option<String>,
+    /// The value's lifetime [default: the mesh's values.maxLifetime, which is 30d with amnesia]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(super) ttl: Option<Duration>,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// Arguments of `overlay-daemon value list`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Keys, or prefixes such as 'flags/*'
+    #[arg(default_value = "*", value_name = "KEYS", value_parser = keys)]
+    pub(super) keys: Vec<TopicFilter>,
+    /// The output format. JSON has a line for each key, with its content
+    #[arg(long, short = 'o', value_enum, default_value = "table", value_name = "FORMAT")]
+    pub(super) output: StatusFormat,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// The state at which a watch ends.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum Until {
+    /// It has all current values
+    Synced,
+    /// A prefix needs its source to fill it
+    Unknown,
+}
+
+/// Arguments of `overlay-daemon value watch`.
+#[derive(Debug, Args)]
+pub struct WatchArgs {
+    /// Keys, or prefixes such as 'flags/*'
+    #[arg(required = true, value_name = "KEYS", value_parser = keys)]
+    pub(super) keys: Vec<TopicFilter>,
+    /// End at this state
+    #[arg(long, value_enum, value_name = "STATE")]
+    pub(super) until: Option<Until>,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// Arguments of `overlay-daemon value fill`.
+#[derive(Debug, Args)]
+pub struct FillArgs {
+    /// The file with the JSON object. '-' stands for standard input
+    #[arg(default_value = "-", value_name = "FILE")]
+    pub(super) file: PathBuf,
+    /// These are all keys of this prefix, which is one of the mesh's values.sources
+    #[arg(long, value_name = "PREFIX", value_parser = keys)]
+    pub(super) complete: Option<TopicFilter>,
+    /// The values' lifetime [default: the mesh's values.maxLifetime, which is 30d with amnesia]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(super) ttl: Option<Duration>,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}

@@ -1,0 +1,68 @@
+//! Metrics of values.
+
+use overlay_core::values::ValueStats;
+use prometheus::{Error, IntCounter, IntGauge};
+
+use super::registry::MetricsRegistry;
+
+/// The name of a series, its help text, and the statistic that it shows.
+type Series = (&'static str, &'static str, Figure);
+type Figure = fn(ValueStats) -> u64;
+
+const GAUGES: [Series; 11] = [
+    ("overlay_values", "Keys that have a value.", |it| it.values),
+    ("overlay_value_tombstones", "Keys that were deleted or have expired, and still count against the limits.", |it| {
+        it.tombstones
+    }),
+    ("overlay_value_keys_limit", "The most keys for which the daemon accepts writes.", |it| it.max_keys),
+    ("overlay_value_bytes", "Bytes that values take in memory.", |it| it.bytes),
+    ("overlay_value_bytes_limit", "The most bytes for which the daemon accepts writes.", |it| it.max_bytes),
+    ("overlay_value_watchers", "Open watches.", |it| it.watchers),
+    ("overlay_values_current", "1 if the daemon has all writes that were accepted more than 10 s ago.", |it| {
+        it.is_current.into()
+    }),
+    ("overlay_values_full", "1 if the daemon has dropped values of its peers for lack of room.", |it| {
+        it.is_full.into()
+    }),
+    (
+        "overlay_values_wrong_clock",
+        "1 if the daemon refuses writes, because its clock is far from its peers' clocks.",
+        |it| it.has_wrong_clock.into(),
+    ),
+    (
+        "overlay_value_differing_peers",
+        "Peers whose values differed in the same way at two comparisons in a row.",
+        |it| it.differing_peers,
+    ),
+    ("overlay_value_unknown_sources", "Prefixes with a source that are not marked as complete.", |it| {
+        it.unknown_sources
+    }),
+];
+const COUNTERS: [Series; 2] = [
+    ("overlay_value_writes_total", "Keys that clients of this daemon have set or deleted.", |it| it.writes),
+    (
+        "overlay_values_returned_total",
+        "Keys that came from a peer after a separation longer than deletions are remembered.",
+        |it| it.returned,
+    ),
+];
+
+/// Metrics of values.
+pub struct ValueMetrics {
+    gauges: Vec<(IntGauge, Figure)>,
+    counters: Vec<(IntCounter, Figure)>,
+}
+
+impl ValueMetrics {
+    pub(super) fn new(registry: &MetricsRegistry) -> Result<Self, Error> {
+        let gauges = GAUGES.into_iter().map(|(name, help, figure)| Ok((registry.gauge(name, help)?, figure)));
+        let counters = COUNTERS.into_iter().map(|(name, help, figure)| Ok((registry.counter(name, help)?, figure)));
+        Ok(Self { gauges: gauges.collect::<Result<_, Error>>()?, counters: counters.collect::<Result<_, Error>>()? })
+    }
+
+    /// Takes over a reading of the core's statistics.
+    pub fn update(&self, stats: ValueStats) {
+        self.gauges.iter().for_each(|(gauge, figure)| gauge.set(i64::try_from(figure(stats)).unwrap_or(i64::MAX)));
+        self.counters.iter().for_each(|(counter, figure)| counter.inc_by(figure(stats).saturating_sub(counter.get())));
+    }
+}

@@ -1,0 +1,119 @@
+//! Three nats-servers with JetStream, and TLS both to clients and between each other.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use overlay_tests::control_plane::free_ports;
+use overlay_tests::tls_options::TlsOptions;
+use overlay_tests::trust::Authority;
+use overlay_tests::wait::{DEADLINE, now};
+use rustls::crypto::aws_lc_rs::kx_group;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use crate::dialect::CLIENT;
+use crate::servers::{self, Server};
+use crate::wire::{Sender, Wire, dial};
+
+pub(crate) struct NatsCluster {
+    servers: Vec<Server>,
+    tls: TlsConnector,
+}
+
+impl NatsCluster {
+    pub(crate) fn start() -> Result<Self> {
+        let (authority, program, ports) = (Authority::new()?, servers::nats_program()?, free_ports::<3>()?);
+        let routes: Vec<String> = ports.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
+        let start = |port| {
+            servers::nats(&program, &authority, |folder| {
+                let files = format!(
+                    r#"cert_file: "{folder}/tls.crt", key_file: "{folder}/tls.key", ca_file: "{folder}/ca.crt""#
+                );
+                // The certificates have no host names.
+                format!(
+                    "server_name: s{port}\njetstream {{ store_dir: \"{folder}\", max_mem: 4GB }}\n\
+                     cluster {{ name: c, listen: \"127.0.0.1:{port}\", routes: {routes:?}, tls {{ {files}, insecure: true }} }}\n"
+                )
+            })
+        };
+        let mut offer = TlsOptions::accepted(authority.ca_der(), authority.leaf(CLIENT)?)?;
+        (offer.certificate, offer.groups, offer.alpn) = (None, vec![kx_group::X25519], Vec::new());
+        Ok(Self {
+            servers: ports.into_iter().map(start).collect::<Result<_>>()?,
+            tls: Arc::new(offer.config()?).into(),
+        })
+    }
+
+    pub(crate) fn process_ids(&self) -> Vec<u32> {
+        self.servers.iter().map(|server| server.process.id()).collect()
+    }
+
+    /// A connection that subscribes to `subject`. Connections take turns at the servers by their `index`.
+    pub(crate) async fn subscribe(&self, index: usize, subject: &str) -> Result<Wire> {
+        let address: SocketAddr = self.servers[index % self.servers.len()].address;
+        let mut stream = dial(address).await?;
+        // INFO comes before TLS and alone, so the buffered reader takes nothing else.
+        BufReader::new(&mut stream).read_line(&mut String::new()).await?;
+        let mut wire = Wire::new(self.tls.connect("localhost".try_into()?, stream).await?);
+        wire.send(format!(
+            "CONNECT {{\"verbose\":false,\"tls_required\":true,\"headers\":true}}\r\nSUB {subject} 1\r\nPING\r\n"
+        ))
+        .await?;
+        wire.expect("PONG").await?;
+        Ok(wire)
+    }
+
+    /// Calls the API of JetStream, again and again while the cluster has no leader.
+    async fn call(&self, subject: &str, request: &Value) -> Result<()> {
+        let (began, request) = (now(), request.to_string());
+        loop {
+            let mut wire = self.subscribe(0, "answers").await?;
+            wire.send(format!("PUB $JS.API.{subject} answers {}\r\n{request}\r\n", request.len())).await?;
+            match timeout(Duration::from_secs(1), wire.expect("\"created\"")).await {
+                Err(_) if began.elapsed() < DEADLINE => {}
+                answered => return answered?,
+            }
+        }
+    }
+
+    /// Creates a stream with three copies in memory, for the subjects below its name. `settings` are added to it.
+    pub(crate) async fn create_stream(&self, name: &str, mut settings: Value) -> Result<()> {
+        let common = json!({ "name": name, "subjects": [format!("{name}.>")], "storage": "memory", "num_replicas": 3 });
+        common.as_object().into_iter().flatten().for_each(|(key, value)| settings[key] = value.clone());
+        self.call(&format!("STREAM.CREATE.{name}"), &settings).await
+    }
+
+    /// A consumer as the ordered ones and the watchers of the client libraries are, but without flow control.
+    pub(crate) async fn consume(&self, index: usize, stream: &str, policy: &str) -> Result<Wire> {
+        let inbox = format!("inbox.{}", fastrand::u64(..));
+        let mut wire = self.subscribe(index, &inbox).await?;
+        let config = json!({
+            "deliver_subject": inbox, "deliver_policy": policy, "filter_subject": format!("{stream}.>"), "ack_policy": "none",
+            "num_replicas": 1, "mem_storage": true,
+        });
+        let request = json!({ "stream_name": stream, "config": config });
+        if policy == "new" {
+            self.call(&format!("CONSUMER.CREATE.{stream}"), &request).await?;
+        } else {
+            // Whoever waits for what the stream has does not wait for the answer first.
+            let request = request.to_string();
+            wire.send(format!("PUB $JS.API.CONSUMER.CREATE.{stream} nobody {}\r\n{request}\r\n", request.len()))
+                .await?;
+        }
+        Ok(wire)
+    }
+
+    /// A publisher that waits for JetStream's acknowledgement, or without a stream for the answer to a ping.
+    pub(crate) async fn sender(&self, index: usize, subject: &'static str, has_stream: bool) -> Result<Sender> {
+        let inbox = format!("acks.{}", fastrand::u64(..));
+        let wire = self.subscribe(index, &inbox).await?;
+        let (reply, ping, confirmation) =
+            if has_stream { (inbox, "", "\"seq\"") } else { (String::new(), "PING\r\n", "PONG") };
+        let encode = move |text: &str| format!("PUB {subject} {reply} {}\r\n{text}\r\n{ping}", text.len()).into_bytes();
+        Ok(Sender { wire, encode: Box::new(encode), confirmation })
+    }
+}

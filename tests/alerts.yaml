@@ -203,6 +203,50 @@ tests:
         exp_samples: [] # well
       - { expr: *MessagesLost, eval_time: 20m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *MessagesLost, eval_time: 40m, exp_samples: [] } # gone
+  - name: OverlayValuesDiffer
+    interval: 1m
+    input_series:
+      - series: overlay_value_differing_peers{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x10 1+0x15 stale
+    promql_expr_test:
+      - expr: &ValuesDiffer count(ALERTS{alertname="OverlayValuesDiffer",alertstate="firing",namespace!=""})
+        eval_time: 12m
+        exp_samples: [] # well
+      - { expr: *ValuesDiffer, eval_time: 25m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *ValuesDiffer, eval_time: 40m, exp_samples: [] } # gone
+  - name: OverlayValuesReturned
+    interval: 1m
+    input_series:
+      - series: overlay_values_returned_total{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x10 3+0x80 stale
+    promql_expr_test:
+      - expr: &ValuesReturned count(ALERTS{alertname="OverlayValuesReturned",alertstate="firing",namespace!=""})
+        eval_time: 10m
+        exp_samples: [] # well
+      - { expr: *ValuesReturned, eval_time: 20m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *ValuesReturned, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayValuesUnknown
+    interval: 1m
+    input_series:
+      - series: overlay_value_unknown_sources{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x10 1+0x15 stale
+    promql_expr_test:
+      - expr: &ValuesUnknown count(ALERTS{alertname="OverlayValuesUnknown",alertstate="firing",namespace!=""})
+        eval_time: 15m
+        exp_samples: [] # well
+      - { expr: *ValuesUnknown, eval_time: 25m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *ValuesUnknown, eval_time: 40m, exp_samples: [] } # gone
+  - name: OverlayValuesRefused
+    interval: 1m
+    input_series:
+      - series: overlay_values_wrong_clock{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x10 1+0x15 stale
+    promql_expr_test:
+      - expr: &ValuesRefused count(ALERTS{alertname="OverlayValuesRefused",alertstate="firing",namespace!=""})
+        eval_time: 15m
+        exp_samples: [] # well
+      - { expr: *ValuesRefused, eval_time: 25m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *ValuesRefused, eval_time: 40m, exp_samples: [] } # gone
   - name: OverlayObjectsAtRisk
     interval: 1m
     input_series:

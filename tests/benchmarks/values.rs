@@ -4,7 +4,7 @@ mod etcd;
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use overlay_tests::process::{cpu_time, proc_field};
 use overlay_tests::wait::{self, now};
@@ -15,6 +15,7 @@ use tokio::runtime::Runtime;
 use crate::Scale;
 use crate::figures::{Figures, Grouped, percentile, print_head};
 use crate::fleet::{Fleet, RAISED_SPEC};
+use crate::link::loopback_bytes;
 use crate::nats_cluster::NatsCluster;
 use crate::wire::{Http, Sender, Wire, payload};
 use etcd::Etcd;
@@ -141,21 +142,6 @@ async fn round(kind: Kind, values: &[(String, String)], scale: Scale) -> Result<
 
 /// Prints what meshes of three sizes need to be filled, to restart a daemon, and while nothing changes.
 fn costs(runtime: &Runtime, scale: Scale) -> Result<()> {
-    let mut meshes = Vec::new();
-    for count in [1, KEYS / 10, KEYS] {
-        let mut fleet = Fleet::start(3, RAISED_SPEC)?;
-        let (sidecar, values, began) = (fleet.start_sidecars(1, true)?[0], values(count), now());
-        runtime.block_on(fill(&Http(fleet.token()), sidecar, &values))?;
-        let fill_ms = began.elapsed().as_secs_f64() * 1e3;
-        let (restart_ms, process) = restart(&fleet, count)?;
-        meshes.push((count, fill_ms, restart_ms, process, fleet));
-    }
-    let usage = |(.., process, fleet): &(usize, f64, f64, u32, Fleet)| {
-        let bytes = http::metric_sum(&fleet.daemons()[2].metrics()?, "overlay_io_bytes_total").context("no bytes")?;
-        anyhow::Ok([cpu_time(*process)?.as_secs_f64() * 1e6, bytes])
-    };
-    let (before, idle) = (meshes.iter().map(usage).collect::<Result<Vec<_>>>()?, scale.time(IDLE));
-    std::thread::sleep(idle);
     println!();
     print_head(&[
         "keys",
@@ -164,12 +150,19 @@ fn costs(runtime: &Runtime, scale: Scale) -> Result<()> {
         "ms until a restarted daemon has them",
         "its private memory, KiB",
         "idle: its CPU µs a second",
-        "idle: its bytes a second",
+        "idle: wire bytes a second, whole mesh",
     ]);
-    for (mesh @ (count, fill_ms, restart_ms, process, _), before) in meshes.iter().zip(before) {
-        let (after, kib) = (usage(mesh)?, proc_field(&format!("/proc/{process}/status"), "RssAnon:")? as f64);
+    for count in [1, KEYS / 10, KEYS] {
+        let mut fleet = Fleet::start(3, RAISED_SPEC)?;
+        let (sidecar, values, began) = (fleet.start_sidecars(1, true)?[0], values(count), now());
+        runtime.block_on(fill(&Http(fleet.token()), sidecar, &values))?;
+        let (fill_ms, (restart_ms, process)) = (began.elapsed().as_secs_f64() * 1e3, restart(&fleet, count)?);
+        let usage = || anyhow::Ok([cpu_time(process)?.as_secs_f64() * 1e6, loopback_bytes()? as f64]);
+        let (before, idle) = (usage()?, scale.time(IDLE));
+        std::thread::sleep(idle);
+        let (after, kib) = (usage()?, proc_field(&format!("/proc/{process}/status"), "RssAnon:")? as f64);
         let [cpu, bytes] = [0, 1].map(|index| (after[index] - before[index]) / idle.as_secs_f64());
-        let row = [*count as f64, (count * (16 + BYTES)) as f64 / 1_024.0, *fill_ms, *restart_ms, kib, cpu, bytes];
+        let row = [count as f64, (count * (16 + BYTES)) as f64 / 1_024.0, fill_ms, restart_ms, kib, cpu, bytes];
         println!("| {} |", row.map(|figure| Grouped(figure).to_string()).join(" | "));
     }
     Ok(())

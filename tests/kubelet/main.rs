@@ -9,6 +9,7 @@ mod certificates;
 mod rejected_pods;
 mod restarts;
 mod objects;
+mod values;
 mod prometheus;
 mod named_applications;
 mod network_policy;
@@ -38,6 +39,7 @@ const CASES: &[Case<World>] = &[
         "an_object_outlasts_restarts_and_a_full_budget_is_explained",
         objects::an_object_outlasts_restarts_and_a_full_budget_is_explained,
     ),
+    ("values_outlast_a_rolling_restart_and_scaling", values::outlast_a_rolling_restart_and_scaling_from_seven_to_two),
     ("a_gossip_setting_changes_in_running_daemons", path::a_gossip_setting_changes_in_running_daemons),
     ("a_deleted_pod_rejoins_under_traffic", path::a_deleted_pod_rejoins_under_traffic),
     ("another_operator_takes_over", path::another_operator_takes_over),

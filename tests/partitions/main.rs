@@ -7,4 +7,5 @@ mod mesh;
 mod applications;
 mod world;
 mod cases;
+mod values;
 mod soak;

@@ -77,8 +77,9 @@ impl Mesh {
         let key_exchange = config::KeyExchange::RequireHybrid;
         let tls = config::Tls { certificate: file("tls.crt"), key: file("tls.key"), ca: file("ca.crt"), key_exchange };
         let token = config::Token { keys: file("keys.json"), file: file("peer") };
-        let config =
+        let mut config =
             DaemonConfig::with_defaults(Profile::Micronode, service(host), admin(host), tls, token, file("socket"));
+        config.values.sources = vec!["revoked/*".parse()?];
         fs::write(file("overlay.toml"), config.to_toml()?)?;
         let peer = |peer: Host| {
             let address = service(peer).to_string();

@@ -50,7 +50,8 @@ fn rust_survives_a_killed_daemon() -> Result<()> {
     survives_a_killed_daemon(|role| vec![if role == "publisher" { publisher.clone() } else { subscriber.clone() }])
 }
 
-/// `deploy/examples/model`, with the mesh of the example. The last replica starts after the release.
+/// `deploy/examples/model`, with the mesh of the example. After each release, of which the last is a rollback, another replica
+/// starts, and runs only the current model.
 #[test]
 fn every_replica_runs_a_new_model() -> Result<()> {
     let mesh = Mesh::start_file(&source("../mesh.yaml"))?;
@@ -60,8 +61,8 @@ fn every_replica_runs_a_new_model() -> Result<()> {
         start(role, &Vec::from_iter(["python3".into()].into_iter().chain(files)), &mesh, &daemons)
     };
     let mut replicas = vec![python("first", &["replica.py"])?];
-    for (model, ending) in [("v1.json", "scores 1\n"), ("v2.json", "scores -3\n")] {
-        let release = python(model, &["release.py", model])?;
+    for (model, ending) in [("v1.json", "scores 1\n"), ("v2.json", "scores -3\n"), ("v1.json", "scores 1\n")] {
+        let release = python(&format!("release-{}", replicas.len()), &["release.py", model])?;
         let runs_it = |replica: &Process| {
             wait::until(ending, || {
                 Ok(if replica.log().ends_with(ending) {
@@ -72,8 +73,9 @@ fn every_replica_runs_a_new_model() -> Result<()> {
             })
         };
         runs_it(&replicas[0])?;
-        replicas.push(python(&format!("after-{model}"), &["replica.py"])?);
+        replicas.push(python(&format!("replica-{}", replicas.len()), &["replica.py"])?);
         replicas.iter().try_for_each(runs_it)?;
+        ensure!(replicas.last().is_some_and(|late| late.log().matches("running").count() == 1));
     }
     Ok(())
 }

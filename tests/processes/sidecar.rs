@@ -24,6 +24,7 @@ mod publishing;
 mod requests;
 mod stopping;
 mod subscriptions;
+mod values;
 
 on_both_profiles!(
     every_answer_is_as_documented,

@@ -26,6 +26,14 @@ pub fn get(address: SocketAddr, path: &str) -> Result<Answer> {
     send(address, &format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n"))
 }
 
+/// The same with a token.
+///
+/// # Errors
+/// As [`get`].
+pub fn get_with(address: SocketAddr, path: &str, token: &str) -> Result<Answer> {
+    send(address, &format!("GET {path} HTTP/1.0\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\r\n"))
+}
+
 /// Sends POST with a token, and reads the answer.
 ///
 /// # Errors

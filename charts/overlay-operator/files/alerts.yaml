@@ -146,6 +146,38 @@ groups:
         annotations:
           summary: Daemons of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} have lost messages.
           description: No daemon in reach had them any more. Subscribers that missed them were told of a gap, and may have to load their state again.
+      - alert: OverlayValuesDiffer
+        expr: max by (namespace, overlay_rustyonions_io_name) (overlay_value_differing_peers > 0 or overlay_values_full > 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Daemons of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} have different values.
+          description: Replicas get different answers, depending on their daemon.
+      - alert: OverlayValuesReturned
+        expr: max by (namespace, overlay_rustyonions_io_name) (increase(overlay_values_returned_total[30m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Deleted values may have returned to mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }}.
+          description: Daemons were apart for longer than deletions are remembered.
+      - alert: OverlayValuesUnknown
+        expr: max by (namespace, overlay_rustyonions_io_name) (overlay_value_unknown_sources) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A prefix of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} waits for its source.
+          description: Readers can't tell which keys exist, and get 503.
+      - alert: OverlayValuesRefused
+        expr: |
+          max by (namespace, overlay_rustyonions_io_name) (
+            overlay_value_bytes / overlay_value_bytes_limit > 0.9
+            or (overlay_values + overlay_value_tombstones) / overlay_value_keys_limit > 0.9
+            or overlay_values_wrong_clock > 0
+          )
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} refuses values, or is about to.
+          description: Its values take over 90 % of a limit, or a daemon's clock is wrong.
       - alert: OverlayObjectsAtRisk
         expr: sum by (namespace, overlay_rustyonions_io_name) (overlay_objects_unpaired) > 0
         for: 10m

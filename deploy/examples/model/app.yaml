@@ -17,22 +17,20 @@ spec:
           volumeMounts: [{name: app, mountPath: /app}]
       volumes: [{name: app, configMap: {name: model-example}}]
 ---
-apiVersion: apps/v1
-kind: Deployment
+apiVersion: batch/v1
+kind: Job
 metadata: {name: model-release}
 spec:
-  strategy: {type: Recreate} # two at once would announce different models
-  selector: {matchLabels: {app: model-release}}
   template:
     metadata:
       labels: {app: model-release, overlay.rustyonions.io/sidecar: mesh}
     spec:
+      restartPolicy: OnFailure
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: release
           image: docker.io/library/python:3.13-slim
-          command: [python, /app/release.py, "/app/$(MODEL)"]
-          env: [{name: MODEL, value: v1.json}]
+          command: [python, /app/release.py, /app/v1.json]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: app, mountPath: /app}]
       volumes: [{name: app, configMap: {name: model-example}}]

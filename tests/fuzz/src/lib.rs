@@ -8,6 +8,7 @@ mod objects;
 mod payloads;
 mod streams;
 mod token;
+mod values;
 
 pub use codec::codec;
 pub use configuration::configuration;
@@ -16,12 +17,13 @@ pub use objects::objects;
 pub use payloads::payloads;
 pub use streams::streams;
 pub use token::token;
+pub use values::values;
 
 /// The name of a target, which is also that of its corpus, and its function.
 type Target = (&'static str, fn(&[u8]));
 
 /// Every target.
-pub const TARGETS: [Target; 7] = [
+pub const TARGETS: [Target; 8] = [
     ("codec", codec),
     ("streams", streams),
     ("configuration", configuration),
@@ -29,6 +31,7 @@ pub const TARGETS: [Target; 7] = [
     ("payloads", payloads),
     ("inflate", inflate),
     ("objects", objects),
+    ("values", values),
 ];
 
 /// Splits off the first byte, which selects a variant. It is 0 if there are no bytes.

@@ -76,3 +76,23 @@ impl Summary {
 pub(super) fn is_wanted(filters: &[TopicFilter], topic: Option<&Topic>) -> bool {
     topic.map(TopicFilter::from).is_none_or(|topic| filters.iter().any(|filter| filter.covers(&topic)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_summary_keeps_its_newest_topics() {
+        let (mut summary, fit) = (Summary::default(), (MAX_BYTES / (17 + 63)) as u64);
+        let mut add = |number: u64| {
+            summary.add(Some(&format!("{number:063}").parse().unwrap()), Mark { number, at: Millis(0) });
+            summary.iter().map(|(topic, mark)| (topic.is_some(), mark.number)).collect::<Vec<_>>()
+        };
+        let full = (1..=fit).map(&mut add).last().unwrap();
+        assert_eq!(full, (1..=fit).map(|number| (true, number)).collect::<Vec<_>>());
+        let trimmed = add(fit + 1);
+        assert_eq!((trimmed.len(), trimmed[0]), (1 + 506, (false, fit + 1 - 506)));
+        summary.trim(2 * (17 + 63));
+        assert_eq!(summary.topics.len(), 2);
+    }
+}

@@ -15,6 +15,7 @@ mod hostile_members;
 mod older;
 mod positions;
 mod restarts;
+mod resuming;
 mod scale;
 mod subscriptions;
 mod version1;

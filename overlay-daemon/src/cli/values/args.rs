@@ -88,7 +88,7 @@ pub(super) struct CommonArgs {
 #[derive(Debug, Args)]
 pub struct KeyArgs {
     /// The key, such as flags/checkout
-    #[arg(value_parser = key)]
+    #[arg(id = "name", value_name = "KEY", value_parser = key)]
     pub(super) key: Topic,
     #[command(flatten)]
     pub(super) common: CommonArgs,
@@ -99,7 +99,7 @@ pub struct KeyArgs {
 #[command(group(clap::ArgGroup::new("source").required(true).args(["content", "file", "object"])))]
 pub struct SetArgs {
     /// The key, such as flags/checkout
-    #[arg(value_parser = key)]
+    #[arg(id = "name", value_name = "KEY", value_parser = key)]
     pub(super) key: Topic,
     /// The content
     pub(super) content: Option<std::ffi::OsString>,

@@ -326,3 +326,39 @@ fn a_start_needs_the_table_of_a_peer_and_the_log_of_an_older_one() {
         assert_eq!(books.ledger.is_starting(), is_starting, "{contact:?} {reads_older}");
     }
 }
+
+#[test]
+fn a_forgotten_retirement_that_is_told_again_changes_nothing() {
+    let mut books = Books::new(&[60]);
+    let mut retire = |number, last| books.ledger.merge_retirement(retirement(number, last), books.now);
+    (1..=2).for_each(|number| retire(number, ended(0)));
+    (3..=4_097).for_each(|number| retire(number, Serial { origin: Incarnation(97), number: 0 }));
+    books.run(12);
+    assert!(!books.ledger.frontier().lists(ENDED), "its second retirement still stands for it");
+    books.ledger.merge_retirement(retirement(1, ended(5)), books.now);
+    assert_eq!(books.ledger.sequence(ENDED).map(|sequence| sequence.heard()), Some(0));
+}
+
+#[test]
+fn each_change_of_the_own_row_has_a_higher_version() {
+    let mut books = Books::new(&[60]);
+    let version = |books: &Books| {
+        let everything = books.ledger.everything();
+        let mut items = books.ledger.items(&everything);
+        items.find_map(|it| if let Item::Row(row) = it { (row.name == Name(OWN)).then_some(row.version) } else { None })
+    };
+    let before = version(&books);
+    books.around.peers = live(&[60, 70]);
+    books.run(1);
+    assert!(version(&books) > before);
+}
+
+#[test]
+fn resuming_drops_the_counts_that_no_message_needs() {
+    let mut books = Books::new(&[60]);
+    books.ledger.merge_retirement(retirement(1, ended(0)), books.now);
+    books.run(12);
+    let mut counts = [ended(0), Serial { origin: Incarnation(60), number: 1 }].into_iter().collect();
+    books.ledger.resume(&mut counts, &[]);
+    assert_eq!([ENDED, Incarnation(60)].map(|origin| counts.lists(origin)), [false, true]);
+}

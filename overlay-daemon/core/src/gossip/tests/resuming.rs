@@ -1,0 +1,99 @@
+//! One engine, and a follower that resumes and does not ping: where it goes on, and what it is told unasked.
+
+use super::follower::{Follower, OWN, counts};
+use super::positions::with_origin;
+use super::scripted::*;
+use super::*;
+use crate::control::{Follow, MAX_TOPICS};
+use crate::counts::Cause;
+use crate::record::{PageEntry, Trace};
+
+fn lost(topic: &str, number: u64) -> PageEntry {
+    PageEntry::Lost(ORIGIN, Trace { topic: topic.parse().ok(), number, age_ms: 0 })
+}
+
+/// Reads for as long as the cursor asks for it, without a ping.
+fn listen(follower: &mut Follower, test: &mut Scripted) -> Vec<String> {
+    let mut seen = follower.offer(test, usize::MAX);
+    for _ in 0..100 {
+        if follower.cursor.needs_reading() {
+            seen.extend(follower.step(test, usize::MAX, u32::MAX));
+        }
+    }
+    seen
+}
+
+#[test]
+fn a_follower_goes_on_after_the_message_that_it_names() {
+    let mut test = with_origin();
+    (1..=4).for_each(|n| test.push_numbered(0, n, &message(n)));
+    let after = Some(message(2).0.id(TENANT));
+    let request = Follow { topics: vec!["*".parse().unwrap()], after, ..Follow::default() };
+    let mut follower = Follower::with(&mut test, request);
+    assert_eq!((listen(&mut follower, &mut test), follower.count(ORIGIN)), (vec!["3".into(), "4".into()], Some(4)));
+}
+
+#[test]
+fn a_doubt_and_its_end_are_told_without_a_ping() {
+    let mut test = with_origin();
+    let mut follower = Follower::new(&mut test, "*", None);
+    test.offer(0, 1);
+    test.run(6_000);
+    listen(&mut follower, &mut test);
+    assert_eq!(follower.cause, Some(Cause::Behind));
+    test.answer(0, vec![lost("other", 1)]);
+    test.run(1_000);
+    listen(&mut follower, &mut test);
+    assert_eq!((follower.cause, follower.count(ORIGIN)), (None, Some(1)));
+}
+
+#[test]
+fn an_unknown_origin_is_reported_without_a_ping() {
+    let mut test = Scripted::new(2);
+    let mut follower = Follower::new(&mut test, "*", Some(counts(&[(Incarnation(7), 1)])));
+    assert_eq!((listen(&mut follower, &mut test), follower.cause), (vec![], Some(Cause::UnknownPosition)));
+    test.run(20_000);
+    assert_eq!((listen(&mut follower, &mut test), follower.cause), (vec!["gap *".into()], None));
+}
+
+#[test]
+fn a_daemon_that_starts_lets_a_subscription_wait() {
+    let mut test = Scripted::starting(2, PeerVersion::Counting);
+    let mut follower = Follower::new(&mut test, "*", None);
+    assert!(matches!(test.engine.read(&mut follower.cursor, 1, &mut 1, test.now), Step::Waiting));
+}
+
+#[test]
+fn a_new_subscription_at_a_current_daemon_gets_what_is_on_its_way() {
+    let mut test = with_origin();
+    test.offer(0, 1);
+    let mut follower = Follower::new(&mut test, "*", None);
+    test.push_numbered(0, 1, &message(1));
+    assert_eq!(listen(&mut follower, &mut test), ["1"]);
+}
+
+#[test]
+fn gaps_name_their_topics_up_to_the_number_that_a_subscription_may_have() {
+    for (topics, gaps) in [(MAX_TOPICS, MAX_TOPICS), (MAX_TOPICS + 1, 1)] {
+        let mut test = with_origin();
+        test.answer(0, (1..=topics).map(|n| lost(&format!("t{n}"), n as u64)).collect());
+        let mut follower = Follower::new(&mut test, "*", Some(counts(&[(OWN, 0)])));
+        assert_eq!(listen(&mut follower, &mut test).len(), gaps);
+    }
+}
+
+#[test]
+fn a_loss_right_after_resuming_is_reported() {
+    let mut test = with_origin();
+    let mut follower = Follower::new(&mut test, "*", Some(counts(&[(OWN, 0)])));
+    listen(&mut follower, &mut test);
+    test.answer(0, vec![lost("a", 1)]);
+    assert_eq!(listen(&mut follower, &mut test), ["gap a"]);
+}
+
+#[test]
+fn the_counts_of_a_position_count_as_memory() {
+    let mut test = with_origin();
+    let follower = Follower::new(&mut test, "*", Some(counts(&[(OWN, 0), (ORIGIN, 0)])));
+    assert_eq!(follower.cursor.memory(), 256 + 2 * 32);
+}

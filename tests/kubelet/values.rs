@@ -1,0 +1,69 @@
+//! Values in a cluster, with the command line in an application's pod.
+
+use anyhow::{Result, ensure};
+use overlay_tests::cluster::world::World;
+use overlay_tests::objects::output;
+use overlay_tests::wait::{self, Poll};
+use serde_json::{Map, Value, json};
+
+use crate::applications::template;
+
+const NAMESPACE: &str = "values";
+
+/// Starts a pod whose own container has the daemon's program, but nothing else than the two variables.
+fn start_pod(world: &World, name: &str) -> Result<()> {
+    let image = world.kubectl(&format!("get pod -n {NAMESPACE} mesh-0 -o jsonpath={{.spec.containers[0].image}}"))?;
+    let mut pod = template("");
+    (pod["apiVersion"], pod["kind"], pod["metadata"]["name"]) = (json!("v1"), json!("Pod"), json!(name));
+    let container = &mut pod["spec"]["containers"][0];
+    (container["image"], container["command"]) =
+        (json!(image), json!(["overlay-daemon", "value", "watch", "models/*"]));
+    // Within 30 s of an installation, the injection policy may not know the CRD yet.
+    wait::until("the pod to be admitted", || {
+        Ok(world
+            .admin()
+            .apply(NAMESPACE, &pod.to_string())
+            .map_or_else(|error| Poll::Pending(error.to_string()), Poll::Ready))
+    })?;
+    world.kubectl(&format!("wait -n {NAMESPACE} --for=condition=Ready --timeout=10m pod/{name}")).map(drop)
+}
+
+fn run(world: &World, pod: &str, arguments: &str, input: &str) -> Result<String> {
+    let (file, mut command) = (world.cluster.folder().join("values"), world.admin().command());
+    std::fs::write(&file, input)?;
+    command.args(["exec", "-i", "-n", NAMESPACE, pod, "-c", "app", "--", "overlay-daemon"]).args(arguments.split(' '));
+    output(command.stdin(std::fs::File::open(file)?))
+}
+
+pub(crate) fn outlast_a_rolling_restart_and_scaling_from_seven_to_two(world: &World) -> Result<()> {
+    world.restricted_namespace(NAMESPACE)?;
+    let spec = r#"{replicas: 7, drain: {delay: 1s}, values: {sources: ["revoked/*"]},
+        sidecar: {publish: [news], values: {read: ["*"], write: ["*"]}}}"#;
+    world.apply_node(NAMESPACE, "mesh", spec)?;
+    world.wait_ready(NAMESPACE, "mesh")?;
+    start_pod(world, "early")?;
+    let (keys, model): (Map<_, _>, _) =
+        ((0..1_000).map(|key| (format!("revoked/{key}"), json!(true))).collect(), "m".repeat(1_000_000));
+    run(world, "early", "pub news hello", "")?;
+    run(world, "early", "value fill --complete revoked/*", &Value::Object(keys).to_string())?;
+    run(world, "early", "value set models/prod --file -", &model)?;
+
+    let old = world.pods(NAMESPACE, "mesh")?;
+    world.kubectl(&format!("rollout restart -n {NAMESPACE} statefulset/mesh"))?;
+    for replaced in 1..=old.len() {
+        wait::until_true("another new pod", || {
+            let pods = world.pods(NAMESPACE, "mesh")?;
+            Ok(pods.iter().filter(|pod| pod.ready && old.iter().all(|old| old.uid != pod.uid)).count() >= replaced)
+        })?;
+    }
+    world.kubectl(&format!("scale -n {NAMESPACE} overlaynode/mesh --replicas=2"))?;
+    wait::until_true("two daemons", || Ok(world.pods(NAMESPACE, "mesh")?.len() == 2))?;
+    world.wait_ready(NAMESPACE, "mesh")?;
+
+    start_pod(world, "late")?;
+    let count = run(world, "late", "value list revoked/* -o json", "")?.lines().count();
+    ensure!(count == 1_000 && run(world, "late", "value get models/prod", "")? == model, "it has {count} keys");
+    let watched = world.kubectl(&format!("logs -n {NAMESPACE} early -c app"))?;
+    ensure!(watched.matches(r#""key":"models/prod""#).count() == 1, "{watched}");
+    world.kubectl(&format!("delete -n {NAMESPACE} overlaynode/mesh pod/early pod/late")).map(drop)
+}

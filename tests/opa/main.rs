@@ -1,0 +1,81 @@
+//! A real Open Policy Agent loads its bundle from a sidecar, with nothing but configuration.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use overlay_tests::control_plane::free_ports;
+use overlay_tests::local_mesh::Mesh;
+use overlay_tests::objects::output;
+use overlay_tests::process::Process;
+use overlay_tests::{http, programs, wait};
+
+#[test]
+fn open_policy_agent_long_polls_for_its_bundle() -> Result<()> {
+    let built = output(Command::new(programs::repository().join("tests/kubernetes/build")).arg("opa"))?;
+    let (opa, mesh) = (
+        Path::new(built.trim()).join("opa"),
+        Mesh::start_file(&programs::repository().join("deploy/examples/mesh.yaml"))?,
+    );
+    let (daemons, ready, folder) = (mesh.ready()?, mesh.event("ready")?, mesh.folder());
+    let [url, token_file] = ["url", "token_file"].map(|name| ready["sidecars"][0][name].as_str().context("no sidecar"));
+    let release = |version: u32, padding: usize| {
+        let noise: String = std::iter::repeat_with(fastrand::alphanumeric).take(padding).collect();
+        fs::write(folder.join("policy.rego"), format!("package policy\nversion := {version}\nnoise := \"{noise}\"\n"))?;
+        output(Command::new(&opa).args(["build", "policy.rego"]).current_dir(folder))?;
+        let mut set = Command::new(programs::built("overlay-daemon")?);
+        set.args([
+            "value",
+            "set",
+            "bundles/policy",
+            "--content-type",
+            "application/vnd.openpolicyagent.bundles",
+            "--file",
+        ]);
+        output(set.arg(folder.join("bundle.tar.gz")).arg("--socket").arg(&daemons[0].socket))
+    };
+    release(1, 0)?;
+
+    // The manual has the configuration. Without long polling, this one would ask again only after a day.
+    let page = fs::read_to_string(programs::repository().join("overlay-daemon/docs/values.md"))?;
+    let config =
+        page.split("```yaml\n").find(|block| block.starts_with("services:")).and_then(|it| it.split("```").next());
+    let config = config.context("the manual has no configuration for OPA")?;
+    let slow = config.replace("polling: {", "polling: {min_delay_seconds: 86400, max_delay_seconds: 86400, ");
+    ensure!(slow != config);
+    fs::write(folder.join("opa.yaml"), slow)?;
+    let (address, variables) = (
+        SocketAddr::from(([127, 0, 0, 1], free_ports::<1>()?[0])),
+        [("OVERLAY_URL", url?), ("OVERLAY_TOKEN_FILE", token_file?)],
+    );
+    let mut agent = Process::start("opa", &opa, &folder.join("opa.log"), |command| {
+        command.args([
+            "run",
+            "--server",
+            "--skip-version-check",
+            "--config-file=opa.yaml",
+            &format!("--addr={address}"),
+        ]);
+        command.current_dir(folder).envs(variables);
+    })?;
+    let watchers = || {
+        daemons
+            .iter()
+            .map(|it| Ok(http::metric_sum(&it.metrics()?, "overlay_value_watchers")))
+            .sum::<Result<Option<f64>>>()
+    };
+    // The last bundle is large enough to be an object.
+    for (version, next_padding) in [(1, Some(0)), (2, Some(300_000)), (3, None)] {
+        wait::until_true(&format!("version {version}"), || {
+            agent.check()?;
+            Ok(http::get(address, "/v1/data/policy/version")
+                .is_ok_and(|it| it.body.contains(&format!("\"result\":{version}"))))
+        })?;
+        wait::until_true("its next request to wait at the sidecar", || Ok(watchers()? == Some(1.0)))?;
+        next_padding.map(|padding| release(version + 1, padding)).transpose()?;
+    }
+    ensure!(!agent.log().contains("\"level\":\"error\""), "{}", agent.log());
+    Ok(())
+}

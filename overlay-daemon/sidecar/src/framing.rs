@@ -122,7 +122,7 @@ impl Framing {
 
     fn notice(&mut self, notice: Notice, members: Value, position: &Position) -> Vec<Bytes> {
         self.notices += 1;
-        let json = event::notice(notice, format!("{position}.{}", self.notices), members);
+        let json = event::notice(notice, &format!("{position}.{}", self.notices), members);
         // The space is optional. Programs that look for "data: " and know no position events, such as copies of the
         // released examples, see only an id without it.
         let space = if matches!(notice, Notice::Position) { "" } else { " " };

@@ -12,20 +12,36 @@ use crate::format::json_line;
 use crate::format::portable_json;
 use crate::format::time::rfc3339;
 
-/// The attribute that names the application that published a message.
-const APPLICATION: &str = "overlayapplication";
+/// An event that was received and published again has these attributes from its earlier way.
+const REPLACED: [&str; 3] = ["overlaytopic", "overlayapplication", POSITION];
+/// Room for the attributes of a typical event.
+const ATTRIBUTE_BYTES: usize = 320;
 
 /// An event in the JSON format, with the required attributes first.
 #[derive(Serialize)]
-struct CloudEvent<T> {
-    specversion: Value,
-    id: Value,
-    source: Value,
-    r#type: Value,
+struct CloudEvent<'a, T> {
+    specversion: &'a str,
+    id: &'a str,
+    source: &'a str,
+    r#type: &'a str,
     #[serde(flatten)]
     others: T,
     #[serde(flatten)]
     data: Option<Data>,
+}
+
+/// The optional attributes of a message. Most messages have only the borrowed ones, which cost no allocation.
+#[derive(Serialize)]
+struct Optional<'a> {
+    #[serde(flatten)]
+    published: &'a Attributes,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    overlayapplication: Option<&'a str>,
+    overlaytopic: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subject: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<&'a str>,
 }
 
 /// A message as one line of JSON. Its id is the same wherever it is received, and whenever it is repeated.
@@ -37,10 +53,6 @@ pub(crate) fn message(message: &ReceivedMessage, octet_stream: OctetStream) -> S
         OctetStream::Base64 => published(&headers, payload),
         OctetStream::Text => wrapped(&headers, payload, topic),
     };
-    let defaults = [("subject", Some(topic).filter(|topic| !topic.trim().is_empty())), ("time", time.as_deref())];
-    for (name, value) in defaults.into_iter().filter_map(|(name, value)| Some((name, value?))) {
-        others.entry(name.to_owned()).or_insert_with(|| value.into());
-    }
     for (_, header, name) in CARRIED {
         // An event's trace context is that of its creation. Everything else is about this message.
         let is_kept = name.starts_with("trace") && others.contains_key(name);
@@ -55,28 +67,35 @@ pub(crate) fn message(message: &ReceivedMessage, octet_stream: OctetStream) -> S
         let parameters = content_type.find(';').unwrap_or(content_type.len());
         *content_type = format!("{}{}", essence(content_type), &content_type[parameters..]);
     }
-    // An event that was received and published again has these three from its earlier way.
-    others.insert("overlaytopic".to_owned(), topic.into());
-    others.remove(POSITION);
-    others.remove(APPLICATION);
-    others.extend(message.application().map(|name| (APPLICATION.to_owned(), name.as_str().into())));
-    let id = headers.get(EVENT_ID).filter(|id| is_id(id));
-    let id = id.map_or_else(|| envelope.id(TenantId(0)).to_string(), ToOwned::to_owned);
-    let mut take = |name: &str, default: &str| others.remove(name).unwrap_or_else(|| default.into());
-    json_line::to_string(&CloudEvent {
-        specversion: take("specversion", "1.0"),
-        id: take("id", &id),
-        source: take("source", "/messages"),
-        r#type: take("type", "io.rustyonions.overlay.message"),
-        others,
+    others.retain(|name, _| !REPLACED.contains(&name.as_str()));
+    let [specversion, own_id, source, r#type] = ["specversion", "id", "source", "type"].map(|name| others.remove(name));
+    let (hash, application) = (blake3::Hash::from(envelope.id(TenantId(0)).0).to_hex(), message.application());
+    let id = headers.get(EVENT_ID).filter(|id| is_id(id)).unwrap_or(&hash);
+    let event = CloudEvent {
+        specversion: text_or(specversion.as_ref(), "1.0"),
+        id: text_or(own_id.as_ref(), id),
+        source: text_or(source.as_ref(), "/messages"),
+        r#type: text_or(r#type.as_ref(), "io.rustyonions.overlay.message"),
+        others: Optional {
+            published: &others,
+            overlayapplication: application.as_ref().map(|name| name.as_str()),
+            overlaytopic: topic,
+            subject: Some(topic).filter(|topic| !topic.trim().is_empty() && !others.contains_key("subject")),
+            time: time.as_deref().filter(|_| !others.contains_key("time")),
+        },
         data,
-    })
+    };
+    json_line::with_capacity(ATTRIBUTE_BYTES + payload.len(), &event)
+}
+
+fn text_or<'a>(value: Option<&'a Value>, default: &'a str) -> &'a str {
+    value.and_then(Value::as_str).unwrap_or(default)
 }
 
 /// A notice with the members of the object `others`, as one line of JSON.
-pub(crate) fn notice(notice: Notice, id: String, others: Value) -> String {
-    let (source, r#type) = (format!("/{}s", notice.name()).into(), notice.event_type().into());
-    json_line::to_string(&CloudEvent { specversion: "1.0".into(), id: id.into(), source, r#type, others, data: None })
+pub(crate) fn notice(notice: Notice, id: &str, others: Value) -> String {
+    let (source, r#type) = (&format!("/{}s", notice.name()), &notice.event_type());
+    json_line::to_string(&CloudEvent { specversion: "1.0", id, source, r#type, others, data: None })
 }
 
 /// The attributes and data of [`OctetStream::Text`], where every message is the data of an event of the sidecar.

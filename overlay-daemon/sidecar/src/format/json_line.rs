@@ -7,8 +7,15 @@ use serde::Serialize;
 /// Serializes a value without any character at which a line reader splits. Python's `splitlines` and Java's `Scanner`
 /// also split at U+0085, U+2028 and U+2029.
 pub fn to_string(value: &impl Serialize) -> String {
+    with_capacity(128, value)
+}
+
+/// The same for a value of about so many bytes.
+pub(crate) fn with_capacity(bytes: usize, value: &impl Serialize) -> String {
+    let mut json = Vec::with_capacity(bytes);
     // Serialization can't fail: all keys are strings.
-    of_json(serde_json::to_string(value).unwrap_or_default().into()).into_owned()
+    let _ = serde_json::to_writer(&mut json, value);
+    of_json(String::from_utf8(json).unwrap_or_default().into()).into_owned()
 }
 
 /// The same for a text that is JSON already.

@@ -524,14 +524,52 @@ spec:
                           maxItems: 64
                           type: array
                           x-kubernetes-list-type: set
+                        values:
+                          description: >-
+                            What is allowed with values. That includes the objects that are their content.
+                            A change issues new tokens, which reach running pods without a restart.
+                          properties:
+                            read:
+                              description: "Keys that may be read and watched: exact, or the beginning of keys and `*`, such as flags/*. At most 64. A change issues new tokens, which reach running pods without a restart."
+                              items:
+                                maxLength: 255
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: >-
+                                    must have at most 255 bytes, no control characters, and '*' only at its end, as
+                                    in flags/*
+                                  rule: size(bytes(self)) <= 255 && !self.matches('[*].|\\p{Cc}')
+                              maxItems: 64
+                              type: array
+                              x-kubernetes-list-type: set
+                            write:
+                              description: >-
+                                Keys that may be set and deleted, in the same form. At most 64. A change issues
+                                new tokens, which reach running pods without a restart.
+                              items:
+                                maxLength: 255
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: >-
+                                    must have at most 255 bytes, no control characters, and '*' only at its end, as
+                                    in flags/*
+                                  rule: size(bytes(self)) <= 255 && !self.matches('[*].|\\p{Cc}')
+                              maxItems: 64
+                              type: array
+                              x-kubernetes-list-type: set
+                          type: object
                       required:
                       - name
                       type: object
                       x-kubernetes-validations:
-                      - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects"
+                      - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects or values"
                         rule: >-
                           (has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) &&
-                          size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0)
+                          size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0) ||
+                          (has(self.values) && (has(self.values.read) && size(self.values.read) > 0 ||
+                          has(self.values.write) && size(self.values.write) > 0))
                     maxItems: 64
                     type: array
                     x-kubernetes-list-map-keys:
@@ -4313,14 +4351,52 @@ spec:
                           maxItems: 64
                           type: array
                           x-kubernetes-list-type: set
+                        values:
+                          description: >-
+                            What is allowed with values. That includes the objects that are their content.
+                            A change issues new tokens, which reach running pods without a restart.
+                          properties:
+                            read:
+                              description: "Keys that may be read and watched: exact, or the beginning of keys and `*`, such as flags/*. At most 64. A change issues new tokens, which reach running pods without a restart."
+                              items:
+                                maxLength: 255
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: >-
+                                    must have at most 255 bytes, no control characters, and '*' only at its end, as
+                                    in flags/*
+                                  rule: size(bytes(self)) <= 255 && !self.matches('[*].|\\p{Cc}')
+                              maxItems: 64
+                              type: array
+                              x-kubernetes-list-type: set
+                            write:
+                              description: >-
+                                Keys that may be set and deleted, in the same form. At most 64. A change issues
+                                new tokens, which reach running pods without a restart.
+                              items:
+                                maxLength: 255
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: >-
+                                    must have at most 255 bytes, no control characters, and '*' only at its end, as
+                                    in flags/*
+                                  rule: size(bytes(self)) <= 255 && !self.matches('[*].|\\p{Cc}')
+                              maxItems: 64
+                              type: array
+                              x-kubernetes-list-type: set
+                          type: object
                       required:
                       - serviceAccount
                       type: object
                       x-kubernetes-validations:
-                      - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects"
+                      - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects or values"
                         rule: >-
                           (has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) &&
-                          size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0)
+                          size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0) ||
+                          (has(self.values) && (has(self.values.read) && size(self.values.read) > 0 ||
+                          has(self.values.write) && size(self.values.write) > 0))
                     maxItems: 100
                     type: array
                   metricsPort:
@@ -4426,13 +4502,51 @@ spec:
                     maxItems: 64
                     type: array
                     x-kubernetes-list-type: set
+                  values:
+                    description: >-
+                      What is allowed with values. That includes the objects that are their content.
+                      A change issues new tokens, which reach running pods without a restart.
+                    properties:
+                      read:
+                        description: "Keys that may be read and watched: exact, or the beginning of keys and `*`, such as flags/*. At most 64. A change issues new tokens, which reach running pods without a restart."
+                        items:
+                          maxLength: 255
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: >-
+                              must have at most 255 bytes, no control characters, and '*' only at its end, as
+                              in flags/*
+                            rule: size(bytes(self)) <= 255 && !self.matches('[*].|\\p{Cc}')
+                        maxItems: 64
+                        type: array
+                        x-kubernetes-list-type: set
+                      write:
+                        description: >-
+                          Keys that may be set and deleted, in the same form. At most 64. A change issues
+                          new tokens, which reach running pods without a restart.
+                        items:
+                          maxLength: 255
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: >-
+                              must have at most 255 bytes, no control characters, and '*' only at its end, as
+                              in flags/*
+                            rule: size(bytes(self)) <= 255 && !self.matches('[*].|\\p{Cc}')
+                        maxItems: 64
+                        type: array
+                        x-kubernetes-list-type: set
+                    type: object
                 type: object
                 x-kubernetes-validations:
-                - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects"
+                - message: "must list topics in publish, subscribe or both, such as publish: [\"orders.*\"], or allow objects or values"
                   rule: >-
                     (has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) &&
                     size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0) ||
-                    (has(self.applications) && size(self.applications) > 0)
+                    (has(self.values) && (has(self.values.read) && size(self.values.read) > 0 ||
+                    has(self.values.write) && size(self.values.write) > 0)) || (has(self.applications) &&
+                    size(self.applications) > 0)
               stopRegardless:
                 description: >-
                   If true, restarts and scaling go on although the mesh is not whole without the
@@ -4701,6 +4815,67 @@ spec:
                         type: object
                     type: object
                 type: object
+              values:
+                description: >-
+                  Limits for values, which are set and watched by key. Changes apply without a
+                  restart.
+                properties:
+                  maxKeys:
+                    description: "The most keys, including those that were deleted within tombstoneLifetime. Default: 100000. Range: 1 to 10000000. A change applies without a restart."
+                    format: int32
+                    maximum: 10000000
+                    minimum: 1
+                    type: integer
+                  maxLifetime:
+                    description: "The longest lifetime, which a value has unless its writer gives one. With amnesia it is at most 720h, and that is its default. Otherwise there is no limit by default. Range: 10s to 87600h. A change applies to later writes, without a restart."
+                    maxLength: 24
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration from 10s to 87600h, such as 500ms, 10s or 1m30s
+                      rule: >-
+                        self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
+                        duration('10s') && duration(self) <= duration('87600h')
+                  memory:
+                    description: "The part of limits.memory that values may take, at most a quarter. Without it, a sixteenth. A key takes 139 bytes besides its name, content type and content. Range: 1Mi to 999Gi. A change applies without a restart."
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a size from 1Mi to 999Gi, such as 128Mi, 500M or 2Gi
+                      rule: >-
+                        isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
+                        quantity(self).compareTo(quantity('999Gi')) <= 0
+                  sources:
+                    description: >-
+                      Prefixes such as revoked/*, whose original lives with a writer. Until that has
+                      filled one and marked it as complete, a key in it is unknown instead of absent.
+                      At most 64. A change applies without a restart.
+                    items:
+                      maxLength: 255
+                      minLength: 1
+                      type: string
+                      x-kubernetes-validations:
+                      - message: >-
+                          must be the beginning of keys followed by '*', such as revoked/*, in at most
+                          255 bytes
+                        rule: size(bytes(self)) <= 255 && self.matches('^[^*\\p{Cc}]*[*]$')
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: set
+                    x-kubernetes-validations:
+                    - message: must not list a prefix within another one, since a key has only one source
+                      rule: >-
+                        self.all(a, self.all(b, a == b || size(b) == 0 || !a.startsWith(b.substring(0,
+                        size(b) - 1))))
+                  tombstoneLifetime:
+                    description: "How long a deletion is remembered. If daemons are apart for longer, deleted keys can return. Default: 24h. Range: 10s to 720h. A change applies without a restart."
+                    maxLength: 24
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration from 10s to 720h, such as 500ms, 10s or 1m30s
+                      rule: >-
+                        self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
+                        duration('10s') && duration(self) <= duration('720h')
+                type: object
             type: object
             x-kubernetes-validations:
             - fieldPath: .amnesia
@@ -4717,6 +4892,14 @@ spec:
               message: "must be at most three quarters of limits.memory (default 128Mi with profile Micronode, 1Gi with Macronode): raise that too"
               reason: FieldValueInvalid
               rule: "!has(self.cache) || !has(self.cache.memory) || !isQuantity(self.cache.memory) || has(self.limits.memory) && !isQuantity(self.limits.memory) || quantity(self.cache.memory).asApproximateFloat() <= 0.75 * quantity(has(self.limits.memory) ? self.limits.memory : (self.profile == 'Micronode' ? '128Mi' : '1Gi')).asApproximateFloat()"
+            - fieldPath: .values.memory
+              message: "must be at most a quarter of limits.memory (default 128Mi with profile Micronode, 1Gi with Macronode): raise that too"
+              reason: FieldValueInvalid
+              rule: "!has(self.values) || !has(self.values.memory) || !isQuantity(self.values.memory) || has(self.limits.memory) && !isQuantity(self.limits.memory) || quantity(self.values.memory).asApproximateFloat() <= 0.25 * quantity(has(self.limits.memory) ? self.limits.memory : (self.profile == 'Micronode' ? '128Mi' : '1Gi')).asApproximateFloat()"
+            - fieldPath: .values.maxLifetime
+              message: must be at most 720h with amnesia, which keeps nothing for longer than 30 days
+              reason: FieldValueInvalid
+              rule: "!self.amnesia || !has(self.values) || !has(self.values.maxLifetime) || !self.values.maxLifetime.matches('^([0-9.]+(ms|s|m|h))+$') || duration(self.values.maxLifetime) <= duration('720h')"
             - fieldPath: .transports.quic.enabled
               message: "must be false unless tls.keyExchange is RequireHybrid: QUIC does not report which key exchange a session used"
               reason: FieldValueInvalid

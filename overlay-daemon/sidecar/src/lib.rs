@@ -31,7 +31,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Router, middleware};
 use futures::future::{OptionFuture, join};
-use overlay_client::{Client, Endpoint, FixedToken, Token};
+use overlay_client::{Client, Endpoint, FixedToken, Token, ValueError};
 use overlay_service::http::{self, Limits, WhenFull};
 use overlay_service::listen;
 use overlay_service::signals::{Signals, TERMINATION};
@@ -179,16 +179,21 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Answers a request with 503 if it has no other answer when the drain ends.
+/// Answers a request that has no other answer when the drain ends: with 504 if it may have written a value, or with 503.
 async fn answer_at_stop(
     State(drained): State<CancellationToken>,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
+    let may_have_written = !request.method().is_safe() && request.uri().path().starts_with("/values");
     tokio::select! {
         biased;
         response = next.run(request) => Ok(response),
-        () = drained.cancelled() => Err(Problem::stopping()),
+        () = drained.cancelled() => Err(if may_have_written {
+            ValueError::Unconfirmed("the sidecar is stopping".to_owned()).into()
+        } else {
+            Problem::stopping()
+        }),
     }
 }
 

@@ -117,6 +117,8 @@ impl Environment {
         if let Some(socket) = live.iter().find(|socket| self.is_in_own_mesh(socket)) {
             return Ok(socket.clone());
         }
+        // The two variables name a sidecar, and these daemons are not of its mesh.
+        live.retain(|_| self.url.is_none() || self.token_file.is_none());
         match live.len() {
             0 => Err(LocateError::NoneFound(searched)),
             1 => Ok(live.remove(0)),

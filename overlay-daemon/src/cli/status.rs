@@ -132,7 +132,9 @@ struct MessagesReport {
 
 pub(super) async fn run(args: StatusArgs) -> Result<(), CliError> {
     let (client, token_file) = match (connect_local(&args.local).await, Environment::of_process().url) {
-        (Err(CliError::Locate(LocateError::NoneFound(_))), Some(_)) => return through_sidecar(args).await,
+        (Err(CliError::Locate(LocateError::NoneFound(_) | LocateError::SeveralFound(_))), Some(_)) => {
+            return through_sidecar(args).await;
+        }
         (connected, _) => connected?,
     };
     let (mut session, token) = (client.open_session().await?, read_token(&token_file)?);

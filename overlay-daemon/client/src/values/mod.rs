@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use overlay_core::counts::Cause;
 use overlay_core::identity::{TenantId, Topic, TopicFilter};
 use overlay_core::object::ObjectName;
 use overlay_core::values::{Entry, Kind, LEASE_MS, MAX_CONTENT_BYTES, State, Unknown};
@@ -96,12 +97,7 @@ impl Values {
         let state = State::from(standing);
         let unknown = match (&state.unknown, state.doubt, &entry) {
             (Some(unknown @ Unknown::Full), ..) | (Some(unknown), _, None) => unknown.to_string(),
-            (None, Some(doubt), None) if standing.has_source() => {
-                format!(
-                    "the key has a source, and may have been set out of this daemon's sight: {}",
-                    doubt.cause.detail()
-                )
-            }
+            (None, Some(doubt), None) if standing.has_source() => out_of_sight(doubt.cause),
             _ => return Ok((entry.map(Value), ValueState(state))),
         };
         Err(ValueError::Unknown(unknown))
@@ -220,4 +216,9 @@ fn draft(kind: Kind, key: &Topic, content: &[u8], options: &SetOptions) -> Resul
             _ => format!("the value of {:?} has more than 64 KiB: set it in a request of its own", key.as_str()),
         })
     })
+}
+
+/// Why a daemon that is not current can't say which keys of a source there are.
+fn out_of_sight(cause: Cause) -> String {
+    format!("these keys have a source, and one may have been set out of this daemon's sight: {}", cause.detail())
 }

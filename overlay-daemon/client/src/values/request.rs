@@ -115,9 +115,13 @@ impl Values {
                 Err(error) => error,
             };
             if matches!(error, ValueError::Unconfirmed(_)) {
+                // The mesh may have forgotten a key that was set after the source read these, so it must read them again.
+                if matches!(exchange, Exchange::Write { request: Request::Write { complete: Some(_), .. }, .. }) {
+                    return Err(error);
+                }
                 unconfirmed = Some(error.clone());
             }
-            let Some(wait) = error.retry_after() else { return Err(error) };
+            let Some(wait) = error.retry_after() else { return Err(unconfirmed.unwrap_or(error)) };
             let wait = if is_reused { wait } else { wait.max(backoff.next().unwrap_or(timeouts::RECONNECT_MAX)) };
             if Instant::now() + wait >= deadline {
                 return Err(unconfirmed.unwrap_or(error));

@@ -165,7 +165,7 @@ pub enum ValueError {
     /// The daemon rejected the request: 401 or 403 for its token, 413 or 429 if there is no room.
     #[error("{0}")]
     Rejected(Rejection),
-    /// No daemon could answer in time. A write has had no effect.
+    /// No daemon could answer in time. A write has had no effect, except that a fill may have set some of its keys.
     #[error("{0}")]
     Unavailable(String),
     /// A write was not confirmed in time, and may still take effect.

@@ -65,10 +65,12 @@ impl Values {
                     .clone()
                     .unwrap_or_else(|| ValueError::Unavailable("no daemon has answered".to_owned())));
             }
-            if let Some((entries, state)) = watch.feed.with_mirror(|mirror| mirror.list()).ok_or_else(ended)? {
-                return match &state.unknown {
-                    Some(unknown) => Err(ValueError::Unknown(unknown.to_string())),
-                    None => Ok((entries.into_iter().map(Value).collect(), ValueState(state))),
+            let (listed, has_source) = watch.feed.with_mirror(|it| (it.list(), it.has_source())).ok_or_else(ended)?;
+            if let Some((entries, state)) = listed {
+                return match (&state.unknown, state.doubt) {
+                    (Some(unknown), _) => Err(ValueError::Unknown(unknown.to_string())),
+                    (None, Some(doubt)) if has_source => Err(ValueError::Unknown(super::out_of_sight(doubt.cause))),
+                    (None, _) => Ok((entries.into_iter().map(Value).collect(), ValueState(state))),
                 };
             }
             watch.changed().await?;

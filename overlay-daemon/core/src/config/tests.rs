@@ -207,7 +207,7 @@ fn every_error_is_reported_at_once() {
             "line 3: overlay.inflight: must be a whole number, is a boolean",
             "line 5: gossip.fanout: must be 1 to 64, is 900",
             "line 6: gossip.burst_frame: is not a known field; did you mean burst_frames?",
-            "line 7: nothing: is not a known field; known here: format, overlay, observability, tor, tls, token, unix, gossip, readiness, drain, cache, storage, application",
+            "line 7: nothing: is not a known field; known here: format, overlay, observability, tor, tls, token, unix, gossip, readiness, drain, cache, storage, values, application",
             "line 8: tls.certificate: is required",
             "line 8: tls.ca: is required",
             "line 9: tls.key: must be a string: a path, is an integer",

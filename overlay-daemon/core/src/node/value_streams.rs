@@ -39,7 +39,10 @@ impl Node {
     }
 
     pub(super) fn handle_value_request(&mut self, id: SessionId, frame: &Frame, time: Time) {
-        if let Err(rejection) = admission::admit_write(&self.cx, frame.payload.len() as u64) {
+        // The empty frame ends a write whose entries are stored, so it is too late to refuse that.
+        if !frame.payload.is_empty()
+            && let Err(rejection) = admission::admit_write(&self.cx, frame.payload.len() as u64)
+        {
             self.streams.reset_stream(&mut self.cx, id, frame.corr_id, &rejection);
             return;
         }

@@ -76,6 +76,8 @@ pub(super) struct Traffic {
     /// Pings and their answers.
     pub(super) pings: u64,
     pub(super) others: u64,
+    /// The bytes of all of them.
+    pub(super) bytes: u64,
 }
 
 pub(super) struct Daemon {
@@ -279,6 +281,7 @@ impl Daemon {
         }
         if to < MAX_DAEMONS {
             *if frame.app == AppProto::CONTROL { &mut self.traffic.pings } else { &mut self.traffic.others } += 1;
+            self.traffic.bytes += frame.wire_len() as u64;
         } else if let (AppProto::PUBSUB, 200, Ok(id)) = (frame.app, frame.code, frame.payload[..].try_into()) {
             ledger.handle_holders(MessageId(id), self.host, self.last_speaker);
         }

@@ -20,8 +20,8 @@ pub(super) struct Feed {
     pub(super) buffer: Option<Buffer<Serial>>,
     /// Whether any daemon has accepted the subscription.
     pub(super) has_started: bool,
-    /// When it last heard from a daemon while it was current.
-    current_at: u64,
+    /// When it last heard from a daemon while it was current, or else when it was opened for new messages.
+    pub(super) current_at: u64,
 }
 
 impl Feed {

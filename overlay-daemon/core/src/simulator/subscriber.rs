@@ -47,7 +47,9 @@ impl Subscriber {
 
     fn open_feed(&mut self, topics: &[&str], start: Start, network: &Network) -> usize {
         let (number, time) = (self.next_feed, self.clock.at(network.now));
+        let current_at = if start == Start::Now { network.now } else { 0 };
         let mut feed = Feed::new(self.settings.clone(), number, topics, start, time);
+        feed.current_at = current_at;
         if self.is_sidecar {
             feed.add_buffer(time);
         }

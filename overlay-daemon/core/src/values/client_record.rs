@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
-use super::entry::{Entry, STAMP_BYTES, Stamp};
+use super::entry::{Entry, Kind, STAMP_BYTES, Stamp};
 use super::wire::{Batch, Horizon, pack, unpack};
 use crate::counts::Cause;
 use crate::identity::{Topic, TopicFilter};
@@ -94,18 +94,22 @@ impl Standing {
     /// Whether a value that the daemon lacks must have been deleted. Otherwise the mesh has forgotten it, or it has not
     /// come to this daemon yet.
     pub(super) fn rules_out(&self, entry: &Entry) -> bool {
-        let written_ms = entry.version().unix_ms();
-        let is_purged = (self.horizon.remembers_since_ms()..=self.horizon.purged_ms).contains(&written_ms);
+        let is_forgotten = entry.version().unix_ms() < self.horizon.remembers_since_ms();
         let is_ruled_out = match self.sources.iter().find(|source| entry.matches(&source.keys)) {
-            Some(source) => source.filled_ms.is_some_and(|filled_ms| is_purged || written_ms < filled_ms),
-            None => is_purged,
+            // A fill replaces only what the mesh has lost. Any other key may be on its way, however old it is.
+            Some(Source { filled_ms: Some(filled_ms), .. }) if entry.kind() == Kind::Forgotten => {
+                entry.stamp().at_ms < *filled_ms
+            }
+            Some(source) => source.filled_ms.is_some() && !self.may_expect(entry),
+            None => !is_forgotten && !self.may_expect(entry),
         };
         is_ruled_out && self.doubt.is_none() && !self.is_full
     }
 
-    /// Whether a value that the daemon lacks may simply be on its way.
+    /// Whether a value that the daemon lacks may simply be on its way: it is neither forgotten, nor as old as a purged one.
     pub(super) fn may_expect(&self, entry: &Entry) -> bool {
-        entry.version().unix_ms() >= self.horizon.remembers_since_ms() && !self.rules_out(entry)
+        let written_ms = entry.version().unix_ms();
+        written_ms >= self.horizon.remembers_since_ms() && written_ms > self.horizon.purged_ms
     }
 
     fn encode(&self, to: &mut Vec<u8>) {

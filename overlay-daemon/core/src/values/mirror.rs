@@ -1,7 +1,7 @@
 //! A client's copy of the values that it watches. It outlasts sessions and daemons, and any number of readers follow it.
 
 use super::client_record::{Standing, Unknown, Update};
-use super::entry::{Entry, Kind};
+use super::entry::{Entry, Kind, NEVER};
 use super::store::{Cursor, Store};
 use crate::counts::Cause;
 use crate::identity::TopicFilter;
@@ -59,8 +59,13 @@ struct Session {
 pub struct Mirror {
     keys: Vec<TopicFilter>,
     store: Store,
-    /// Values from before the present session that its daemon has not sent. They stay until they are known to be deleted.
+    /// Keys that readers may hold and the daemon lacks: it has not sent them in the present session, or has forgotten them.
+    /// They stay until they are known to be deleted.
     unseen: Store,
+    /// Nothing in `unseen` ends before this time, unless the standing changes.
+    due_ms: u64,
+    /// Some of its keys have a source.
+    has_source: bool,
     session: Session,
     /// When a daemon last showed that it had nothing more to send.
     heard_at: Millis,
@@ -73,7 +78,7 @@ pub struct Mirror {
 impl Mirror {
     pub(super) fn new(keys: Vec<TopicFilter>, now: Millis) -> Self {
         let (store, unseen, session) = Default::default();
-        Self { keys, store, unseen, session, heard_at: now, state: None, purged_ms: 0 }
+        Self { keys, store, unseen, due_ms: 0, has_source: false, session, heard_at: now, state: None, purged_ms: 0 }
     }
 
     pub(super) fn keys(&self) -> &[TopicFilter] {
@@ -97,10 +102,7 @@ impl Mirror {
     /// A new session begins, in which the daemon sends everything again.
     pub fn handle_start(&mut self) {
         (self.session, self.unseen) = Default::default();
-        self.store
-            .iter()
-            .filter(|entry| !entry.is_tombstone())
-            .for_each(|entry| drop(self.unseen.insert(entry.clone())));
+        self.store.iter().filter(|entry| may_be_held(entry)).for_each(|entry| drop(self.unseen.insert(entry.clone())));
     }
 
     /// Whether the daemon had nothing more to send with its last update.
@@ -112,6 +114,12 @@ impl Mirror {
         for entry in &update.entries {
             self.unseen.remove(entry.key_bytes());
             self.learn(entry);
+            if entry.kind() == Kind::Forgotten {
+                self.unseen.insert(entry.clone());
+            }
+        }
+        if let Some(standing) = &update.standing {
+            (self.due_ms, self.has_source) = (0, standing.has_source());
         }
         self.session =
             Session { standing: update.standing.or(self.session.standing.take()), is_drained: update.is_drained };
@@ -125,16 +133,23 @@ impl Mirror {
         };
         let head = self.store.head();
         let end = |entry: &Entry| match entry.stamp().at_ms {
-            at_ms if at_ms <= time.unix_ms && !entry.is_imposed() => Some(entry.ended(Kind::Expired, at_ms)),
+            at_ms if at_ms <= time.unix_ms && expires(entry) => Some(entry.ended(Kind::Expired, at_ms)),
             _ => standing.rules_out(entry).then(|| entry.ended(Kind::Deleted, time.unix_ms)),
         };
-        for tombstone in self.unseen.iter().filter_map(end).collect::<Vec<_>>() {
-            self.unseen.remove(tombstone.key_bytes());
-            self.store.merge(&tombstone);
+        if self.due_ms <= time.unix_ms {
+            for tombstone in self.unseen.iter().filter_map(end).collect::<Vec<_>>() {
+                // The key may have a newer version by now, from another session of the client.
+                let unseen = self.unseen.remove(tombstone.key_bytes());
+                if self.store.get(tombstone.key_bytes()) == unseen.as_ref() {
+                    self.store.insert(tombstone);
+                }
+            }
+            let expiring = self.unseen.iter().filter(|entry| expires(entry));
+            self.due_ms = expiring.map(|entry| entry.stamp().at_ms).min().unwrap_or(NEVER);
         }
         // One purge behind the daemon, so that readers have had time for the tombstones that were added just now.
         if standing.horizon.purged_ms > self.purged_ms {
-            let is_purged = |entry: &&Entry| entry.is_tombstone() && entry.stamp().at_ms <= self.purged_ms;
+            let is_purged = |entry: &&Entry| !may_be_held(entry) && entry.stamp().at_ms <= self.purged_ms;
             for tombstone in self.store.iter().filter(is_purged).cloned().collect::<Vec<_>>() {
                 self.store.remove(tombstone.key_bytes());
             }
@@ -167,10 +182,22 @@ impl Mirror {
     pub fn list(&self) -> Option<(Vec<Entry>, State)> {
         let (state, mut values) = (self.state.clone().filter(|state| state.remembers_since_ms.is_some())?, Vec::new());
         Cursor::new(&self.keys, &self.store).read(&self.store, |entry| {
-            values.extend((!entry.is_tombstone()).then(|| entry.clone()));
+            values.extend((!entry.is_tombstone() && !self.is_lost(entry)).then(|| entry.clone()));
             true
         });
         Some((values, state))
+    }
+
+    /// Whether any of its keys has a source.
+    #[must_use]
+    pub fn has_source(&self) -> bool {
+        self.has_source
+    }
+
+    /// Whether it keeps a value only for the readers that had it before the mesh forgot.
+    fn is_lost(&self, entry: &Entry) -> bool {
+        let standing = self.session.standing.as_ref().filter(|_| self.session.is_drained);
+        standing.is_some_and(|it| !it.may_expect(entry)) && self.unseen.get(entry.key_bytes()) == Some(entry)
     }
 
     /// Whether another daemon might be current while this one is not.
@@ -198,7 +225,8 @@ impl Mirror {
         let is_drained = reader.cursor.read(&self.store, |entry| {
             let has_room = changes.len() < max;
             // Nobody is told to drop a value because the mesh has forgotten it.
-            changes.extend((has_room && entry.kind() != Kind::Forgotten).then(|| Change::Entry(entry.clone())));
+            let is_hidden = entry.kind() == Kind::Forgotten || self.is_lost(entry);
+            changes.extend((has_room && !is_hidden).then(|| Change::Entry(entry.clone())));
             has_room
         });
         if is_drained && reader.told != self.state {
@@ -207,4 +235,14 @@ impl Mirror {
         }
         Ok(changes)
     }
+}
+
+/// Whether readers may hold a value of this key. They are not told when the mesh forgets one.
+fn may_be_held(entry: &Entry) -> bool {
+    !matches!(entry.kind(), Kind::Deleted | Kind::Expired)
+}
+
+/// Whether it is a value with a lifetime that its writer has chosen.
+fn expires(entry: &Entry) -> bool {
+    !entry.is_tombstone() && !entry.is_imposed()
 }

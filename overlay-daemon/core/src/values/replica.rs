@@ -209,7 +209,9 @@ impl Replica {
             situation.cause.filter(|cause| *cause != Cause::Behind).or((!self.is_loaded).then_some(Cause::Starting));
         let relied_on = self.working().filter(|(_, link)| !link.role.is_full);
         let depths: Vec<_> = relied_on.map(|(_, link)| link.inbound.progress().map(|it| (it.echo, it.depth))).collect();
-        let is_lagging = self.working().any(|(_, link)| link.inbound.is_lagging(now));
+        // Peers that are full pass on only some of what they get.
+        let is_starved = depths.is_empty() && self.working().next().is_some();
+        let is_lagging = is_starved || self.working().any(|(_, link)| link.inbound.is_lagging(now));
         self.currency.update(cause, (depths.into_iter(), situation.daemons), is_lagging, now_ms);
         if self.room == Room::Recovering && self.currency.depth() == SETTLED {
             self.room = Room::Enough;

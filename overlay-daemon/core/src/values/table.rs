@@ -270,9 +270,10 @@ impl Table {
     }
 }
 
-/// When a value expires, or a tombstone is purged.
+/// When a value expires, or a tombstone is purged. That of a mark stays, since it says which keys the next fill deletes.
 fn ends_ms(entry: &Entry, rules: Rules<'_>) -> u64 {
-    entry.stamp().at_ms.saturating_add(if entry.is_tombstone() { rules.limits.tombstone_ms } else { 0 })
+    let stays_ms = if entry.is_mark() { NEVER } else { rules.limits.tombstone_ms };
+    entry.stamp().at_ms.saturating_add(if entry.is_tombstone() { stays_ms } else { 0 })
 }
 
 /// What is left of a value that has expired. A source that has chosen no lifetime still has the key.

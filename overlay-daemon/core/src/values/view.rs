@@ -72,7 +72,8 @@ impl View {
     /// Handles an update for a mirror. Returns the other mirrors that have changed with it.
     pub fn handle_update(&mut self, id: MirrorId, mut update: Update, time: Time) -> Vec<MirrorId> {
         let Some(mirror) = self.mirrors.get(&id) else { return Vec::new() };
-        let is_change = mirror.is_drained();
+        // A long listing would evict everything else that the client remembers.
+        let is_remembered = mirror.is_drained() || mirror.store().bytes() < MAX_RECENT_BYTES / 4;
         if let Some(standing) = update.standing.as_ref().filter(|_| !mirror.is_admitted()) {
             let known = self.stores().flat_map(|store| mirror.keys().iter().flat_map(|keys| store.matching(keys)));
             let known: Vec<Entry> = known.filter(|entry| is_to_come(entry, standing, time)).cloned().collect();
@@ -86,7 +87,7 @@ impl View {
             if let Some(newer) = self.recent.get(entry.key_bytes()).filter(|recent| recent.supersedes(entry)) {
                 *entry = newer.clone();
             }
-            changed.extend(if is_change { self.learn(entry) } else { self.share(entry, Some(id)) });
+            changed.extend(if is_remembered { self.learn(entry) } else { self.share(entry, Some(id)) });
         }
         if let Some(mirror) = self.mirrors.get_mut(&id) {
             mirror.handle_update(update, time);
@@ -114,4 +115,59 @@ impl View {
 fn is_to_come(entry: &Entry, standing: &Standing, time: Time) -> bool {
     let is_over = !entry.is_tombstone() && entry.stamp().at_ms <= time.unix_ms;
     !is_over && standing.may_expect(entry)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::counts::Cause;
+    use crate::subscriber::Doubt;
+    use crate::values::entry::{Kind, NEVER, Stamp, Version};
+    use crate::values::wire::Horizon;
+
+    const TIME: Time = Time { now: Millis(0), unix_ms: 9_000 };
+
+    fn written_at(unix_ms: u64) -> Entry {
+        let stamp = Stamp { version: Version { clock: Version::clock_at(unix_ms), tag: 0 }, at_ms: NEVER };
+        Entry::new(Kind::Bytes, "a", "", b"1", None).unwrap().stamped(stamp)
+    }
+
+    /// What a daemon says whose mesh began at `began_ms`.
+    fn answer(entry: Option<Entry>, (began_ms, purged_ms): (u64, u64), doubt: Option<Doubt>) -> Update {
+        let horizon = Horizon { began_ms, lost_ms: 0, purged_ms };
+        let standing = Standing { doubt, is_full: false, horizon, sources: Vec::new() };
+        Update { is_drained: true, standing: Some(standing), entries: entry.into_iter().collect() }
+    }
+
+    fn read(view: &mut View, answer: &Update) -> Option<Entry> {
+        view.handle_read(&"a".parse().unwrap(), answer, TIME).0
+    }
+
+    #[test]
+    fn a_value_whose_tombstone_is_purged_does_not_return_with_a_doubt() {
+        let (mut view, doubt) = (View::default(), Some(Doubt { cause: Cause::Behind, since_unix_ms: 0 }));
+        view.learn(&written_at(2_000));
+        assert_eq!(read(&mut view, &answer(None, (1_000, 0), doubt)), Some(written_at(2_000)), "it may be on its way");
+        assert_eq!(read(&mut view, &answer(None, (1_000, 3_000), doubt)), None);
+    }
+
+    #[test]
+    fn a_read_is_not_older_than_an_earlier_list() {
+        let mut view = View::default();
+        let id = view.add_mirror(vec!["*".parse().unwrap()], TIME.now);
+        view.handle_update(id, answer(Some(written_at(3_000)), (1_000, 0), None), TIME);
+        view.remove_mirror(id);
+        assert_eq!(read(&mut view, &answer(Some(written_at(2_000)), (1_000, 0), None)), Some(written_at(3_000)));
+    }
+
+    #[test]
+    fn a_list_agrees_with_a_read_after_the_mesh_has_forgotten() {
+        let mut view = View::default();
+        let id = view.add_mirror(vec!["*".parse().unwrap()], TIME.now);
+        view.handle_update(id, answer(Some(written_at(2_000)), (1_000, 0), None), TIME);
+        view.mirror(id).unwrap().handle_start();
+        view.handle_update(id, answer(None, (5_000, 0), None), TIME);
+        assert_eq!(view.mirror(id).unwrap().list().unwrap().0, []);
+        assert_eq!(read(&mut view, &answer(None, (5_000, 0), None)), None);
+    }
 }

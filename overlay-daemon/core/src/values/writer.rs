@@ -19,7 +19,11 @@ const MALFORMED: Rejection = Rejection::new(Status::BadRequest, "the frame is no
 const NO_SOURCE: Rejection =
     Rejection::new(Status::BadRequest, "only a prefix in values.sources can be marked as complete");
 const OUTSIDE: Rejection = Rejection::new(Status::BadRequest, "a key is outside the prefix that is to be complete");
-const INTERRUPTED: Rejection = unavailable("the prefix became unknown again while it was being filled");
+/// This is no 503, since the same keys must not be sent again: the mesh may have lost one that was set after they were read.
+const INTERRUPTED: Rejection = Rejection::new(
+    Status::BadRequest,
+    "the prefix became unknown again while it was being filled: read the source once more, and fill with that",
+);
 /// The client takes a 503 with these words for a write that may have taken effect.
 pub const UNCONFIRMED: Rejection = unavailable("no peer has confirmed the write in time");
 

@@ -121,7 +121,7 @@ pub(crate) async fn fill(
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, FILL_TOO_LARGE));
     }
     let _permit = sidecar.bodies.reserve(size).await?;
-    let body = bodies::read(request, FILL_TOO_LARGE).await?;
+    let body = bodies::read(digest::verified(request), FILL_TOO_LARGE).await?;
     let members = value_json::members(&body).map_err(Problem::bad_request)?;
     let count = members.len();
     values(&sidecar, &token).fill(members, complete, options.with_content_type("application/json")).await?;

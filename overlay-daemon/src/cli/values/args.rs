@@ -33,8 +33,9 @@ A line of the type 'unsynced' says that values may be missing or old, until the 
 
 Examples:
   overlay-daemon value watch 'flags/*'
-  while overlay-daemon value watch 'revoked/*' --until unknown > /dev/null; do
-      export-revoked-keys | overlay-daemon value fill --complete 'revoked/*'
+  while sleep 1; do
+      overlay-daemon value watch 'revoked/*' --until unknown > /dev/null &&
+          export-revoked-keys | overlay-daemon value fill --complete 'revoked/*'
   done
 
 Exit code: 0 the state of --until is reached, or the reader of the output is gone; 1 the watch was

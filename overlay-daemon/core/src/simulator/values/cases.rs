@@ -232,6 +232,39 @@ fn a_mesh_that_has_forgotten_says_so_and_its_watchers_keep_what_they_have() {
 }
 
 #[test]
+fn a_second_fill_does_not_hide_a_key_that_is_still_on_its_way() {
+    let mut scene = mesh(4);
+    let [near, far] = [0, 3].map(|daemon| scene.watcher(REVOKED, daemon));
+    scene.fill(far, 0..2);
+    scene.pass(1_000);
+    scene.cut(&[0, 1], &[2, 3]);
+    scene.write(near, draft("revoked/new", "yes"));
+    scene.pass(600);
+    scene.fill(far, 0..2);
+    scene.move_to(near, 3, true);
+    scene.pass(1_000);
+    scene.heal();
+    scene.pass(30_000);
+    assert!(scene.client(near).is_synced() && scene.client(near).values().contains_key("revoked/new"));
+}
+
+#[test]
+fn a_fill_that_comes_after_the_tombstones_are_purged_still_deletes_what_it_leaves_out() {
+    let values = Values { max_lifetime_ms: Some(30_000), tombstone_lifetime_ms: Some(10_000), ..Values::default() };
+    let mut scene = Scene::new(1, (3, 6), values);
+    scene.is_exempt = true;
+    let source = scene.watcher(REVOKED, 0);
+    scene.fill(source, 0..3);
+    scene.pass(25_000);
+    scene.write(source, draft("revoked/late", "yes"));
+    scene.pass(20_000);
+    assert_eq!((scene.stats(0).tombstones, scene.client(source).values().len()), (0, 4));
+    scene.fill(source, 0..2);
+    scene.until("it is synced", |scene| scene.client(source).is_synced());
+    assert_eq!(scene.client(source).values().into_keys().collect::<Vec<_>>(), ["revoked/0", "revoked/1"]);
+}
+
+#[test]
 fn a_prefix_is_unknown_after_both_holders_of_a_write_have_crashed() {
     let mut scene = mesh(5);
     let [source, watcher] = [0, 4].map(|daemon| scene.watcher(REVOKED, daemon));
@@ -332,16 +365,16 @@ fn values_outlast_a_rolling_restart_and_scaling_from_seven_to_two() {
 
 #[test]
 fn idle_traffic_does_not_grow_with_the_keys() {
-    let frames = [1, 10_000].map(|keys| {
+    let bytes = [1, 10_000].map(|keys| {
         let mut scene = mesh(3);
         let source = scene.watcher("none/*", 0);
         scene.fill(source, 0..keys);
         scene.run(30_000);
-        let sent = |scene: &Scene| scene.daemons.values().map(|daemon| daemon.traffic.others).sum::<u64>();
+        let sent = |scene: &Scene| scene.daemons.values().map(|daemon| daemon.traffic.bytes).sum::<u64>();
         let before = sent(&scene);
         scene.run(180_000);
         assert!(scene.members().into_iter().all(|daemon| scene.stats(daemon).differing_peers == 0));
         sent(&scene) - before
     });
-    assert!(frames[0] == frames[1] && (1..=60).contains(&frames[0]), "{frames:?}");
+    assert!(bytes[0] > 0 && bytes[1] <= bytes[0] + bytes[0] / 100, "{bytes:?}");
 }

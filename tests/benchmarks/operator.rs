@@ -24,23 +24,27 @@ pub(crate) fn rows(count: u32, idle: Duration) -> Result<()> {
     let nodes: Vec<Value> = (0..count).map(node).collect();
     println!("\n| {count} OverlayNodes | s | operator: CPU s | MiB | reconciliations | writes |");
     println!("| --- | --- | --- | --- | --- | --- |");
-    let (with_operator, objects) = with_operator(&nodes, idle)?;
+    let ([first, ready], objects) = with_operator(&nodes, idle)?;
 
     let plane = ControlPlane::start()?;
     Operator::install(&plane)?.stop()?;
     let only_nodes = create(plane.admin(), &nodes)?;
     let everything = only_nodes + create(plane.admin(), &objects)?;
-    println!("\n| `kubectl create` without an operator | s | the operator takes |\n| --- | --- | --- |");
+    println!(
+        "\n| `kubectl create` without an operator | s | the operator, until all have a status | until all are ready |"
+    );
+    println!("| --- | --- | --- | --- |");
     for (what, seconds) in
         [("the OverlayNodes", only_nodes), (&format!("these and their {} objects", objects.len()), everything)]
     {
-        println!("| {what} | {seconds:.1} | {:.2} times that |", with_operator / seconds);
+        println!("| {what} | {seconds:.1} | {:.2} times that | {:.2} times that |", first / seconds, ready / seconds);
     }
     Ok(())
 }
 
-/// Returns the seconds until every OverlayNode has its objects and a status, and these objects.
-fn with_operator(nodes: &[Value], idle: Duration) -> Result<(f64, Vec<Value>)> {
+/// Returns the seconds until every OverlayNode has its objects and a status, those until all are ready, and these objects.
+/// Only the second figure is steady: Kubernetes' own work on the StatefulSets falls into either phase.
+fn with_operator(nodes: &[Value], idle: Duration) -> Result<([f64; 2], Vec<Value>)> {
     let plane = ControlPlane::start()?;
     let (operator, admin) = (Operator::install(&plane)?, plane.admin());
     let (process, began) = (operator.process()?, wait::now());
@@ -70,12 +74,12 @@ fn with_operator(nodes: &[Value], idle: Duration) -> Result<(f64, Vec<Value>)> {
     let seconds = row("from `kubectl create` until all have their objects and a status")?;
     all_have("overlay_operator_overlaynode_ready")?;
     let list = admin.run(&["get", KINDS, "-l", "overlay.rustyonions.io/name", "-o", "json"])?;
-    row("then until Kubernetes has seen every StatefulSet, and all are ready")?;
+    let further = row("then until Kubernetes has seen every StatefulSet, and all are ready")?;
     std::thread::sleep(idle);
     row("idle")?;
     println!("\nThe operator's memory was at most {} MiB.", process.peak_kib()? / 1_024);
     let list: Value = list.parse()?;
-    Ok((seconds, list["items"].as_array().context("no list")?.iter().map(manifest).collect()))
+    Ok(([seconds, seconds + further], list["items"].as_array().context("no list")?.iter().map(manifest).collect()))
 }
 
 /// An object without its owner, and without what its cluster has assigned.

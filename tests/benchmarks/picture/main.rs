@@ -15,9 +15,10 @@ const RESULTS: &str = "tests/RESULTS.md";
 const SERVER_RESULTS: &str = "tests/RESULTS-SERVER.md";
 const PICTURE: &str = "tests/results.svg";
 const MESHES: [&str; 3] = ["overlay-daemon", "iroh-gossip", "gossipsub"];
+const BROKERS: [&str; 3] = ["overlay-daemon", "JetStream", "NATS core"];
 const SERVERS: [&str; 3] = ["overlay-daemon", "zenoh", "nats-server"];
 
-/// Draws tests/results.svg from the tables of `gossip` and `fanout` in tests/RESULTS.md and RESULTS-SERVER.md.
+/// Draws tests/results.svg from the tables of `applications`, `gossip` and `fanout` in tests/RESULTS.md and RESULTS-SERVER.md.
 #[derive(Parser)]
 #[command(name = "tests/bench picture", bin_name = "tests/bench picture")]
 struct Arguments {}
@@ -36,7 +37,29 @@ fn picture() -> Result<String> {
         let bar = |name| Ok((name, results::figure(&text, [name, row], column).context(RESULTS)?));
         names.into_iter().map(bar).collect::<Result<Vec<_>>>()
     };
+    let of_applications = |column| {
+        let bar = |name| Ok((name, results::figure(&text, [name, name], column).context(RESULTS)?));
+        BROKERS.into_iter().map(bar).collect::<Result<Vec<_>>>()
+    };
     Ok(svg::draw(&[
+        Panel {
+            title: "From a POST to 8 subscribers",
+            note: "256 bytes, median · less is better",
+            unit: " ms",
+            bars: of_applications("100 a second: ms to the last, p50")?,
+        },
+        Panel {
+            title: "POSTs a second",
+            note: "32 publishers · more is better",
+            unit: "",
+            bars: of_applications("32 publishers: messages/s")?,
+        },
+        Panel {
+            title: "CPU time for a POST",
+            note: "all servers and sidecars · less is better",
+            unit: " µs",
+            bars: of_applications("32 publishers: CPU µs for each message")?,
+        },
         Panel {
             title: "Time to the last of 32 nodes",
             note: "1 KiB, median · less is better",

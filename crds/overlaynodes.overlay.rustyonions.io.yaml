@@ -628,7 +628,7 @@ spec:
                     maxLength: 24
                     type: string
                     x-kubernetes-validations:
-                    - message: must be a duration from 1s to 720h, such as 500ms, 10s or 1m30s
+                    - message: must be a duration from 1s to 720h, such as 90m or 168h
                       rule: >-
                         self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
                         duration('1s') && duration(self) <= duration('720h')
@@ -4831,7 +4831,7 @@ spec:
                     maxLength: 24
                     type: string
                     x-kubernetes-validations:
-                    - message: must be a duration from 10s to 87600h, such as 500ms, 10s or 1m30s
+                    - message: must be a duration from 10s to 87600h, such as 90m or 168h
                       rule: >-
                         self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
                         duration('10s') && duration(self) <= duration('87600h')
@@ -4871,7 +4871,7 @@ spec:
                     maxLength: 24
                     type: string
                     x-kubernetes-validations:
-                    - message: must be a duration from 10s to 720h, such as 500ms, 10s or 1m30s
+                    - message: must be a duration from 10s to 720h, such as 90m or 168h
                       rule: >-
                         self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
                         duration('10s') && duration(self) <= duration('720h')

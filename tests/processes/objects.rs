@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use overlay_client::{Client, Endpoint, FixedToken, ObjectError, ObjectName, Objects, PutOptions, TenantId, Token};
 use overlay_core::config::Profile;
-use overlay_core::grant::{Claims, ObjectRights};
+use overlay_core::grant::{Claims, ObjectRights, ValueRights};
 use overlay_tests::daemon::Daemon;
 use overlay_tests::local_mesh::{Mesh, one_mesh};
 use overlay_tests::objects::{self, command, output};
@@ -139,7 +139,8 @@ fn code<T>(result: Result<T, ObjectError>) -> u16 {
 #[tokio::test]
 async fn tokens_allow_get_and_put_by_tenant() -> Result<()> {
     let daemon = Daemon::start(Profile::Micronode, |config| config.overlay.tenants.push(TenantId(1)))?;
-    let all = Authority::claims("local")?;
+    // Whoever may write values may put their content too.
+    let all = Claims { values: ValueRights::default(), ..Authority::claims("local")? };
     let name = objects_of(&daemon, &all)?.put(&b"secret"[..], PutOptions::default()).await?.name;
     for (tenant, get, put, want) in [
         (1, true, true, [404, 200, 200, 200]),

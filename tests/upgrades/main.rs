@@ -3,6 +3,7 @@
 
 mod traffic;
 
+use std::cell::Cell;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
@@ -127,6 +128,20 @@ fn check_object(world: &World, name: ObjectName) -> Result<()> {
     Ok(())
 }
 
+/// While the pods are replaced, a new daemon refuses values because of the older ones. Afterwards it accepts them.
+fn check_values_wait(world: &World) -> Result<()> {
+    let was_refused = Cell::new(false);
+    world.until("a value is accepted", || {
+        let mut set = world.exec(APPS, "mesh-2", &["value", "set", "a", "1", "--timeout", "1s"]);
+        let answer = set.stdin(Stdio::null()).output()?;
+        let error = String::from_utf8_lossy(&answer.stderr).into_owned();
+        was_refused.set(was_refused.get() || error.contains("one of this mesh is older"));
+        Ok(if answer.status.success() { Poll::Ready(()) } else { Poll::Pending(error) })
+    })?;
+    ensure!(was_refused.get(), "no write was refused because of an older daemon");
+    Ok(())
+}
+
 fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
     let (world, source) = &start(release)?;
     helm(world, &["install", RELEASE, &format!("{source}/charts/overlay-operator")])?;
@@ -147,6 +162,7 @@ fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
     let object = release.has_objects.then(|| put_object(world)).transpose()?;
     traffic::during(world, release.unordered_tag(), || {
         helm(world, &["upgrade", RELEASE, &World::file("charts/overlay-operator"), "--reuse-values"])?;
+        check_values_wait(world)?;
         wait_for_version(world, TODAY)?;
         object.map(|name| check_object(world, name)).transpose()?;
         if release.has_sidecars {

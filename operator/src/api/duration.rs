@@ -141,13 +141,14 @@ impl JsonSchema for Duration {
 pub(super) fn within<const MIN: u64, const MAX: u64>(generator: &mut SchemaGenerator) -> Schema {
     let mut schema = Duration::json_schema(generator);
     let (low, high) = (Duration::from_millis(MIN), Duration::from_millis(MAX));
+    let examples = if MAX > 24 * 3_600_000 { "90m or 168h" } else { "500ms, 10s or 1m30s" };
     schema.insert(
         "x-kubernetes-validations".into(),
         serde_json::json!([{
             "rule": format!(
                 "self.matches('{PATTERN}') && duration(self) >= duration('{low}') && duration(self) <= duration('{high}')"
             ),
-            "message": format!("must be a duration from {low} to {high}, such as 500ms, 10s or 1m30s"),
+            "message": format!("must be a duration from {low} to {high}, such as {examples}"),
         }]),
     );
     schema

@@ -42,6 +42,12 @@ pub fn run(Args { parent, words }: &Args) -> ExitCode {
         Ok(()) => Command::new(program).args(arguments).exec(),
         Err(error) => error.into(),
     };
-    print_line(format_args!("error: cannot run {}: {error}", program.display()));
+    let lacks_interpreter = error.kind() == io::ErrorKind::NotFound && program.as_encoded_bytes().contains(&b'/');
+    let advice = if lacks_interpreter && std::path::Path::new(program).is_file() {
+        ". The file exists, so check the interpreter in its first line, which must not end with CRLF"
+    } else {
+        ""
+    };
+    print_line(format_args!("error: cannot run {}: {error}{advice}", program.display()));
     ExitCode::from(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN })
 }

@@ -104,7 +104,11 @@ impl<'a> Document<'a> {
         if matches!(error.kind(), ErrorKind::RecursionLimitExceeded) {
             return too_deep(line);
         }
-        self.raw.invisible_cause(line).unwrap_or_else(|| Remark::new(line, format!("invalid YAML: {}", error.info())))
+        let advice =
+            if error.info().contains("anchor or alias") { ": put quotes around a text that begins with *" } else { "" };
+        self.raw
+            .invisible_cause(line)
+            .unwrap_or_else(|| Remark::new(line, format!("invalid YAML: {}{advice}", error.info())))
     }
 
     /// The node that begins with `event`, inside `depth` lists and maps.

@@ -260,9 +260,11 @@ impl Grant {
             Action::Read(keys) if covers(&self.claims.values.read, keys) => return Ok(()),
             Action::Write(keys) if covers(&self.claims.values.write, keys) => return Ok(()),
             Action::WriteSome if !self.claims.values.write.is_empty() => return Ok(()),
-            Action::Read(_) => return no("the token does not allow to read these keys: add them to its right 'read'"),
+            Action::Read(_) => {
+                return no("the token does not allow to read these keys: add them to values.read of its holder");
+            }
             Action::Write(_) | Action::WriteSome => {
-                return no("the token does not allow to write these keys: add them to its right 'write'");
+                return no("the token does not allow to write these keys: add them to values.write of its holder");
             }
             Action::Get if self.claims.objects.get => return Ok(()),
             Action::Put if self.claims.objects.put => return Ok(()),

@@ -112,6 +112,7 @@ fn every_answer_about_values_is_as_documented() -> Result<()> {
         (many, "GET", "/values?key=revoked/*&key=flags/*", "", 200, "ValueList"),
         (many, "GET", "/values?key=*", "", 403, "Problem"),
         (many, "GET", "/values?key=*&watch", "", 403, "Problem"),
+        (many, "GET", "/values?key=flags/*&until=unknown", "", 400, "Problem"),
         (many, "GET", "/values", "", 400, "Problem"),
         (many, "POST", "/values", r#"{"flags/c": 1, "flags/d": 1, "flags/e": 1}"#, 429, "Problem"),
     ] {

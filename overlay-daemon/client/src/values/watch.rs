@@ -69,7 +69,9 @@ impl Values {
             if let Some((entries, state)) = listed {
                 return match (&state.unknown, state.doubt) {
                     (Some(unknown), _) => Err(ValueError::Unknown(unknown.to_string())),
-                    (None, Some(doubt)) if has_source => Err(ValueError::Unknown(super::out_of_sight(doubt.cause))),
+                    (None, Some(doubt)) if has_source == Some(true) => {
+                        Err(ValueError::Unknown(super::out_of_sight(doubt.cause)))
+                    }
                     (None, _) => Ok((entries.into_iter().map(Value).collect(), ValueState(state))),
                 };
             }
@@ -98,6 +100,19 @@ impl Watch {
                 None => self.taken = self.next_batch().await?.into(),
             }
         }
+    }
+
+    /// For a source that is about to wait until its keys are unknown. Any version may change this.
+    ///
+    /// # Errors
+    /// That would never happen.
+    #[doc(hidden)]
+    pub fn require_source(&self) -> Result<(), ValueError> {
+        if self.feed.with_mirror(|mirror| mirror.has_source()).flatten() == Some(false) {
+            let why = "these keys have no source, so they never become unknown: add their prefix to values.sources";
+            return Err(ValueError::Invalid(why.to_owned()));
+        }
+        Ok(())
     }
 
     /// Waits for one or more changes, for the sidecar. Any version may change this.

@@ -64,8 +64,7 @@ pub struct Mirror {
     unseen: Store,
     /// Nothing in `unseen` ends before this time, unless the standing changes.
     due_ms: u64,
-    /// Some of its keys have a source.
-    has_source: bool,
+    has_source: Option<bool>,
     session: Session,
     /// When a daemon last showed that it had nothing more to send.
     heard_at: Millis,
@@ -78,7 +77,7 @@ pub struct Mirror {
 impl Mirror {
     pub(super) fn new(keys: Vec<TopicFilter>, now: Millis) -> Self {
         let (store, unseen, session) = Default::default();
-        Self { keys, store, unseen, due_ms: 0, has_source: false, session, heard_at: now, state: None, purged_ms: 0 }
+        Self { keys, store, unseen, due_ms: 0, has_source: None, session, heard_at: now, state: None, purged_ms: 0 }
     }
 
     pub(super) fn keys(&self) -> &[TopicFilter] {
@@ -119,7 +118,7 @@ impl Mirror {
             }
         }
         if let Some(standing) = &update.standing {
-            (self.due_ms, self.has_source) = (0, standing.has_source());
+            (self.due_ms, self.has_source) = (0, Some(standing.has_source()));
         }
         self.session =
             Session { standing: update.standing.or(self.session.standing.take()), is_drained: update.is_drained };
@@ -188,9 +187,9 @@ impl Mirror {
         Some((values, state))
     }
 
-    /// Whether any of its keys has a source.
+    /// Whether any of its keys has a source. None until a daemon has answered.
     #[must_use]
-    pub fn has_source(&self) -> bool {
+    pub fn has_source(&self) -> Option<bool> {
         self.has_source
     }
 

@@ -71,7 +71,7 @@ impl Writer {
         for draft in &drafts {
             let is_allowed = !draft.is_mark() && matches!(draft.kind(), Kind::Bytes | Kind::Object | Kind::Deleted);
             let key: TopicFilter = draft.key().parse().ok().filter(|_| is_allowed).ok_or(MALFORMED)?;
-            self.grant.permit(Action::Write(&key), tenant)?;
+            self.grant.permit(Action::Write(&key), tenant).map_err(|no| Refusal(no, format!(": {key}")))?;
             if self.fill.as_ref().is_some_and(|(source, _)| !source.covers(&key)) {
                 return Err(Refusal(OUTSIDE, format!(": {key}")));
             }

@@ -77,8 +77,12 @@ pub(crate) async fn list_or_watch(
         return Ok(list(values, &state, permit));
     };
     let is_lines = wants_lines(headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default());
+    let watch = values.watch(keys).await?;
+    if until == Until::Unknown {
+        watch.require_source()?;
+    }
     let events = Events {
-        watch: values.watch(keys).await?,
+        watch,
         encoder: Encoder::default(),
         changes: Vec::new().into_iter(),
         heartbeat: Heartbeat::new(CancellationToken::clone(&sidecar.subscriptions.stopping)),

@@ -48,9 +48,10 @@ impl Parameters {
             let wrong = |advice: &dyn std::fmt::Display| Problem::bad_request(format!("{name}={value:.80} {advice}"));
             match Some(&*name).filter(|name| possible.contains(name)) {
                 Some("ttl") => {
-                    let ttl = parse_duration(&value).ok().filter(|ttl| ttl.as_secs() > 0);
-                    own.options =
-                        own.options.with_ttl(ttl.ok_or_else(|| wrong(&"must be at least 1s, such as 90m or 7d"))?);
+                    let ttl = parse_duration(&value).ok().filter(|ttl| !ttl.is_zero());
+                    own.options = own.options.with_ttl(
+                        ttl.ok_or_else(|| wrong(&"must be a number above 0 with a unit, such as 60s or 7d"))?,
+                    );
                 }
                 Some("object") => own.object = Some(value.parse().map_err(|error| wrong(&error))?),
                 Some("complete") => own.complete = Some(value_json::keys(&value).map_err(Problem::bad_request)?),

@@ -10,12 +10,15 @@ use overlay_sidecar::format::value_json::{key, keys};
 
 use crate::cli::args::{StatusFormat, TargetArgs, content_type};
 
+const SET_USAGE: &str = "overlay-daemon value set [OPTIONS] <KEY> <CONTENT|--file <FILE>|--object <NAME>>";
+
 const SET_HELP: &str = "\
 Ends once two daemons have the value. Content above 64 KiB becomes an object, whose name is printed.
 With that name, --object sets a key without an upload, for 15 minutes after the last key had it.
 
 Examples:
   overlay-daemon value set flags/checkout on
+  overlay-daemon value set flags/beta false --content-type application/json
   overlay-daemon value set models/prod --file model.bin
   overlay-daemon value set models/prod --object b3:…
 
@@ -53,7 +56,7 @@ Exit code: 0 all keys are set; 1 some may not be; 2 wrong usage.";
 #[derive(Debug, Subcommand)]
 pub enum ValueCommand {
     /// Set the value of a key
-    #[command(alias = "put", after_long_help = SET_HELP)]
+    #[command(alias = "put", override_usage = SET_USAGE, after_long_help = SET_HELP)]
     Set(SetArgs),
     /// Print the value of a key
     #[command(after_long_help = GET_HELP)]

@@ -111,8 +111,12 @@ async fn get(values: &Values, key: &Topic) -> Result<(), CliError> {
 }
 
 async fn list(values: &Values, args: ListArgs) -> Result<(), CliError> {
+    let folder = args.keys.iter().find(|keys| keys.as_str().ends_with('/')).cloned();
     let (values, state) = values.list(args.keys).await?;
     warn(&state);
+    if let Some(folder) = folder.filter(|_| values.is_empty()) {
+        stderr::print_line(format_args!("note: {folder} names one key, and '{folder}*' all that begin with it"));
+    }
     let (mut text, mut encoder) = (Vec::new(), Encoder::default());
     match args.output {
         StatusFormat::Json => values.iter().for_each(|value| {
@@ -135,6 +139,9 @@ async fn list(values: &Values, args: ListArgs) -> Result<(), CliError> {
 
 async fn watch(values: &Values, args: WatchArgs) -> Result<(), CliError> {
     let (mut watch, mut encoder) = (values.watch(args.keys).await?, Encoder::default());
+    if matches!(args.until, Some(Until::Unknown)) {
+        watch.require_source()?;
+    }
     loop {
         let (changes, mut text) = (watch.next_batch().await?, Vec::new());
         for change in &changes {

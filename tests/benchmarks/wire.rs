@@ -86,10 +86,12 @@ impl Wire {
     }
 }
 
+type Encode = Box<dyn Fn(&str) -> Vec<u8>>;
+
 /// Sends a request with a text, and waits for its confirmation.
 pub(crate) struct Sender {
     pub(crate) wire: Wire,
-    pub(crate) encode: Box<dyn Fn(&str) -> Vec<u8>>,
+    pub(crate) encode: Encode,
     pub(crate) confirmation: &'static str,
 }
 

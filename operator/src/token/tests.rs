@@ -99,7 +99,7 @@ fn errors_name_the_option_and_the_fix() {
 #[test]
 fn a_token_allows_something() {
     let error = parse(&["--file", "m.yaml"]).unwrap_err();
-    assert!(error.contains("--publish <TOPIC,…>|--subscribe <TOPIC,…>|--objects <ACTION,…>|--admin"), "{error}");
+    assert!(error.contains("--publish <TOPIC,…>|--subscribe <TOPIC,…>|--objects <ACTION,…>|--read"), "{error}");
 }
 
 #[test]

@@ -253,6 +253,8 @@ fn event_of(frame: Frame, size: usize) -> Result<Event> {
             let last = u32::try_from(size.div_ceil(CHUNK_BYTES) - 1)?;
             Ok(if index == Some(last) { Event::Message(payload) } else { Event::Other })
         }
+        // Daemons that are killed together cause a gap without a number, whether they had messages or not.
+        Some(3) if payload.get(1..5) == Some(&[0; 4]) => Ok(Event::Other),
         Some(3) => bail!("the daemon dropped messages: the load generator is too far ahead"),
         other => bail!("an event of kind {other:?}"),
     }

@@ -77,7 +77,7 @@ impl ValueState {
     /// Whether it is both current and complete.
     #[must_use]
     pub fn is_synced(&self) -> bool {
-        self.0.doubt.is_none() && self.0.unknown.is_none()
+        self.0.is_synced()
     }
 
     /// Why it may lack writes that were accepted more than 10 s ago. None if it is current.

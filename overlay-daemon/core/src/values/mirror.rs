@@ -19,6 +19,14 @@ pub struct State {
     pub remembers_since_ms: Option<u64>,
 }
 
+impl State {
+    /// Whether the reader is both current and complete.
+    #[must_use]
+    pub fn is_synced(&self) -> bool {
+        self.doubt.is_none() && self.unknown.is_none()
+    }
+}
+
 impl From<&Standing> for State {
     fn from(standing: &Standing) -> Self {
         let remembers_since_ms = Some(standing.horizon.remembers_since_ms());

@@ -39,7 +39,7 @@ impl Encoder {
                 self.members(entry, true, to);
             }
             Change::State(own) => {
-                let name = if own.doubt.is_none() && own.unknown.is_none() { "synced" } else { "unsynced" };
+                let name = if own.is_synced() { "synced" } else { "unsynced" };
                 let members = json_line::to_string(&state(own));
                 let _ = write!(to, r#"{{"type":"{name}",{}"#, members.trim_start_matches('{'));
             }

@@ -171,8 +171,9 @@ impl Events {
             frame(self.is_lines, &mut part, |to| encoder.change(&change, to));
             if let Change::State(state) = change {
                 self.readiness.set(state.doubt, false);
-                match (self.until, state.doubt, state.unknown) {
-                    (Until::Synced, None, None) | (Until::Unknown, _, Some(_)) => self.stage = Stage::Done,
+                match self.until {
+                    Until::Synced if state.is_synced() => self.stage = Stage::Done,
+                    Until::Unknown if state.unknown.is_some() => self.stage = Stage::Done,
                     _ => {}
                 }
             }

@@ -150,7 +150,7 @@ async fn watch(values: &Values, args: WatchArgs) -> Result<(), CliError> {
         }
         print(&text)?;
         match (args.until, changes.last()) {
-            (Some(Until::Synced), Some(Change::State(state))) if state.doubt.is_none() && state.unknown.is_none() => {
+            (Some(Until::Synced), Some(Change::State(state))) if state.is_synced() => {
                 return Ok(());
             }
             (Some(Until::Unknown), Some(Change::State(state))) if state.unknown.is_some() => return Ok(()),

@@ -70,7 +70,7 @@ impl ValueClient {
     }
 
     pub(super) fn is_synced(&self) -> bool {
-        self.state.as_ref().is_some_and(|state| state.doubt.is_none() && state.unknown.is_none())
+        self.state.as_ref().is_some_and(State::is_synced)
     }
 
     /// The keys that have a value, and their contents.

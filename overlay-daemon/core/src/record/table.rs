@@ -1,9 +1,10 @@
 //! What daemons tell each other about origins: their counts, their peers, and their retirement.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use unsigned_varint::{decode, encode};
 
 use super::{decode_all, decode_flag};
-use crate::counts::{Serial, decode_count};
+use crate::counts::{MAX_COUNT, Serial};
 use crate::identity::Incarnation;
 
 /// Entries in the list of a [`Row`], at most: each configured peer, and as many sessions with others.
@@ -147,7 +148,12 @@ impl Item {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Retirement(_) => 50,
-            Self::Count(_) => 38,
+            Self::Count(Count { base, have, heard, .. }) => {
+                14 + [base, have, heard]
+                    .map(|it| encode::u64(*it, &mut encode::u64_buffer()).len())
+                    .iter()
+                    .sum::<usize>()
+            }
             Self::Row(row) => 35 + 17 * row.peers.len(),
         }
     }
@@ -162,7 +168,11 @@ impl Item {
             }
             Self::Count(Count { origin, base, have, heard, sum, is_retired }) => {
                 out.put_u8(1);
-                [&origin.0, base, have, heard].into_iter().for_each(|number| out.put_u64(*number));
+                out.put_u64(origin.0);
+                // Counts are most of what a busy link carries besides messages, so they take only the bytes that they need.
+                [base, have, heard]
+                    .into_iter()
+                    .for_each(|it| out.put_slice(encode::u64(*it, &mut encode::u64_buffer())));
                 out.put_u32(*sum);
                 out.put_u8(u8::from(*is_retired));
             }
@@ -197,9 +207,9 @@ impl Item {
             }),
             1 => Self::Count(Count {
                 origin: Incarnation(from.try_get_u64().ok()?),
-                base: decode_count(from)?,
-                have: decode_count(from)?,
-                heard: decode_count(from)?,
+                base: decode_varint(from)?,
+                have: decode_varint(from)?,
+                heard: decode_varint(from)?,
                 sum: from.try_get_u32().ok()?,
                 is_retired: decode_flag(from)?,
             }),
@@ -207,6 +217,14 @@ impl Item {
             _ => return None,
         })
     }
+}
+
+fn decode_varint(from: &mut Bytes) -> Option<u64> {
+    let (count, rest) = decode::u64(from).ok()?;
+    let bytes = from.len() - rest.len();
+    from.advance(bytes);
+    // Ten bytes may hold more than 64 bits, and the library drops the highest ones.
+    (bytes < 10 && count <= MAX_COUNT).then_some(count)
 }
 
 fn decode_row(from: &mut Bytes) -> Option<Row> {

@@ -31,7 +31,7 @@ fn items() -> Vec<Item> {
     let peers = contacts.map(|contact| (Name(3), contact)).into();
     vec![
         Item::Retirement(Retirement { entry: SERIAL, last, version: 2, generation: 3, is_settled: true }),
-        Item::Count(Count { origin, base: 1, have: 2, heard: 3, sum: 4, is_retired: true }),
+        Item::Count(Count { origin, base: 127, have: 128, heard: MAX_COUNT, sum: 4, is_retired: true }),
         Item::Row(Row {
             origin,
             version: 6,
@@ -64,6 +64,19 @@ fn items_and_entries_know_their_sizes() {
     assert!(Record::decode(Record::Want(vec![range; MAX_RANGES]).encode()).is_some());
     for ranges in [vec![range; MAX_RANGES + 1], vec![Range { last: MAX_COUNT + 1, ..range }]] {
         assert_eq!(Record::decode(Record::Want(ranges).encode()), None);
+    }
+}
+
+#[test]
+fn a_count_has_one_encoding_and_a_limit() {
+    let table = |base| {
+        let items = vec![Item::Count(Count { base, ..Count::default() })];
+        Record::Table(Table { items, ..Table::default() }).encode()
+    };
+    assert_eq!(Record::decode(table(MAX_COUNT + 1)), None);
+    let (zero, overflowing) = (table(0), [&[0x80; 9][..], &[2]].concat());
+    for (base, is_valid) in [(&[0x80, 1][..], true), (&[0x80, 0], false), (&overflowing, false)] {
+        assert_eq!(Record::decode([&zero[..22], base, &zero[23..]].concat().into()).is_some(), is_valid, "{base:?}");
     }
 }
 

@@ -44,7 +44,7 @@ impl Engine {
             reported: 0,
             last_gap: None,
             is_ending: false,
-            told: follows.then(|| Told { is_due: !is_new, ..Told::default() }),
+            told: follows.then(Told::default),
         };
         let reached = if is_new && follows { ledger.reached(&cursor.floor) } else { Reached::Unchanged };
         let progress = cursor.tell(self.doubt_of(&cursor, ledger, now), reached, now);

@@ -359,6 +359,6 @@ fn resuming_drops_the_counts_that_no_message_needs() {
     books.ledger.merge_retirement(retirement(1, ended(0)), books.now);
     books.run(12);
     let mut counts = [ended(0), Serial { origin: Incarnation(60), number: 1 }].into_iter().collect();
-    books.ledger.resume(&mut counts, &[]);
+    assert_eq!(books.ledger.resume(&mut counts, &[]).0, None);
     assert_eq!([ENDED, Incarnation(60)].map(|origin| counts.lists(origin)), [false, true]);
 }

@@ -6,7 +6,7 @@ use super::scripted::*;
 use super::*;
 use crate::control::{Follow, MAX_TOPICS};
 use crate::counts::Cause;
-use crate::record::{PageEntry, Trace};
+use crate::record::{Count, Item, PageEntry, Trace};
 
 fn lost(topic: &str, number: u64) -> PageEntry {
     PageEntry::Lost(ORIGIN, Trace { topic: topic.parse().ok(), number, age_ms: 0 })
@@ -96,4 +96,57 @@ fn the_counts_of_a_position_count_as_memory() {
     let mut test = with_origin();
     let follower = Follower::new(&mut test, "*", Some(counts(&[(OWN, 0), (ORIGIN, 0)])));
     assert_eq!(follower.cursor.memory(), 256 + 2 * 32);
+}
+
+fn since(since_ms: u64) -> Follow {
+    Follow { topics: vec!["*".parse().unwrap()], since_ms: Some(since_ms), ..Follow::default() }
+}
+
+#[test]
+fn history_begins_with_the_millisecond_that_was_asked_for() {
+    let mut test = with_origin();
+    test.push_numbered(0, 1, &message(1));
+    test.run(500);
+    for (since_ms, want) in [(500, &["1"][..]), (499, &[])] {
+        let mut follower = Follower::with(&mut test, since(since_ms));
+        assert_eq!(listen(&mut follower, &mut test), want, "{since_ms}");
+    }
+}
+
+#[test]
+fn a_subscription_without_counts_has_its_history_to_read() {
+    let test = with_origin();
+    let needs_reading = |request| test.engine.subscribe(TENANT, request, false, test.now).unwrap().0.needs_reading();
+    assert_eq!([since(1), Follow { since_ms: None, ..since(0) }].map(needs_reading), [true, false]);
+}
+
+#[test]
+fn history_includes_what_a_daemon_in_doubt_still_has_to_fetch() {
+    let mut test = with_origin();
+    test.run(10_000);
+    test.offer(0, 1);
+    test.run(6_000);
+    let mut follower = Follower::with(&mut test, since(10_000));
+    assert_eq!((listen(&mut follower, &mut test), &follower.counts), (vec![], &None));
+    test.answer(0, vec![entry(1, 6_000, &message(1))]);
+    assert_eq!(listen(&mut follower, &mut test), ["1"]);
+}
+
+#[test]
+fn a_position_does_not_wait_for_a_backlog_that_no_peer_offers() {
+    let mut test = with_origin();
+    test.push_numbered(0, 1, &message(1));
+    test.tell(0, vec![Item::Count(Count { origin: ORIGIN, have: 1, heard: 3, ..Count::default() })]);
+    test.run(6_000);
+    let mut follower = Follower::with(&mut test, since(1));
+    listen(&mut follower, &mut test);
+    assert_eq!((follower.cause, follower.count(ORIGIN)), (Some(Cause::Behind), Some(1)));
+}
+
+#[test]
+fn a_position_drops_the_counts_that_say_nothing() {
+    let mut test = with_origin();
+    let mut follower = Follower::new(&mut test, "*", Some(counts(&[(ORIGIN, 0)])));
+    listen(&mut follower, &mut test);
+    assert_eq!(follower.counts, Some(counts(&[(OWN, 0)])));
 }

@@ -151,7 +151,8 @@ fn the_time_advances_only_while_the_subscription_is_current_or_cannot_be() {
         follower.handle_pong(Millis(60_000), at(60_001));
         assert_eq!(follower.position(at(60_001)).unix_ms, EPOCH + if advances { 50_000 } else { 0 });
         send(&mut follower, std::slice::from_ref(&late), 90_000);
-        follower.handle_pong(Millis(89_000), at(90_000));
+        // A ping in the millisecond of a message may have been sent before it.
+        [89_000, 90_000].into_iter().for_each(|sent| follower.handle_pong(Millis(sent), at(90_000)));
         assert_eq!(follower.position(at(90_000)).unix_ms, EPOCH + if advances { 60_000 } else { 0 });
     }
 }

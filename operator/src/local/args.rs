@@ -40,7 +40,7 @@ pub struct Args {
     /// Write the sidecar's token to this file, and remove it at the end. Everybody with access to its folder can read it
     #[arg(long, value_name = "PATH")]
     pub token_file: Option<PathBuf>,
-    /// Which of several sidecars is meant by COMMAND, --listen and --token-file
+    /// Which of several sidecars is meant by COMMAND, --listen and --token-file: the name of its mesh or application
     #[arg(long, value_name = "NAME")]
     pub sidecar: Option<String>,
     /// Only validate the manifests

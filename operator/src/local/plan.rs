@@ -47,6 +47,8 @@ pub(super) enum PlanError {
 pub(super) struct Sidecar {
     pub(super) namespace: String,
     pub(super) name: String,
+    /// The application that it is for. None for the one that all others share.
+    pub(super) application: Option<String>,
     /// Its own identity.
     pub(super) identity: SpiffeId,
     /// The identity of the daemons, which accept its token.
@@ -176,6 +178,7 @@ pub(super) fn sidecars(
             variables: build::sidecar_variables(user.octet_stream()),
             namespace: namespace.to_owned(),
             name,
+            application: user.name(),
             identity,
             mesh,
             tenants: node.spec.auth.tenants.clone(),

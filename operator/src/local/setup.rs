@@ -100,12 +100,15 @@ fn may_replace(file: &Path) -> bool {
     fs::symlink_metadata(file).ok().is_none_or(|it| it.is_file() && fs::read_to_string(file).is_ok_and(is_token))
 }
 
-/// The sidecar with this `NAME` or `NAMESPACE/NAME`, or else the only one. The name of a mesh means its shared sidecar.
+/// The sidecar with this `NAME` or `NAMESPACE/NAME`, or else the only one. The name of a mesh means its shared sidecar,
+/// and that of an application the application's.
 fn choose<'a>(sidecars: &'a mut [Sidecar], name: Option<&str>) -> Result<&'a mut Sidecar, SetupError> {
     let full_name = |sidecar: &Sidecar| format!("{}/{}", sidecar.namespace, sidecar.name);
     let all: Vec<_> = sidecars.iter().map(full_name).collect();
     let is_named = |own: &str| name.is_none_or(|name| own == name || own.strip_suffix("-sidecar") == Some(name));
-    let mut named = sidecars.iter_mut().filter(|sidecar| is_named(&sidecar.name) || is_named(&full_name(sidecar)));
+    let mut named = sidecars.iter_mut().filter(|sidecar| {
+        is_named(&sidecar.name) || is_named(&full_name(sidecar)) || sidecar.application.as_deref().is_some_and(is_named)
+    });
     match (named.next(), named.next()) {
         (Some(sidecar), None) => Ok(sidecar),
         _ if all.is_empty() => Err(SetupError::NoSidecar),

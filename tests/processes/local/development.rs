@@ -43,6 +43,7 @@ fn a_folder_may_have_other_objects_and_a_command_needs_one_sidecar() -> Result<(
         (two, ". --token-file app.yaml", 1, "which is no token"),
         (two, ". -- true", 1, "--sidecar default/mesh-sidecar, or"),
         (two, ". --sidecar mesh --ready-timeout 5m -- true", 0, ""),
+        (two, ". --sidecar cart --ready-timeout 5m -- true", 0, ""),
         (two, ". --sidecar mesh-sidecar --ready-timeout 5m -- ./missing", 127, "cannot run ./missing"),
     ] {
         fs::write(folder.path().join("mesh.yaml"), one_mesh("mesh", Profile::Micronode, spec))?;

@@ -24,13 +24,7 @@ fn start_pods(world: &World) -> Result<()> {
         let mut pod = template("exec cat");
         pod["spec"]["containers"][0]["stdin"] = true.into();
         (pod["apiVersion"], pod["kind"], pod["metadata"]["name"]) = (json!("v1"), json!("Pod"), json!(name));
-        // Within 30 s of an installation, the injection policy may not know the CRD yet.
-        wait::until("the pod to be admitted", || {
-            Ok(world
-                .admin()
-                .apply(NAMESPACE, &pod.to_string())
-                .map_or_else(|error| Poll::Pending(error.to_string()), Poll::Ready))
-        })?;
+        world.create_pod(NAMESPACE, &pod)?;
     }
     world.kubectl(&format!("wait -n {NAMESPACE} --for=condition=Ready --timeout=10m pod {}", PODS.join(" "))).map(drop)
 }

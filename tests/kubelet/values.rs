@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use overlay_tests::cluster::world::World;
 use overlay_tests::objects::output;
-use overlay_tests::wait::{self, Poll};
+use overlay_tests::wait;
 use serde_json::{Map, Value, json};
 
 use crate::applications::template;
@@ -18,13 +18,7 @@ fn start_pod(world: &World, name: &str) -> Result<()> {
     let container = &mut pod["spec"]["containers"][0];
     (container["image"], container["command"]) =
         (json!(image), json!(["overlay-daemon", "value", "watch", "models/*"]));
-    // Within 30 s of an installation, the injection policy may not know the CRD yet.
-    wait::until("the pod to be admitted", || {
-        Ok(world
-            .admin()
-            .apply(NAMESPACE, &pod.to_string())
-            .map_or_else(|error| Poll::Pending(error.to_string()), Poll::Ready))
-    })?;
+    world.create_pod(NAMESPACE, &pod)?;
     world.kubectl(&format!("wait -n {NAMESPACE} --for=condition=Ready --timeout=10m pod/{name}")).map(drop)
 }
 

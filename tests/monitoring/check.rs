@@ -7,7 +7,7 @@ use overlay_tests::programs;
 use overlay_tests::wait::Poll;
 use serde_json::json;
 
-use crate::{BILLING, create};
+use crate::BILLING;
 
 pub(crate) fn finds_a_limit_from_a_limit_range(world: &World) -> Result<()> {
     let range = "{apiVersion: v1, kind: LimitRange, metadata: {name: small},
@@ -32,7 +32,7 @@ pub(crate) fn and_the_sidecar_explain_a_removed_entry(world: &World) -> Result<(
     };
     allow("default")?;
     let pod = applications::pod("publisher", "cart", "news", "0.5");
-    create(world, BILLING, &pod)?;
+    world.create_pod(BILLING, &pod)?;
     logs("app", "published")?;
     allow("other")?;
     // The daemons refuse it, or the kubelet has taken its files away before that.

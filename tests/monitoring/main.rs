@@ -11,8 +11,7 @@ use anyhow::Result;
 use overlay_tests::cases::{self, Case};
 use overlay_tests::cluster::world::{APPS, SYSTEM, World};
 use overlay_tests::cluster::{applications, prometheus};
-use overlay_tests::wait::Poll;
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// The namespace of an application of the example mesh.
 const BILLING: &str = "billing";
@@ -52,17 +51,9 @@ fn install(world: &World, namespaces: &[&str], values: &str) -> Result<()> {
     world.cluster.helm(&upgrade).map(drop)
 }
 
-/// Creates a pod, as soon as the API server knows its mesh.
-fn create(world: &World, namespace: &str, pod: &Value) -> Result<()> {
-    world.until("the pod to be admitted", || {
-        let created = world.admin().apply(namespace, &pod.to_string());
-        Ok(created.map_or_else(|error| Poll::Pending(error.to_string()), |_| Poll::Ready(())))
-    })
-}
-
 /// Creates a subscriber of the example mesh in [`BILLING`].
 fn subscribe_from_billing(world: &World) -> Result<()> {
     let mut pod = applications::pod("subscriber", "audit", "news", "");
     pod["metadata"]["labels"] = json!({ "overlay.rustyonions.io/sidecar": format!("mesh.{APPS}") });
-    create(world, BILLING, &pod)
+    world.create_pod(BILLING, &pod)
 }

@@ -116,7 +116,7 @@ impl<'a> Load<'a> {
     fn create(&self, program: &str, node: Node, topic: &str) -> Result<()> {
         let mut pod = applications::pod(program, &self.pod(program, node), topic, "0.05");
         (pod["spec"]["nodeName"], pod["spec"]["restartPolicy"]) = (node.name().into(), "Never".into());
-        applications::create(self.world, &pod)
+        self.world.create_pod(APPS, &pod)
     }
 
     fn pod(&self, program: &str, node: Node) -> String {

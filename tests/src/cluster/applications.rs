@@ -82,16 +82,7 @@ pub fn compile(world: &World, program: &str, source: &str) -> Result<PathBuf> {
 }
 
 fn start(world: &World, program: &str, name: &str, topic: &str) -> Result<()> {
-    create(world, &pod(program, name, topic, "0.005"))
-}
-
-/// Creates the pod of an application.
-pub fn create(world: &World, pod: &Value) -> Result<()> {
-    let pod = pod.to_string();
-    // For some time after an installation, the injection policy doesn't know the CRD.
-    world.until("the pod to be admitted", || {
-        Ok(world.admin().apply(APPS, &pod).map_or_else(|error| Poll::Pending(error.to_string()), |_| Poll::Ready(())))
-    })
+    world.create_pod(APPS, &pod(program, name, topic, "0.005"))
 }
 
 /// A pod with the sidecar of the example mesh, whose publisher waits `interval` seconds after each message.

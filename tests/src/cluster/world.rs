@@ -147,6 +147,14 @@ impl World {
         wait::until(what, holds).map_err(|error| anyhow!("{error:#}\n{}", self.state(APPS)))
     }
 
+    /// Creates a pod. For up to 30 s after an installation, the injection policy doesn't know the CRD and refuses it.
+    pub fn create_pod(&self, namespace: &str, pod: &Value) -> Result<()> {
+        self.until("the pod to be admitted", || {
+            let created = self.admin().apply(namespace, &pod.to_string());
+            Ok(created.map_or_else(|error| Poll::Pending(error.to_string()), |_| Poll::Ready(())))
+        })
+    }
+
     /// Absolute path of a file of the repository.
     pub fn file(path: &str) -> String {
         programs::repository().join(path).to_string_lossy().into_owned()

@@ -15,6 +15,7 @@ use crate::subscription::Event;
 use crate::testing::{ScriptedDaemon, message};
 
 mod counted;
+mod values;
 
 struct Test {
     folder: TempDir,

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use overlay_core::grant::{ObjectRights, TOKEN_VERSION};
+use overlay_core::grant::TOKEN_VERSION;
 use overlay_core::identity::{SpiffeId, TenantId};
 
 use super::plan::{Daemon, Sidecar};
@@ -118,7 +118,7 @@ impl Credentials {
     pub(super) fn renew(&mut self, now: SystemTime) -> Result<(), CredentialsError> {
         self.renew_at = now + RETRY_DELAY;
         for TokenFiles { identity, tenants, trust, local } in &self.files {
-            let tokens = TokenPair::mint(&self.root, identity, tenants, (TOKEN_VERSION, ObjectRights::ALL), now)?;
+            let tokens = TokenPair::mint(&self.root, identity, tenants, (TOKEN_VERSION, true), now)?;
             for (name, token) in peer_files(&tokens) {
                 replace_private(&trust.join(name), token)?;
             }

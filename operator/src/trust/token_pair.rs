@@ -23,8 +23,8 @@ pub struct TokenPair {
     pub local: Zeroizing<String>,
     /// The version of `local` and of [`Self::peer`].
     pub version: u16,
-    /// What `local` allows with objects.
-    pub objects: ObjectRights,
+    /// Whether `local` allows objects and values. Daemons of version 0.1 reject a token that does.
+    pub has_later_rights: bool,
     /// When new tokens are due.
     pub renew_at: SystemTime,
 }
@@ -38,13 +38,19 @@ impl TokenPair {
         root: &TokenRoot,
         id: &SpiffeId,
         tenants: &[TenantId],
-        (version, objects): (u16, ObjectRights),
+        (version, has_later_rights): (u16, bool),
         now: SystemTime,
     ) -> Result<Self, TrustError> {
-        let (peer, local) = (peer_claims(id, tenants, now), Claims { objects, ..local_claims(id, tenants, now) });
+        let (peer, local) = (peer_claims(id, tenants, now), local_claims(id, tenants, has_later_rights, now));
         let renew_at = renewal(&peer);
         let local = if version == 1 { root.mint(&version1(&local))? } else { root.mint(&local)? };
-        Ok(Self { peer_versions: [root.mint(&version1(&peer))?, root.mint(&peer)?], local, version, objects, renew_at })
+        Ok(Self {
+            peer_versions: [root.mint(&version1(&peer))?, root.mint(&peer)?],
+            local,
+            version,
+            has_later_rights,
+            renew_at,
+        })
     }
 
     /// Reads tokens that were minted earlier. None if another root signed one of them, or if [`Self::mint`] would by
@@ -58,22 +64,20 @@ impl TokenPair {
         tenants: &[TenantId],
     ) -> Option<Self> {
         let local_read = root.verify_version(local).ok()?;
-        let is_unchanged = |read: &Claims, claims: fn(&SpiffeId, &[TenantId], SystemTime) -> Claims| {
-            *read == Claims { objects: read.objects, ..claims(id, tenants, from_seconds(read.nbf)) }
-        };
         let mut renew_at = renewal(&local_read.claims);
         for (token, version) in peer_versions.into_iter().zip(1..) {
             let read = root.verify_version(token).ok()?;
-            if read.version != version || !is_unchanged(&read.claims, peer_claims) {
+            if read.version != version || read.claims != peer_claims(id, tenants, from_seconds(read.claims.nbf)) {
                 return None;
             }
             renew_at = renew_at.min(renewal(&read.claims));
         }
-        is_unchanged(&local_read.claims, local_claims).then(|| Self {
+        let (has_later_rights, minted_at) = (local_read.claims.objects.get, from_seconds(local_read.claims.nbf));
+        (local_read.claims == local_claims(id, tenants, has_later_rights, minted_at)).then(|| Self {
             peer_versions: peer_versions.map(|token| token.to_owned().into()),
             local: local.to_owned().into(),
             version: local_read.version,
-            objects: local_read.claims.objects,
+            has_later_rights,
             renew_at,
         })
     }
@@ -133,14 +137,15 @@ pub(super) fn peer_claims(id: &SpiffeId, tenants: &[TenantId], now: SystemTime) 
     }
 }
 
-/// What a client on a daemon's Unix socket may do: publish and subscribe to every topic, read and write every value, and
-/// read the daemon's state.
-pub(super) fn local_claims(id: &SpiffeId, tenants: &[TenantId], now: SystemTime) -> Claims {
-    let subscribe = vec![TopicFilter::all()];
+/// What a client on a daemon's Unix socket may do: publish and subscribe to every topic, and read the daemon's state. With
+/// the later rights, it may also use all objects and values.
+pub(super) fn local_claims(id: &SpiffeId, tenants: &[TenantId], has_later_rights: bool, now: SystemTime) -> Claims {
+    let (objects, values) = if has_later_rights { (ObjectRights::ALL, ValueRights::all()) } else { Default::default() };
     Claims {
         sub: LOCAL_SUBJECT.to_owned(),
-        subscribe,
-        values: ValueRights::all(),
+        subscribe: vec![TopicFilter::all()],
+        objects,
+        values,
         admin: true,
         ..peer_claims(id, tenants, now)
     }

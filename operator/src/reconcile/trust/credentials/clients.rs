@@ -31,7 +31,9 @@ pub(in crate::reconcile) fn reuse_or_issue(
     now: SystemTime,
 ) -> Result<ValidClient, TrustError> {
     let mut permissions = client.permissions.clone();
-    permissions.objects.retain(|_| subject.has_objects());
+    if !subject.has_later_rights() {
+        (permissions.objects, permissions.values) = Default::default();
+    }
     let client = &crate::trust::Client { id: client.id.clone(), permissions: &permissions };
     let certificate = existing.and_then(|secret| reusable_certificate(secret, keys, &client.id, now));
     let token = existing.and_then(|secret| {

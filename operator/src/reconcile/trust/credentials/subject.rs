@@ -1,6 +1,5 @@
 //! Whom credentials are for.
 
-use overlay_core::grant::ObjectRights;
 use overlay_core::identity::{SpiffeId, TenantId};
 
 use crate::build::MeshClient;
@@ -24,12 +23,8 @@ pub(in crate::reconcile) struct Subject<'a> {
 }
 
 impl Subject<'_> {
-    /// Whether tokens may allow objects. Daemons of version 0.1 reject a token that does.
-    pub(super) fn has_objects(self) -> bool {
+    /// Whether tokens may allow objects and values. Daemons of version 0.1 reject a token that does.
+    pub(super) fn has_later_rights(self) -> bool {
         self.token_version.is_none()
-    }
-
-    pub(super) fn local_rights(self) -> ObjectRights {
-        if self.has_objects() { ObjectRights::ALL } else { ObjectRights::default() }
     }
 }

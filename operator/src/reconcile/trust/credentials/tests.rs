@@ -121,9 +121,7 @@ fn tokens_are_renewed_in_the_version_that_running_pods_read() {
         fixture.keys.tokens.verify_version(std::str::from_utf8(token).unwrap()).map(|token| token.version).unwrap()
     };
     for before in [1, 2] {
-        let pair =
-            TokenPair::mint(&fixture.keys.tokens, &fixture.id, TENANTS, (before, Default::default()), fixture.now)
-                .unwrap();
+        let pair = TokenPair::mint(&fixture.keys.tokens, &fixture.id, TENANTS, (before, false), fixture.now).unwrap();
         let mut secrets = fixture.secrets();
         overwrite(&mut secrets.token, "peer", Some(pair.peer().into()));
         overwrite(&mut secrets.token, "local", Some(pair.local.as_bytes().to_vec()));
@@ -253,16 +251,17 @@ fn a_client_with_too_many_topics_is_named() {
 
 /// Daemons of version 0.1 reject a token with a claim that they don't know, also for messages.
 #[test]
-fn tokens_allow_objects_only_once_all_daemons_know_them() {
+fn tokens_allow_objects_and_values_only_once_all_daemons_know_them() {
     let fixture = Fixture::new();
-    let permissions = &Permissions { objects: vec![crate::api::ObjectAction::Get], ..Permissions::default() };
+    let permissions: &Permissions =
+        &serde_json::from_str(r#"{"objects": ["get"], "values": {"read": ["*"]}}"#).unwrap();
     let clients = [MeshClient { secret: "app".to_owned(), client: Client { id: fixture.id.clone(), permissions } }];
-    for token_version in [Some(2), None] {
+    for token_version in [Some(1), Some(2), None] {
         let subject = Subject { clients: &clients, token_version, ..fixture.subject() };
         let issued = reuse_or_issue(&fixture.secrets(), &fixture.keys, subject, fixture.now).unwrap().credentials;
         for token in [&issued.local_token, &issued.clients[0].token] {
             let claims = fixture.keys.tokens.verify(str::from_utf8(token).unwrap()).unwrap();
-            assert_eq!(claims.objects.get, token_version.is_none());
+            assert_eq!([claims.objects.get, !claims.values.read.is_empty()], [token_version.is_none(); 2]);
         }
     }
 }

@@ -76,11 +76,14 @@ impl Engine {
 
     /// Deals with a message that is here already. False if it is new, or must be logged again for a new number.
     fn absorb_duplicate(&mut self, arrival: &Arrival, now: Millis, out: &mut impl LinkOutboxes) -> bool {
-        let &Arrival { id, tenant, label, origin, route, .. } = arrival;
+        let &Arrival { id, tenant, label, origin, route, published_at, .. } = arrival;
         // A checksum that differs makes a daemon fetch messages that it has. One of them may be evicted before the answer
-        // comes, together with its id, and must not count as new then.
-        let is_gone =
-            |label: Label| Some(self.ledger(tenant)?.sequence(label.serial.origin)?.is_gone(label.serial.number));
+        // comes, together with its id, and must not count as new then. Nor must one from before the start that it has
+        // given up because the first peer had evicted it.
+        let is_gone = |Label { serial, .. }: Label| {
+            let sequence = self.ledger(tenant)?.sequence(serial.origin)?;
+            Some(sequence.is_gone(serial.number) || serial.number <= sequence.base() && published_at < self.started_at)
+        };
         if route == Route::Fetched && label.and_then(is_gone) == Some(true) {
             return true;
         }

@@ -1,6 +1,8 @@
 //! The checks that need the whole world: when a subscription must say that it is current or that it is not, the size
 //! of positions, and what an idle mesh sends.
 
+use std::collections::BTreeMap;
+
 use super::application::text;
 use super::daemon::{Stage, Traffic};
 use super::ledger::{CURRENT_MS, RECOVERY_MS, Tally};
@@ -19,8 +21,8 @@ const IDLE_MS: u64 = 11_000;
 pub(super) struct Audit {
     /// Since when all members run, and nothing is cut or paused.
     whole_since: Option<u64>,
-    /// For each daemon, since when it cannot know what is being accepted.
-    blind_since: [Option<u64>; MAX_DAEMONS],
+    /// For each daemon, since when it cannot know what a pair of others accepts. None stands for all others.
+    blind_since: [BTreeMap<Option<(Host, Host)>, u64>; MAX_DAEMONS],
     /// Pairs of running daemons: nothing gets from the first to the second, by any path.
     hidden: Vec<(Host, Host)>,
 }
@@ -28,7 +30,8 @@ pub(super) struct Audit {
 impl Audit {
     /// When to check next: each second, and at each deadline.
     pub(super) fn next_at(&self, now: u64) -> u64 {
-        let deadlines = self.blind_since.iter().flatten().map(|since| since + CURRENT_MS);
+        let deadlines =
+            self.blind_since.iter().filter_map(|pairs| pairs.values().min()).map(|since| since + CURRENT_MS);
         let deadlines = deadlines.chain(self.whole_since.map(|since| since + RECOVERY_MS));
         deadlines.filter(|at| *at > now).fold(now - now % INTERVAL_MS + INTERVAL_MS, u64::min)
     }
@@ -44,15 +47,17 @@ impl World {
             let hidden = self.hidden_from(host);
             let is_accepting = |other: Host| hidden.contains(&other) && self.daemons[&other].stage == Stage::Running;
             let confirms = |one: Host, peer: Host| is_accepting(peer) && self.may_confirm(one, peer);
-            let is_pair = |one: &Host| is_accepting(*one) && self.daemons[one].peers().any(|peer| confirms(*one, peer));
+            let pairs = hidden.iter().copied().filter(|one| is_accepting(*one)).flat_map(|one| {
+                self.daemons[&one].peers().filter(move |peer| confirms(one, *peer)).map(move |peer| Some((one, peer)))
+            });
             // In a mesh of two, nothing is accepted without this daemon.
             let has_pair =
                 |one: &Host| self.plan[*one].iter().any(|peer| *peer != host && self.may_confirm(*one, *peer));
             let is_isolated = self.members().iter().any(|one| *one != host && has_pair(one))
                 && !hidden.is_empty()
                 && hidden.len() + 1 == self.daemons.len();
-            let is_blind = is_isolated || hidden.iter().any(is_pair);
-            self.audit.blind_since[host] = is_blind.then(|| self.audit.blind_since[host].unwrap_or(now));
+            let since = |pair| (pair, self.audit.blind_since[host].get(&pair).copied().unwrap_or(now));
+            self.audit.blind_since[host] = pairs.chain(is_isolated.then_some(None)).map(since).collect();
             self.audit.hidden.extend(hidden.iter().map(|other| (*other, host)));
         }
         self.note_hidden();
@@ -103,7 +108,8 @@ impl World {
                 let (application, connection) = (&subscriber.applications[index], &subscriber.feeds[&feed].connection);
                 let (name, is_current) = (&application.witness.name, application.witness.is_current);
                 let daemon = connection.daemon().filter(|_| connection.started_at + ARRIVAL_MS <= now);
-                let blind_since = daemon.and_then(|daemon| self.audit.blind_since[daemon]).unwrap_or(now);
+                let blind_since =
+                    daemon.and_then(|daemon| self.audit.blind_since[daemon].values().min()).map_or(now, |it| *it);
                 if self.ledger.noticed_by(blind_since).min(connection.received_at + CURRENT_MS) <= now {
                     assert!(!is_current, "{now}: {name} at daemon {daemon:?} is still current");
                     self.ledger.tally.not_current += 1;

@@ -238,28 +238,38 @@ fn total(seeds: Range<u64>, scenario: impl Fn(u64) -> Scene) -> Option<(Tally, u
     Some((total, count))
 }
 
+fn with_harmless_faults(seed: u64) -> Scene {
+    let has_full_logs = seed.is_multiple_of(5);
+    let mut scene = Scene::new(seed, Gaps::Never, |world| {
+        world.configs.iter_mut().filter(|_| has_full_logs).for_each(|config| config.gossip.dedupe_entries = 192);
+    });
+    if has_full_logs {
+        scene.fill_logs();
+        scene.world.run(2_000);
+    } else {
+        scene.rewinds_until = 90_000;
+    }
+    for _ in 0..2 {
+        match scene.world.random().index(3) {
+            0 => scene.restart_in_turn(),
+            1 => scene.scale(),
+            _ => scene.crash_one(),
+        }
+    }
+    scene
+}
+
 #[test]
 fn restarts_scaling_and_one_crash_cause_no_gap() {
-    total(0..15, |seed| {
-        let has_full_logs = seed % 5 == 0;
-        let mut scene = Scene::new(seed, Gaps::Never, |world| {
-            world.configs.iter_mut().filter(|_| has_full_logs).for_each(|config| config.gossip.dedupe_entries = 192);
-        });
-        if has_full_logs {
-            scene.fill_logs();
-            scene.world.run(2_000);
-        } else {
-            scene.rewinds_until = 90_000;
-        }
-        for _ in 0..2 {
-            match scene.world.random().index(3) {
-                0 => scene.restart_in_turn(),
-                1 => scene.scale(),
-                _ => scene.crash_one(),
-            }
-        }
-        scene
-    });
+    total(0..15, with_harmless_faults);
+}
+
+#[test]
+fn a_new_daemon_does_not_spread_old_messages_that_it_has_given_up() {
+    // One was half fetched by then, and the others come from a peer that keeps more.
+    for seed in [9_873_378_997_240, 34_410_082_958_100] {
+        with_harmless_faults(seed).world.finish();
+    }
 }
 
 #[test]

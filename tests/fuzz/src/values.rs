@@ -78,7 +78,7 @@ pub fn values(data: &[u8]) {
         (Time { now: Millis(0), unix_ms: 1 << 16 }, view.add_mirror(vec![TopicFilter::all()], Millis(0)));
     let (mut reader, mut rest) = (view.mirror(mirror).map(|mirror| mirror.reader()), data);
     engine.tick(time);
-    engine.handle_stream_up(link, TENANT, time);
+    engine.handle_stream_up((link, remote.daemon), TENANT, time);
     while let Some((length, after)) = rest.split_first() {
         let (part, after) = after.split_at(after.len().min((*length).into()));
         rest = after;

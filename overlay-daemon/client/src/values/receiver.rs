@@ -9,9 +9,9 @@ use overlay_core::identity::{Incarnation, TenantId, TopicFilter};
 use overlay_core::subscriber::SILENCE_MS;
 use overlay_core::time::Time;
 use overlay_core::values::{Mirror, MirrorId, Request, Update};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::yield_now;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{sleep, timeout_at};
 
 use super::Values;
 use super::cache::Health;
@@ -38,11 +38,12 @@ pub(super) struct Receiver {
 
 impl Receiver {
     pub(super) async fn run(self) {
+        let disconnected = Notify::new();
         let error = tokio::select! {
             // What has arrived counts, also if this process was busy.
             biased;
-            error = self.follow() => error,
-            never = self.notice_silence() => match never {},
+            error = self.follow(&disconnected) => error,
+            never = self.notice_silence(&disconnected) => match never {},
         };
         self.health.send_replace(Health::Ended(error));
     }
@@ -59,26 +60,31 @@ impl Receiver {
         });
     }
 
-    async fn notice_silence(&self) -> Infallible {
+    async fn notice_silence(&self, disconnected: &Notify) -> Infallible {
         loop {
             let at = self.values.cache.with_mirror(self.id, |mirror| mirror.poll_timeout()).flatten();
-            sleep_until(self.with_clock(|clock| {
+            let at = self.with_clock(|clock| {
                 let at = at.unwrap_or(clock.time().now.after(SILENCE_MS));
                 clock.instant_at(at)
-            }))
-            .await;
+            });
+            // The end of a session can make that time earlier.
+            let _ = timeout_at(at, disconnected.notified()).await;
             self.tell(Mirror::handle_timeout);
         }
     }
 
     /// Goes from session to session, until one is refused for good.
-    async fn follow(&self) -> ValueError {
+    async fn follow(&self, disconnected: &Notify) -> ValueError {
         let (mut backoff, mut next) = (timeouts::reconnect_backoff(), None);
         loop {
             let ended = async {
                 self.receive(if let Some(session) = next.take() { session } else { self.values.connect().await? }).await
             };
-            let error = match ended.await {
+            let ended = ended.await;
+            let time = self.with_clock(ElapsedClock::time);
+            self.values.cache.with_mirror(self.id, |mirror| mirror.handle_disconnected(time));
+            disconnected.notify_one();
+            let error = match ended {
                 Ok(other) => {
                     next = Some(other);
                     continue;

@@ -6,7 +6,7 @@ use crate::time::{Millis, Time};
 /// Without any frame for so many milliseconds, a subscription is not current. Its client pings after 5 s.
 pub const SILENCE_MS: u64 = 7_500;
 /// Milliseconds for which a subscription keeps quiet about what every restart of a daemon causes.
-const GRACE_MS: u64 = 1_500;
+pub(crate) const GRACE_MS: u64 = 1_500;
 
 /// Why a subscription may lack messages that were accepted more than 10 s ago.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

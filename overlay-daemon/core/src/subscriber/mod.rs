@@ -19,6 +19,7 @@ mod reader;
 mod tests;
 
 pub use buffer::{Buffer, Cursor, Item, JoinPoint};
+pub(crate) use doubt::GRACE_MS;
 pub use doubt::{Doubt, SILENCE_MS};
 pub use follower::{Event, Follower, Start};
 pub use position::{Position, PositionError};

@@ -16,7 +16,7 @@ use crate::config::ValueLimits;
 use crate::control::MAX_TOPICS;
 use crate::gossip::{self, LinkId, LinkOutboxes};
 use crate::grant::{Action, Grant};
-use crate::identity::{TenantId, TopicFilter};
+use crate::identity::{Incarnation, TenantId, TopicFilter};
 use crate::object::ObjectName;
 use crate::status::{Refusal, Rejection, Status};
 use crate::time::{Millis, Time};
@@ -133,8 +133,8 @@ impl Engine {
     }
 
     /// A peer has accepted this daemon's stream. What was sent to it before may be lost.
-    pub fn handle_stream_up(&mut self, link: LinkId, tenant: TenantId, time: Time) {
-        self.change(tenant, time).into_iter().for_each(|(tenant, _)| tenant.replica.handle_stream_up(link));
+    pub fn handle_stream_up(&mut self, (link, peer): (LinkId, Incarnation), tenant: TenantId, time: Time) {
+        self.change(tenant, time).into_iter().for_each(|(tenant, _)| tenant.replica.handle_stream_up(link, peer));
     }
 
     /// The session with a peer has ended.

@@ -5,7 +5,7 @@ use super::entry::{Entry, Kind, NEVER};
 use super::store::{Cursor, Store};
 use crate::counts::Cause;
 use crate::identity::TopicFilter;
-use crate::subscriber::{Doubt, SILENCE_MS};
+use crate::subscriber::{Doubt, GRACE_MS, SILENCE_MS};
 use crate::time::{Millis, Time};
 
 /// Whether a reader has all current values.
@@ -74,8 +74,8 @@ pub struct Mirror {
     due_ms: u64,
     has_source: Option<bool>,
     session: Session,
-    /// When a daemon last showed that it had nothing more to send.
-    heard_at: Millis,
+    /// It is in doubt from then on, unless a daemon shows that it has nothing more to send.
+    doubt_at: Millis,
     /// None until it has been synced, or has waited too long for that.
     state: Option<State>,
     /// The tombstones of versions up to this time are purged.
@@ -84,8 +84,8 @@ pub struct Mirror {
 
 impl Mirror {
     pub(super) fn new(keys: Vec<TopicFilter>, now: Millis) -> Self {
-        let (store, unseen, session) = Default::default();
-        Self { keys, store, unseen, due_ms: 0, has_source: None, session, heard_at: now, state: None, purged_ms: 0 }
+        let ((store, unseen, session), doubt_at) = (Default::default(), now.after(SILENCE_MS));
+        Self { keys, store, unseen, due_ms: 0, has_source: None, session, doubt_at, state: None, purged_ms: 0 }
     }
 
     pub(super) fn keys(&self) -> &[TopicFilter] {
@@ -110,6 +110,14 @@ impl Mirror {
     pub fn handle_start(&mut self) {
         (self.session, self.unseen) = Default::default();
         self.store.iter().filter(|entry| may_be_held(entry)).for_each(|entry| drop(self.unseen.insert(entry.clone())));
+    }
+
+    /// The session has ended. Its daemon may have been cut off for seconds without knowing, so there is little time for the
+    /// next one.
+    pub fn handle_disconnected(&mut self, time: Time) {
+        if self.state.is_some() {
+            self.doubt_at = self.doubt_at.min(time.now.after(GRACE_MS));
+        }
     }
 
     /// Whether the daemon had nothing more to send with its last update.
@@ -162,7 +170,7 @@ impl Mirror {
             }
             self.purged_ms = standing.horizon.purged_ms;
         }
-        self.heard_at = time.now;
+        self.doubt_at = time.now.after(SILENCE_MS);
         self.state.replace(standing.into()) != self.state || self.store.head() > head
     }
 
@@ -170,7 +178,7 @@ impl Mirror {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
         let cause = self.state.as_ref().and_then(|state| state.doubt).map(|doubt| doubt.cause);
-        (cause != Some(Cause::Disconnected)).then(|| self.heard_at.after(SILENCE_MS))
+        (cause != Some(Cause::Disconnected)).then_some(self.doubt_at)
     }
 
     /// Notes that no daemon has been heard for too long. Returns whether readers have news.

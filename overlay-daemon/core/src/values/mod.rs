@@ -8,7 +8,7 @@
 //! | `entry`, `store` | what a version is, and in which order readers get the entries |
 //! | `wire`, `peer_record`, `client_record` | what is sent |
 //! | `table` | which entry wins, what fits, what expires, and which prefixes are complete |
-//! | `clock`, `currency` | what time it is in the mesh, and whether the daemon is current |
+//! | `clock`, `currency`, `interruptions` | what time it is in the mesh, and whether the daemon is current |
 //! | `inbound`, `outbound`, `replica` | what crosses a link, and when a write is confirmed |
 //! | `writer`, `watcher`, `engine` | what a client's stream gets next |
 //! | `mirror`, `view` | what a client shows its application |
@@ -21,6 +21,7 @@ mod client_record;
 mod table;
 mod clock;
 mod currency;
+mod interruptions;
 mod inbound;
 mod outbound;
 mod replica;

@@ -37,7 +37,7 @@ pub(super) struct Role {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PeerRecord {
     /// The sender's stream is open, and what it has sent before may be lost.
-    Hello { unix_ms: u64, is_empty: bool },
+    Hello { unix_ms: u64, is_empty: bool, is_settled: bool },
     /// The sender asks for the buckets whose digests differ, and then for every change, in records from number `first` on.
     /// A daemon without entries sends no digests.
     Compare { unix_ms: u64, first: u64, digests: Vec<u64> },
@@ -56,7 +56,7 @@ impl PeerRecord {
             numbers.iter().for_each(|number| head.put_u64(*number));
         };
         match self {
-            Self::Hello { unix_ms, is_empty } => begin(HELLO, &[*unix_ms], pack([*is_empty])),
+            Self::Hello { unix_ms, is_empty, is_settled } => begin(HELLO, &[*unix_ms], pack([*is_empty, *is_settled])),
             Self::Compare { unix_ms, first, digests } => {
                 begin(COMPARE, &[&[*unix_ms, *first], &digests[..]].concat(), 0)
             }
@@ -79,10 +79,10 @@ impl PeerRecord {
     /// None if the payload is not well-formed.
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         let (&[RECORD_KIND, kind], mut rest) = payload.split_first_chunk()? else { return None };
-        let [first_flag, is_draining, wants_ack, has_progress] = unpack(&mut rest)?;
-        let (role, leading) = (Role { is_full: first_flag, is_draining }, rest.try_get_u64().ok()?);
+        let [first_flag, second_flag, wants_ack, has_progress] = unpack(&mut rest)?;
+        let (role, leading) = (Role { is_full: first_flag, is_draining: second_flag }, rest.try_get_u64().ok()?);
         Some(match kind {
-            HELLO => Self::Hello { unix_ms: leading, is_empty: first_flag },
+            HELLO => Self::Hello { unix_ms: leading, is_empty: first_flag, is_settled: second_flag },
             ACK => Self::Ack { number: leading, role },
             COMPARE => {
                 let first = rest.try_get_u64().ok().filter(|_| [0, 8 * BUCKETS].contains(&rest.len()))?;

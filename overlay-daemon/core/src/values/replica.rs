@@ -7,6 +7,7 @@ use super::clock::{MeshClock, Offset};
 use super::currency::{Currency, SETTLED};
 use super::entry::Entry;
 use super::inbound::Inbound;
+use super::interruptions::Interruptions;
 use super::outbound::Outbound;
 use super::peer_record::{PeerRecord, Progress, Role};
 use super::table::{Rules, Table};
@@ -14,7 +15,7 @@ use super::wire::Batch;
 use crate::config::ValueLimits;
 use crate::counts::Cause;
 use crate::gossip::{LinkId, LinkOutboxes, Situation};
-use crate::identity::TenantId;
+use crate::identity::{Incarnation, TenantId};
 use crate::outbox::{self, TrafficClass};
 use crate::status::{Rejection, Status};
 use crate::time::{Millis, Time};
@@ -40,10 +41,13 @@ pub(super) const fn unavailable(message: &'static str) -> Rejection {
 
 #[derive(Debug, Default)]
 struct Link {
+    peer: Incarnation,
     /// Whether Hello was sent on this daemon's stream. None until that is open.
     has_greeted: Option<bool>,
     /// Whether the peer had no entries. None until its Hello has come.
     was_empty: Option<bool>,
+    /// The peer had entries, and had not caught up with the mesh. So nobody else may have some of them.
+    was_apart: bool,
     clock: Offset,
     role: Role,
     inbound: Inbound,
@@ -73,6 +77,7 @@ pub(super) struct Replica {
     situation: Situation,
     clock: MeshClock,
     currency: Currency,
+    interruptions: Interruptions,
     room: Room,
     /// It has once had the values of all its connected peers.
     is_loaded: bool,
@@ -90,6 +95,7 @@ impl Replica {
             situation: Situation::default(),
             clock: MeshClock::default(),
             currency: Currency::default(),
+            interruptions: Interruptions::default(),
             room: Room::Enough,
             is_loaded: false,
             is_draining: false,
@@ -115,8 +121,9 @@ impl Replica {
     }
 
     /// This daemon's stream to a peer is open. What it has sent before may be lost.
-    pub(super) fn handle_stream_up(&mut self, id: LinkId) {
+    pub(super) fn handle_stream_up(&mut self, id: LinkId, peer: Incarnation) {
         let link = self.links.entry(id).or_default();
+        link.peer = peer;
         if link.has_greeted.replace(false).is_some() {
             link.inbound.restart();
             link.outbound.stop();
@@ -124,7 +131,10 @@ impl Replica {
     }
 
     pub(super) fn handle_link_down(&mut self, id: LinkId) {
-        self.links.remove(&id);
+        let link = self.links.remove(&id).filter(|link| link.was_apart && link.inbound.progress().is_none());
+        if let Some(link) = link.filter(|_| self.currency.depth() < SETTLED) {
+            self.interruptions.add(link.peer);
+        }
     }
 
     pub(super) fn handle_drain(&mut self) {
@@ -135,7 +145,8 @@ impl Replica {
     pub(super) fn handle_record(&mut self, id: LinkId, record: PeerRecord, rules: Rules<'_>, now: Millis) {
         let link = self.links.entry(id).or_default();
         match record {
-            PeerRecord::Hello { unix_ms, is_empty } => {
+            PeerRecord::Hello { unix_ms, is_empty, is_settled } => {
+                link.was_apart = !is_empty && !is_settled;
                 (link.clock, link.was_empty) = (Offset::new(unix_ms, now), Some(is_empty));
                 link.inbound.restart();
             }
@@ -174,6 +185,7 @@ impl Replica {
     fn handle_progress(&mut self, id: LinkId, progress: Progress, rules: Rules<'_>) {
         let Some(link) = self.links.get_mut(&id) else { return };
         link.role = progress.role;
+        self.interruptions.remove(link.peer);
         let (marks, before) = (link.inbound.handle_progress(progress), self.table.store().head());
         if !progress.role.is_full && self.room != Room::Full {
             self.table.horizon.merge(progress.horizon);
@@ -194,7 +206,7 @@ impl Replica {
         let clocks: Vec<Offset> = self.working().map(|(_, link)| link.clock).collect();
         self.clock.update(clocks.into_iter(), situation.has_peers);
         let now_ms = self.clock.mesh_ms(now);
-        if situation.losses > losses {
+        if self.interruptions.give_up(now) || situation.losses > losses {
             self.table.horizon.lost_ms = self.table.horizon.lost_ms.max(now_ms);
         }
         if !self.is_loaded && situation.cause != Some(Cause::Starting) {
@@ -207,6 +219,7 @@ impl Replica {
         // That gossip lacks messages says nothing about values.
         let cause =
             situation.cause.filter(|cause| *cause != Cause::Behind).or((!self.is_loaded).then_some(Cause::Starting));
+        let cause = cause.or((!self.interruptions.is_empty()).then_some(Cause::Partition));
         let relied_on = self.working().filter(|(_, link)| !link.role.is_full);
         let depths: Vec<_> = relied_on.map(|(_, link)| link.inbound.progress().map(|it| (it.echo, it.depth))).collect();
         // Peers that are full pass on only some of what they get.
@@ -255,7 +268,7 @@ impl Replica {
                 is_sent
             };
             if link.has_greeted == Some(false) {
-                link.has_greeted = Some(send(PeerRecord::Hello { unix_ms, is_empty }));
+                link.has_greeted = Some(send(PeerRecord::Hello { unix_ms, is_empty, is_settled: depth == SETTLED }));
             }
             let Some(was_empty) = link.was_empty.filter(|_| link.has_greeted == Some(true)) else { continue };
             let has_turn =

@@ -126,7 +126,10 @@ impl ValueClient {
                     self.view.handle_update(self.mirror, Update::decode(&payload).unwrap(), time);
                 }
                 Some(Notice::Pong(_)) => _ = self.view.mirror(self.mirror).unwrap().handle_activity(time),
-                Some(Notice::Lost | Notice::Finished(_)) | None => {}
+                Some(Notice::Lost | Notice::Finished(_)) => {
+                    self.view.mirror(self.mirror).unwrap().handle_disconnected(time);
+                }
+                None => {}
             }
         }
         self.read(network);

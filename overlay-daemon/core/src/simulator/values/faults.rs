@@ -73,31 +73,48 @@ impl Run {
 
 #[test]
 fn whatever_fails_no_watcher_is_synced_without_a_key_and_all_daemons_end_the_same() {
-    for_each_seed(0..12, |seed| {
-        let mut random = Random::new(!seed);
-        let shape = (2 + random.index(5), random.pick(&[2, 6]));
-        let mut scene = Scene::new(seed, shape, Values::default());
-        let (source, writers) =
-            (scene.add(REVOKED, At::First(0)), [0, 1].map(|at| scene.add("flags/*", At::First(at))));
-        let mut run = Run { scene, source, writers, revoked: 3 };
-        let mut watchers = vec![source];
-        for step in 0..10 {
-            if step % 3 == 0 {
-                let daemon = random.index(shape.0);
-                watchers.push(run.scene.add(REVOKED, random.pick(&[At::Only(daemon), At::First(daemon)])));
-            }
-            run.pass(random.pick(&[1_500, 6_000, 25_000]), true);
-            run.cause_fault();
+    for_each_seed(0..12, with_any_faults);
+}
+
+/// Each seed leads to a fault that few others do.
+#[test]
+fn rare_faults_break_no_promise() {
+    let seeds = [
+        (9_873_378_992_480, "a watcher loses a daemon that has not noticed a cut yet, and finds no other"),
+        (
+            9_873_378_992_735,
+            "the last holder of a write crashes after its table has crossed, and before its values have",
+        ),
+    ];
+    for (seed, fault) in seeds {
+        eprintln!("{fault}");
+        with_any_faults(seed);
+    }
+}
+
+fn with_any_faults(seed: u64) {
+    let mut random = Random::new(!seed);
+    let shape = (2 + random.index(5), random.pick(&[2, 6]));
+    let mut scene = Scene::new(seed, shape, Values::default());
+    let (source, writers) = (scene.add(REVOKED, At::First(0)), [0, 1].map(|at| scene.add("flags/*", At::First(at))));
+    let mut run = Run { scene, source, writers, revoked: 3 };
+    let mut watchers = vec![source];
+    for step in 0..10 {
+        if step % 3 == 0 {
+            let daemon = random.index(shape.0);
+            watchers.push(run.scene.add(REVOKED, random.pick(&[At::Only(daemon), At::First(daemon)])));
         }
-        for _ in 0..2 {
-            run.mend();
-            run.pass(45_000, false);
-        }
-        let values = run.scene.assert_equal();
-        assert_eq!(values.keys().filter(|key| key.starts_with("revoked/")).count(), run.revoked);
-        for client in watchers.into_iter().map(|host| run.scene.client(host)) {
-            assert!(client.is_synced() && client.values().len() == run.revoked, "{:?} {:?}", client.state, client.held);
-        }
-        assert!(run.scene.checked > 100, "only {} comparisons", run.scene.checked);
-    });
+        run.pass(random.pick(&[1_500, 6_000, 25_000]), true);
+        run.cause_fault();
+    }
+    for _ in 0..2 {
+        run.mend();
+        run.pass(45_000, false);
+    }
+    let values = run.scene.assert_equal();
+    assert_eq!(values.keys().filter(|key| key.starts_with("revoked/")).count(), run.revoked);
+    for client in watchers.into_iter().map(|host| run.scene.client(host)) {
+        assert!(client.is_synced() && client.values().len() == run.revoked, "{:?} {:?}", client.state, client.held);
+    }
+    assert!(run.scene.checked > 100, "only {} comparisons", run.scene.checked);
 }

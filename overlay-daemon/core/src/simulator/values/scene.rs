@@ -14,8 +14,6 @@ use crate::values::{Entry, Kind};
 
 /// The prefix with a source.
 pub(super) const REVOKED: &str = "revoked/*";
-/// A watcher that is current has what was accepted this long ago.
-const CURRENT_MS: u64 = 10_000;
 
 pub(super) struct Scene {
     world: World,
@@ -146,12 +144,12 @@ impl Scene {
     /// A watcher that says that it is synced has every write that is old enough, or a later version of its key. Without a
     /// source, that goes back as far as the mesh says that it remembers.
     fn check_watchers(&mut self) {
-        let (now, clients) = (self.world.now(), &self.world.value_clients);
+        let (now, clients, ledger) = (self.world.now(), &self.world.value_clients, &self.world.ledger);
         for (host, watcher) in clients.iter().filter(|(_, watcher)| watcher.is_synced() && !self.is_exempt) {
             let (prefix, since_ms) =
                 (self.prefixes[host].parse().unwrap(), watcher.state.as_ref().unwrap().remembers_since_ms);
             let accepted = clients.values().flat_map(|client| &client.accepted);
-            for (at, entry) in accepted.filter(|(at, entry)| at + CURRENT_MS < now && entry.matches(&prefix)) {
+            for (at, entry) in accepted.filter(|(at, entry)| ledger.noticed_by(*at) < now && entry.matches(&prefix)) {
                 let held = watcher.held.get(entry.key());
                 let has_it = if entry.key().starts_with("revoked/") && !entry.is_tombstone() {
                     // The source may have set it again, with another version.

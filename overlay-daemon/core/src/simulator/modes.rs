@@ -330,6 +330,7 @@ fn rare_faults_break_no_promise() {
         (15_604_883, "a message follows a lost one in a mesh that is whole again"),
         (15_605_118, "a subscription resumes at a daemon whose first peer after a cut has not told its table yet"),
         (15_605_703, "a publisher repeats a message at the other daemon of a node that is cut off"),
+        (22_985_202_822_747, "a subscription begins at a new daemon where an old message waits for its turn"),
         (141_950_263, "a paused daemon returns with messages of an origin that all others have forgotten"),
     ];
     for (seed, fault) in seeds {

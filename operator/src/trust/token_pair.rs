@@ -24,7 +24,7 @@ pub struct TokenPair {
     /// The version of `local` and of [`Self::peer`].
     pub version: u16,
     /// Whether `local` allows objects and values. Daemons of version 0.1 reject a token that does.
-    pub has_later_rights: bool,
+    pub allows_objects_and_values: bool,
     /// When new tokens are due.
     pub renew_at: SystemTime,
 }
@@ -38,17 +38,17 @@ impl TokenPair {
         root: &TokenRoot,
         id: &SpiffeId,
         tenants: &[TenantId],
-        (version, has_later_rights): (u16, bool),
+        (version, allows_objects_and_values): (u16, bool),
         now: SystemTime,
     ) -> Result<Self, TrustError> {
-        let (peer, local) = (peer_claims(id, tenants, now), local_claims(id, tenants, has_later_rights, now));
+        let (peer, local) = (peer_claims(id, tenants, now), local_claims(id, tenants, allows_objects_and_values, now));
         let renew_at = renewal(&peer);
         let local = if version == 1 { root.mint(&version1(&local))? } else { root.mint(&local)? };
         Ok(Self {
             peer_versions: [root.mint(&version1(&peer))?, root.mint(&peer)?],
             local,
             version,
-            has_later_rights,
+            allows_objects_and_values,
             renew_at,
         })
     }
@@ -72,12 +72,13 @@ impl TokenPair {
             }
             renew_at = renew_at.min(renewal(&read.claims));
         }
-        let (has_later_rights, minted_at) = (local_read.claims.objects.get, from_seconds(local_read.claims.nbf));
-        (local_read.claims == local_claims(id, tenants, has_later_rights, minted_at)).then(|| Self {
+        let (allows_objects_and_values, minted_at) =
+            (local_read.claims.objects.get, from_seconds(local_read.claims.nbf));
+        (local_read.claims == local_claims(id, tenants, allows_objects_and_values, minted_at)).then(|| Self {
             peer_versions: peer_versions.map(|token| token.to_owned().into()),
             local: local.to_owned().into(),
             version: local_read.version,
-            has_later_rights,
+            allows_objects_and_values,
             renew_at,
         })
     }
@@ -138,9 +139,15 @@ pub(super) fn peer_claims(id: &SpiffeId, tenants: &[TenantId], now: SystemTime) 
 }
 
 /// What a client on a daemon's Unix socket may do: publish and subscribe to every topic, and read the daemon's state. With
-/// the later rights, it may also use all objects and values.
-pub(super) fn local_claims(id: &SpiffeId, tenants: &[TenantId], has_later_rights: bool, now: SystemTime) -> Claims {
-    let (objects, values) = if has_later_rights { (ObjectRights::ALL, ValueRights::all()) } else { Default::default() };
+/// `allows_objects_and_values`, it may also use all of these.
+pub(super) fn local_claims(
+    id: &SpiffeId,
+    tenants: &[TenantId],
+    allows_objects_and_values: bool,
+    now: SystemTime,
+) -> Claims {
+    let (objects, values) =
+        if allows_objects_and_values { (ObjectRights::ALL, ValueRights::all()) } else { Default::default() };
     Claims {
         sub: LOCAL_SUBJECT.to_owned(),
         subscribe: vec![TopicFilter::all()],

@@ -119,8 +119,13 @@ struct Tokens {
 
 impl Tokens {
     fn issue(keys: &InstallationKeys, subject: Subject<'_>, version: u16, now: SystemTime) -> Result<Self, TrustError> {
-        let pair =
-            TokenPair::mint(&keys.tokens, subject.id, subject.tenants, (version, subject.has_later_rights()), now)?;
+        let pair = TokenPair::mint(
+            &keys.tokens,
+            subject.id,
+            subject.tenants,
+            (version, subject.allows_objects_and_values()),
+            now,
+        )?;
         Ok(Self { pair, verification_keys: keys.token_keys.clone() })
     }
 }
@@ -134,8 +139,10 @@ fn reusable_tokens(secret: &Secret, keys: &InstallationKeys, subject: Subject<'_
     let (peer, local) = (text(secret, build::PEER_TOKEN)?, text(secret, build::LOCAL_TOKEN)?);
     let [version1, current] = build::PEER_TOKEN_VERSIONS.map(|key| text(secret, key));
     let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, subject.id, subject.tenants)?;
-    (now < pair.renew_at && pair.peer() == peer && pair.has_later_rights == subject.has_later_rights())
-        .then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })
+    (now < pair.renew_at
+        && pair.peer() == peer
+        && pair.allows_objects_and_values == subject.allows_objects_and_values())
+    .then(|| Tokens { pair, verification_keys: verification_keys.to_owned() })
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub(in crate::reconcile) fn reuse_or_issue(
     now: SystemTime,
 ) -> Result<ValidClient, TrustError> {
     let mut permissions = client.permissions.clone();
-    if !subject.has_later_rights() {
+    if !subject.allows_objects_and_values() {
         (permissions.objects, permissions.values) = Default::default();
     }
     let client = &crate::trust::Client { id: client.id.clone(), permissions: &permissions };

@@ -24,7 +24,7 @@ pub(in crate::reconcile) struct Subject<'a> {
 
 impl Subject<'_> {
     /// Whether tokens may allow objects and values. Daemons of version 0.1 reject a token that does.
-    pub(super) fn has_later_rights(self) -> bool {
+    pub(super) fn allows_objects_and_values(self) -> bool {
         self.token_version.is_none()
     }
 }

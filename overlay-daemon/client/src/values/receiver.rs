@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -113,7 +114,8 @@ impl Receiver {
         let (stream, daemon) =
             (self.values.start(&mut session, &Request::Watch { keys: self.keys.clone() })?, session.daemon());
         self.values.cache.with_mirror(self.id, Mirror::handle_start);
-        let mut other = pin!(self.find_another_daemon(daemon));
+        let is_loading = AtomicBool::new(false);
+        let mut other = pin!(self.find_another_daemon(daemon, &is_loading));
         loop {
             let frame = tokio::select! {
                 biased;
@@ -122,7 +124,9 @@ impl Receiver {
             };
             match frame.inspect_err(|_| self.values.connector.handle_unavailable(daemon))? {
                 Some(frame) => {
-                    self.handle_update(Update::decode(&frame.payload).ok_or(MALFORMED)?)?;
+                    let update = Update::decode(&frame.payload).ok_or(MALFORMED)?;
+                    is_loading.store(!update.is_drained, Ordering::Relaxed);
+                    self.handle_update(update)?;
                     if frame.payload.len() >= TURN_BYTES {
                         yield_now().await;
                     }
@@ -149,10 +153,12 @@ impl Receiver {
         )))
     }
 
-    async fn find_another_daemon(&self, daemon: Option<Incarnation>) -> AnySession {
+    /// A daemon that is still sending its values is not left, since another one would begin again.
+    async fn find_another_daemon(&self, daemon: Option<Incarnation>, is_loading: &AtomicBool) -> AnySession {
         loop {
             sleep(MOVE_INTERVAL).await;
-            if self.values.cache.with_mirror(self.id, |mirror| mirror.wants_another_daemon()) == Some(true)
+            if !is_loading.swap(false, Ordering::Relaxed)
+                && self.values.cache.with_mirror(self.id, |mirror| mirror.wants_another_daemon()) == Some(true)
                 && let Some(other) = self.values.connector.connect_to_another(daemon).await
             {
                 return other;

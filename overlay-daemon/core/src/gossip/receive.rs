@@ -78,8 +78,8 @@ impl Engine {
     fn absorb_duplicate(&mut self, arrival: &Arrival, now: Millis, out: &mut impl LinkOutboxes) -> bool {
         let &Arrival { id, tenant, label, origin, route, published_at, .. } = arrival;
         // A checksum that differs makes a daemon fetch messages that it has. One of them may be evicted before the answer
-        // comes, together with its id, and must not count as new then. Nor must one from before the start that it has
-        // given up because the first peer had evicted it.
+        // comes, together with its id, and must not count as new then. Nor must a message from before the start, if this
+        // daemon has skipped its number because another peer had evicted it.
         let is_gone = |Label { serial, .. }: Label| {
             let sequence = self.ledger(tenant)?.sequence(serial.origin)?;
             Some(sequence.is_gone(serial.number) || serial.number <= sequence.base() && published_at < self.started_at)

@@ -142,7 +142,7 @@ impl Standing {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Update {
     /// The daemon has nothing more to send for now.
-    pub(super) is_drained: bool,
+    pub is_drained: bool,
     /// It comes with the first update, and again if it has changed when the daemon has nothing more to send.
     pub standing: Option<Standing>,
     pub(super) entries: Vec<Entry>,

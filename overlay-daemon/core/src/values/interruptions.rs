@@ -1,4 +1,4 @@
-//! Peers whose session ended before they had sent their entries.
+//! Peers that were lost before they had sent their entries.
 //!
 //! Gossip may have heard from such a peer that its partner has drained, and so sees nothing hidden. But if the peer had not
 //! caught up with the mesh, it may be the only one that has their writes.
@@ -9,7 +9,7 @@ use crate::config::MAX_PEERS;
 use crate::identity::Incarnation;
 use crate::time::Millis;
 
-/// How long such a peer has to come back. After that, its writes count as lost.
+/// If such a peer is not back after this time, writes count as lost.
 const RETURN_MS: u64 = 5_000;
 
 /// Each of these peers, and when it was first missed. With more than [`MAX_PEERS`], all are given up at once.
@@ -21,7 +21,6 @@ impl Interruptions {
         self.0.entry(peer).or_default();
     }
 
-    /// A peer has sent everything that it has.
     pub(super) fn remove(&mut self, peer: Incarnation) {
         self.0.remove(&peer);
     }
@@ -30,8 +29,8 @@ impl Interruptions {
         self.0.is_empty()
     }
 
-    /// Gives up all of them if one is overdue. Returns whether it did.
-    pub(super) fn give_up(&mut self, now: Millis) -> bool {
+    /// Starts the time of the new ones, and gives up all of them if one is overdue. Returns whether it did.
+    pub(super) fn handle_timeout(&mut self, now: Millis) -> bool {
         let is_due =
             self.0.len() > MAX_PEERS || self.0.values_mut().any(|at| now.since(*at.get_or_insert(now)) >= RETURN_MS);
         self.0.retain(|_, _| !is_due);

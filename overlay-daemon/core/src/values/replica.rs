@@ -41,7 +41,8 @@ pub(super) const fn unavailable(message: &'static str) -> Rejection {
 
 #[derive(Debug, Default)]
 struct Link {
-    peer: Incarnation,
+    /// None until this daemon's stream is open.
+    peer: Option<Incarnation>,
     /// Whether Hello was sent on this daemon's stream. None until that is open.
     has_greeted: Option<bool>,
     /// Whether the peer had no entries. None until its Hello has come.
@@ -55,6 +56,11 @@ struct Link {
 }
 
 impl Link {
+    /// The peer, if it has not sent entries that nobody else may have.
+    fn withholding_peer(&self) -> Option<Incarnation> {
+        self.peer.filter(|_| self.was_apart && self.inbound.progress().is_none())
+    }
+
     /// Whether the first comparison is being answered.
     fn is_loading(&self) -> bool {
         self.inbound.has_compared() && self.outbound.is_asked() && self.inbound.progress().is_none()
@@ -123,7 +129,7 @@ impl Replica {
     /// This daemon's stream to a peer is open. What it has sent before may be lost.
     pub(super) fn handle_stream_up(&mut self, id: LinkId, peer: Incarnation) {
         let link = self.links.entry(id).or_default();
-        link.peer = peer;
+        link.peer = Some(peer);
         if link.has_greeted.replace(false).is_some() {
             link.inbound.restart();
             link.outbound.stop();
@@ -131,10 +137,8 @@ impl Replica {
     }
 
     pub(super) fn handle_link_down(&mut self, id: LinkId) {
-        let link = self.links.remove(&id).filter(|link| link.was_apart && link.inbound.progress().is_none());
-        if let Some(link) = link.filter(|_| self.currency.depth() < SETTLED) {
-            self.interruptions.add(link.peer);
-        }
+        let peer = self.links.remove(&id).and_then(|link| link.withholding_peer());
+        peer.into_iter().filter(|_| self.currency.depth() < SETTLED).for_each(|peer| self.interruptions.add(peer));
     }
 
     pub(super) fn handle_drain(&mut self) {
@@ -185,7 +189,6 @@ impl Replica {
     fn handle_progress(&mut self, id: LinkId, progress: Progress, rules: Rules<'_>) {
         let Some(link) = self.links.get_mut(&id) else { return };
         link.role = progress.role;
-        self.interruptions.remove(link.peer);
         let (marks, before) = (link.inbound.handle_progress(progress), self.table.store().head());
         if !progress.role.is_full && self.room != Room::Full {
             self.table.horizon.merge(progress.horizon);
@@ -206,7 +209,7 @@ impl Replica {
         let clocks: Vec<Offset> = self.working().map(|(_, link)| link.clock).collect();
         self.clock.update(clocks.into_iter(), situation.has_peers);
         let now_ms = self.clock.mesh_ms(now);
-        if self.interruptions.give_up(now) || situation.losses > losses {
+        if self.review_interruptions(now) || situation.losses > losses {
             self.table.horizon.lost_ms = self.table.horizon.lost_ms.max(now_ms);
         }
         if !self.is_loaded && situation.cause != Some(Cause::Starting) {
@@ -229,6 +232,18 @@ impl Replica {
         if self.room == Room::Recovering && self.currency.depth() == SETTLED {
             self.room = Room::Enough;
         }
+    }
+
+    /// A silent link counts as an interruption too, and a working one ends it: the round then waits for that peer. Returns
+    /// whether any peer was given up.
+    fn review_interruptions(&mut self, now: Millis) -> bool {
+        let withholding = self.links.values().filter_map(Link::withholding_peer);
+        withholding.filter(|_| self.currency.depth() < SETTLED).for_each(|peer| self.interruptions.add(peer));
+        let working: Vec<_> = self.working().filter_map(|(_, link)| link.peer).collect();
+        working.into_iter().for_each(|peer| self.interruptions.remove(peer));
+        let has_given_up = self.interruptions.handle_timeout(now);
+        self.links.values_mut().for_each(|link| link.was_apart &= !has_given_up);
+        has_given_up
     }
 
     /// Does what is due, about once a second.

@@ -101,7 +101,7 @@ fn may_replace(file: &Path) -> bool {
 }
 
 /// The sidecar with this `NAME` or `NAMESPACE/NAME`, or else the only one. The name of a mesh means its shared sidecar,
-/// and that of an application the application's.
+/// and the name of an application means that application's sidecar.
 fn choose<'a>(sidecars: &'a mut [Sidecar], name: Option<&str>) -> Result<&'a mut Sidecar, SetupError> {
     let full_name = |sidecar: &Sidecar| format!("{}/{}", sidecar.namespace, sidecar.name);
     let all: Vec<_> = sidecars.iter().map(full_name).collect();

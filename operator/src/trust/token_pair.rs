@@ -139,7 +139,7 @@ pub(super) fn peer_claims(id: &SpiffeId, tenants: &[TenantId], now: SystemTime) 
 }
 
 /// What a client on a daemon's Unix socket may do: publish and subscribe to every topic, and read the daemon's state. With
-/// `allows_objects_and_values`, it may also use all of these.
+/// `allows_objects_and_values`, it may also use every object and value.
 pub(super) fn local_claims(
     id: &SpiffeId,
     tenants: &[TenantId],

@@ -3,7 +3,7 @@
 use super::Engine;
 use super::cursor::{Cursor, Events, Phase, Step, Told};
 use super::exchange::SyncState;
-use super::ledger::{Ledger, MAX_LAG_MS, Sequence};
+use super::ledger::{Ledger, MAX_LAG_MS};
 use super::links::exchanges;
 use super::summary::is_wanted;
 use crate::control::{Follow, START_DELAY_MS};
@@ -155,9 +155,8 @@ impl Engine {
     /// Whether a peer within reach has some of the backlog. It may be here already, and wait for its turn.
     fn awaits_backlog(&self, tenant: TenantId, ledger: &Ledger) -> bool {
         let peers = || exchanges(&self.links, tenant).filter(|(.., exchange)| exchange.state != SyncState::Down);
-        let passed = |origin| ledger.sequence(origin).map_or(0, Sequence::passed);
         let is_offered = |origin| {
-            peers().filter_map(|(.., it)| it.claims.get(&origin)).any(|claim| claim.count.have > passed(origin))
+            peers().filter_map(|(.., it)| it.claims.get(&origin)).any(|claim| claim.count.have > ledger.passed(origin))
         };
         ledger.backlog().iter().any(|serial| is_offered(serial.origin))
     }

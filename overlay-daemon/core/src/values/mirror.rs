@@ -181,7 +181,8 @@ impl Mirror {
         (cause != Some(Cause::Disconnected)).then_some(self.doubt_at)
     }
 
-    /// Notes that no daemon has been heard for too long, or that no session has followed the last one. Returns whether readers have news.
+    /// Notes that no daemon has been heard for too long, or that no session has followed the last one. Returns
+    /// whether readers have news.
     pub fn handle_timeout(&mut self, time: Time) -> bool {
         let is_due = self.poll_timeout().is_some_and(|at| at <= time.now);
         if is_due {

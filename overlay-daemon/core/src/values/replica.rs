@@ -47,7 +47,7 @@ struct Link {
     has_greeted: Option<bool>,
     /// Whether the peer had no entries. None until its Hello has come.
     was_empty: Option<bool>,
-    /// The peer had entries, and had not caught up with the mesh. So nobody else may have some of them.
+    /// The peer had entries, and had not caught up with the mesh. It may be the only one that has some of them.
     was_apart: bool,
     clock: Offset,
     role: Role,
@@ -56,7 +56,7 @@ struct Link {
 }
 
 impl Link {
-    /// The peer, if it has not sent entries that nobody else may have.
+    /// The peer, if it was apart from the mesh and has not sent all its entries yet.
     fn withholding_peer(&self) -> Option<Incarnation> {
         self.peer.filter(|_| self.was_apart && self.inbound.progress().is_none())
     }

@@ -142,7 +142,7 @@ impl Ledger {
         self.sequence(origin).map_or(0, Sequence::have)
     }
 
-    fn passed(&self, origin: Incarnation) -> u64 {
+    pub(super) fn passed(&self, origin: Incarnation) -> u64 {
         self.sequence(origin).map_or(0, Sequence::passed)
     }
 

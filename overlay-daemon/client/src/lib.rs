@@ -38,7 +38,7 @@
 //! Underneath is a [`Session`], which speaks OAP/1 as `docs/client-protocol.md` describes it.
 //!
 //! A program for a released version of this crate compiles with every later one. That includes the types of other
-//! crates that it exposes, but nothing else in those crates.
+//! crates that it exposes, but nothing else in those crates, and no item that this documentation hides.
 
 mod timeouts;
 mod error;

@@ -58,7 +58,8 @@ pub fn values(data: &[u8]) {
     let sources = "r*".parse().into_iter().collect();
     let limits =
         ValueLimits { memory_bytes: 1 << 20, max_keys: MAX_KEYS, max_ttl_ms: 60_000, tombstone_ms: 10_000, sources };
-    let (mut engine, mut sent, mut view) = (Engine::new(limits, &[TENANT]), Sent::default(), View::default());
+    let (mut engine, mut sent, mut view) =
+        (Engine::new(Incarnation(1), limits, &[TENANT]), Sent::default(), View::default());
     let mut gossip = gossip::Engine::new(
         (Incarnation(1), "a".into()),
         Gossip::defaults(Profile::Micronode),
@@ -78,7 +79,7 @@ pub fn values(data: &[u8]) {
         (Time { now: Millis(0), unix_ms: 1 << 16 }, view.add_mirror(vec![TopicFilter::all()], Millis(0)));
     let (mut reader, mut rest) = (view.mirror(mirror).map(|mirror| mirror.reader()), data);
     engine.tick(time);
-    engine.handle_stream_up((link, remote.daemon), TENANT, time);
+    engine.handle_stream_up(link, TENANT, time);
     while let Some((length, after)) = rest.split_first() {
         let (part, after) = after.split_at(after.len().min((*length).into()));
         rest = after;
@@ -88,7 +89,7 @@ pub fn values(data: &[u8]) {
             sent.0.drain(..).for_each(|own| assert!(engine.handle_record(link, TENANT, &own, time)));
         }
         engine.handle_record(link, TENANT, &[&[RECORD_KIND], part].concat(), time);
-        engine.flush(&gossip, time.now, &mut sent);
+        engine.flush(&mut gossip, time.now, &mut sent);
         assert!(engine.stats().values + engine.stats().tombstones <= 2 * MAX_KEYS);
 
         Update::decode(part).map(|update| view.handle_update(mirror, update, time));

@@ -2,14 +2,13 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use overlay_core::identity::{Incarnation, TenantId, TopicFilter};
 use overlay_core::subscriber::SILENCE_MS;
 use overlay_core::time::Time;
-use overlay_core::values::{Mirror, MirrorId, Request, Update};
+use overlay_core::values::{MOVE_MS, Mirror, MirrorId, Request, Update};
 use tokio::sync::{Notify, watch};
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout_at};
@@ -24,8 +23,6 @@ use crate::error::Rejection;
 use crate::timeouts;
 use crate::token::Token;
 
-/// How often a feed whose daemon is silent or has no peers looks for another one.
-const MOVE_INTERVAL: Duration = Duration::from_millis(2_500);
 /// After an update of this size, readers take their turn.
 const TURN_BYTES: usize = 16 << 10;
 
@@ -114,8 +111,7 @@ impl Receiver {
         let (stream, daemon) =
             (self.values.start(&mut session, &Request::Watch { keys: self.keys.clone() })?, session.daemon());
         self.values.cache.with_mirror(self.id, Mirror::handle_start);
-        let is_loading = AtomicBool::new(false);
-        let mut other = pin!(self.find_another_daemon(daemon, &is_loading));
+        let mut other = pin!(self.find_another_daemon(daemon));
         loop {
             let frame = tokio::select! {
                 biased;
@@ -124,9 +120,7 @@ impl Receiver {
             };
             match frame.inspect_err(|_| self.values.connector.handle_unavailable(daemon))? {
                 Some(frame) => {
-                    let update = Update::decode(&frame.payload).ok_or(MALFORMED)?;
-                    is_loading.store(!update.is_drained, Ordering::Relaxed);
-                    self.handle_update(update)?;
+                    self.handle_update(Update::decode(&frame.payload).ok_or(MALFORMED)?)?;
                     if frame.payload.len() >= TURN_BYTES {
                         yield_now().await;
                     }
@@ -153,12 +147,10 @@ impl Receiver {
         )))
     }
 
-    /// A daemon that is still sending its values is not left, since another one would begin again.
-    async fn find_another_daemon(&self, daemon: Option<Incarnation>, is_loading: &AtomicBool) -> AnySession {
+    async fn find_another_daemon(&self, daemon: Option<Incarnation>) -> AnySession {
         loop {
-            sleep(MOVE_INTERVAL).await;
-            if !is_loading.swap(false, Ordering::Relaxed)
-                && self.values.cache.with_mirror(self.id, |mirror| mirror.wants_another_daemon()) == Some(true)
+            sleep(Duration::from_millis(MOVE_MS)).await;
+            if self.values.cache.with_mirror(self.id, Mirror::review_daemon) == Some(true)
                 && let Some(other) = self.values.connector.connect_to_another(daemon).await
             {
                 return other;

@@ -1,9 +1,10 @@
-//! What gossip knows about the mesh, for [`crate::values`].
+//! What gossip knows about the mesh and passes on, for [`crate::values`].
 
 use super::link_id::LinkSet;
 use super::{Engine, LinkOutboxes};
-use crate::counts::Cause;
-use crate::identity::TenantId;
+use crate::counts::{Cause, Serial};
+use crate::identity::{Incarnation, TenantId};
+use crate::time::Millis;
 
 /// The mesh of one tenant, as a daemon sees it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,5 +39,24 @@ impl Engine {
             working: working.map(|(id, _)| *id).collect(),
             confirming: confirming.map(|(id, _)| *id).collect(),
         }
+    }
+
+    /// Whether a chain of live sessions leads to an origin.
+    pub(crate) fn reaches(&self, tenant: TenantId, origin: Incarnation) -> bool {
+        self.ledger(tenant).is_some_and(|ledger| ledger.reaches(origin))
+    }
+
+    /// This daemon has accepted a write, or has got one of another origin. Whoever gets its next row hears of that first.
+    pub(crate) fn vouch_for_write(&mut self, id: TenantId, write: Serial, now: Millis) {
+        if let Some(tenant) = self.tenants.get_mut(&id) {
+            // A peer may send its entries before its table.
+            tenant.ledger.hear_write(write, self.links.values().any(|link| link.remote.daemon == write.origin));
+            self.announcements.handle_change(0, now);
+        }
+    }
+
+    /// The writes that it has heard of since the last call.
+    pub(crate) fn take_writes(&mut self, id: TenantId) -> Vec<Serial> {
+        self.tenants.get_mut(&id).map(|tenant| tenant.ledger.take_writes()).unwrap_or_default()
     }
 }

@@ -41,7 +41,7 @@ impl Context {
         let names = peers.peers.iter().map(|peer| peer.name.as_str().into()).collect();
         Self {
             engine: Engine::new(own, config.gossip.clone(), &config.overlay.tenants, names, now),
-            values: values::Engine::new(config.value_limits(), &config.overlay.tenants),
+            values: values::Engine::new(own.0, config.value_limits(), &config.overlay.tenants),
             peers: PeerTable::new(&peers.peers),
             identity,
             hello: DaemonHello::new(peers.name.clone(), incarnation, crate::record::VERSION),

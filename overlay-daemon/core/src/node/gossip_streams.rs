@@ -38,7 +38,7 @@ fn tenant_up(cx: &mut Context, id: SessionId, tenant: TenantId, time: Time) {
     let Some(peer) = cx.sessions.get(id).and_then(|state| state.peer()) else { return };
     cx.engine.handle_tenant_up(peer.link, tenant, time.now);
     if peer.records >= COUNTS_SINCE {
-        cx.values.handle_stream_up((peer.link, peer.incarnation), tenant, time);
+        cx.values.handle_stream_up(peer.link, tenant, time);
     }
 }
 

@@ -52,7 +52,7 @@ impl Node {
     }
 
     pub(super) fn flush_values(&mut self, now: Millis) {
-        self.cx.values.flush(&self.cx.engine, now, &mut self.cx.sessions);
+        self.cx.values.flush(&mut self.cx.engine, now, &mut self.cx.sessions);
         self.carry_out_value_commands();
     }
 

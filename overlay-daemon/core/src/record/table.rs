@@ -58,6 +58,8 @@ pub struct Count {
     pub have: u64,
     /// Up to this number, a message may have been accepted.
     pub heard: u64,
+    /// The number of the last write of values that the origin may have accepted.
+    pub written: u64,
     /// A running checksum of the messages up to `have`.
     pub sum: u32,
     /// Whether the origin is retired. A receiver that has forgotten it then ignores this.
@@ -148,8 +150,8 @@ impl Item {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Retirement(_) => 50,
-            Self::Count(Count { base, have, heard, .. }) => {
-                14 + [base, have, heard]
+            Self::Count(Count { base, have, heard, written, .. }) => {
+                14 + [base, have, heard, written]
                     .map(|it| encode::u64(*it, &mut encode::u64_buffer()).len())
                     .iter()
                     .sum::<usize>()
@@ -166,11 +168,11 @@ impl Item {
                 [version, generation].into_iter().for_each(|number| out.put_u64(*number));
                 out.put_u8(u8::from(*is_settled));
             }
-            Self::Count(Count { origin, base, have, heard, sum, is_retired }) => {
+            Self::Count(Count { origin, base, have, heard, written, sum, is_retired }) => {
                 out.put_u8(1);
                 out.put_u64(origin.0);
                 // Counts are most of what a busy link carries besides messages, so they take only the bytes that they need.
-                [base, have, heard]
+                [base, have, heard, written]
                     .into_iter()
                     .for_each(|it| out.put_slice(encode::u64(*it, &mut encode::u64_buffer())));
                 out.put_u32(*sum);
@@ -210,6 +212,7 @@ impl Item {
                 base: decode_varint(from)?,
                 have: decode_varint(from)?,
                 heard: decode_varint(from)?,
+                written: decode_varint(from)?,
                 sum: from.try_get_u32().ok()?,
                 is_retired: decode_flag(from)?,
             }),

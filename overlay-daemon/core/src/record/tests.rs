@@ -31,7 +31,7 @@ fn items() -> Vec<Item> {
     let peers = contacts.map(|contact| (Name(3), contact)).into();
     vec![
         Item::Retirement(Retirement { entry: SERIAL, last, version: 2, generation: 3, is_settled: true }),
-        Item::Count(Count { origin, base: 127, have: 128, heard: MAX_COUNT, sum: 4, is_retired: true }),
+        Item::Count(Count { origin, base: 127, have: 128, heard: MAX_COUNT, written: 300, sum: 4, is_retired: true }),
         Item::Row(Row {
             origin,
             version: 6,

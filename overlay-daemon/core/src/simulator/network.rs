@@ -108,6 +108,8 @@ pub(super) struct Network {
     pub(super) now: u64,
     pub(super) random: Random,
     pub(super) bytes_per_ms: u64,
+    /// The bytes per millisecond from one host to another, where they are fewer.
+    pub(super) slow: BTreeMap<(Host, Host), u64>,
     pub(super) max_latency_ms: u64,
     events: BTreeMap<(u64, u64), Event>,
     scheduled: u64,
@@ -129,6 +131,7 @@ impl Network {
             endpoints: Vec::new(),
             machines: [Machine::default(); MAX_HOSTS],
             held: BTreeSet::new(),
+            slow: BTreeMap::new(),
         }
     }
 
@@ -218,6 +221,8 @@ impl Network {
     /// Writes frames. Returns whether the socket took them at once; otherwise [`Input::Sent`] follows.
     pub(super) fn send(&mut self, socket: Socket, frames: impl IntoIterator<Item = Frame>, heard: Heard) -> bool {
         let is_cut = self.is_cut(socket);
+        let hosts = (self.endpoints[socket.0].host, self.endpoints[socket.other().0].host);
+        let bytes_per_ms = self.slow.get(&hosts).copied().unwrap_or(self.bytes_per_ms);
         let endpoint = &mut self.endpoints[socket.0];
         if !endpoint.is_open {
             return false;
@@ -225,7 +230,7 @@ impl Network {
         endpoint.busy_until_us = endpoint.busy_until_us.max(self.now * 1_000);
         for frame in frames {
             assert!(frame.wire_len() <= MAX_FRAME_BYTES, "a frame has {} bytes", frame.wire_len());
-            endpoint.busy_until_us += frame.wire_len() as u64 * 1_000 / self.bytes_per_ms;
+            endpoint.busy_until_us += frame.wire_len() as u64 * 1_000 / bytes_per_ms;
             let arrives_at = endpoint.busy_until_us / 1_000 + endpoint.latency_ms;
             endpoint.packets.push_back(Packet { arrives_at, frame: Some(frame), heard });
         }

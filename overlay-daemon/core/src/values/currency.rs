@@ -40,13 +40,13 @@ impl Currency {
         (self.depth, self.is_under_way) = (0, false);
     }
 
-    /// `cause` is gossip's doubt, and `depths` has each peer's depth with the round that it names. A daemon `is_lagging` if
-    /// a peer has had more to send for a long time.
+    /// `cause` is gossip's doubt, and `depths` has each peer's depth with the round that it names. A daemon `is_behind` if
+    /// it has lacked something for a long time.
     pub(super) fn update(
         &mut self,
         cause: Option<Cause>,
         (depths, daemons): (impl Iterator<Item = Option<(u32, u8)>>, usize),
-        is_lagging: bool,
+        is_behind: bool,
         unix_ms: u64,
     ) {
         if cause.is_some() {
@@ -64,7 +64,7 @@ impl Currency {
         // The cause stays the same while the daemon catches up after it.
         let catching_up = (self.depth < SETTLED).then(|| self.doubt.map_or(Cause::Behind, |doubt| doubt.cause));
         let since_unix_ms = self.doubt.map_or(unix_ms, |doubt| doubt.since_unix_ms);
-        let cause = cause.or(catching_up).or(is_lagging.then_some(Cause::Behind));
+        let cause = cause.or(catching_up).or(is_behind.then_some(Cause::Behind));
         self.doubt = cause.map(|cause| Doubt { cause, since_unix_ms });
     }
 }

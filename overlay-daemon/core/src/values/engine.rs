@@ -66,12 +66,15 @@ struct Tenant {
     standing: (u64, Option<Standing>),
     /// The head up to which all watchers were served. None if one may lack something.
     served: Option<u64>,
+    /// The position in the tally up to which gossip was told.
+    vouched: u64,
 }
 
 /// The values of a daemon. Call [`Self::flush`] before the outboxes are emptied, and then carry out
 /// [`Self::take_commands`].
 #[derive(Debug)]
 pub struct Engine {
+    daemon: Incarnation,
     limits: ValueLimits,
     tenants: BTreeMap<TenantId, Tenant>,
     commands: Vec<Command>,
@@ -85,15 +88,15 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// An engine without values.
+    /// An engine without values, for the process `daemon`.
     #[must_use]
-    pub fn new(limits: ValueLimits, tenants: &[TenantId]) -> Self {
+    pub fn new(daemon: Incarnation, limits: ValueLimits, tenants: &[TenantId]) -> Self {
         let tenant = |id: &TenantId| {
             let (writers, watchers) = (BTreeMap::new(), BTreeMap::new());
-            (*id, Tenant { replica: Replica::new(), writers, watchers, standing: (0, None), served: None })
+            (*id, Tenant { replica: Replica::new(), writers, watchers, standing: (0, None), served: None, vouched: 0 })
         };
         let (tenants, commands) = (tenants.iter().map(tenant).collect(), Vec::new());
-        Self { limits, tenants, commands, has_news: false, is_blocked: false, renew_at: None, writes: 0 }
+        Self { daemon, limits, tenants, commands, has_news: false, is_blocked: false, renew_at: None, writes: 0 }
     }
 
     fn replicas(&self) -> impl Iterator<Item = &Replica> {
@@ -133,8 +136,8 @@ impl Engine {
     }
 
     /// A peer has accepted this daemon's stream. What was sent to it before may be lost.
-    pub fn handle_stream_up(&mut self, (link, peer): (LinkId, Incarnation), tenant: TenantId, time: Time) {
-        self.change(tenant, time).into_iter().for_each(|(tenant, _)| tenant.replica.handle_stream_up(link, peer));
+    pub fn handle_stream_up(&mut self, link: LinkId, tenant: TenantId, time: Time) {
+        self.change(tenant, time).into_iter().for_each(|(tenant, _)| tenant.replica.handle_stream_up(link));
     }
 
     /// The session with a peer has ended.
@@ -193,10 +196,13 @@ impl Engine {
 
     /// Handles a further frame of a client's stream.
     pub fn handle_request(&mut self, (stream, id): (StreamId, TenantId), payload: &[u8], time: Time) {
+        let daemon = self.daemon;
         let Some((Tenant { replica, writers, .. }, rules)) = self.change(id, time) else { return };
         let handled = match writers.get_mut(&stream) {
             None => Err(Rejection::new(Status::BadRequest, "only a write takes further frames").into()),
-            Some(writer) if payload.is_empty() => writer.handle_end(replica, rules, time.now).map(|()| (0, None)),
+            Some(writer) if payload.is_empty() => {
+                writer.handle_end(daemon, replica, rules, time.now).map(|()| (0, None))
+            }
             Some(writer) => writer.handle_batch((id, payload), replica, rules),
         };
         match handled {
@@ -246,19 +252,23 @@ impl Engine {
     }
 
     /// Sends what peers and watchers lack, and answers the writers that wait no longer.
-    pub fn flush(&mut self, gossip: &gossip::Engine, now: Millis, out: &mut impl Outboxes) {
+    pub fn flush(&mut self, gossip: &mut gossip::Engine, now: Millis, out: &mut impl Outboxes) {
         if !self.has_ticked() || !std::mem::take(&mut self.has_news) {
             return;
         }
         self.is_blocked = false;
         for (id, tenant) in &mut self.tenants {
-            tenant.replica.review(gossip.situation(*id, out), now);
+            tenant.exchange_writes(self.daemon, (*id, gossip), now);
+            tenant.replica.review(gossip.situation(*id, out), |origin| gossip.reaches(*id, origin), now);
             self.is_blocked |= !tenant.replica.flush(*id, now, out);
             self.is_blocked |= !tenant.serve_watchers(&self.limits, &mut self.commands, out);
             tenant.writers.retain(|stream, writer| {
                 let Some(answer) = writer.poll_answer(&tenant.replica, now) else { return true };
                 self.commands.push(match answer {
-                    Ok(stamps) => Command::Finish(*stream, stamps),
+                    Ok((write, stamps)) => {
+                        gossip.vouch_for_write(*id, write, now);
+                        Command::Finish(*stream, stamps)
+                    }
                     Err(rejection) => Command::Reject(*stream, rejection, String::new()),
                 });
                 false
@@ -322,6 +332,14 @@ impl Engine {
 }
 
 impl Tenant {
+    /// Tells gossip the writes of others before this `daemon` confirms them, and takes those that gossip has heard of.
+    fn exchange_writes(&mut self, daemon: Incarnation, (id, gossip): (TenantId, &mut gossip::Engine), now: Millis) {
+        let tally = &mut self.replica.tally;
+        let raised = tally.after(std::mem::replace(&mut self.vouched, tally.head())).map(|(_, write)| write);
+        raised.filter(|write| write.origin != daemon).for_each(|write| gossip.vouch_for_write(id, write, now));
+        gossip.take_writes(id).into_iter().for_each(|write| tally.hear(write));
+    }
+
     /// Returns false if a watcher had no room for everything.
     fn serve_watchers(&mut self, limits: &ValueLimits, commands: &mut Vec<Command>, out: &mut impl Outboxes) -> bool {
         if self.watchers.is_empty() {

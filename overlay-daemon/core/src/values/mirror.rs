@@ -8,6 +8,9 @@ use crate::identity::TopicFilter;
 use crate::subscriber::{Doubt, GRACE_MS, SILENCE_MS};
 use crate::time::{Millis, Time};
 
+/// How often [`Mirror::review_daemon`] is to be called.
+pub const MOVE_MS: u64 = 2_500;
+
 /// Whether a reader has all current values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
@@ -60,6 +63,8 @@ struct Session {
     standing: Option<Standing>,
     /// The daemon had nothing more to send with its last update.
     is_drained: bool,
+    /// An update has come since the daemon was last reviewed.
+    has_advanced: bool,
 }
 
 /// The values of some keys and prefixes. The daemon's limits bound it.
@@ -136,8 +141,8 @@ impl Mirror {
         if let Some(standing) = &update.standing {
             (self.due_ms, self.has_source) = (0, Some(standing.has_source()));
         }
-        self.session =
-            Session { standing: update.standing.or(self.session.standing.take()), is_drained: update.is_drained };
+        let standing = update.standing.or(self.session.standing.take());
+        self.session = Session { standing, is_drained: update.is_drained, has_advanced: true };
         self.handle_activity(time);
     }
 
@@ -216,9 +221,15 @@ impl Mirror {
         standing.is_some_and(|it| !it.may_expect(entry)) && self.unseen.get(entry.key_bytes()) == Some(entry)
     }
 
+    /// Whether to go to another daemon now. One that is still sending its values is not left, since another one would
+    /// begin again.
+    pub fn review_daemon(&mut self) -> bool {
+        let is_loading = std::mem::take(&mut self.session.has_advanced) && !self.session.is_drained;
+        !is_loading && self.wants_another_daemon()
+    }
+
     /// Whether another daemon might be current while this one is not.
-    #[must_use]
-    pub fn wants_another_daemon(&self) -> bool {
+    pub(crate) fn wants_another_daemon(&self) -> bool {
         let cause = self.state.as_ref().and_then(|state| state.doubt).map(|doubt| doubt.cause);
         matches!(cause, Some(Cause::Isolated | Cause::Disconnected))
     }

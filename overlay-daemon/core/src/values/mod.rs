@@ -8,7 +8,7 @@
 //! | `entry`, `store` | what a version is, and in which order readers get the entries |
 //! | `wire`, `peer_record`, `client_record` | what is sent |
 //! | `table` | which entry wins, what fits, what expires, and which prefixes are complete |
-//! | `clock`, `currency`, `interruptions` | what time it is in the mesh, and whether the daemon is current |
+//! | `clock`, `currency`, `tally` | what time it is in the mesh, and whether the daemon is current |
 //! | `inbound`, `outbound`, `replica` | what crosses a link, and when a write is confirmed |
 //! | `writer`, `watcher`, `engine` | what a client's stream gets next |
 //! | `mirror`, `view` | what a client shows its application |
@@ -21,7 +21,7 @@ mod client_record;
 mod table;
 mod clock;
 mod currency;
-mod interruptions;
+mod tally;
 mod inbound;
 mod outbound;
 mod replica;
@@ -34,7 +34,7 @@ mod view;
 pub use client_record::{Request, Standing, Unknown, Update, stamps};
 pub use engine::{Engine, LEASE_MS, Outboxes, ValueStats};
 pub use entry::{Entry, Kind, MAX_CONTENT_BYTES, MAX_CONTENT_TYPE_BYTES, NEVER, Stamp, Version};
-pub use mirror::{Change, Mirror, Reader, State, TooSlow};
+pub use mirror::{Change, MOVE_MS, Mirror, Reader, State, TooSlow};
 pub use peer_record::RECORD_KIND;
 pub use view::{MirrorId, View};
 pub use wire::{Batch, Horizon};

@@ -5,8 +5,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::inbound::WINDOW;
-use super::peer_record::{BUCKETS, PeerRecord, Progress, Role};
+use super::peer_record::{BUCKETS, MAX_WRITES, PeerRecord, Progress, Role};
 use super::table::{Table, bucket};
+use super::tally::Tally;
 use super::wire::Batch;
 
 /// The answer to one comparison.
@@ -14,6 +15,8 @@ use super::wire::Batch;
 struct Feed {
     /// Everything up to here was sent, or the peer has it.
     position: u64,
+    /// The same for the tally.
+    tallied: u64,
     /// The head at the time of the comparison, and the buckets that differed. Of the others, only later entries are sent.
     differing: Option<(u64, Vec<bool>)>,
     next: u64,
@@ -86,6 +89,11 @@ impl Outbound {
         self.feed.iter_mut().filter(|feed| feed.position == before).for_each(|feed| feed.position = after);
     }
 
+    /// The same for the tally.
+    pub(super) fn skip_tally(&mut self, before: u64, after: u64) {
+        self.feed.iter_mut().filter(|feed| feed.tallied == before).for_each(|feed| feed.tallied = after);
+    }
+
     /// Tells the progress again, also if it has not changed.
     pub(super) fn repeat_progress(&mut self) {
         self.feed.iter_mut().for_each(|feed| feed.told = None);
@@ -101,11 +109,17 @@ impl Outbound {
         let (position, differing) = if differences.is_empty() { (head, None) } else { (0, Some((head, buckets))) };
         self.differences = differences;
         let (ends, asked) = (VecDeque::new(), self.received);
-        Feed { position, differing, next: first, acknowledged: first, ends, told: None, asked }
+        Feed { position, tallied: 0, differing, next: first, acknowledged: first, ends, told: None, asked }
     }
 
     /// The next record, which must be sent. The peer is to acknowledge once it has everything up to `wanted`.
-    pub(super) fn poll(&mut self, table: &Table, progress: Progress, wanted: u64, unix_ms: u64) -> Option<Bytes> {
+    pub(super) fn poll(
+        &mut self,
+        (table, tally): (&Table, &Tally),
+        progress: Progress,
+        wanted: u64,
+        unix_ms: u64,
+    ) -> Option<Bytes> {
         if let Some((first, digests)) = self.request.take() {
             self.feed = Some(self.compare(first, &digests, table));
         }
@@ -118,17 +132,22 @@ impl Outbound {
         let left_out = lacking.find(|(_, entry)| !batch.push(entry)).map(|(position, _)| position);
         drop(lacking);
         feed.position = left_out.map_or(head, |position| position - 1);
-        let wants_ack = left_out.is_none() && feed.asked < wanted;
-        if batch.is_empty() && !wants_ack && feed.told == Some(progress) {
+        let mut untold = tally.after(if left_out.is_none() { feed.tallied } else { tally.head() });
+        let (positions, writes): (Vec<_>, Vec<_>) = untold.by_ref().take(MAX_WRITES.into()).unzip();
+        let is_end = left_out.is_none() && untold.next().is_none();
+        feed.tallied = if is_end { tally.head() } else { positions.last().copied().unwrap_or(feed.tallied) };
+        let wants_ack = is_end && feed.asked < wanted;
+        if batch.is_empty() && writes.is_empty() && !wants_ack && feed.told == Some(progress) {
             return None;
         }
         let (number, progress) = (feed.next, left_out.is_none().then_some(progress));
         (feed.next, feed.told) = (number.checked_add(1)?, progress);
-        if progress.is_some() {
+        if is_end {
             feed.differing = None;
             feed.ends.push_back((number, head));
             feed.asked = if wants_ack { head } else { feed.asked };
         }
+        let progress = progress.map(|progress| (progress, writes));
         Some(PeerRecord::Entries { unix_ms, number, wants_ack, progress, entries: Vec::new() }.encode(batch))
     }
 }

@@ -4,11 +4,14 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::entry::Entry;
 use super::wire::{Batch, Horizon, pack, unpack};
+use crate::counts::Serial;
 
 /// The first byte of these records, beside the kinds in [`crate::record`].
 pub const RECORD_KIND: u8 = 32;
 /// Daemons compare their entries in so many buckets.
 pub(super) const BUCKETS: usize = 1_024;
+/// Numbers of writes in one record, at most.
+pub(super) const MAX_WRITES: u8 = 64;
 
 const HELLO: u8 = 0;
 const COMPARE: u8 = 1;
@@ -37,12 +40,19 @@ pub(super) struct Role {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PeerRecord {
     /// The sender's stream is open, and what it has sent before may be lost.
-    Hello { unix_ms: u64, is_empty: bool, is_settled: bool },
+    Hello { unix_ms: u64, is_empty: bool },
     /// The sender asks for the buckets whose digests differ, and then for every change, in records from number `first` on.
     /// A daemon without entries sends no digests.
     Compare { unix_ms: u64, first: u64, digests: Vec<u64> },
-    /// With `progress`, the sender has nothing more to send.
-    Entries { unix_ms: u64, number: u64, wants_ack: bool, progress: Option<Progress>, entries: Vec<Entry> },
+    /// With `progress`, the sender has no more entries to send. It then also tells how far it has the writes of the origins
+    /// for which that has changed.
+    Entries {
+        unix_ms: u64,
+        number: u64,
+        wants_ack: bool,
+        progress: Option<(Progress, Vec<Serial>)>,
+        entries: Vec<Entry>,
+    },
     /// The sender has handled the entries up to this record.
     Ack { number: u64, role: Role },
 }
@@ -56,20 +66,22 @@ impl PeerRecord {
             numbers.iter().for_each(|number| head.put_u64(*number));
         };
         match self {
-            Self::Hello { unix_ms, is_empty, is_settled } => begin(HELLO, &[*unix_ms], pack([*is_empty, *is_settled])),
+            Self::Hello { unix_ms, is_empty } => begin(HELLO, &[*unix_ms], pack([*is_empty])),
             Self::Compare { unix_ms, first, digests } => {
                 begin(COMPARE, &[&[*unix_ms, *first], &digests[..]].concat(), 0)
             }
             Self::Ack { number, role } => begin(ACK, &[*number], pack([role.is_full, role.is_draining])),
             Self::Entries { unix_ms, number, wants_ack, progress, .. } => {
-                let role = progress.map(|progress| progress.role).unwrap_or_default();
+                let role = progress.as_ref().map(|(progress, _)| progress.role).unwrap_or_default();
                 let flags = pack([role.is_full, role.is_draining, *wants_ack, progress.is_some()]);
                 begin(ENTRIES, &[*unix_ms, *number], flags);
-                if let Some(progress) = progress {
+                if let Some((progress, writes)) = progress {
                     head.put_u32(progress.round);
                     head.put_u32(progress.echo);
                     head.put_u8(progress.depth);
                     progress.horizon.encode(&mut head);
+                    head.put_u8(u8::try_from(writes.len()).unwrap_or(MAX_WRITES));
+                    writes.iter().for_each(|write| write.encode(&mut head));
                 }
             }
         }
@@ -82,7 +94,7 @@ impl PeerRecord {
         let [first_flag, second_flag, wants_ack, has_progress] = unpack(&mut rest)?;
         let (role, leading) = (Role { is_full: first_flag, is_draining: second_flag }, rest.try_get_u64().ok()?);
         Some(match kind {
-            HELLO => Self::Hello { unix_ms: leading, is_empty: first_flag, is_settled: second_flag },
+            HELLO => Self::Hello { unix_ms: leading, is_empty: first_flag },
             ACK => Self::Ack { number: leading, role },
             COMPARE => {
                 let first = rest.try_get_u64().ok().filter(|_| [0, 8 * BUCKETS].contains(&rest.len()))?;
@@ -94,7 +106,9 @@ impl PeerRecord {
                 if has_progress {
                     let (round, echo) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);
                     let (depth, horizon) = (rest.try_get_u8().ok()?, Horizon::decode(&mut rest)?);
-                    progress = Some(Progress { round, echo, depth, horizon, role });
+                    let writes =
+                        (0..rest.try_get_u8().ok()?).map(|_| Serial::decode(&mut rest)).collect::<Option<_>>()?;
+                    progress = Some((Progress { round, echo, depth, horizon, role }, writes));
                 }
                 Self::Entries { unix_ms: leading, number, wants_ack, progress, entries: Batch::decode(rest)? }
             }

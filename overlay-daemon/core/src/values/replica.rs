@@ -7,13 +7,13 @@ use super::clock::{MeshClock, Offset};
 use super::currency::{Currency, SETTLED};
 use super::entry::Entry;
 use super::inbound::Inbound;
-use super::interruptions::Interruptions;
 use super::outbound::Outbound;
 use super::peer_record::{PeerRecord, Progress, Role};
 use super::table::{Rules, Table};
+use super::tally::Tally;
 use super::wire::Batch;
 use crate::config::ValueLimits;
-use crate::counts::Cause;
+use crate::counts::{Cause, Serial};
 use crate::gossip::{LinkId, LinkOutboxes, Situation};
 use crate::identity::{Incarnation, TenantId};
 use crate::outbox::{self, TrafficClass};
@@ -41,14 +41,10 @@ pub(super) const fn unavailable(message: &'static str) -> Rejection {
 
 #[derive(Debug, Default)]
 struct Link {
-    /// None until this daemon's stream is open.
-    peer: Option<Incarnation>,
     /// Whether Hello was sent on this daemon's stream. None until that is open.
     has_greeted: Option<bool>,
     /// Whether the peer had no entries. None until its Hello has come.
     was_empty: Option<bool>,
-    /// The peer had entries, and had not caught up with the mesh. It may be the only one that has some of them.
-    was_apart: bool,
     clock: Offset,
     role: Role,
     inbound: Inbound,
@@ -56,11 +52,6 @@ struct Link {
 }
 
 impl Link {
-    /// The peer, if it was apart from the mesh and has not sent all its entries yet.
-    fn withholding_peer(&self) -> Option<Incarnation> {
-        self.peer.filter(|_| self.was_apart && self.inbound.progress().is_none())
-    }
-
     /// Whether the first comparison is being answered.
     fn is_loading(&self) -> bool {
         self.inbound.has_compared() && self.outbound.is_asked() && self.inbound.progress().is_none()
@@ -79,11 +70,11 @@ enum Room {
 #[derive(Debug)]
 pub(super) struct Replica {
     pub(super) table: Table,
+    pub(super) tally: Tally,
     links: BTreeMap<LinkId, Link>,
     situation: Situation,
     clock: MeshClock,
     currency: Currency,
-    interruptions: Interruptions,
     room: Room,
     /// It has once had the values of all its connected peers.
     is_loaded: bool,
@@ -97,11 +88,11 @@ impl Replica {
     pub(super) fn new() -> Self {
         Self {
             table: Table::new(),
+            tally: Tally::default(),
             links: BTreeMap::new(),
             situation: Situation::default(),
             clock: MeshClock::default(),
             currency: Currency::default(),
-            interruptions: Interruptions::default(),
             room: Room::Enough,
             is_loaded: false,
             is_draining: false,
@@ -127,9 +118,8 @@ impl Replica {
     }
 
     /// This daemon's stream to a peer is open. What it has sent before may be lost.
-    pub(super) fn handle_stream_up(&mut self, id: LinkId, peer: Incarnation) {
+    pub(super) fn handle_stream_up(&mut self, id: LinkId) {
         let link = self.links.entry(id).or_default();
-        link.peer = Some(peer);
         if link.has_greeted.replace(false).is_some() {
             link.inbound.restart();
             link.outbound.stop();
@@ -137,8 +127,7 @@ impl Replica {
     }
 
     pub(super) fn handle_link_down(&mut self, id: LinkId) {
-        let peer = self.links.remove(&id).and_then(|link| link.withholding_peer());
-        peer.into_iter().filter(|_| self.currency.depth() < SETTLED).for_each(|peer| self.interruptions.add(peer));
+        self.links.remove(&id);
     }
 
     pub(super) fn handle_drain(&mut self) {
@@ -149,8 +138,7 @@ impl Replica {
     pub(super) fn handle_record(&mut self, id: LinkId, record: PeerRecord, rules: Rules<'_>, now: Millis) {
         let link = self.links.entry(id).or_default();
         match record {
-            PeerRecord::Hello { unix_ms, is_empty, is_settled } => {
-                link.was_apart = !is_empty && !is_settled;
+            PeerRecord::Hello { unix_ms, is_empty } => {
                 (link.clock, link.was_empty) = (Offset::new(unix_ms, now), Some(is_empty));
                 link.inbound.restart();
             }
@@ -186,11 +174,14 @@ impl Replica {
     }
 
     /// This daemon has everything that a peer has.
-    fn handle_progress(&mut self, id: LinkId, progress: Progress, rules: Rules<'_>) {
+    fn handle_progress(&mut self, id: LinkId, (progress, writes): (Progress, Vec<Serial>), rules: Rules<'_>) {
         let Some(link) = self.links.get_mut(&id) else { return };
         link.role = progress.role;
         let (marks, before) = (link.inbound.handle_progress(progress), self.table.store().head());
         if !progress.role.is_full && self.room != Room::Full {
+            let tallied = self.tally.head();
+            writes.into_iter().for_each(|write| self.tally.raise(write));
+            link.outbound.skip_tally(tallied, self.tally.head());
             self.table.horizon.merge(progress.horizon);
             self.merge(id, marks, rules);
         }
@@ -203,13 +194,13 @@ impl Replica {
         }
     }
 
-    /// Draws the conclusions from what has changed, here and in gossip.
-    pub(super) fn review(&mut self, situation: Situation, now: Millis) {
+    /// Draws the conclusions from what has changed, here and in gossip. That also says which origins it `reaches`.
+    pub(super) fn review(&mut self, situation: Situation, reaches: impl Fn(Incarnation) -> bool, now: Millis) {
         let losses = std::mem::replace(&mut self.situation, situation).losses;
         let clocks: Vec<Offset> = self.working().map(|(_, link)| link.clock).collect();
         self.clock.update(clocks.into_iter(), situation.has_peers);
         let now_ms = self.clock.mesh_ms(now);
-        if self.review_interruptions(now) || situation.losses > losses {
+        if situation.losses > losses {
             self.table.horizon.lost_ms = self.table.horizon.lost_ms.max(now_ms);
         }
         if !self.is_loaded && situation.cause != Some(Cause::Starting) {
@@ -222,28 +213,20 @@ impl Replica {
         // That gossip lacks messages says nothing about values.
         let cause =
             situation.cause.filter(|cause| *cause != Cause::Behind).or((!self.is_loaded).then_some(Cause::Starting));
-        let cause = cause.or((!self.interruptions.is_empty()).then_some(Cause::Partition));
         let relied_on = self.working().filter(|(_, link)| !link.role.is_full);
         let depths: Vec<_> = relied_on.map(|(_, link)| link.inbound.progress().map(|it| (it.echo, it.depth))).collect();
         // Peers that are full pass on only some of what they get.
         let is_starved = depths.is_empty() && self.working().next().is_some();
         let is_lagging = is_starved || self.working().any(|(_, link)| link.inbound.is_lagging(now));
-        self.currency.update(cause, (depths.into_iter(), situation.daemons), is_lagging, now_ms);
+        let is_waiting = cause.is_some() || is_lagging || self.currency.depth() < SETTLED || self.room != Room::Enough;
+        if self.tally.give_up(|origin| is_waiting || reaches(origin), now) {
+            self.table.horizon.lost_ms = self.table.horizon.lost_ms.max(now_ms);
+        }
+        let is_behind = !self.tally.keeps_up(cause.is_some(), now) || is_lagging;
+        self.currency.update(cause, (depths.into_iter(), situation.daemons), is_behind, now_ms);
         if self.room == Room::Recovering && self.currency.depth() == SETTLED {
             self.room = Room::Enough;
         }
-    }
-
-    /// A silent link counts as an interruption too, and a working one ends it: the round then waits for that peer. Returns
-    /// whether any peer was given up.
-    fn review_interruptions(&mut self, now: Millis) -> bool {
-        let withholding = self.links.values().filter_map(Link::withholding_peer);
-        withholding.filter(|_| self.currency.depth() < SETTLED).for_each(|peer| self.interruptions.add(peer));
-        let working: Vec<_> = self.working().filter_map(|(_, link)| link.peer).collect();
-        working.into_iter().for_each(|peer| self.interruptions.remove(peer));
-        let has_given_up = self.interruptions.handle_timeout(now);
-        self.links.values_mut().for_each(|link| link.was_apart &= !has_given_up);
-        has_given_up
     }
 
     /// Does what is due, about once a second.
@@ -283,7 +266,7 @@ impl Replica {
                 is_sent
             };
             if link.has_greeted == Some(false) {
-                link.has_greeted = Some(send(PeerRecord::Hello { unix_ms, is_empty, is_settled: depth == SETTLED }));
+                link.has_greeted = Some(send(PeerRecord::Hello { unix_ms, is_empty }));
             }
             let Some(was_empty) = link.was_empty.filter(|_| link.has_greeted == Some(true)) else { continue };
             let has_turn =
@@ -305,7 +288,10 @@ impl Replica {
                     has_sent_all = false;
                     break;
                 }
-                let Some(record) = link.outbound.poll(&self.table, progress, self.wanted, unix_ms) else { break };
+                let Some(record) = link.outbound.poll((&self.table, &self.tally), progress, self.wanted, unix_ms)
+                else {
+                    break;
+                };
                 out.send(*id, tenant, ENTRIES, record);
             }
         }

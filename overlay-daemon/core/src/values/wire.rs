@@ -48,7 +48,7 @@ impl Batch {
 pub struct Horizon {
     /// When the first daemon of those that passed the values on began with none.
     pub(super) began_ms: u64,
-    /// When two daemons last turned out to have ended together. An accepted write may have ended with them.
+    /// When it last turned out that an accepted write may have ended with the daemons that had it.
     pub(super) lost_ms: u64,
     /// The newest version whose tombstone was purged.
     pub(super) purged_ms: u64,

@@ -6,9 +6,10 @@ use super::entry::Kind;
 use super::replica::{Replica, unavailable};
 use super::table::Rules;
 use super::wire::Batch;
+use crate::counts::Serial;
 use crate::gossip::CONFIRM_MS;
 use crate::grant::{Action, Grant};
-use crate::identity::{TenantId, TopicFilter};
+use crate::identity::{Incarnation, TenantId, TopicFilter};
 use crate::status::{Refusal, Rejection, Status};
 use crate::time::Millis;
 
@@ -34,8 +35,8 @@ pub(super) struct Writer {
     /// The prefix that it fills, and since when that is unknown.
     fill: Option<(TopicFilter, u64)>,
     stamps: Vec<u8>,
-    /// Once it has written everything: the position that a peer must confirm, and until when.
-    awaited: Option<(u64, Millis)>,
+    /// Once it has written everything: the position that a peer must confirm, which is the write's number, and until when.
+    awaited: Option<(Serial, Millis)>,
 }
 
 /// Until when the keys of a prefix are stale: those that a fill leaves out are then deleted.
@@ -86,8 +87,14 @@ impl Writer {
         ))
     }
 
-    /// The client has sent everything.
-    pub(super) fn handle_end(&mut self, replica: &mut Replica, rules: Rules<'_>, now: Millis) -> Result<(), Refusal> {
+    /// The client has sent everything to this `origin`.
+    pub(super) fn handle_end(
+        &mut self,
+        origin: Incarnation,
+        replica: &mut Replica,
+        rules: Rules<'_>,
+        now: Millis,
+    ) -> Result<(), Refusal> {
         if self.awaited.is_some() {
             return Err(MALFORMED.into());
         }
@@ -97,7 +104,9 @@ impl Writer {
             }
             replica.table.complete(source, self.id, *began_with_ms, rules)?;
         }
-        self.awaited = Some((replica.ask_for_confirmation(), now.after(CONFIRM_MS)));
+        let write = Serial { origin, number: replica.ask_for_confirmation() };
+        replica.tally.raise(write);
+        self.awaited = Some((write, now.after(CONFIRM_MS)));
         Ok(())
     }
 
@@ -105,11 +114,11 @@ impl Writer {
         self.awaited.is_some()
     }
 
-    /// The last answer, once there is one.
-    pub(super) fn poll_answer(&mut self, replica: &Replica, now: Millis) -> Option<Result<Bytes, Rejection>> {
-        let (position, deadline) = self.awaited?;
-        if replica.is_confirmed(position) {
-            return Some(Ok(std::mem::take(&mut self.stamps).into()));
+    /// The last answer, once there is one. A write that is accepted comes with its number.
+    pub(super) fn poll_answer(&mut self, replica: &Replica, now: Millis) -> Option<Result<(Serial, Bytes), Rejection>> {
+        let (write, deadline) = self.awaited?;
+        if replica.is_confirmed(write.number) {
+            return Some(Ok((write, std::mem::take(&mut self.stamps).into())));
         }
         (now >= deadline).then_some(Err(UNCONFIRMED))
     }

@@ -17,7 +17,7 @@ pub struct Doubt {
 
 /// Follows the distance between what a daemon has heard of and what it has.
 #[derive(Debug, Default)]
-pub(super) struct Pursuit {
+pub(crate) struct Pursuit {
     /// What it lacked at that time.
     goal: Option<(Millis, Vec<Serial>)>,
     /// It has everything that it had heard of then.
@@ -26,7 +26,7 @@ pub(super) struct Pursuit {
 
 impl Pursuit {
     /// `lacking` is what the daemon lacks now, and `has` says whether it has a number. Returns whether it keeps up.
-    pub(super) fn update(&mut self, lacking: Vec<Serial>, has: impl Fn(Serial) -> bool, now: Millis) -> bool {
+    pub(crate) fn update(&mut self, lacking: Vec<Serial>, has: impl Fn(Serial) -> bool, now: Millis) -> bool {
         // What only a lost peer had offered is not waited for.
         let is_lacking = |origin| lacking.binary_search_by_key(&origin, |serial| serial.origin).is_ok();
         let is_reached = |goal: &[Serial]| goal.iter().all(|serial| has(*serial) || !is_lacking(serial.origin));

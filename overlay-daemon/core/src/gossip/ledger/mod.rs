@@ -11,7 +11,6 @@ mod position;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::currency::Pursuit;
 use self::members::{Rows, View};
 use self::retirements::Retirements;
 use super::message::Message;
@@ -23,12 +22,13 @@ use crate::time::Millis;
 
 pub use currency::Doubt;
 pub(super) use currency::MAX_LAG_MS;
+pub(crate) use currency::Pursuit;
 pub(super) use review::Surroundings;
 pub(super) use sequence::{Sequence, Slot, Stored};
 pub(super) use table::Changes;
 
 /// Origins that are known, at most. A message of a further one is counted under this daemon's own.
-const MAX_ORIGINS: usize = 8_192;
+pub(crate) const MAX_ORIGINS: usize = 8_192;
 /// Bytes that all summaries may take, and as many all rows. Summaries beyond it forget their topics.
 const MAX_TABLE_BYTES: u64 = 4 << 20;
 /// An estimate of the memory that an origin takes besides its row and summary, and of that for a retirement.
@@ -64,6 +64,8 @@ pub(super) struct Ledger {
     changes: Changes,
     /// What the log has not been told yet.
     losses: Vec<Loss>,
+    /// The origins of whose writes values have not been told yet.
+    writers: BTreeSet<Incarnation>,
     summary_bytes: u64,
 }
 
@@ -126,6 +128,7 @@ impl Ledger {
             history: History { born_at: now, gone_at: Millis(0), backlog_at: Millis(0) },
             changes: Changes::default(),
             losses: Vec::new(),
+            writers: BTreeSet::new(),
             summary_bytes: 0,
         };
         ledger.add_origin(own);

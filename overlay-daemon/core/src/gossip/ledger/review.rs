@@ -261,6 +261,11 @@ impl Ledger {
         (self.membership.view.has_older, self.membership.rows.len(), self.membership.losses)
     }
 
+    /// Whether a chain of live sessions leads to an origin.
+    pub(in crate::gossip) fn reaches(&self, origin: Incarnation) -> bool {
+        self.membership.view.reachable.contains(&origin)
+    }
+
     /// The counts of the origins that positions list.
     pub(in crate::gossip) fn counts(&self) -> Vec<Serial> {
         self.listed.iter().map(|origin| Serial { origin: *origin, number: self.have(*origin) }).collect()

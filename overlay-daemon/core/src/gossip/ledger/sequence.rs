@@ -54,6 +54,8 @@ pub(in crate::gossip) struct Sequence {
     retirements: BTreeMap<u64, Serial>,
     passed: u64,
     heard: u64,
+    /// The number of the origin's last write of values that may have been accepted. Gossip only passes it on.
+    pub(super) written: u64,
 }
 
 impl Sequence {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::retirements::{Key, key};
-use super::{Ledger, MAX_TABLE_BYTES};
+use super::{Ledger, MAX_ORIGINS, MAX_TABLE_BYTES};
 use crate::counts::Serial;
 use crate::identity::Incarnation;
 use crate::record::{Count, Item, Retirement, Row, Trace};
@@ -71,8 +71,8 @@ impl Ledger {
         let count = |origin: &Incarnation| {
             let (origin, sequence) = (*origin, self.sequences.get(origin)?);
             let (base, have, heard) = (sequence.base(), sequence.have(), sequence.heard());
-            let (sum, is_retired) = (sequence.sum_at(have)?, self.is_retired(origin));
-            Some(Item::Count(Count { origin, base, have, heard, sum, is_retired }))
+            let (written, sum, is_retired) = (sequence.written, sequence.sum_at(have)?, self.is_retired(origin));
+            Some(Item::Count(Count { origin, base, have, heard, written, sum, is_retired }))
         };
         let retirements = changes.retirements.iter().filter_map(|key| self.retirements.get(key).copied());
         let rows = changes.rows.iter().filter_map(|origin| self.membership.rows.get(origin).cloned());
@@ -102,7 +102,26 @@ impl Ledger {
             return true;
         }
         let is_admitted = count.is_retired || self.admit(count.origin);
+        self.hear_write(Serial { origin: count.origin, number: count.written }, false);
         is_admitted && self.change(count.origin, |sequence| sequence.hear(count.heard)).is_some()
+    }
+
+    /// A write of values may have been accepted. Its origin may be new here if it `is_running`.
+    pub(in crate::gossip) fn hear_write(&mut self, Serial { origin, number }: Serial, is_running: bool) {
+        if is_running {
+            self.admit(origin);
+        }
+        if let Some(sequence) = self.sequences.get_mut(&origin).filter(|known| known.written < number) {
+            sequence.written = number;
+            self.changes.counts.insert(origin);
+            self.writers.insert(origin);
+        }
+    }
+
+    /// The last write of each origin that has written since the last call. A forgotten origin has the number 0.
+    pub(in crate::gossip) fn take_writes(&mut self) -> Vec<Serial> {
+        let origins = std::mem::take(&mut self.writers).into_iter();
+        origins.map(|origin| Serial { origin, number: self.sequence(origin).map_or(0, |it| it.written) }).collect()
     }
 
     /// A peer told a row.
@@ -177,7 +196,9 @@ impl Ledger {
         self.change(entry.origin, |sequence| sequence.remove_retirement(entry.number));
         let is_needed = self.membership.rows.contains_key(&last.origin) || self.is_retired(last.origin);
         if !is_needed && self.have(last.origin) <= last.number {
-            self.summary_bytes -= self.sequences.remove(&last.origin).map_or(0, |known| known.summary().memory());
+            let known = self.sequences.remove(&last.origin).unwrap_or_default();
+            self.summary_bytes -= known.summary().memory();
+            self.writers.extend((known.written > 0 && self.writers.len() < MAX_ORIGINS).then_some(last.origin));
             self.listed.remove(&last.origin);
         }
     }

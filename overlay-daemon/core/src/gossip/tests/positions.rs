@@ -260,7 +260,7 @@ fn a_checksum_that_differs_is_suspect_only_if_the_peer_has_skipped_nothing() {
     for (base, want) in [(0, &[(0, 3)][..]), (1, &[])] {
         let mut test = with_origin();
         (1..=3).for_each(|n| test.push_numbered(0, n, &message(n)));
-        let count = Count { origin: ORIGIN, base, have: 3, heard: 3, sum: 1, is_retired: false };
+        let count = Count { origin: ORIGIN, base, have: 3, heard: 3, sum: 1, ..Count::default() };
         test.tell(0, vec![Item::Count(count)]);
         test.run(100);
         assert_eq!(test.wants(0), want, "{base}");

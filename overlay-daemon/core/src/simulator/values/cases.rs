@@ -284,6 +284,45 @@ fn a_prefix_is_unknown_after_both_holders_of_a_write_have_crashed() {
 }
 
 #[test]
+fn a_write_whose_holders_drain_while_the_others_are_paused_is_not_lost_unnoticed() {
+    let mut scene = mesh(4);
+    let [source, watcher] = [2, 0].map(|daemon| scene.watcher(REVOKED, daemon));
+    scene.fill(source, 0..5);
+    scene.pass(1_000);
+    [0, 1].into_iter().for_each(|daemon| scene.pause(daemon));
+    // More records than a peer is sent without an acknowledgement.
+    (5..25).for_each(|key| scene.write(source, draft(&format!("revoked/{key}"), "yes")));
+    scene.pass(7_000);
+    for daemon in [2, 3] {
+        scene.terminate(daemon);
+        scene.until("it has drained", |scene| !scene.daemons.contains_key(&daemon));
+    }
+    [0, 1].into_iter().for_each(|daemon| scene.unpause(daemon));
+    scene.start_all();
+    scene.pass(30_000);
+    assert!(scene.client(watcher).values().len() < 25, "no write was lost");
+    assert_eq!((cause(&scene, watcher), unknown(&scene, watcher).is_some()), (None, true));
+}
+
+#[test]
+fn a_daemon_behind_a_slow_link_says_so_however_many_hops_away_that_is() {
+    let mut scene = Scene::new(1, (8, 2), Values::default());
+    let (writer, large) = (scene.watcher("none/*", 0), "x".repeat(60_000));
+    let pair = [0, *scene.plan[0].first().unwrap()];
+    let others: Vec<_> = (0..8).filter(|daemon| !pair.contains(daemon)).collect();
+    scene.network.slow.extend(pair.iter().flat_map(|from| others.iter().map(|to| ((*from, *to), 200))));
+    scene.send(writer, (0..120).map(|key| draft(&format!("flags/{key}"), &large)).collect(), false);
+    scene.await_accepted(writer);
+    let remembers_since_ms = scene.client(writer).state.as_ref().unwrap().remembers_since_ms;
+    scene.pass(10_000);
+    for stats in others.iter().map(|daemon| scene.stats(*daemon)) {
+        assert!(stats.values < 120 && !stats.is_current, "{stats:?}");
+    }
+    assert_eq!(scene.assert_equal().len(), 120);
+    assert_eq!(scene.client(writer).state.as_ref().unwrap().remembers_since_ms, remembers_since_ms, "nothing was lost");
+}
+
+#[test]
 fn a_daemon_that_was_away_while_the_others_forgot_does_not_make_its_old_list_complete() {
     let mut scene = mesh(3);
     let source = scene.watcher(REVOKED, 0);

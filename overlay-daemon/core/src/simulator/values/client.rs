@@ -11,10 +11,7 @@ use crate::simulator::clock::Clock;
 use crate::simulator::connection::{Connection, Notice, Settings};
 use crate::simulator::network::{Host, Input, Network};
 use crate::status::ErrorBody;
-use crate::values::{Batch, Change, Entry, MirrorId, Reader, Request, State, Update, View, stamps};
-
-/// How often it looks for another daemon while its own is isolated.
-const MOVE_MS: u64 = 2_500;
+use crate::values::{Batch, Change, Entry, MOVE_MS, MirrorId, Reader, Request, State, Update, View, stamps};
 
 #[derive(Clone)]
 pub(super) struct Write {
@@ -109,7 +106,9 @@ impl ValueClient {
         if mirror.wants_another_daemon() && self.watching.addresses.len() > 1 && self.moved_at + MOVE_MS <= network.now
         {
             self.moved_at = network.now;
-            self.watching.leave(network);
+            if mirror.review_daemon() {
+                self.watching.leave(network);
+            }
         }
         if matches!(input, Input::Timeout) {
             self.handle_writing(Input::Timeout, network);

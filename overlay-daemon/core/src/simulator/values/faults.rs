@@ -85,6 +85,7 @@ fn rare_faults_break_no_promise() {
             9_873_378_992_735,
             "the last holder of a write crashes after its table has crossed, and before its values have",
         ),
+        (34_410_082_955_645, "a paused daemon reads that a holder has drained, and never gets its entries"),
     ];
     for (seed, fault) in seeds {
         eprintln!("{fault}");

@@ -38,12 +38,17 @@ const GAUGES: [Series; 11] = [
         it.unknown_sources
     }),
 ];
-const COUNTERS: [Series; 2] = [
+const COUNTERS: [Series; 3] = [
     ("overlay_value_writes_total", "Keys that clients of this daemon have set or deleted.", |it| it.writes),
     (
         "overlay_values_returned_total",
         "Keys that came from a peer after a separation longer than deletions are remembered.",
         |it| it.returned,
+    ),
+    (
+        "overlay_value_losses_total",
+        "Times this daemon found that accepted writes may have ended with the daemons that had them.",
+        |it| it.losses,
     ),
 ];
 

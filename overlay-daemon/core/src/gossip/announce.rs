@@ -100,6 +100,10 @@ impl Engine {
             offers.for_each(|count| lagging.add(count.origin, count.have, now));
             self.timers.review.by(now);
         }
+        // The news of a write has overtaken its entries, so the daemons behind this one lack them too.
+        if ledger.has_untaken_writes() {
+            self.announcements.schedule_soon(now);
+        }
         if !exchange.suspects.is_empty() {
             lagging.check.by(now);
         }

@@ -47,16 +47,16 @@ impl Engine {
     }
 
     /// This daemon has accepted a write, or has got one of another origin. Whoever gets its next row hears of that first.
-    pub(crate) fn vouch_for_write(&mut self, id: TenantId, write: Serial, now: Millis) {
-        if let Some(tenant) = self.tenants.get_mut(&id) {
-            // A peer may send its entries before its table.
-            tenant.ledger.hear_write(write, self.links.values().any(|link| link.remote.daemon == write.origin));
-            self.announcements.handle_change(0, now);
-        }
+    /// Returns whether the origin is known.
+    pub(crate) fn vouch_for_write(&mut self, id: TenantId, write: Serial, now: Millis) -> bool {
+        // A peer may send its entries before its table.
+        let is_running = self.links.values().any(|link| link.remote.daemon == write.origin);
+        self.announcements.handle_change(0, now);
+        self.tenants.get_mut(&id).is_some_and(|tenant| tenant.ledger.hear_write(write, is_running))
     }
 
-    /// The writes that it has heard of since the last call.
-    pub(crate) fn take_writes(&mut self, id: TenantId) -> Vec<Serial> {
+    /// The origins that have written since the last call, each with its last number. One that was forgotten has none.
+    pub(crate) fn take_writes(&mut self, id: TenantId) -> Vec<(Incarnation, Option<u64>)> {
         self.tenants.get_mut(&id).map(|tenant| tenant.ledger.take_writes()).unwrap_or_default()
     }
 }

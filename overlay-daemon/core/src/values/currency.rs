@@ -4,6 +4,9 @@
 //! still be several hops away. So the daemon begins a *round*, in which it counts its *depth*: it has what all daemons
 //! within so many hops have. That is one more than the least depth of its peers. A peer's depth counts only if it names this
 //! round, and so was sent behind all its entries after the round began.
+//!
+//! A *holdup* says that entries still wait at some link, so that nobody gives up a write that may be among them. It is
+//! highest at that link, and one less with each hop. So it can't keep itself alive in a cycle.
 
 use crate::counts::Cause;
 use crate::subscriber::Doubt;
@@ -11,12 +14,13 @@ use crate::subscriber::Doubt;
 /// The depth of a daemon that has caught up with the whole mesh.
 pub(super) const SETTLED: u8 = u8::MAX;
 /// No daemon is more hops away than this. The planned topology has about ten with a thousand daemons.
-const MAX_HOPS: usize = 32;
+const MAX_HOPS: u8 = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Currency {
     round: u32,
     depth: u8,
+    holdup: u8,
     doubt: Option<Doubt>,
     /// The round has begun after gossip's last doubt.
     is_under_way: bool,
@@ -29,6 +33,18 @@ impl Currency {
 
     pub(super) fn depth(&self) -> u8 {
         self.depth
+    }
+
+    pub(super) fn holdup(&self) -> u8 {
+        self.holdup
+    }
+
+    /// Each link either holds up entries itself, or has brought its peer's holdup.
+    pub(super) fn update_holdup(&mut self, links: impl Iterator<Item = (bool, u8)>) {
+        let of = |(is_held_up, theirs): (bool, u8)| {
+            if is_held_up { MAX_HOPS } else { theirs.min(MAX_HOPS).saturating_sub(1) }
+        };
+        self.holdup = links.map(of).max().unwrap_or(0);
     }
 
     pub(super) fn doubt(&self) -> Option<Doubt> {
@@ -59,7 +75,7 @@ impl Currency {
                 peer.filter(|(round, _)| *round == self.round).map_or(0, |it| it.1.saturating_add(1))
             };
             let depth = depths.map(reached).min().unwrap_or(SETTLED).max(self.depth);
-            self.depth = if usize::from(depth) >= daemons.clamp(1, MAX_HOPS) { SETTLED } else { depth };
+            self.depth = if usize::from(depth) >= daemons.clamp(1, MAX_HOPS.into()) { SETTLED } else { depth };
         }
         // The cause stays the same while the daemon catches up after it.
         let catching_up = (self.depth < SETTLED).then(|| self.doubt.map_or(Cause::Behind, |doubt| doubt.cause));

@@ -14,6 +14,7 @@ use super::wire::Batch;
 use super::writer::Writer;
 use crate::config::ValueLimits;
 use crate::control::MAX_TOPICS;
+use crate::counts::Serial;
 use crate::gossip::{self, LinkId, LinkOutboxes};
 use crate::grant::{Action, Grant};
 use crate::identity::{Incarnation, TenantId, TopicFilter};
@@ -50,6 +51,7 @@ pub struct ValueStats {
     pub watchers: u64,
     pub writes: u64,
     pub returned: u64,
+    pub losses: u64,
     pub differing_peers: u64,
     pub unknown_sources: u64,
     pub is_current: bool,
@@ -319,6 +321,7 @@ impl Engine {
             stats.values += counts.values;
             stats.tombstones += counts.tombstones;
             stats.returned += counts.returned;
+            stats.losses += replica.losses();
             stats.bytes += replica.table.usage().bytes;
             stats.watchers += watchers.len() as u64;
             stats.differing_peers += replica.differing_peers();
@@ -336,8 +339,17 @@ impl Tenant {
     fn exchange_writes(&mut self, daemon: Incarnation, (id, gossip): (TenantId, &mut gossip::Engine), now: Millis) {
         let tally = &mut self.replica.tally;
         let raised = tally.after(std::mem::replace(&mut self.vouched, tally.head())).map(|(_, write)| write);
-        raised.filter(|write| write.origin != daemon).for_each(|write| gossip.vouch_for_write(id, write, now));
-        gossip.take_writes(id).into_iter().for_each(|write| tally.hear(write));
+        for write in raised.filter(|write| write.origin != daemon).collect::<Vec<_>>() {
+            if !gossip.vouch_for_write(id, write, now) {
+                tally.set_aside(write.origin);
+            }
+        }
+        for (origin, number) in gossip.take_writes(id) {
+            match number {
+                Some(number) => tally.hear(Serial { origin, number }),
+                None => tally.set_aside(origin),
+            }
+        }
     }
 
     /// Returns false if a watcher had no room for everything.

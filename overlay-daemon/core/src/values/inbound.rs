@@ -10,6 +10,8 @@ pub(super) const WINDOW: u64 = 16;
 const MAX_MARKS: usize = 256;
 /// A daemon is behind if a peer has had more to send for this long.
 const MAX_LAG_MS: u64 = 5_000;
+/// After this time already, it tells the mesh that entries are held up.
+const HOLDUP_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Inbound {
@@ -24,7 +26,7 @@ pub(super) struct Inbound {
     marks: Vec<Entry>,
     /// Since when the peer has had more to send.
     open_since: Option<Millis>,
-    /// What the peer said when it last had nothing more to send.
+    /// What the peer said when it last had no more entries to send.
     progress: Option<Progress>,
 }
 
@@ -35,6 +37,10 @@ impl Inbound {
 
     pub(super) fn is_lagging(&self, now: Millis) -> bool {
         self.open_since.is_some_and(|since| now.since(since) > MAX_LAG_MS)
+    }
+
+    pub(super) fn is_held_up(&self, now: Millis) -> bool {
+        self.open_since.is_some_and(|since| now.since(since) > HOLDUP_MS)
     }
 
     /// Records may have been lost, or it is time to compare again.
@@ -78,7 +84,7 @@ impl Inbound {
         self.marks.extend((self.marks.len() < MAX_MARKS).then_some(mark));
     }
 
-    /// The peer has nothing more to send. Returns its marks.
+    /// The peer has no more entries to send. Returns its marks.
     pub(super) fn handle_progress(&mut self, progress: Progress) -> Vec<Entry> {
         (self.progress, self.open_since) = (Some(progress), None);
         std::mem::take(&mut self.marks)

@@ -10,6 +10,11 @@ use super::table::{Table, bucket};
 use super::tally::Tally;
 use super::wire::Batch;
 
+/// The position that peers acknowledge. Both parts only grow, so whoever has reached it has the entries and their numbers.
+pub(super) fn end_position(table: &Table, tally: &Tally) -> u64 {
+    table.store().head() + tally.head()
+}
+
 /// The answer to one comparison.
 #[derive(Debug)]
 struct Feed {
@@ -21,10 +26,10 @@ struct Feed {
     differing: Option<(u64, Vec<bool>)>,
     next: u64,
     acknowledged: u64,
-    /// The records after which there was nothing more to send, each with the head at that time.
+    /// The records after which there was nothing more to send, each with the [`end_position`] at that time.
     ends: VecDeque<(u64, u64)>,
     told: Option<Progress>,
-    /// The highest head for which an acknowledgement was asked.
+    /// The highest of those for which an acknowledgement was asked.
     asked: u64,
 }
 
@@ -33,7 +38,7 @@ pub(super) struct Outbound {
     /// The first number and the digests of a comparison that is not answered yet.
     request: Option<(u64, Vec<u64>)>,
     feed: Option<Feed>,
-    /// The peer has every entry up to this position, or a later version of it.
+    /// The peer has everything up to this [`end_position`], or later versions of it.
     received: u64,
     /// The same, as far as it said so while it was not draining.
     confirmed: u64,
@@ -143,9 +148,10 @@ impl Outbound {
         let (number, progress) = (feed.next, left_out.is_none().then_some(progress));
         (feed.next, feed.told) = (number.checked_add(1)?, progress);
         if is_end {
+            let end = end_position(table, tally);
             feed.differing = None;
-            feed.ends.push_back((number, head));
-            feed.asked = if wants_ack { head } else { feed.asked };
+            feed.ends.push_back((number, end));
+            feed.asked = if wants_ack { end } else { feed.asked };
         }
         let progress = progress.map(|progress| (progress, writes));
         Some(PeerRecord::Entries { unix_ms, number, wants_ack, progress, entries: Vec::new() }.encode(batch))

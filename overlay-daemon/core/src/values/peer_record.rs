@@ -10,7 +10,7 @@ use crate::counts::Serial;
 pub const RECORD_KIND: u8 = 32;
 /// Daemons compare their entries in so many buckets.
 pub(super) const BUCKETS: usize = 1_024;
-/// Numbers of writes in one record, at most.
+/// Numbers of writes that a daemon puts into one record, at most.
 pub(super) const MAX_WRITES: u8 = 64;
 
 const HELLO: u8 = 0;
@@ -18,13 +18,15 @@ const COMPARE: u8 = 1;
 const ENTRIES: u8 = 2;
 const ACK: u8 = 3;
 
-/// What a daemon says about itself whenever it has sent everything that it has.
+/// What a daemon says about itself whenever it has sent all its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Progress {
     /// The sender's round of catching up, and the last one of the receiver's that it has heard of: see `currency`.
     pub(super) round: u32,
     pub(super) echo: u32,
     pub(super) depth: u8,
+    /// Not 0 while entries are held up on a link, here or nearby: see `currency`.
+    pub(super) holdup: u8,
     pub(super) horizon: Horizon,
     pub(super) role: Role,
 }
@@ -78,7 +80,7 @@ impl PeerRecord {
                 if let Some((progress, writes)) = progress {
                     head.put_u32(progress.round);
                     head.put_u32(progress.echo);
-                    head.put_u8(progress.depth);
+                    head.put_slice(&[progress.depth, progress.holdup]);
                     progress.horizon.encode(&mut head);
                     head.put_u8(u8::try_from(writes.len()).unwrap_or(MAX_WRITES));
                     writes.iter().for_each(|write| write.encode(&mut head));
@@ -105,10 +107,11 @@ impl PeerRecord {
                 let (number, mut progress) = (rest.try_get_u64().ok()?, None);
                 if has_progress {
                     let (round, echo) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);
-                    let (depth, horizon) = (rest.try_get_u8().ok()?, Horizon::decode(&mut rest)?);
+                    let (depth, holdup) = (rest.try_get_u8().ok()?, rest.try_get_u8().ok()?);
+                    let horizon = Horizon::decode(&mut rest)?;
                     let writes =
                         (0..rest.try_get_u8().ok()?).map(|_| Serial::decode(&mut rest)).collect::<Option<_>>()?;
-                    progress = Some((Progress { round, echo, depth, horizon, role }, writes));
+                    progress = Some((Progress { round, echo, depth, holdup, horizon, role }, writes));
                 }
                 Self::Entries { unix_ms: leading, number, wants_ack, progress, entries: Batch::decode(rest)? }
             }

@@ -7,7 +7,7 @@ use super::clock::{MeshClock, Offset};
 use super::currency::{Currency, SETTLED};
 use super::entry::Entry;
 use super::inbound::Inbound;
-use super::outbound::Outbound;
+use super::outbound::{Outbound, end_position};
 use super::peer_record::{PeerRecord, Progress, Role};
 use super::table::{Rules, Table};
 use super::tally::Tally;
@@ -82,6 +82,8 @@ pub(super) struct Replica {
     /// Peers are to say when they have everything up to this position.
     wanted: u64,
     compare_at: Millis,
+    /// How often this daemon has concluded that writes may be lost.
+    losses: u64,
 }
 
 impl Replica {
@@ -98,6 +100,7 @@ impl Replica {
             is_draining: false,
             wanted: 0,
             compare_at: Millis(0),
+            losses: 0,
         }
     }
 
@@ -173,15 +176,19 @@ impl Replica {
         }
     }
 
-    /// This daemon has everything that a peer has.
+    /// This daemon has all entries that a peer has.
     fn handle_progress(&mut self, id: LinkId, (progress, writes): (Progress, Vec<Serial>), rules: Rules<'_>) {
         let Some(link) = self.links.get_mut(&id) else { return };
         link.role = progress.role;
         let (marks, before) = (link.inbound.handle_progress(progress), self.table.store().head());
-        if !progress.role.is_full && self.room != Room::Full {
+        // A peer that is full has raised no number since, so its numbers still hold. Some may stand for a loss.
+        if self.room != Room::Full {
             let tallied = self.tally.head();
             writes.into_iter().for_each(|write| self.tally.raise(write));
             link.outbound.skip_tally(tallied, self.tally.head());
+            self.table.horizon.lost_ms = self.table.horizon.lost_ms.max(progress.horizon.lost_ms);
+        }
+        if !progress.role.is_full && self.room != Room::Full {
             self.table.horizon.merge(progress.horizon);
             self.merge(id, marks, rules);
         }
@@ -194,15 +201,12 @@ impl Replica {
         }
     }
 
-    /// Draws the conclusions from what has changed, here and in gossip. That also says which origins it `reaches`.
+    /// Draws the conclusions from what has changed, here and in gossip. `reaches` says whether an origin is within reach.
     pub(super) fn review(&mut self, situation: Situation, reaches: impl Fn(Incarnation) -> bool, now: Millis) {
         let losses = std::mem::replace(&mut self.situation, situation).losses;
         let clocks: Vec<Offset> = self.working().map(|(_, link)| link.clock).collect();
         self.clock.update(clocks.into_iter(), situation.has_peers);
         let now_ms = self.clock.mesh_ms(now);
-        if situation.losses > losses {
-            self.table.horizon.lost_ms = self.table.horizon.lost_ms.max(now_ms);
-        }
         if !self.is_loaded && situation.cause != Some(Cause::Starting) {
             let has_loaded = self.working().map(|(_, link)| link.inbound.progress().is_some()).min();
             self.is_loaded = has_loaded.unwrap_or(!situation.has_peers);
@@ -218,8 +222,13 @@ impl Replica {
         // Peers that are full pass on only some of what they get.
         let is_starved = depths.is_empty() && self.working().next().is_some();
         let is_lagging = is_starved || self.working().any(|(_, link)| link.inbound.is_lagging(now));
-        let is_waiting = cause.is_some() || is_lagging || self.currency.depth() < SETTLED || self.room != Room::Enough;
-        if self.tally.give_up(|origin| is_waiting || reaches(origin), now) {
+        let holdup = |it: &Inbound| (it.is_held_up(now), it.progress().map_or(0, |progress| progress.holdup));
+        let holdups: Vec<_> = self.working().map(|(_, link)| holdup(&link.inbound)).collect();
+        self.currency.update_holdup(holdups.into_iter());
+        let is_calm = self.currency.depth() == SETTLED && self.currency.holdup() == 0 && self.room == Room::Enough;
+        let has_all_there_is = is_calm && cause.is_none() && !is_starved;
+        if self.tally.give_up(|origin| !has_all_there_is || reaches(origin), now) || situation.losses > losses {
+            self.losses += 1;
             self.table.horizon.lost_ms = self.table.horizon.lost_ms.max(now_ms);
         }
         let is_behind = !self.tally.keeps_up(cause.is_some(), now) || is_lagging;
@@ -282,7 +291,7 @@ impl Replica {
                 link.inbound.handle_ack_sent();
             }
             let echo = link.inbound.progress().map_or(0, |progress| progress.round);
-            let progress = Progress { round, echo, depth, horizon, role };
+            let progress = Progress { round, echo, depth, holdup: self.currency.holdup(), horizon, role };
             while link.inbound.has_compared() {
                 if out.capacity(*id, tenant, ENTRIES.0, ENTRIES.1) == 0 {
                     has_sent_all = false;
@@ -327,7 +336,7 @@ impl Replica {
 
     /// Asks peers to say when they have everything that is here now. Returns that position.
     pub(super) fn ask_for_confirmation(&mut self) -> u64 {
-        self.wanted = self.table.store().head();
+        self.wanted = end_position(&self.table, &self.tally);
         self.wanted
     }
 
@@ -343,6 +352,10 @@ impl Replica {
     /// Whether the daemon has just started, and is getting the values of its connected peers.
     pub(super) fn is_loading(&self) -> bool {
         !self.is_loaded && self.working().any(|(_, link)| link.inbound.progress().is_none())
+    }
+
+    pub(super) fn losses(&self) -> u64 {
+        self.losses
     }
 
     pub(super) fn differing_peers(&self) -> u64 {

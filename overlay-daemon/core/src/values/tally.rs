@@ -1,8 +1,9 @@
 //! Whose writes a daemon has, and whose it has only heard of.
 //!
-//! Gossip's tables can overtake entries. They may say that a daemon has handed everything over, while its writes are still
-//! on their way or have ended with their last holder. So the tables also carry the number of each origin's last accepted
-//! write, and the same numbers follow the entries. A daemon lacks a write while the two differ.
+//! Each origin numbers its writes. Gossip's tables can overtake entries, and may say that a daemon has handed everything
+//! over while its writes are still on their way, or have ended with their last holder. So the tables carry the number of
+//! each origin's last write, and the same numbers follow the entries. A daemon lacks a write while it has heard of a higher
+//! number than has followed.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,8 @@ use crate::time::Millis;
 
 /// Writes count as lost if their origin is out of reach, and no peer brings them within this time.
 const GIVE_UP_MS: u64 = 5_000;
+/// Room for the origins that gossip knows, and for as many that have just come. Further ones come with a comparison.
+const MAX_TALLIED: usize = 2 * MAX_ORIGINS;
 
 #[derive(Clone, Copy, Debug)]
 struct Lack {
@@ -23,11 +26,14 @@ struct Lack {
 
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    /// The position in `raised` of each origin that has written, at most [`MAX_ORIGINS`].
+    /// The position in `raised` of each origin that has written.
     positions: BTreeMap<Incarnation, u64>,
-    /// The last write up to which the daemon has everything of each origin, in the order in which these were raised.
+    /// Up to which write the daemon has each origin, or has given it up, in the order in which these numbers were raised.
     raised: BTreeMap<u64, Serial>,
     head: u64,
+    /// The numbers of origins that gossip does not know, in case their counts are still to come. When it is full, it is
+    /// emptied: a comparison brings back what is needed.
+    aside: BTreeMap<Incarnation, u64>,
     /// Only origins that gossip knows are in here.
     lacking: BTreeMap<Incarnation, Lack>,
     pursuit: Pursuit,
@@ -48,9 +54,17 @@ impl Tally {
         self.positions.get(&origin).and_then(|position| self.raised.get(position)).map_or(0, |write| write.number)
     }
 
-    /// The daemon has everything that an origin has written up to this number.
+    /// Gives a number to the next write of this daemon.
+    pub(super) fn count(&mut self, origin: Incarnation) -> Serial {
+        let write = Serial { origin, number: self.have(origin) + 1 };
+        self.raise(write);
+        write
+    }
+
+    /// The daemon has an origin's writes up to this number, or has given them up.
     pub(super) fn raise(&mut self, write: Serial) {
-        if write.number <= self.have(write.origin) {
+        let has_room = self.positions.len() < MAX_TALLIED || self.positions.contains_key(&write.origin);
+        if !has_room || write.number <= self.have(write.origin) {
             return;
         }
         self.head += 1;
@@ -59,22 +73,31 @@ impl Tally {
         if self.lacking.get(&write.origin).is_some_and(|lack| lack.heard <= write.number) {
             self.lacking.remove(&write.origin);
         }
-        if self.raised.len() > MAX_ORIGINS {
-            self.raised.pop_first().and_then(|(_, oldest)| self.positions.remove(&oldest.origin));
+    }
+
+    /// Gossip does not know an origin, or not any more. Its number is not passed on, so that it ends with the origin.
+    pub(super) fn set_aside(&mut self, origin: Incarnation) {
+        self.lacking.remove(&origin);
+        if let Some(write) = self.positions.remove(&origin).and_then(|position| self.raised.remove(&position)) {
+            self.aside.entry(origin).and_modify(|number| *number = write.number.max(*number)).or_insert(write.number);
+        }
+        if self.aside.len() > MAX_ORIGINS {
+            self.aside.retain(|known, _| *known == origin);
         }
     }
 
-    /// Gossip has heard that a write was accepted. The number 0 says that it has forgotten the origin.
+    /// Gossip has heard that a write may have been accepted.
     pub(super) fn hear(&mut self, write: Serial) {
-        if write.number == 0 {
-            self.positions.remove(&write.origin).and_then(|position| self.raised.remove(&position));
-            self.lacking.remove(&write.origin);
-        } else if write.number > self.have(write.origin) {
+        if let Some(number) = self.aside.remove(&write.origin) {
+            self.raise(Serial { number, ..write });
+        }
+        if write.number > self.have(write.origin) {
             self.lacking.insert(write.origin, Lack { heard: write.number, hopeless_since: None });
         }
     }
 
-    /// Whether the daemon has what it had heard of a moment ago. After gossip's doubt, it must have all of it once.
+    /// Whether the daemon has what it had heard of a moment ago. When gossip's doubt ends, it must first get all that it
+    /// has heard of until then.
     pub(super) fn keeps_up(&mut self, is_in_doubt: bool, now: Millis) -> bool {
         let lacking = self.lacking.iter().map(|(origin, lack)| Serial { origin: *origin, number: lack.heard });
         let mut pursuit = std::mem::take(&mut self.pursuit);
@@ -84,7 +107,7 @@ impl Tally {
         keeps_up
     }
 
-    /// Gives up the writes that have had no reason to come for long. Returns whether there were any.
+    /// Gives up the writes of each origin for which `may_come` has been false for long. Returns whether there were any.
     pub(super) fn give_up(&mut self, may_come: impl Fn(Incarnation) -> bool, now: Millis) -> bool {
         let mut lost = Vec::new();
         for (origin, lack) in &mut self.lacking {
@@ -95,5 +118,35 @@ impl Tally {
         }
         lost.iter().for_each(|write| self.raise(*write));
         !lost.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WRITE: Serial = Serial { origin: Incarnation(7), number: 3 };
+
+    #[test]
+    fn the_number_of_an_unknown_origin_is_passed_on_only_once_gossip_has_heard_of_it() {
+        let mut tally = Tally::default();
+        tally.raise(WRITE);
+        tally.set_aside(WRITE.origin);
+        assert_eq!(tally.after(0).count(), 0);
+        tally.hear(WRITE);
+        assert_eq!(tally.after(0).map(|(_, write)| write).collect::<Vec<_>>(), [WRITE]);
+        assert!(tally.keeps_up(false, Millis(0)));
+    }
+
+    #[test]
+    fn invented_origins_take_bounded_memory_and_displace_no_known_one() {
+        let mut tally = Tally::default();
+        tally.raise(WRITE);
+        let invented = || (100..100 + 2 * MAX_TALLIED as u64).map(Incarnation);
+        invented().for_each(|origin| tally.raise(Serial { origin, number: 1 }));
+        assert_eq!(tally.after(0).count(), MAX_TALLIED);
+        invented().for_each(|origin| tally.set_aside(origin));
+        assert_eq!(tally.after(0).collect::<Vec<_>>(), [(1, WRITE)]);
+        assert!(tally.aside.len() <= MAX_ORIGINS);
     }
 }

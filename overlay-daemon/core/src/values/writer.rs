@@ -35,8 +35,8 @@ pub(super) struct Writer {
     /// The prefix that it fills, and since when that is unknown.
     fill: Option<(TopicFilter, u64)>,
     stamps: Vec<u8>,
-    /// Once it has written everything: the position that a peer must confirm, which is the write's number, and until when.
-    awaited: Option<(Serial, Millis)>,
+    /// Once it has written everything: its number, the position that a peer must confirm, and until when.
+    awaited: Option<(Serial, u64, Millis)>,
 }
 
 /// Until when the keys of a prefix are stale: those that a fill leaves out are then deleted.
@@ -104,9 +104,8 @@ impl Writer {
             }
             replica.table.complete(source, self.id, *began_with_ms, rules)?;
         }
-        let write = Serial { origin, number: replica.ask_for_confirmation() };
-        replica.tally.raise(write);
-        self.awaited = Some((write, now.after(CONFIRM_MS)));
+        let write = replica.tally.count(origin);
+        self.awaited = Some((write, replica.ask_for_confirmation(), now.after(CONFIRM_MS)));
         Ok(())
     }
 
@@ -116,8 +115,8 @@ impl Writer {
 
     /// The last answer, once there is one. A write that is accepted comes with its number.
     pub(super) fn poll_answer(&mut self, replica: &Replica, now: Millis) -> Option<Result<(Serial, Bytes), Rejection>> {
-        let (write, deadline) = self.awaited?;
-        if replica.is_confirmed(write.number) {
+        let (write, position, deadline) = self.awaited?;
+        if replica.is_confirmed(position) {
             return Some(Ok((write, std::mem::take(&mut self.stamps).into())));
         }
         (now >= deadline).then_some(Err(UNCONFIRMED))

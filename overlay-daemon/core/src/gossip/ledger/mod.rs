@@ -64,8 +64,8 @@ pub(super) struct Ledger {
     changes: Changes,
     /// What the log has not been told yet.
     losses: Vec<Loss>,
-    /// The origins of whose writes values have not been told yet.
-    writers: BTreeSet<Incarnation>,
+    /// The origins whose last write has changed, or that were forgotten, since values last asked.
+    untaken_writes: BTreeSet<Incarnation>,
     summary_bytes: u64,
 }
 
@@ -128,7 +128,7 @@ impl Ledger {
             history: History { born_at: now, gone_at: Millis(0), backlog_at: Millis(0) },
             changes: Changes::default(),
             losses: Vec::new(),
-            writers: BTreeSet::new(),
+            untaken_writes: BTreeSet::new(),
             summary_bytes: 0,
         };
         ledger.add_origin(own);

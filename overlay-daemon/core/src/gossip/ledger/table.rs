@@ -106,22 +106,28 @@ impl Ledger {
         is_admitted && self.change(count.origin, |sequence| sequence.hear(count.heard)).is_some()
     }
 
-    /// A write of values may have been accepted. Its origin may be new here if it `is_running`.
-    pub(in crate::gossip) fn hear_write(&mut self, Serial { origin, number }: Serial, is_running: bool) {
+    /// A write of values may have been accepted. Its origin may be new here if it `is_running`. Returns whether it is known.
+    pub(in crate::gossip) fn hear_write(&mut self, Serial { origin, number }: Serial, is_running: bool) -> bool {
         if is_running {
             self.admit(origin);
         }
-        if let Some(sequence) = self.sequences.get_mut(&origin).filter(|known| known.written < number) {
+        let Some(sequence) = self.sequences.get_mut(&origin) else { return false };
+        if sequence.written < number {
             sequence.written = number;
             self.changes.counts.insert(origin);
-            self.writers.insert(origin);
+            self.untaken_writes.insert(origin);
         }
+        true
     }
 
-    /// The last write of each origin that has written since the last call. A forgotten origin has the number 0.
-    pub(in crate::gossip) fn take_writes(&mut self) -> Vec<Serial> {
-        let origins = std::mem::take(&mut self.writers).into_iter();
-        origins.map(|origin| Serial { origin, number: self.sequence(origin).map_or(0, |it| it.written) }).collect()
+    pub(in crate::gossip) fn has_untaken_writes(&self) -> bool {
+        !self.untaken_writes.is_empty()
+    }
+
+    /// The origins that have written since the last call, each with its last number. One that was forgotten has none.
+    pub(in crate::gossip) fn take_writes(&mut self) -> Vec<(Incarnation, Option<u64>)> {
+        let origins = std::mem::take(&mut self.untaken_writes).into_iter();
+        origins.map(|origin| (origin, self.sequence(origin).map(|known| known.written))).collect()
     }
 
     /// A peer told a row.
@@ -198,7 +204,8 @@ impl Ledger {
         if !is_needed && self.have(last.origin) <= last.number {
             let known = self.sequences.remove(&last.origin).unwrap_or_default();
             self.summary_bytes -= known.summary().memory();
-            self.writers.extend((known.written > 0 && self.writers.len() < MAX_ORIGINS).then_some(last.origin));
+            let is_news = known.written > 0 && self.untaken_writes.len() < MAX_ORIGINS;
+            self.untaken_writes.extend(is_news.then_some(last.origin));
             self.listed.remove(&last.origin);
         }
     }

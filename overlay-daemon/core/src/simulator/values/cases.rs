@@ -302,6 +302,7 @@ fn a_write_whose_holders_drain_while_the_others_are_paused_is_not_lost_unnoticed
     scene.pass(30_000);
     assert!(scene.client(watcher).values().len() < 25, "no write was lost");
     assert_eq!((cause(&scene, watcher), unknown(&scene, watcher).is_some()), (None, true));
+    assert!(scene.members().into_iter().any(|daemon| scene.stats(daemon).losses > 0));
 }
 
 #[test]
@@ -313,13 +314,17 @@ fn a_daemon_behind_a_slow_link_says_so_however_many_hops_away_that_is() {
     scene.network.slow.extend(pair.iter().flat_map(|from| others.iter().map(|to| ((*from, *to), 200))));
     scene.send(writer, (0..120).map(|key| draft(&format!("flags/{key}"), &large)).collect(), false);
     scene.await_accepted(writer);
-    let remembers_since_ms = scene.client(writer).state.as_ref().unwrap().remembers_since_ms;
-    scene.pass(10_000);
-    for stats in others.iter().map(|daemon| scene.stats(*daemon)) {
-        assert!(stats.values < 120 && !stats.is_current, "{stats:?}");
+    // The writer's daemon ends, so only the link shows that its write may still come.
+    scene.crash(0, false);
+    scene.start_all();
+    for _ in 0..2 {
+        scene.pass(10_000);
+        for stats in others.iter().map(|daemon| scene.stats(*daemon)) {
+            assert!(stats.values < 120 && !stats.is_current, "{stats:?}");
+        }
     }
     assert_eq!(scene.assert_equal().len(), 120);
-    assert_eq!(scene.client(writer).state.as_ref().unwrap().remembers_since_ms, remembers_since_ms, "nothing was lost");
+    assert!(scene.members().into_iter().all(|daemon| scene.stats(daemon).losses == 0));
 }
 
 #[test]

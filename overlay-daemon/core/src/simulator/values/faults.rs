@@ -15,6 +15,13 @@ struct Run {
 }
 
 impl Run {
+    fn new(seed: u64, random: &mut Random) -> Self {
+        let mut scene = Scene::new(seed, (2 + random.index(5), random.pick(&[2, 6])), Values::default());
+        let (source, writers) =
+            (scene.add(REVOKED, At::First(0)), [0, 1].map(|at| scene.add("flags/*", At::First(at))));
+        Self { scene, source, writers, revoked: 3 }
+    }
+
     /// The source fills its prefix whenever it is told to, and otherwise revokes another key.
     fn act(&mut self, adds: bool) {
         let scene = &mut self.scene;
@@ -76,6 +83,31 @@ fn whatever_fails_no_watcher_is_synced_without_a_key_and_all_daemons_end_the_sam
     for_each_seed(0..12, with_any_faults);
 }
 
+#[test]
+fn no_write_counts_as_lost_while_daemons_end_one_at_a_time() {
+    for_each_seed(0..12, |seed| {
+        let mut run = Run::new(seed, &mut Random::new(!seed));
+        for _ in 0..3 {
+            run.pass(20_000, true);
+            // The daemon ends while a write is on its way.
+            run.act(true);
+            let scene = &mut run.scene;
+            let (ms, daemon) = (scene.random().within(0..40), scene.random().index(2));
+            scene.pass(ms);
+            if scene.random().one_in(2) {
+                scene.crash(daemon, false)
+            } else {
+                scene.terminate(daemon)
+            }
+            scene.until("it has ended", |scene| !scene.daemons.contains_key(&daemon));
+            scene.start_all();
+        }
+        run.pass(20_000, false);
+        run.scene.assert_equal();
+        assert!(run.scene.members().into_iter().all(|daemon| run.scene.stats(daemon).losses == 0));
+    });
+}
+
 /// Each seed leads to a fault that few others do.
 #[test]
 fn rare_faults_break_no_promise() {
@@ -95,14 +127,11 @@ fn rare_faults_break_no_promise() {
 
 fn with_any_faults(seed: u64) {
     let mut random = Random::new(!seed);
-    let shape = (2 + random.index(5), random.pick(&[2, 6]));
-    let mut scene = Scene::new(seed, shape, Values::default());
-    let (source, writers) = (scene.add(REVOKED, At::First(0)), [0, 1].map(|at| scene.add("flags/*", At::First(at))));
-    let mut run = Run { scene, source, writers, revoked: 3 };
-    let mut watchers = vec![source];
+    let mut run = Run::new(seed, &mut random);
+    let (mut watchers, daemons) = (vec![run.source], run.scene.members().len());
     for step in 0..10 {
         if step % 3 == 0 {
-            let daemon = random.index(shape.0);
+            let daemon = random.index(daemons);
             watchers.push(run.scene.add(REVOKED, random.pick(&[At::Only(daemon), At::First(daemon)])));
         }
         run.pass(random.pick(&[1_500, 6_000, 25_000]), true);

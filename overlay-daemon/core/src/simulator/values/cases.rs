@@ -97,7 +97,9 @@ fn a_daemon_is_not_current_while_values_from_the_other_side_are_still_hops_away(
     scene.await_accepted(writer);
     scene.pass(60_000);
     scene.heal();
+    let deadline = scene.now() + 90_000;
     while !scene.members().into_iter().all(|daemon| scene.stats(daemon).is_current) {
+        assert!(scene.now() < deadline, "some daemons stay in doubt");
         scene.run(1);
         assert!(
             scene.members().into_iter().map(|daemon| scene.stats(daemon)).all(|it| !it.is_current || it.values == 120)

@@ -3,7 +3,6 @@
 
 mod traffic;
 
-use std::cell::Cell;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
@@ -129,17 +128,27 @@ fn check_object(world: &World, name: ObjectName) -> Result<()> {
 }
 
 /// While the pods are replaced, a new daemon refuses values because of the older ones. Afterwards it accepts them.
-fn check_values_wait(world: &World) -> Result<()> {
-    let was_refused = Cell::new(false);
-    world.until("a value is accepted", || {
+fn check_values_wait_for(world: &World, upgrade: impl FnOnce() -> Result<()>) -> Result<()> {
+    let set_finalizers = |list: &str| {
+        world.kubectl(&format!(r#"patch pod mesh-0 -n {APPS} --type=merge -p {{"metadata":{{"finalizers":{list}}}}}"#))
+    };
+    let set_value = || -> Result<(bool, String)> {
         let mut set = world.exec(APPS, "mesh-2", &["value", "set", "a", "1", "--timeout", "1s"]);
         let answer = set.stdin(Stdio::null()).output()?;
-        let error = String::from_utf8_lossy(&answer.stderr).into_owned();
-        was_refused.set(was_refused.get() || error.contains("one of this mesh is older"));
-        Ok(if answer.status.success() { Poll::Ready(()) } else { Poll::Pending(error) })
+        Ok((answer.status.success(), String::from_utf8_lossy(&answer.stderr).into_owned()))
+    };
+    // That pod is the last to be replaced, so the upgrade can't end before the refusal is seen.
+    set_finalizers(r#"["example.com/held"]"#)?;
+    upgrade()?;
+    world.until("a value is refused", || {
+        let (is_accepted, error) = set_value()?;
+        ensure!(!is_accepted, "a write was accepted before the last older daemon was replaced");
+        Ok(if error.contains("one of this mesh is older") { Poll::Ready(()) } else { Poll::Pending(error) })
     })?;
-    ensure!(was_refused.get(), "no write was refused because of an older daemon");
-    Ok(())
+    set_finalizers("null")?;
+    world.until("a value is accepted", || {
+        set_value().map(|(is_accepted, error)| if is_accepted { Poll::Ready(()) } else { Poll::Pending(error) })
+    })
 }
 
 fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
@@ -161,8 +170,8 @@ fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
     }
     let object = release.has_objects.then(|| put_object(world)).transpose()?;
     traffic::during(world, release.unordered_tag(), || {
-        helm(world, &["upgrade", RELEASE, &World::file("charts/overlay-operator"), "--reuse-values"])?;
-        check_values_wait(world)?;
+        let chart = World::file("charts/overlay-operator");
+        check_values_wait_for(world, || helm(world, &["upgrade", RELEASE, &chart, "--reuse-values"]))?;
         wait_for_version(world, TODAY)?;
         object.map(|name| check_object(world, name)).transpose()?;
         if release.has_sidecars {

@@ -1,5 +1,5 @@
 //! Logs missing peers and doubt. Every start, restart and scaling causes both for a moment, so they are information at
-//! first, and a warning once they have lasted.
+//! first, and a warning once they have lasted. A loss of values is a warning at once.
 
 use std::collections::BTreeMap;
 
@@ -35,6 +35,7 @@ impl<C> Outage<C> {
 pub(super) struct Outages {
     peers: BTreeMap<String, Outage<String>>,
     doubt: Option<Outage<Cause>>,
+    value_losses: u64,
 }
 
 impl Outages {
@@ -69,6 +70,15 @@ impl Outages {
         let previous = self.doubt.take();
         // Every upgrade has an older peer, for as long as it takes.
         self.doubt = doubt.filter(|cause| *cause != Cause::OlderPeer).map(|cause| Outage::after(previous, cause, now));
+    }
+
+    /// Takes how often the daemon has found that writes may be lost.
+    pub(super) fn handle_value_losses(&mut self, total: u64) {
+        if std::mem::replace(&mut self.value_losses, total) < total {
+            tracing::warn!(
+                "recent writes of values may have ended with their daemons: sources must fill their prefixes again"
+            );
+        }
     }
 
     /// Logs the warnings that are due.

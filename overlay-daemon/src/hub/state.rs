@@ -275,7 +275,9 @@ impl HubState {
             self.metrics.applications.update(&self.application_stats, &stats);
             self.application_stats = stats;
         }
-        self.metrics.values.update(self.node.value_stats());
+        let values = self.node.value_stats();
+        self.metrics.values.update(values);
+        self.outages.handle_value_losses(values.losses);
         self.metrics.set_memory(self.node.memory_used());
         self.metrics.gossip.set_history(self.node.history_ms(now), self.node.max_lag_ms(now));
         self.metrics.gossip.set_doubt(self.node.doubt());

@@ -170,10 +170,11 @@ impl Engine {
     ) -> Result<(), Rejection> {
         let (tenant, rules) = self.change(id, time).ok_or(Rejection::new(Status::Forbidden, "no such tenant"))?;
         let (replica, store) = (&tenant.replica, tenant.replica.table.store());
+        let permit = |action: Action<'_>| grant.permit(action, id).map_err(|refusal| replica.explain(refusal));
         match request {
             Request::Read { key } => {
                 let keys = [TopicFilter::from(&key)];
-                grant.permit(Action::Read(&keys[0]), id)?;
+                permit(Action::Read(&keys[0]))?;
                 replica.admit_read()?;
                 let (mut batch, standing) = (Batch::default(), replica.standing(rules.limits).concerning(&keys));
                 store.get(key.as_str().as_bytes()).map(|entry| batch.push(entry));
@@ -183,13 +184,13 @@ impl Engine {
                 if keys.is_empty() || keys.len() > MAX_TOPICS {
                     return Err(Rejection::new(Status::BadRequest, "a watch has 1 to 64 keys or prefixes"));
                 }
-                keys.iter().try_for_each(|keys| grant.permit(Action::Read(keys), id))?;
+                keys.iter().try_for_each(|keys| permit(Action::Read(keys)))?;
                 replica.admit_read()?;
                 tenant.watchers.insert(stream, Watcher::new(&keys, store));
                 tenant.served = None;
             }
             Request::Write { id: request, complete } => {
-                grant.permit(complete.as_ref().map_or(Action::WriteSome, Action::Write), id)?;
+                permit(complete.as_ref().map_or(Action::WriteSome, Action::Write))?;
                 tenant.writers.insert(stream, Writer::open(grant.clone(), (request, complete), replica, rules)?);
             }
         }

@@ -307,6 +307,11 @@ impl Replica {
         has_sent_all
     }
 
+    /// The reason for a token's refusal. Tokens can't have rights for values while version 0.1 has to read them.
+    pub(super) fn explain(&self, refusal: Rejection) -> Rejection {
+        if self.situation.has_older { OLDER_PEER } else { refusal }
+    }
+
     /// Whether the daemon can answer readers.
     pub(super) fn admit_read(&self) -> Result<(), Rejection> {
         match (self.is_loaded, self.situation.has_older) {

@@ -106,6 +106,8 @@ impl HonestClient {
     /// Stops publishing. Fails unless every message has arrived exactly once. In a soak, prints how much
     /// later than the baseline they arrived.
     pub(crate) fn finish(self, row: &str) -> Result<()> {
+        // The figures need a message after the baseline, also if the client began after the attack.
+        self.while_answered(scale(0, 2) as u64, || Ok(()))?;
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().map_err(|_| anyhow!("the honest client panicked"))?.context("the honest client")?;
         if is_soak() {

@@ -97,6 +97,9 @@ pub(super) struct Ledger {
     /// The bit of the latest process of each daemon.
     processes: [Heard; MAX_DAEMONS],
     starts: u32,
+    /// The processes that have drained, and those that have followed one of these.
+    drained: Heard,
+    pub(super) after_drain: Heard,
     holders: BTreeMap<MessageId, Heard>,
     moves: Vec<Move>,
     /// When each cut or pause began that followed another before the mesh had recovered.
@@ -115,6 +118,8 @@ impl Ledger {
             hidden_at: Default::default(),
             processes: Default::default(),
             starts: 0,
+            drained: 0,
+            after_drain: 0,
             holders: BTreeMap::new(),
             moves: Vec::new(),
             further_cuts: Vec::new(),
@@ -123,9 +128,14 @@ impl Ledger {
 
     /// Returns the bit of a new process. Bits are used again in long runs, which only exempts fewer messages.
     pub(super) fn handle_start(&mut self, daemon: Host) -> Heard {
-        self.processes[daemon] = 1 << (self.starts % Heard::BITS);
+        let before = std::mem::replace(&mut self.processes[daemon], 1 << (self.starts % Heard::BITS));
+        self.after_drain |= self.processes[daemon] * Heard::from(before & self.drained != 0);
         self.starts += 1;
         self.processes[daemon]
+    }
+
+    pub(super) fn handle_drained(&mut self, daemon: Host) {
+        self.drained |= self.processes[daemon];
     }
 
     pub(super) fn add(&mut self, topic: &'static str, publisher: u64) -> Serial {

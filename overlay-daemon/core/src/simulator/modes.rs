@@ -332,6 +332,8 @@ fn rare_faults_break_no_promise() {
         (15_605_703, "a publisher repeats a message at the other daemon of a node that is cut off"),
         (22_985_202_822_747, "a subscription begins at a new daemon where an old message waits for its turn"),
         (141_950_263, "a paused daemon returns with messages of an origin that all others have forgotten"),
+        (11_840_364_674_386, "a daemon ends with a new peer, of which the others know only from its row"),
+        (11_840_364_673_778, "a daemon crashes with a peer that nobody else has met, and whose predecessor drained"),
     ];
     for (seed, fault) in seeds {
         eprintln!("{fault}");

@@ -163,8 +163,10 @@ impl Witness {
             } else if self.gaps.iter().any(|gap| gap.at >= sent_at && gap.concerns(message.topic)) {
                 ledger.tally.reported += 1;
             } else {
-                // The limit of the promise: both holders died before any survivor had heard of one of them.
-                let is_exempt = message.holders & (ledger.heard_by_survivors | self.heard) == 0;
+                // The limits of the promise: no survivor has heard of either holder, or none has heard of one whose
+                // predecessor drained. To the survivors, that looks like a restart and a single crash.
+                let unheard = message.holders & !(ledger.heard_by_survivors | self.heard);
+                let is_exempt = unheard == message.holders || unheard & ledger.after_drain != 0;
                 assert!(is_exempt, "{now}: {} is current, and silently lacks {serial} {message:?}", self.name);
                 ledger.tally.exempt += 1;
             }

@@ -131,6 +131,7 @@ impl World {
             daemon.handle(input, network, ledger);
             ledger.heard_by_survivors |= daemon.heard;
             if daemon.stage == Stage::Stopped {
+                ledger.handle_drained(host);
                 return self.remove(host, false);
             }
             daemon.poll_timeout()

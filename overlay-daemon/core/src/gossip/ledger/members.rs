@@ -41,7 +41,7 @@ pub(super) struct View {
 }
 
 impl View {
-    pub(super) fn new(rows: &Rows, own: Incarnation) -> Self {
+    pub(super) fn new(rows: &Rows, own: Incarnation, is_retired: impl Fn(Incarnation) -> bool) -> Self {
         let reachable: BTreeSet<_> = distances(rows, [own]).into_keys().collect();
         let (near, far): (Vec<&Row>, Vec<&Row>) = rows.values().partition(|row| reachable.contains(&row.origin));
         let mut far_by_name: BTreeMap<Name, Vec<&Row>> = BTreeMap::new();
@@ -67,6 +67,11 @@ impl View {
             named.flat_map(|(row, name)| far_by_name.get(name).into_iter().flatten().map(move |far| (row, *far)));
         pairs.by_ref().take(MAX_PAIRS).for_each(|(row, far)| view.add_pair(row, far));
         view.is_split |= pairs.next().is_some();
+        let is_unknown = |origin| !rows.contains_key(&origin) && !is_retired(origin);
+        for row in far.iter().filter(|row| row.stage != Stage::Done) {
+            let unknown = row.peers.iter().filter(|peer| session(peer).is_some_and(is_unknown));
+            unknown.for_each(|(name, _)| view.add_unknown_pair(row.origin, !absent.contains(name)));
+        }
         view
     }
 
@@ -89,6 +94,16 @@ impl View {
         } else {
             self.awaited.extend(both);
             self.is_split |= !self.reachable.contains(&row.origin);
+        }
+    }
+
+    /// `far` is out of reach, and had a session with a process whose row has never come. So that one has reported nothing.
+    fn add_unknown_pair(&mut self, far: Incarnation, has_other_ended: bool) {
+        if has_other_ended && self.ended.contains(&far) {
+            self.unreported.insert(far);
+        } else {
+            self.awaited.insert(far);
+            self.is_split = true;
         }
     }
 

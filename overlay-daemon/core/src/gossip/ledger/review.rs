@@ -71,7 +71,7 @@ impl Ledger {
 
     fn update_view(&mut self) {
         if std::mem::take(&mut self.membership.is_stale) {
-            self.membership.view = View::new(&self.membership.rows, self.own);
+            self.membership.view = View::new(&self.membership.rows, self.own, |origin| self.is_retired(origin));
         }
     }
 

@@ -295,9 +295,10 @@ fn a_change_that_was_told_is_not_told_again() {
 
 #[test]
 fn two_peers_that_end_together_are_a_gap_but_one_is_not() {
-    for (ended, losses) in [(&[70, 80][..], 1), (&[70], 0)] {
+    // Each origin that has ended, with its peer. In the last case, that peer's row has never come.
+    for (ended, losses) in [(&[(70, 80), (80, 70)][..], 1), (&[(70, 60)], 0), (&[(70, 80)], 1)] {
         let mut books = Books::new(&[60]);
-        ended.iter().for_each(|id| books.row(*id, Stage::Running, &[150 - id]));
+        ended.iter().for_each(|(id, peer)| books.row(*id, Stage::Running, &[*peer]));
         books.run(6);
         assert_eq!((books.lost().len(), books.retirements().len()), (losses, ended.len()));
     }

@@ -20,7 +20,7 @@ pub(super) fn end_position(table: &Table, tally: &Tally) -> u64 {
 struct Feed {
     /// Everything up to here was sent, or the peer has it.
     position: u64,
-    /// The same for the tally.
+    /// The position in the tally up to which the peer has the numbers.
     tallied: u64,
     /// The head at the time of the comparison, and the buckets that differed. Of the others, only later entries are sent.
     differing: Option<(u64, Vec<bool>)>,
@@ -29,7 +29,7 @@ struct Feed {
     /// The records after which there was nothing more to send, each with the [`end_position`] at that time.
     ends: VecDeque<(u64, u64)>,
     told: Option<Progress>,
-    /// The highest of those for which an acknowledgement was asked.
+    /// The highest [`end_position`] for which an acknowledgement was asked.
     asked: u64,
 }
 
@@ -94,7 +94,7 @@ impl Outbound {
         self.feed.iter_mut().filter(|feed| feed.position == before).for_each(|feed| feed.position = after);
     }
 
-    /// The same for the tally.
+    /// The tally has grown from `before` to `after` by this peer's numbers, which need not go back either.
     pub(super) fn skip_tally(&mut self, before: u64, after: u64) {
         self.feed.iter_mut().filter(|feed| feed.tallied == before).for_each(|feed| feed.tallied = after);
     }

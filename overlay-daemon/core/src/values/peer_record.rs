@@ -46,8 +46,8 @@ pub(super) enum PeerRecord {
     /// The sender asks for the buckets whose digests differ, and then for every change, in records from number `first` on.
     /// A daemon without entries sends no digests.
     Compare { unix_ms: u64, first: u64, digests: Vec<u64> },
-    /// With `progress`, the sender has no more entries to send. It then also tells how far it has the writes of the origins
-    /// for which that has changed.
+    /// With `progress`, the sender has no more entries to send. It then also tells the numbers that have changed in its
+    /// tally.
     Entries {
         unix_ms: u64,
         number: u64,

@@ -181,7 +181,8 @@ impl Replica {
         let Some(link) = self.links.get_mut(&id) else { return };
         link.role = progress.role;
         let (marks, before) = (link.inbound.handle_progress(progress), self.table.store().head());
-        // A peer that is full has raised no number since, so its numbers still hold. Some may stand for a loss.
+        // A full peer's numbers hold too, since it took them while it had room. A number may stand for a write that was
+        // given up, so the time of that loss comes with it.
         if self.room != Room::Full {
             let tallied = self.tally.head();
             writes.into_iter().for_each(|write| self.tally.raise(write));
@@ -307,7 +308,8 @@ impl Replica {
         has_sent_all
     }
 
-    /// The reason for a token's refusal. Tokens can't have rights for values while version 0.1 has to read them.
+    /// What to answer if a token lacks a right. During an upgrade the older daemon is the reason, since the operator grants
+    /// no rights for values while a daemon of version 0.1 runs.
     pub(super) fn explain(&self, refusal: Rejection) -> Rejection {
         if self.situation.has_older { OLDER_PEER } else { refusal }
     }

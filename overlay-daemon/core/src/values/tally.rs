@@ -2,8 +2,8 @@
 //!
 //! Each origin numbers its writes. Gossip's tables can overtake entries, and may say that a daemon has handed everything
 //! over while its writes are still on their way, or have ended with their last holder. So the tables carry the number of
-//! each origin's last write, and the same numbers follow the entries. A daemon lacks a write while it has heard of a higher
-//! number than has followed.
+//! each origin's last write, and the same numbers follow the entries. A daemon lacks a write while the number in
+//! the table is the higher one.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ struct Lack {
 pub(super) struct Tally {
     /// The position in `raised` of each origin that has written.
     positions: BTreeMap<Incarnation, u64>,
-    /// Up to which write the daemon has each origin, or has given it up, in the order in which these numbers were raised.
+    /// For each origin, the last write that the daemon has or has given up. The one that changed last is at the end.
     raised: BTreeMap<u64, Serial>,
     head: u64,
     /// The numbers of origins that gossip does not know, in case their counts are still to come. When it is full, it is
@@ -45,7 +45,7 @@ impl Tally {
         self.head
     }
 
-    /// The numbers that were raised after a position, each with its own.
+    /// The numbers that have changed after a position, and their positions.
     pub(super) fn after(&self, position: u64) -> impl Iterator<Item = (u64, Serial)> {
         self.raised.range(position + 1..).map(|(position, write)| (*position, *write))
     }

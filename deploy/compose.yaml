@@ -3,7 +3,7 @@
 #   docker compose -f deploy/compose.yaml up
 services:
   mesh:
-    image: ghcr.io/rustyonions/overlay-operator:0.3.0
+    image: ghcr.io/rustyonions/overlay-operator:0.4.0
     # To run a manifest of your own, mount its folder and add the path.
     command: [local, --listen, "0.0.0.0:9700", --token-file, /run/overlay/token]
     volumes: ["token:/run/overlay"]

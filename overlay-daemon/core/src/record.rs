@@ -25,7 +25,7 @@ pub use progress::{Progress, Reached};
 pub use table::{Contact, Count, Item, Name, Retirement, Row, Stage, Table};
 
 /// The version of these records, which daemons tell each other in HELLO.
-pub const VERSION: u16 = 4;
+pub const VERSION: u16 = 5;
 /// The first version with [`Envelope`]s. Records of earlier ones are translated: see [`version1`].
 pub const ENVELOPES_SINCE: u16 = 2;
 /// The first version whose daemons let others read their log.
@@ -34,6 +34,8 @@ pub const LOG_PAGES_SINCE: u16 = 3;
 pub const OBJECTS_SINCE: u16 = 3;
 /// The first version whose daemons count their messages, and know [`crate::control::Follow`].
 pub const COUNTS_SINCE: u16 = 4;
+/// The first version in which a write of values keeps its version, and a prefix can be replaced.
+pub const COMMITS_SINCE: u16 = 5;
 /// Messages that one IHAVE lists, at most.
 pub const MAX_IHAVE_IDS: usize = 1_024;
 /// Messages that one ACK lists, at most.

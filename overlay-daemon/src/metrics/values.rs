@@ -9,11 +9,21 @@ use super::registry::MetricsRegistry;
 type Series = (&'static str, &'static str, Figure);
 type Figure = fn(ValueStats) -> u64;
 
-const GAUGES: [Series; 11] = [
+const GAUGES: [Series; 15] = [
     ("overlay_values", "Keys that have a value.", |it| it.values),
     ("overlay_value_tombstones", "Keys that were deleted or have expired, and still count against the limits.", |it| {
         it.tombstones
     }),
+    ("overlay_values_without_source", "Keys that have a value, and no source that could set it again.", |it| {
+        it.without_source
+    }),
+    ("overlay_values_lost_contents", "Keys whose large content no daemon has any more.", |it| it.lost_contents),
+    (
+        "overlay_values_remembers_since_seconds",
+        "The Unix time since which the mesh has lost no write, or 0 while the daemon loads its values.",
+        |it| it.remembers_since_ms / 1_000,
+    ),
+    ("overlay_value_tombstone_bytes", "The part of overlay_value_bytes that tombstones take.", |it| it.tombstone_bytes),
     ("overlay_value_keys_limit", "The most keys for which the daemon accepts writes.", |it| it.max_keys),
     ("overlay_value_bytes", "Bytes that values take in memory.", |it| it.bytes),
     ("overlay_value_bytes_limit", "The most bytes for which the daemon accepts writes.", |it| it.max_bytes),
@@ -38,8 +48,13 @@ const GAUGES: [Series; 11] = [
         it.unknown_sources
     }),
 ];
-const COUNTERS: [Series; 3] = [
+const COUNTERS: [Series; 4] = [
     ("overlay_value_writes_total", "Keys that clients of this daemon have set or deleted.", |it| it.writes),
+    (
+        "overlay_value_capacity_refusals_total",
+        "Writes that were refused because the limits for values left no room.",
+        |it| it.capacity_refusals,
+    ),
     (
         "overlay_values_returned_total",
         "Keys that came from a peer after a separation longer than deletions are remembered.",

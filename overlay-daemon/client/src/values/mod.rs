@@ -2,6 +2,7 @@
 
 mod types;
 mod request;
+mod contents;
 mod cache;
 mod receiver;
 mod watch;
@@ -10,26 +11,19 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
 use overlay_core::counts::Cause;
 use overlay_core::identity::{TenantId, Topic, TopicFilter};
 use overlay_core::object::ObjectName;
-use overlay_core::values::{Entry, Kind, LEASE_MS, MAX_CONTENT_BYTES, State, Unknown};
+use overlay_core::values::{Entry, Kind, MAX_CONTENT_BYTES, State, Unknown};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::endpoint::Connector;
-use crate::error::Rejection;
-use crate::objects::{Objects, PutOptions};
 use crate::timeouts;
 use crate::token::Token;
 
 pub(crate) use cache::Cache;
 pub use types::{Change, SetOptions, Value, ValueError, ValueState};
 pub use watch::Watch;
-
-const LEASE: Duration = Duration::from_millis(LEASE_MS);
 
 /// The values of a mesh, in a client's tenant. A key has the same form as a topic.
 ///
@@ -81,10 +75,6 @@ impl Values {
         Self { max_watched_bytes, ..self }
     }
 
-    fn objects(&self) -> Objects {
-        Objects::new(Arc::clone(&self.connector), self.token.clone(), self.tenant).with_timeout(self.timeout)
-    }
-
     /// The value of a key, or None if it is absent.
     ///
     /// # Errors
@@ -101,18 +91,6 @@ impl Values {
             _ => return Ok((entry.map(Value), ValueState(state))),
         };
         Err(ValueError::Unknown(unknown))
-    }
-
-    /// The content of a value, whether it is small or an object.
-    ///
-    /// # Errors
-    /// The object is lost, or no daemon is available. If the value has been replaced meanwhile, a token without the right to
-    /// get objects gets 403.
-    pub async fn content(&self, value: &Value) -> Result<BoxStream<'static, Result<Bytes, ValueError>>, ValueError> {
-        Ok(match value.object() {
-            Some(name) => self.objects().get(name).await?.into_stream().map_err(ValueError::from).boxed(),
-            None => stream::iter(value.bytes().map(Ok)).boxed(),
-        })
     }
 
     /// Sets a key, and waits until two daemons have its value. Content above 64 KiB becomes an object.
@@ -139,9 +117,7 @@ impl Values {
         {
             return self.write_one(Kind::Bytes, key, &first, &options).await;
         }
-        let put =
-            PutOptions::default().with_size(options.size).with_ttl(LEASE).with_content_type(&options.content_type);
-        let object = self.objects().put(first.chain(source), put).await?;
+        let object = self.upload(first.chain(source), &options).await?;
         self.write_one(Kind::Object, key, &Entry::object_content(object.name, object.size), &options).await
     }
 
@@ -156,15 +132,7 @@ impl Values {
         name: ObjectName,
         mut options: SetOptions,
     ) -> Result<Value, ValueError> {
-        let Some(object) = self.objects().extend(name, LEASE).await? else {
-            let message = format!("no daemon has the object {name} any more: set the value to its content");
-            return Err(ValueError::Rejected(Rejection {
-                code: 404,
-                name: "not_found".into(),
-                message,
-                retry_after: None,
-            }));
-        };
+        let object = self.lease(name).await?.ok_or_else(|| contents::no_such_object(name))?;
         if options.content_type.is_empty() {
             options.content_type = object.content_type.unwrap_or_default();
         }

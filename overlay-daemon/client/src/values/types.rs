@@ -8,7 +8,6 @@ use overlay_core::values::{self, Entry, NEVER, Unknown, Version};
 
 use crate::doubt::Doubt;
 use crate::error::{Rejection, SessionError};
-use crate::objects::ObjectError;
 
 fn time(unix_ms: u64) -> Option<SystemTime> {
     SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms))
@@ -186,19 +185,6 @@ impl From<SessionError> for ValueError {
             }
             SessionError::Rejected(rejection) => Self::Rejected(rejection),
             error => Self::Unavailable(error.to_string()),
-        }
-    }
-}
-
-impl From<ObjectError> for ValueError {
-    fn from(error: ObjectError) -> Self {
-        match error {
-            ObjectError::Rejected(rejection) => Self::Rejected(rejection),
-            ObjectError::Unavailable(reason) => Self::Unavailable(reason),
-            ObjectError::NotFound => Self::Unknown(
-                "the object with the value's content is lost or was removed: set the value again".to_owned(),
-            ),
-            error => Self::Invalid(error.to_string()),
         }
     }
 }

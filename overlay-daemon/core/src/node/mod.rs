@@ -292,7 +292,8 @@ impl Node {
             self.transfers.check_soon();
         }
         if is_tick || !self.cx.values.has_ticked() {
-            let leases = self.cx.values.tick(time);
+            self.cx.values.tick(time);
+            let leases = self.cx.values.poll_leases(now);
             if !leases.is_empty() {
                 self.streams.objects.push(Event::Leases(leases, LEASE_MS));
             }

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::client_record::{Request, Standing, Update};
+use super::entry::Entry;
+use super::objects::Leases;
 use super::peer_record::PeerRecord;
 use super::replica::{Replica, unavailable};
 use super::table::{Rules, Usage};
@@ -18,15 +20,9 @@ use crate::counts::Serial;
 use crate::gossip::{self, LinkId, LinkOutboxes};
 use crate::grant::{Action, Grant};
 use crate::identity::{Incarnation, TenantId, TopicFilter};
-use crate::object::ObjectName;
 use crate::status::{Refusal, Rejection, Status};
 use crate::time::{Millis, Time};
 use crate::transfer::{Command, StreamId};
-
-/// An object that a value names is kept for this long from now on. After that, a rollback needs another upload.
-pub const LEASE_MS: u64 = 900_000;
-/// How often that time is lengthened.
-const RENEW_MS: u64 = 60_000;
 
 const TOO_SLOW: Rejection = unavailable("the watcher has read too slowly, and may have missed a deletion");
 
@@ -45,13 +41,18 @@ pub trait Outboxes: LinkOutboxes {
 pub struct ValueStats {
     pub values: u64,
     pub tombstones: u64,
+    pub without_source: u64,
+    pub lost_contents: u64,
     pub max_keys: u64,
     pub bytes: u64,
+    pub tombstone_bytes: u64,
     pub max_bytes: u64,
     pub watchers: u64,
     pub writes: u64,
     pub returned: u64,
     pub losses: u64,
+    pub capacity_refusals: u64,
+    pub remembers_since_ms: u64,
     pub differing_peers: u64,
     pub unknown_sources: u64,
     pub is_current: bool,
@@ -84,8 +85,9 @@ pub struct Engine {
     has_news: bool,
     /// The last flush has met a full outbox.
     is_blocked: bool,
-    /// When objects are next kept for longer. None before the first tick, until which the time of day is not known.
-    renew_at: Option<Millis>,
+    /// Until the first tick, the time of day is not known.
+    has_ticked: bool,
+    pub(super) leases: Leases,
     writes: u64,
 }
 
@@ -98,7 +100,17 @@ impl Engine {
             (*id, Tenant { replica: Replica::new(), writers, watchers, standing: (0, None), served: None, vouched: 0 })
         };
         let (tenants, commands) = (tenants.iter().map(tenant).collect(), Vec::new());
-        Self { daemon, limits, tenants, commands, has_news: false, is_blocked: false, renew_at: None, writes: 0 }
+        Self {
+            daemon,
+            limits,
+            tenants,
+            commands,
+            has_news: false,
+            is_blocked: false,
+            has_ticked: false,
+            leases: Leases::default(),
+            writes: 0,
+        }
     }
 
     fn replicas(&self) -> impl Iterator<Item = &Replica> {
@@ -235,23 +247,18 @@ impl Engine {
         }
     }
 
-    /// Does what is due, about once a second. Returns the objects that are to be kept for [`LEASE_MS`] from now.
-    pub fn tick(&mut self, time: Time) -> Vec<(TenantId, ObjectName)> {
+    /// Does what is due, about once a second.
+    pub fn tick(&mut self, time: Time) {
         for id in self.tenants.keys().copied().collect::<Vec<_>>() {
             self.change(id, time).into_iter().for_each(|(tenant, rules)| tenant.replica.tick(rules, time.now));
         }
-        if Some(time.now) < self.renew_at {
-            return Vec::new();
-        }
-        self.renew_at = Some(time.now.after(RENEW_MS));
-        let entries = self.tenants.iter().flat_map(|(id, it)| it.replica.table.objects().map(|entry| (*id, entry)));
-        entries.filter_map(|(id, entry)| Some((id, entry.object()?.0))).collect()
+        self.has_ticked = true;
     }
 
     /// Nothing is sent until the first tick.
     #[must_use]
     pub fn has_ticked(&self) -> bool {
-        self.renew_at.is_some()
+        self.has_ticked
     }
 
     /// Sends what peers and watchers lack, and answers the writers that wait no longer.
@@ -284,13 +291,22 @@ impl Engine {
         std::mem::take(&mut self.commands)
     }
 
-    /// Whether a value that the token may read names this object.
+    /// The values whose content is an object.
+    pub fn large_values(&self) -> impl Iterator<Item = (TenantId, &Entry)> {
+        self.tenants.iter().flat_map(|(id, tenant)| tenant.replica.table.objects().map(|entry| (*id, entry)))
+    }
+
+    /// A number that grows whenever [`Self::large_values`] changes.
     #[must_use]
-    pub fn shows_object(&self, name: ObjectName, grant: &Grant, id: TenantId) -> bool {
-        let entries = self.tenants.get(&id).into_iter().flat_map(|tenant| tenant.replica.table.objects());
-        let mut keys =
-            entries.filter(|entry| entry.object().is_some_and(|it| it.0 == name)).flat_map(|it| it.key().parse());
-        keys.any(|key| grant.permit(Action::Read(&key), id).is_ok())
+    pub fn large_value_changes(&self) -> u64 {
+        self.replicas().map(|replica| replica.table.counts().object_changes).sum()
+    }
+
+    /// No daemon has the object that this value names. Nothing happens if the key has a later version by now.
+    pub fn handle_lost_content(&mut self, tenant: TenantId, value: &Entry, time: Time) {
+        if let Some((tenant, rules)) = self.change(tenant, time) {
+            tenant.replica.table.forget_content(value, rules);
+        }
     }
 
     /// Whether the daemon has just started, and is getting the values of its connected peers.
@@ -321,6 +337,14 @@ impl Engine {
             let (counts, standing) = (replica.table.counts(), replica.standing(&self.limits));
             stats.values += counts.values;
             stats.tombstones += counts.tombstones;
+            stats.tombstone_bytes += counts.tombstone_bytes;
+            stats.capacity_refusals += counts.capacity_refusals;
+            let store = replica.table.store();
+            let sourced = self.limits.sources.iter().flat_map(|source| store.matching(source));
+            stats.without_source += counts.values - sourced.filter(|entry| !entry.is_tombstone()).count() as u64;
+            if replica.admit_read().is_ok() {
+                stats.remembers_since_ms = stats.remembers_since_ms.max(standing.horizon.remembers_since_ms());
+            }
             stats.returned += counts.returned;
             stats.losses += replica.losses();
             stats.bytes += replica.table.usage().bytes;

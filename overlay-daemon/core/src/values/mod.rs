@@ -28,13 +28,15 @@ mod replica;
 mod writer;
 mod watcher;
 mod engine;
+mod objects;
 mod mirror;
 mod view;
 
 pub use client_record::{Request, Standing, Unknown, Update, stamps};
-pub use engine::{Engine, LEASE_MS, Outboxes, ValueStats};
+pub use engine::{Engine, Outboxes, ValueStats};
 pub use entry::{Entry, Kind, MAX_CONTENT_BYTES, MAX_CONTENT_TYPE_BYTES, NEVER, Stamp, Version};
 pub use mirror::{Change, MOVE_MS, Mirror, Reader, State, TooSlow};
+pub use objects::LEASE_MS;
 pub use peer_record::RECORD_KIND;
 pub use view::{MirrorId, View};
 pub use wire::{Batch, Horizon};

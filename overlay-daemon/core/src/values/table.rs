@@ -41,6 +41,9 @@ pub(super) struct Rules<'a> {
 pub(super) struct Counts {
     pub(super) values: u64,
     pub(super) tombstones: u64,
+    pub(super) tombstone_bytes: u64,
+    pub(super) object_changes: u64,
+    pub(super) capacity_refusals: u64,
     /// Keys that came from a peer although they are older than a purged tombstone.
     pub(super) returned: u64,
 }
@@ -133,7 +136,10 @@ impl Table {
         if let Some(stamp) = repeated.filter(|stamp| stamp.version.unix_ms() > after_ms) {
             return Ok(stamp);
         }
-        self.check_room(draft, held, rules, 1)?;
+        if let Err(refusal) = self.check_room(draft, held, rules, 1) {
+            self.counts.capacity_refusals += 1;
+            return Err(refusal);
+        }
         let earliest = held.map_or(0, |held| held.version().clock.saturating_add(1));
         let version =
             Version { clock: Version::clock_at(rules.now_ms.max(after_ms.saturating_add(1))).max(earliest), tag };
@@ -195,10 +201,20 @@ impl Table {
         match entry.kind() {
             _ if entry.is_mark() => {}
             Kind::Bytes | Kind::Object => change(&mut self.counts.values, 1),
-            Kind::Deleted | Kind::Expired | Kind::Forgotten => change(&mut self.counts.tombstones, 1),
+            Kind::Deleted | Kind::Expired | Kind::Forgotten => {
+                change(&mut self.counts.tombstones, 1);
+                change(&mut self.counts.tombstone_bytes, entry.memory());
+            }
         }
         if entry.kind() == Kind::Object {
+            self.counts.object_changes += 1;
             drop(if is_added { self.objects.insert(entry.clone()) } else { self.objects.remove(entry.key_bytes()) });
+        }
+    }
+
+    pub(super) fn forget_content(&mut self, value: &Entry, rules: Rules<'_>) {
+        if self.store.get(value.key_bytes()) == Some(value) {
+            self.insert(value.ended(Kind::Forgotten, rules.now_ms), rules);
         }
     }
 

@@ -4,7 +4,8 @@ use super::random::Random;
 use crate::time::{Millis, Time};
 
 const DAY_MS: u64 = 86_400_000;
-const UNIX_MS: u64 = 1_700_000_000_000;
+/// The right time at which a simulation begins.
+pub(super) const UNIX_MS: u64 = 1_700_000_000_000;
 
 /// What a process's clocks show when the simulation begins.
 #[derive(Clone, Copy)]

@@ -1,4 +1,4 @@
-//! A client's session with one of its daemons: dialing, HELLO, one stream, and pings, with the times of the client
+//! A client's session with one of its daemons: dialing, HELLO, one stream at a time, and pings, with the times of the client
 //! library's `timeouts.rs`.
 
 use bytes::Bytes;
@@ -16,7 +16,6 @@ const IDLE_MS: u64 = 15_000;
 const MIN_PAUSE_MS: u64 = 50;
 const MAX_PAUSE_MS: u64 = 2_000;
 const HELLO_ID: u64 = 1;
-const STREAM_ID: u64 = 3;
 
 /// What the user of a connection has to handle.
 pub(super) enum Notice {
@@ -28,7 +27,7 @@ pub(super) enum Notice {
     Frame(Frame),
     /// The daemon answered a ping that was sent at this time.
     Pong(u64),
-    /// A request for values has its last answer, and the session is closed.
+    /// A request for values has its last answer. The session stays open for the next one.
     Finished(Bytes),
     Lost,
 }
@@ -39,6 +38,7 @@ struct Session {
     /// The request that is not answered yet, and its deadline.
     awaited: Option<(u64, u64)>,
     ping: Option<(u64, u64)>,
+    stream_id: u64,
     next_id: u64,
     received_at: u64,
 }
@@ -106,7 +106,7 @@ impl Connection {
         Self { protocol, ..self }
     }
 
-    /// The daemon that has accepted the stream.
+    /// The daemon that has answered HELLO, and has accepted the stream if there is one.
     pub(super) fn daemon(&self) -> Option<Host> {
         match &self.state {
             State::Open(session) if session.awaited.is_none() => Some(session.daemon),
@@ -143,9 +143,15 @@ impl Connection {
             Input::Connected { socket, to, .. } => {
                 let hello = json(&Hello { records: Some(VERSION), ..Hello::default() });
                 network.send(socket, [Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), HELLO_ID, hello)], 0);
-                let (awaited, next_id) = (Some((HELLO_ID, now + HELLO_MS)), STREAM_ID + 2);
-                self.state =
-                    State::Open(Session { socket, daemon: to, awaited, ping: None, next_id, received_at: now });
+                self.state = State::Open(Session {
+                    socket,
+                    daemon: to,
+                    awaited: Some((HELLO_ID, now + HELLO_MS)),
+                    ping: None,
+                    stream_id: 0,
+                    next_id: HELLO_ID + 2,
+                    received_at: now,
+                });
                 None
             }
             Input::DialFailed(_) => {
@@ -198,14 +204,14 @@ impl Connection {
         }
         if frame.app == AppProto::VALUES && frame.code == 200 {
             self.pause_ms = MIN_PAUSE_MS;
-            self.close(network);
+            session.awaited = None;
             return Some(Notice::Finished(frame.payload));
         }
-        if frame.code >= 400 || (frame.corr_id == STREAM_ID && frame.flags.has(Flags::END)) {
+        if frame.code >= 400 || (frame.corr_id == session.stream_id && frame.flags.has(Flags::END)) {
             trace!(network, "client {} gets {} {:?}", self.host, frame.code, frame.payload);
             self.rejection = Some(frame.payload.clone());
             assert!(
-                matches!((frame.app, frame.code), (_, 200 | 429 | 503) | (AppProto::VALUES, 400)),
+                matches!((frame.app, frame.code), (_, 200 | 429 | 503) | (AppProto::VALUES, 400 | 409)),
                 "a client gets {} {:?}",
                 frame.code,
                 frame.payload
@@ -213,7 +219,7 @@ impl Connection {
             self.leave(network);
             return Some(Notice::Lost);
         }
-        if frame.corr_id == STREAM_ID {
+        if frame.corr_id == session.stream_id {
             self.heard = heard;
         }
         match session.awaited.take() {
@@ -235,14 +241,20 @@ impl Connection {
     pub(super) fn start(&mut self, operation: Bytes, network: &mut Network) {
         let State::Open(session) = &mut self.state else { return };
         trace!(network, "client {} asks daemon {} for {operation:?}", self.host, session.daemon);
-        session.awaited = Some((STREAM_ID, network.now + ANSWER_MS));
-        let start = Frame::new(Flags::REQ | Flags::START, self.protocol, self.tenant, STREAM_ID, operation);
+        session.stream_id = session.next_id;
+        session.next_id += 2;
+        session.awaited = Some((session.stream_id, network.now + ANSWER_MS));
+        let start = Frame::new(Flags::REQ | Flags::START, self.protocol, self.tenant, session.stream_id, operation);
         network.send(session.socket, [start], 0);
     }
 
     pub(super) fn send(&mut self, payload: Bytes, network: &mut Network) {
         let State::Open(session) = &self.state else { return };
-        network.send(session.socket, [Frame::new(Flags::REQ, self.protocol, self.tenant, STREAM_ID, payload)], 0);
+        network.send(
+            session.socket,
+            [Frame::new(Flags::REQ, self.protocol, self.tenant, session.stream_id, payload)],
+            0,
+        );
     }
 
     /// Ends the session, and prefers other daemons for the next.

@@ -1,10 +1,12 @@
-//! A world with clients of values, and the invariant that holds in it at all times.
+//! A world with clients of values, whose history is judged at all times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 
 use super::ValueClient;
-use super::client::Write;
+use super::excuses::Excuses;
+use super::history::{History, Rules};
+use super::job::{Job, Outcome};
 use crate::config::Values;
 use crate::simulator::ledger::Gaps;
 use crate::simulator::network::Host;
@@ -17,12 +19,8 @@ pub(super) const REVOKED: &str = "revoked/*";
 
 pub(super) struct Scene {
     world: World,
-    /// The prefix of each watcher.
-    prefixes: BTreeMap<Host, &'static str>,
-    /// How often a watcher that said that it is synced was compared with a write.
-    pub(super) checked: u64,
-    /// The scenario separates daemons for longer than deletions are remembered, or lets values expire.
-    pub(super) is_exempt: bool,
+    history: History,
+    excuses: Excuses,
 }
 
 impl Deref for Scene {
@@ -50,16 +48,22 @@ pub(super) fn deletion(key: &str) -> Entry {
 impl Scene {
     /// A running mesh whose clocks are right within a quarter of a second.
     pub(super) fn new(seed: u64, (members, fanout): (usize, u32), values: Values) -> Self {
+        Self::with_clocks(seed, (members, fanout), values, 250)
+    }
+
+    /// The same with clocks that are wrong by at most `max_error_ms`.
+    pub(super) fn with_clocks(seed: u64, (members, fanout): (usize, u32), values: Values, max_error_ms: u64) -> Self {
         let mut world = World::new(Random::new(seed), members, fanout, Gaps::Allowed);
-        world
-            .configs
-            .iter_mut()
-            .for_each(|config| config.values = Values { sources: vec![REVOKED.parse().unwrap()], ..values.clone() });
-        world.clock_errors =
-            (0..world.configs.len()).map(|_| world.network.random.within(0..500) as i64 - 250).collect();
+        for daemon in 0..world.configs.len() {
+            world.configs[daemon].values = Values { sources: vec![REVOKED.parse().unwrap()], ..values.clone() };
+            let error_ms = world.random().within(0..2 * max_error_ms + 1).cast_signed() - max_error_ms.cast_signed();
+            world.clock_errors.push(error_ms);
+        }
         world.start_all();
         world.await_ready();
-        Self { world, prefixes: BTreeMap::new(), checked: 0, is_exempt: false }
+        let rules = Rules { skew_ms: 2 * max_error_ms, max_lifetime_ms: values.max_lifetime_ms };
+        let excuses = Excuses::new(&world, max_error_ms);
+        Self { world, history: History::new(rules), excuses }
     }
 
     /// Adds a client that watches a prefix.
@@ -67,7 +71,7 @@ impl Scene {
         let settings = self.settings(at);
         let (host, client) = (settings.host, ValueClient::new(settings, prefix, &mut self.network));
         self.value_clients.insert(host, client);
-        self.prefixes.insert(host, prefix);
+        self.history.add_watcher(host, prefix);
         self.wake(host);
         host
     }
@@ -88,19 +92,26 @@ impl Scene {
         self.wake(client);
     }
 
-    pub(super) fn queue(&mut self, client: Host, write: Write) {
-        self.value_clients.get_mut(&client).unwrap().writes.push_back(write);
+    /// Gives a client a job, without waiting for anything.
+    pub(super) fn queue(&mut self, client: Host, job: Job) {
+        self.value_clients.get_mut(&client).unwrap().jobs.push_back(job);
         self.wake(client);
     }
 
-    /// Gives a client a write, without waiting for anything.
+    /// The same for a write that the application repeats until it is accepted.
     pub(super) fn send(&mut self, client: Host, drafts: Vec<Entry>, is_complete: bool) {
-        let id = self.random().within(0..u64::MAX);
-        self.queue(client, Write { drafts, id, complete: is_complete.then(|| REVOKED.parse().unwrap()) });
+        let job = if is_complete { Job::fill(drafts, REVOKED) } else { Job::write(drafts) };
+        self.queue(client, job.until_accepted());
     }
 
     pub(super) fn await_accepted(&mut self, client: Host) {
-        self.until("a write is accepted", |scene| scene.client(client).writes.is_empty());
+        assert_eq!(self.outcome(client), Outcome::Accepted);
+    }
+
+    /// Waits until a client has done all its jobs. Returns how the last one has ended.
+    pub(super) fn outcome(&mut self, client: Host) -> Outcome {
+        self.until("a write is answered", |scene| scene.client(client).is_idle());
+        self.client(client).last_outcome.clone().unwrap()
     }
 
     pub(super) fn write(&mut self, client: Host, draft: Entry) {
@@ -115,20 +126,27 @@ impl Scene {
     }
 
     /// Sends a write that must be refused. Returns the reason.
+    #[track_caller]
     pub(super) fn refusal(&mut self, client: Host, draft: Entry) -> String {
-        self.send(client, vec![draft], false);
-        self.pass(1_000);
-        assert!(self.value_clients.get_mut(&client).unwrap().writes.pop_front().is_some(), "the write was accepted");
-        self.pass(100);
-        self.client(client).refusal().unwrap()
+        self.queue(client, Job::write(vec![draft]));
+        match self.outcome(client) {
+            Outcome::Refused(reason) => reason,
+            other => panic!("the write has ended as {other:?}"),
+        }
     }
 
     pub(super) fn pass(&mut self, ms: u64) {
         let end = self.now() + ms;
         while self.now() < end {
+            self.excuses.observe(&self.world);
             self.world.run(100.min(end - self.now()));
-            self.check_watchers();
+            self.judge();
         }
+    }
+
+    /// How many different pairs of a watcher and an accepted write were compared.
+    pub(super) fn checked(&self) -> usize {
+        self.history.checked()
     }
 
     /// Runs until `is_done`, which must not take longer than 90 s.
@@ -141,37 +159,19 @@ impl Scene {
         }
     }
 
-    /// A watcher that says that it is synced has every write that is old enough, or a later version of its key. Without a
-    /// source, that goes back as far as the mesh says that it remembers.
-    fn check_watchers(&mut self) {
-        let (now, clients, ledger) = (self.world.now(), &self.world.value_clients, &self.world.ledger);
-        for (host, watcher) in clients.iter().filter(|(_, watcher)| watcher.is_synced() && !self.is_exempt) {
-            let (prefix, since_ms) =
-                (self.prefixes[host].parse().unwrap(), watcher.state.as_ref().unwrap().remembers_since_ms);
-            let accepted = clients.values().flat_map(|client| &client.accepted);
-            for (at, entry) in accepted.filter(|(at, entry)| ledger.noticed_by(*at) < now && entry.matches(&prefix)) {
-                let held = watcher.held.get(entry.key());
-                let has_it = if entry.key().starts_with("revoked/") && !entry.is_tombstone() {
-                    // The source may have set it again, with another version.
-                    held.is_some_and(|held| {
-                        !held.is_tombstone() || held.supersedes(entry) && self.was_deleted(entry.key())
-                    })
-                } else if Some(entry.version().unix_ms()) > since_ms.map(|ms| ms + 500) {
-                    held.is_some_and(|held| !entry.supersedes(held))
-                } else {
-                    continue;
-                };
-                assert!(has_it, "{now}: watcher {host} is synced with {held:?}, but {entry:?} was accepted at {at}");
-                self.checked += 1;
-            }
+    /// Judges what applications were told since the last call, in the order in which that happened.
+    fn judge(&mut self) {
+        self.excuses.observe(&self.world);
+        let mut observations = Vec::new();
+        for client in self.world.value_clients.values_mut() {
+            observations.append(&mut client.observations);
         }
-    }
-
-    fn was_deleted(&self, key: &str) -> bool {
-        self.value_clients
-            .values()
-            .flat_map(|client| &client.accepted)
-            .any(|(_, it)| it.key() == key && it.is_tombstone())
+        observations.sort_by_key(|observation| observation.at);
+        for observation in observations {
+            self.history.advance(observation.at, &self.world.ledger);
+            self.history.observe(observation, &self.excuses);
+        }
+        self.history.advance(self.world.now(), &self.world.ledger);
     }
 
     /// New watchers at all daemons get the same entries. Returns their values.

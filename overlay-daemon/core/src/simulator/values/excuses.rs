@@ -1,0 +1,102 @@
+//! When a mesh may say that it has lost writes. That is decided from the faults that really happened, since a mesh which
+//! moved its `remembers_since` at will would owe nothing to anybody.
+//!
+//! The manual names these faults: all daemons stop, two end together, or one ends or starts while the others can't hear
+//! it. One crash in a healthy mesh, a rolling restart and a cut are none of them.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use crate::simulator::clock::UNIX_MS;
+use crate::simulator::daemon::Stage;
+use crate::simulator::ledger::{CURRENT_MS, RECOVERY_MS};
+use crate::simulator::network::Host;
+use crate::simulator::world::World;
+use crate::time::Millis;
+
+/// A daemon's process, as it was last seen.
+#[derive(Clone, Copy)]
+struct Process {
+    /// What its monotonic clock showed when the simulation began, which tells it from its successor.
+    id: Millis,
+    is_draining: bool,
+}
+
+pub(super) struct Excuses {
+    /// The times at which the mesh may have begun to remember. The last one grows until the mesh is whole.
+    periods: Vec<RangeInclusive<u64>>,
+    clock_error_ms: u64,
+    processes: BTreeMap<Host, Process>,
+    /// Until when each daemon was missing, or had just returned.
+    away_until: BTreeMap<Host, u64>,
+    /// Until when daemons may not have heard each other.
+    deaf_until: Option<u64>,
+}
+
+fn processes(world: &World) -> BTreeMap<Host, Process> {
+    let mut processes = BTreeMap::new();
+    for (host, daemon) in &world.daemons {
+        processes.insert(*host, Process { id: daemon.clock.at(0).now, is_draining: daemon.stage != Stage::Running });
+    }
+    processes
+}
+
+impl Excuses {
+    /// For a mesh that has just started.
+    pub(super) fn new(world: &World, clock_error_ms: u64) -> Self {
+        Self {
+            periods: vec![0..=world.now() + 1_000],
+            clock_error_ms,
+            processes: processes(world),
+            away_until: BTreeMap::new(),
+            deaf_until: None,
+        }
+    }
+
+    /// Looks at the world. Call it before and after time passes.
+    pub(super) fn observe(&mut self, world: &World) {
+        let now = world.now();
+        let is_deaf = world.is_cut || !world.paused.is_empty();
+        if is_deaf {
+            self.deaf_until = Some(now + CURRENT_MS);
+        }
+        let before = std::mem::replace(&mut self.processes, processes(world));
+        let mut is_excused = false;
+        for host in world.members() {
+            let old = before.get(&host);
+            let new = self.processes.get(&host);
+            let has_changed = old.map(|process| process.id) != new.map(|process| process.id);
+            if has_changed {
+                is_excused |= self.may_lose(host, old, now);
+            }
+            if has_changed || new.is_none() {
+                self.away_until.insert(host, now + CURRENT_MS);
+            }
+        }
+        let is_whole = !is_deaf && world.members().iter().all(|host| self.processes.contains_key(host));
+        let last = self.periods.last().unwrap().clone();
+        let is_open = self.periods.len() > 1 && last.contains(&now);
+        if is_open && (is_excused || !is_whole) {
+            self.periods.pop();
+            self.periods.push(*last.start()..=now + RECOVERY_MS);
+        } else if is_excused {
+            self.periods.push(now.saturating_sub(100)..=now + RECOVERY_MS);
+        }
+    }
+
+    /// Whether writes may be lost now that the process `ended` is gone, or one has started without a predecessor.
+    fn may_lose(&self, host: Host, ended: Option<&Process>, now: u64) -> bool {
+        let is_alone = self.processes.keys().all(|other| *other == host);
+        let was_unheard = self.deaf_until.is_some_and(|until| now <= until);
+        let has_crashed = ended.is_some_and(|process| !process.is_draining);
+        let is_another_away = self.away_until.iter().any(|(other, until)| *other != host && now <= *until);
+        is_alone || was_unheard || has_crashed && is_another_away
+    }
+
+    /// Whether a daemon may say that the mesh remembers only since this time.
+    pub(super) fn allows(&self, remembers_since_unix_ms: u64) -> bool {
+        let earliest = remembers_since_unix_ms.saturating_sub(UNIX_MS + self.clock_error_ms);
+        let latest = (remembers_since_unix_ms + self.clock_error_ms).saturating_sub(UNIX_MS);
+        self.periods.iter().any(|period| *period.start() <= latest && earliest <= *period.end())
+    }
+}

@@ -1,0 +1,316 @@
+//! Judges watchers by the history of requests and answers in true time, as etcd's robustness tests do. It knows no
+//! versions, since the product chooses those.
+//!
+//! A write *precedes* another if it had its answer before the other began. What a watcher holds must come from some write,
+//! and that write must not precede one which the watcher is *owed*. It is owed its own accepted writes at once, and those of
+//! others after 10 s, while it says that it is current.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::excuses::Excuses;
+use super::job::{Event, Job, Observation, Outcome, Scope};
+use super::scene::REVOKED;
+use crate::simulator::clock::UNIX_MS;
+use crate::simulator::ledger::Ledger;
+use crate::simulator::network::Host;
+use crate::values::State;
+
+/// How well a client knows the time of its daemon.
+const CLIENT_ERROR_MS: u64 = 25;
+
+/// What the checker knows of the mesh.
+#[derive(Clone, Copy)]
+pub(super) struct Rules {
+    /// The most by which two daemons' clocks differ.
+    pub(super) skew_ms: u64,
+    pub(super) max_lifetime_ms: Option<u64>,
+}
+
+/// What a write gives a key.
+#[derive(Clone, Debug, Default)]
+struct Effect {
+    /// None deletes the key.
+    content: Option<Vec<u8>>,
+    lifetime_ms: Option<u64>,
+}
+
+struct Write {
+    client: Host,
+    began: u64,
+    /// What begins after this time wins over it.
+    answered: Option<u64>,
+    outcome: Option<Outcome>,
+    /// When it had that outcome.
+    ended: u64,
+    listed: BTreeMap<String, Effect>,
+    scope: Scope,
+    idempotency_key: Option<u64>,
+    /// All watchers that are current must have it by now.
+    is_due: bool,
+}
+
+impl Write {
+    /// Whether it may have deleted a key that it does not list.
+    fn may_delete(&self, key: &str) -> bool {
+        match self.scope {
+            Scope::Keys => false,
+            Scope::Complete(prefix) => is_within(key, prefix),
+        }
+    }
+
+    /// Whether it must have decided about a key, once it is accepted.
+    fn decides(&self, key: &str) -> bool {
+        self.listed.contains_key(key)
+    }
+
+    fn describe(&self, key: &str) -> String {
+        let content = self.listed.get(key).and_then(|effect| effect.content.as_deref()).map(shorten);
+        format!("{content:?} of client {} from {} to {} ({:?})", self.client, self.began, self.ended, self.outcome)
+    }
+}
+
+#[derive(Default)]
+struct Watcher {
+    prefix: &'static str,
+    contents: BTreeMap<String, Vec<u8>>,
+    state: Option<State>,
+}
+
+pub(super) struct History {
+    rules: Rules,
+    writes: Vec<Write>,
+    /// The writes that list each key, and those that concern a whole prefix.
+    by_key: BTreeMap<String, Vec<usize>>,
+    of_prefixes: Vec<usize>,
+    /// The write that each client waits for.
+    open: BTreeMap<Host, usize>,
+    /// Accepted writes that are not due yet, the oldest first.
+    accepted: VecDeque<usize>,
+    watchers: BTreeMap<Host, Watcher>,
+    /// The pairs of a watcher and a write of another client that were compared.
+    checked: BTreeSet<(Host, usize)>,
+    now: u64,
+}
+
+fn is_within(key: &str, prefix: &str) -> bool {
+    key.starts_with(prefix.trim_end_matches('*'))
+}
+
+fn shorten(content: &[u8]) -> String {
+    String::from_utf8_lossy(&content[..content.len().min(24)]).into_owned()
+}
+
+impl History {
+    pub(super) fn new(rules: Rules) -> Self {
+        Self {
+            rules,
+            writes: Vec::new(),
+            by_key: BTreeMap::new(),
+            of_prefixes: Vec::new(),
+            open: BTreeMap::new(),
+            accepted: VecDeque::new(),
+            watchers: BTreeMap::new(),
+            checked: BTreeSet::new(),
+            now: 0,
+        }
+    }
+
+    pub(super) fn add_watcher(&mut self, host: Host, prefix: &'static str) {
+        self.watchers.insert(host, Watcher { prefix, ..Watcher::default() });
+    }
+
+    pub(super) fn checked(&self) -> usize {
+        self.checked.len()
+    }
+
+    /// Time passes. Every watcher is compared with the writes that become due.
+    pub(super) fn advance(&mut self, now: u64, ledger: &Ledger) {
+        self.now = now;
+        while let Some(&index) = self.accepted.front() {
+            if ledger.noticed_by(self.writes[index].ended) >= now {
+                return;
+            }
+            self.accepted.pop_front();
+            self.writes[index].is_due = true;
+            let keys = self.keys_of(index);
+            for host in self.watchers.keys().copied().collect::<Vec<_>>() {
+                self.judge(host, &keys);
+            }
+        }
+    }
+
+    pub(super) fn observe(&mut self, Observation { client, event, .. }: Observation, excuses: &Excuses) {
+        match event {
+            Event::Began(job) => self.begin(client, job),
+            Event::Ended(outcome) => self.end(client, outcome),
+            Event::Delivered { contents, state } => self.deliver(client, contents, state, excuses),
+        }
+    }
+
+    fn begin(&mut self, client: Host, job: Job) {
+        let index = self.writes.len();
+        let mut listed = BTreeMap::new();
+        for draft in &job.drafts {
+            let content = (!draft.is_tombstone()).then(|| draft.content().to_vec());
+            let lifetime_ms = Some(draft.stamp().at_ms).filter(|ms| *ms > 0);
+            listed.insert(draft.key().to_owned(), Effect { content, lifetime_ms });
+        }
+        let is_original = |write: &Write| {
+            write.idempotency_key.is_some_and(|key| Some(key) == job.idempotency_key)
+                && write.outcome == Some(Outcome::Accepted)
+        };
+        if self.writes.iter().any(is_original) {
+            // The repetition of an accepted write is no write, so it explains nothing.
+            listed.clear();
+        }
+        for key in listed.keys() {
+            self.by_key.entry(key.clone()).or_default().push(index);
+        }
+        if job.scope != Scope::Keys {
+            self.of_prefixes.push(index);
+        }
+        self.writes.push(Write {
+            client,
+            began: self.now,
+            answered: None,
+            outcome: None,
+            ended: 0,
+            listed,
+            scope: job.scope,
+            idempotency_key: job.idempotency_key,
+            is_due: false,
+        });
+        self.open.insert(client, index);
+    }
+
+    fn end(&mut self, client: Host, outcome: Outcome) {
+        let index = self.open.remove(&client).unwrap();
+        let write = &mut self.writes[index];
+        write.answered.get_or_insert(self.now);
+        write.ended = self.now;
+        if outcome == Outcome::Accepted {
+            self.accepted.push_back(index);
+        }
+        write.outcome = Some(outcome);
+        let keys = self.keys_of(index);
+        self.judge(client, &keys);
+    }
+
+    fn deliver(
+        &mut self,
+        host: Host,
+        contents: BTreeMap<String, Option<Vec<u8>>>,
+        state: Option<State>,
+        excuses: &Excuses,
+    ) {
+        let mut keys: Vec<String> = contents.keys().cloned().collect();
+        for (key, content) in contents {
+            if content.is_none() {
+                let is_explained = self.candidates(&key).any(|write| self.may_give(write, &key, None));
+                assert!(is_explained, "{}: watcher {host} is told to drop {key}, which nobody has deleted", self.now);
+            }
+            let held = &mut self.watchers.get_mut(&host).unwrap().contents;
+            match content {
+                Some(content) => held.insert(key, content),
+                None => held.remove(&key),
+            };
+        }
+        if let Some(state) = state {
+            let since = state.remembers_since_ms;
+            assert!(
+                since.is_none_or(|since| excuses.allows(since)),
+                "{}: watcher {host} is told that the mesh remembers since {:?}, and no fault explains that",
+                self.now,
+                since.map(|since| since.saturating_sub(UNIX_MS)),
+            );
+            self.watchers.get_mut(&host).unwrap().state = Some(state);
+            keys = self.by_key.keys().cloned().collect();
+        }
+        self.judge(host, &keys);
+    }
+
+    /// The known keys that a write may have changed.
+    fn keys_of(&self, index: usize) -> Vec<String> {
+        let write = &self.writes[index];
+        match write.scope {
+            Scope::Keys => write.listed.keys().cloned().collect(),
+            _ => self.by_key.keys().filter(|key| write.may_delete(key)).cloned().collect(),
+        }
+    }
+
+    fn indexes(&self, key: &str) -> impl Iterator<Item = usize> + use<'_> {
+        self.by_key.get(key).into_iter().flatten().chain(&self.of_prefixes).copied()
+    }
+
+    /// The writes that may have had an effect on a key.
+    fn candidates(&self, key: &str) -> impl Iterator<Item = &Write> + use<'_> {
+        let writes = self.indexes(key).map(|index| &self.writes[index]);
+        writes.filter(|write| !matches!(write.outcome, Some(Outcome::Refused(_))))
+    }
+
+    /// Whether a key may have this content now, if `write` is the last one.
+    fn may_give(&self, write: &Write, key: &str, content: Option<&[u8]>) -> bool {
+        let Some(effect) = write.listed.get(key) else {
+            return content.is_none() && write.may_delete(key);
+        };
+        // Under a source, the end of the longest lifetime makes a key unknown, and not absent.
+        let imposed_ms = self.rules.max_lifetime_ms.filter(|_| !is_within(key, REVOKED));
+        let has_ended = |lifetime_ms| write.began + lifetime_ms <= self.now + self.rules.skew_ms + CLIENT_ERROR_MS;
+        effect.content.as_deref() == content
+            || content.is_none() && effect.lifetime_ms.or(imposed_ms).is_some_and(has_ended)
+    }
+
+    fn precedes(&self, first: &Write, second: &Write) -> bool {
+        let margin_ms = if first.client == second.client { 0 } else { self.rules.skew_ms + CLIENT_ERROR_MS };
+        !std::ptr::eq(first, second) && first.answered.is_some_and(|answered| answered + margin_ms <= second.began)
+    }
+
+    /// Whether a watcher must have a write of this key, or one that may have come later.
+    fn is_owed(&self, host: Host, write: &Write, key: &str) -> bool {
+        let Some(state) = &self.watchers[&host].state else { return false };
+        if write.outcome != Some(Outcome::Accepted) || !write.decides(key) {
+            return false;
+        }
+        // `Excuses` has checked that time.
+        let is_remembered = state.remembers_since_ms.is_some_and(|since| {
+            since + self.rules.skew_ms + CLIENT_ERROR_MS < UNIX_MS + write.began || since < UNIX_MS + self.began_ms()
+        });
+        if write.client == host && is_remembered {
+            return true;
+        }
+        let is_current = state.doubt.is_none() && state.unknown != Some(crate::values::Unknown::Full);
+        write.is_due && if is_within(key, REVOKED) { state.is_synced() } else { is_current && is_remembered }
+    }
+
+    /// When the first write began. A mesh that remembers since before that has lost none.
+    fn began_ms(&self) -> u64 {
+        self.writes.first().map_or(0, |write| write.began)
+    }
+
+    fn judge(&mut self, host: Host, keys: &[String]) {
+        let watcher = &self.watchers[&host];
+        let mut checked = Vec::new();
+        for key in keys.iter().filter(|key| is_within(key, watcher.prefix)) {
+            let content = watcher.contents.get(key).map(Vec::as_slice);
+            let owed: Vec<usize> = self.indexes(key).filter(|at| self.is_owed(host, &self.writes[*at], key)).collect();
+            let replaces = |write: &Write| owed.iter().rev().any(|later| self.precedes(write, &self.writes[*later]));
+            let is_right = content.is_none() && owed.is_empty()
+                || self.candidates(key).any(|write| self.may_give(write, key, content) && !replaces(write));
+            assert!(
+                is_right,
+                "{}: watcher {host} has {key} = {:?} in the state {:?}, after these writes: {:#?}",
+                self.now,
+                content.map(shorten),
+                watcher.state,
+                self.last_writes(key),
+            );
+            checked.extend(owed.into_iter().filter(|index| self.writes[*index].client != host));
+        }
+        self.checked.extend(checked.into_iter().map(|index| (host, index)));
+    }
+
+    fn last_writes(&self, key: &str) -> Vec<String> {
+        let indexes: BTreeSet<usize> = self.indexes(key).collect();
+        indexes.iter().rev().take(8).rev().map(|index| self.writes[*index].describe(key)).collect()
+    }
+}

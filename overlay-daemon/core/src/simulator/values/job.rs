@@ -1,0 +1,72 @@
+//! What an application asks of its client, and what it is told. Only these reach the checker.
+
+use std::collections::BTreeMap;
+
+use crate::simulator::network::Host;
+use crate::values::{Entry, State};
+
+/// What a job says about the keys that it does not list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// It says nothing about them.
+    Keys,
+    /// The prefix has a source, of which these are all keys.
+    Complete(&'static str),
+}
+
+/// One call of the library.
+#[derive(Clone, Debug)]
+pub(super) struct Job {
+    pub(super) drafts: Vec<Entry>,
+    pub(super) scope: Scope,
+    pub(super) idempotency_key: Option<u64>,
+    /// The application calls again after a failure.
+    pub(super) is_repeated: bool,
+}
+
+impl Job {
+    pub(super) fn write(drafts: Vec<Entry>) -> Self {
+        Self { drafts, scope: Scope::Keys, idempotency_key: None, is_repeated: false }
+    }
+
+    pub(super) fn fill(drafts: Vec<Entry>, prefix: &'static str) -> Self {
+        Self { scope: Scope::Complete(prefix), ..Self::write(drafts) }
+    }
+
+    pub(super) fn with_idempotency_key(self, key: u64) -> Self {
+        Self { idempotency_key: Some(key), ..self }
+    }
+
+    pub(super) fn until_accepted(self) -> Self {
+        Self { is_repeated: true, ..self }
+    }
+}
+
+/// How a call has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Accepted,
+    /// It has had no effect, for this reason.
+    Refused(String),
+    /// It may still take effect: HTTP's 504.
+    Unconfirmed,
+}
+
+/// Something that an application has done or was told, in true time.
+#[derive(Debug)]
+pub(super) struct Observation {
+    pub(super) at: u64,
+    pub(super) client: Host,
+    pub(super) event: Event,
+}
+
+#[derive(Debug)]
+pub(super) enum Event {
+    Began(Job),
+    Ended(Outcome),
+    /// Its watch has delivered these contents or removals, and perhaps a state after them.
+    Delivered {
+        contents: BTreeMap<String, Option<Vec<u8>>>,
+        state: Option<State>,
+    },
+}

@@ -13,6 +13,9 @@ use crate::transport::Transport;
 
 /// Bytes of a JSON payload, at most. Longer ones are rejected without parsing.
 pub const MAX_CONTROL_BYTES: usize = 16_384;
+/// The same for a START with a valid token. It has room for 64 of the longest topics or keys, even if each of their
+/// characters is escaped with a backslash.
+pub const MAX_START_BYTES: usize = 40_960;
 /// Members and elements of a JSON payload, at most, all levels together. They are counted before parsing, since
 /// a parsed one takes more memory than its text.
 pub const MAX_MEMBERS: usize = 256;
@@ -263,7 +266,13 @@ pub fn json<T: Serialize>(value: &T) -> Bytes {
 /// Decodes a JSON payload. None if it is too long, has too many members, or is not a `T`.
 #[must_use]
 pub fn parse<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Option<T> {
-    let bounded = payload.len() <= MAX_CONTROL_BYTES && members(payload) <= MAX_MEMBERS;
+    (payload.len() <= MAX_CONTROL_BYTES).then(|| parse_start(payload)).flatten()
+}
+
+/// The same for the operation of a START whose token is valid.
+#[must_use]
+pub fn parse_start<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Option<T> {
+    let bounded = payload.len() <= MAX_START_BYTES && members(payload) <= MAX_MEMBERS;
     bounded.then(|| serde_json::from_slice(payload).ok()).flatten()
 }
 

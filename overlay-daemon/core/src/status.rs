@@ -14,6 +14,8 @@ pub enum Status {
     Forbidden,
     /// 404: what the request names does not exist.
     NotFound,
+    /// 409: the request rests on something that is no longer true.
+    Conflict,
     /// 413: larger than a limit.
     PayloadTooLarge,
     /// 429: above a rate limit or a limit on requests in flight. Retry later.
@@ -26,11 +28,12 @@ pub enum Status {
 
 impl Status {
     /// Every status, by rising code.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::BadRequest,
         Self::Unauthorized,
         Self::Forbidden,
         Self::NotFound,
+        Self::Conflict,
         Self::PayloadTooLarge,
         Self::QuotaExhausted,
         Self::Internal,
@@ -45,6 +48,7 @@ impl Status {
             Self::Unauthorized => 401,
             Self::Forbidden => 403,
             Self::NotFound => 404,
+            Self::Conflict => 409,
             Self::PayloadTooLarge => 413,
             Self::QuotaExhausted => 429,
             Self::Internal => 500,
@@ -60,6 +64,7 @@ impl Status {
             Self::Unauthorized => "unauthorized",
             Self::Forbidden => "forbidden",
             Self::NotFound => "not_found",
+            Self::Conflict => "conflict",
             Self::PayloadTooLarge => "payload_too_large",
             Self::QuotaExhausted => "quota_exhausted",
             Self::Internal => "internal",
@@ -77,7 +82,7 @@ impl Status {
     #[must_use]
     pub const fn reason(self) -> Reason {
         match self {
-            Self::BadRequest | Self::NotFound => Reason::Protocol,
+            Self::BadRequest | Self::NotFound | Self::Conflict => Reason::Protocol,
             Self::Unauthorized | Self::Forbidden => Reason::Auth,
             Self::PayloadTooLarge => Reason::Size,
             Self::QuotaExhausted => Reason::Quota,
@@ -172,6 +177,11 @@ impl Rejection {
     #[must_use]
     pub const fn retry_after(status: Status, message: &'static str, retry_after_ms: u64) -> Self {
         Self { status, message, retry_after_ms }
+    }
+
+    /// A 503 that may be retried in half a second.
+    pub(crate) const fn unavailable(message: &'static str) -> Self {
+        Self::retry_after(Status::Unavailable, message, 500)
     }
 
     /// The payload that explains the rejection, for stream `corr_id`.

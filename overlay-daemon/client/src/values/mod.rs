@@ -2,7 +2,9 @@
 
 mod types;
 mod request;
+mod exchange;
 mod contents;
+mod set;
 mod cache;
 mod receiver;
 mod watch;
@@ -12,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_core::counts::Cause;
-use overlay_core::identity::{TenantId, Topic, TopicFilter};
+use overlay_core::identity::{TenantId, Topic};
 use overlay_core::object::ObjectName;
-use overlay_core::values::{Entry, Kind, MAX_CONTENT_BYTES, State, Unknown};
+use overlay_core::values::{Entry, Kind, MAX_CONTENT_BYTES, Scope, State, Unknown, Write};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::endpoint::Connector;
@@ -22,6 +24,7 @@ use crate::timeouts;
 use crate::token::Token;
 
 pub(crate) use cache::Cache;
+pub use set::ValueSet;
 pub use types::{Change, SetOptions, Value, ValueError, ValueState};
 pub use watch::Watch;
 
@@ -86,7 +89,7 @@ impl Values {
         let entry = self.cache.change(self.tenant, |view| view.handle_read(key, &answer, self.connector.clock.time()));
         let state = State::from(standing);
         let unknown = match (&state.unknown, state.doubt, &entry) {
-            (Some(unknown @ Unknown::Full), ..) | (Some(unknown), _, None) => unknown.to_string(),
+            (Some(Unknown::Full), ..) | (Some(_), _, None) => state.explain_unknown().unwrap_or_default(),
             (None, Some(doubt), None) if standing.has_source() => out_of_sight(doubt.cause),
             _ => return Ok((entry.map(Value), ValueState(state))),
         };
@@ -147,24 +150,6 @@ impl Values {
         self.write_one(Kind::Deleted, key, &[], &SetOptions { id: options.id, ..SetOptions::default() }).await.map(drop)
     }
 
-    /// Sets many keys in one request, each to at most 64 KiB. That is no transaction: readers get them one by one.
-    ///
-    /// `complete` is a prefix with a source, of which these are all the keys. It is known afterwards. If it was unknown, its
-    /// other keys are deleted, except those that were set since it became unknown.
-    ///
-    /// # Errors
-    /// As [`Self::set`]. Some keys may be set then, but the prefix is not marked as complete.
-    pub async fn fill(
-        &self,
-        values: impl IntoIterator<Item = (Topic, impl AsRef<[u8]>)>,
-        complete: Option<TopicFilter>,
-        options: SetOptions,
-    ) -> Result<(), ValueError> {
-        let drafts = values.into_iter().map(|(key, content)| draft(Kind::Bytes, &key, content.as_ref(), &options));
-        let drafts = drafts.collect::<Result<Vec<_>, _>>()?;
-        self.write(&drafts, options.id, complete).await.map(drop)
-    }
-
     async fn write_one(
         &self,
         kind: Kind,
@@ -172,18 +157,11 @@ impl Values {
         content: &[u8],
         options: &SetOptions,
     ) -> Result<Value, ValueError> {
-        let written = self.write(&[draft(kind, key, content, options)?], options.id, None).await?;
-        Ok(written.into_iter().next().map(Value).ok_or(request::MALFORMED)?)
+        let mut set = ValueSet::default();
+        set.push(kind, key, &options.content_type, content)?;
+        let first = self.write(Write::new(options.write_id(), Scope::Keys, &set.0, options.ttl_ms)).await?;
+        Ok(first.map(Value).ok_or(request::MALFORMED)?)
     }
-}
-
-fn draft(kind: Kind, key: &Topic, content: &[u8], options: &SetOptions) -> Result<Entry, ValueError> {
-    Entry::new(kind, key.as_str(), &options.content_type, content, options.ttl_ms).ok_or_else(|| {
-        ValueError::Invalid(match content.len() {
-            ..=MAX_CONTENT_BYTES => "a content type has at most 255 printable ASCII characters".to_owned(),
-            _ => format!("the value of {:?} has more than 64 KiB: set it in a request of its own", key.as_str()),
-        })
-    })
 }
 
 /// Why a daemon that is not current can't say which keys of a source there are.

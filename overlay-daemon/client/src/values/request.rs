@@ -1,16 +1,13 @@
-//! Reads and writes, in sessions that are used again. Each is repeated, at other daemons if need be.
+//! Requests, in sessions that are used again. Each is repeated, at other daemons if need be.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use overlay_core::control::json;
-use overlay_core::counts::Cause;
-use overlay_core::frame::{AppProto, Flags, Frame};
-use overlay_core::identity::{Topic, TopicFilter};
-use overlay_core::values::{Batch, Entry, Request, UNCONFIRMED, Update, stamps};
+use overlay_core::frame::{AppProto, Frame};
+use overlay_core::values::Request;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Values;
 use super::types::ValueError;
@@ -23,8 +20,6 @@ use crate::timeouts;
 const MAX_SESSIONS: usize = 16;
 /// A session that was not used for this long is closed, since its daemon is about to do that.
 const MAX_IDLE: Duration = Duration::from_secs(10);
-/// How long the first attempt to read waits for its answer. Each further one waits twice as long.
-const FIRST_READ: Duration = Duration::from_millis(1_500);
 /// A daemon that asks to wait longer lacks room, and not just quota.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
@@ -54,7 +49,7 @@ impl Pool {
     }
 
     /// One session has failed, and the others are probably with the same daemon.
-    fn clear(&self) {
+    pub(super) fn clear(&self) {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 }
@@ -76,10 +71,17 @@ impl ValueError {
     }
 }
 
-/// What a session is asked.
-enum Exchange<'a> {
-    Read { key: &'a Topic, patience: Duration, has_moved: bool },
-    Write { request: Request, drafts: &'a [Entry] },
+/// One kind of request, with what it remembers from one attempt to the next.
+pub(super) trait Exchange {
+    type Answer;
+
+    /// It may go on in another session, which then takes the place of this one.
+    async fn attempt(&mut self, values: &Values, session: &mut AnySession) -> Result<Self::Answer, ValueError>;
+
+    /// Whether another attempt may follow, as far as the request itself decides that.
+    fn may_repeat(&self) -> bool {
+        true
+    }
 }
 
 impl Values {
@@ -92,8 +94,7 @@ impl Values {
         self.connector.connect().await.map_err(|error| ValueError::Unavailable(error.to_string()))
     }
 
-    /// Returns the payload of the answers.
-    async fn request(&self, mut exchange: Exchange<'_>) -> Result<Vec<u8>, ValueError> {
+    pub(super) async fn request<E: Exchange>(&self, mut exchange: E) -> Result<E::Answer, ValueError> {
         let (pool, deadline) = (&self.cache.pool, Instant::now() + self.timeout);
         let late = |what: &str| ValueError::Unavailable(format!("{what} within {} s", self.timeout.as_secs_f32()));
         let _turn =
@@ -109,19 +110,17 @@ impl Values {
             };
             let error = match session {
                 Ok(session) => match self.attempt(session, &mut exchange).await {
-                    Ok(payload) => return Ok(payload),
+                    Ok(answer) => return Ok(answer),
                     Err(error) => error,
                 },
                 Err(error) => error,
             };
             if matches!(error, ValueError::Unconfirmed(_)) {
-                // The mesh may have forgotten a key that was set after the source read these, so it must read them again.
-                if matches!(exchange, Exchange::Write { request: Request::Write { complete: Some(_), .. }, .. }) {
-                    return Err(error);
-                }
                 unconfirmed = Some(error.clone());
             }
-            let Some(wait) = error.retry_after() else { return Err(unconfirmed.unwrap_or(error)) };
+            let Some(wait) = error.retry_after().filter(|_| exchange.may_repeat()) else {
+                return Err(unconfirmed.unwrap_or(error));
+            };
             let wait = if is_reused { wait } else { wait.max(backoff.next().unwrap_or(timeouts::RECONNECT_MAX)) };
             if Instant::now() + wait >= deadline {
                 return Err(unconfirmed.unwrap_or(error));
@@ -130,26 +129,12 @@ impl Values {
         }
     }
 
-    async fn attempt(&self, mut session: AnySession, exchange: &mut Exchange<'_>) -> Result<Vec<u8>, ValueError> {
-        let answer = match exchange {
-            Exchange::Read { key, patience, has_moved } => {
-                let waited = std::mem::replace(patience, *patience * 2);
-                let mut answer = self.read_in(&mut session, key, waited).await;
-                if answer.as_ref().is_ok_and(|payload| is_isolated(payload)) && !std::mem::replace(has_moved, true) {
-                    self.cache.pool.clear();
-                    if let Ok(Some(mut other)) =
-                        timeout(waited, self.connector.connect_to_another(session.daemon())).await
-                        && let Ok(payload) = self.read_in(&mut other, key, waited).await
-                    {
-                        (session, answer) = (other, Ok(payload));
-                    }
-                }
-                answer
-            }
-            Exchange::Write { request, drafts } => self.write_in(&mut session, request, drafts).await,
-        };
+    async fn attempt<E: Exchange>(&self, mut session: AnySession, exchange: &mut E) -> Result<E::Answer, ValueError> {
+        let answer = exchange.attempt(self, &mut session).await;
         match &answer {
-            Ok(_) | Err(ValueError::Rejected(_) | ValueError::Invalid(_)) => self.cache.pool.put_back(session),
+            Ok(_) | Err(ValueError::Rejected(_) | ValueError::Outdated(_) | ValueError::Invalid(_)) => {
+                self.cache.pool.put_back(session);
+            }
             Err(_) => {
                 self.connector.handle_unavailable(session.daemon());
                 self.cache.pool.clear();
@@ -157,74 +142,4 @@ impl Values {
         }
         answer
     }
-
-    async fn read_in(&self, session: &mut AnySession, key: &Topic, patience: Duration) -> Result<Vec<u8>, ValueError> {
-        let stream = self.start(session, &Request::Read { key: key.clone() })?;
-        let frame =
-            timeout(patience, session.next()).await.unwrap_or(Err(SessionError::Timeout("a read", patience)))?;
-        Ok(check(stream, frame)?.payload.into())
-    }
-
-    async fn write_in(
-        &self,
-        session: &mut AnySession,
-        request: &Request,
-        drafts: &[Entry],
-    ) -> Result<Vec<u8>, ValueError> {
-        let stream = self.start(session, request)?;
-        let silent = || Err(SessionError::Timeout("a write", timeouts::SILENCE));
-        let written = async {
-            let (mut drafts, mut answers) = (drafts.iter().peekable(), Vec::new());
-            while drafts.peek().is_some() {
-                let mut batch = Batch::default();
-                while drafts.next_if(|draft| batch.push(draft)).is_some() {}
-                timeout(timeouts::SILENCE, session.make_room()).await.unwrap_or_else(|_| silent())?;
-                session.send(stream, Flags::REQ, batch.encode(&[]))?;
-            }
-            session.send(stream, Flags::REQ, Bytes::new())?;
-            loop {
-                let frame = match timeout(timeouts::SILENCE, session.next()).await {
-                    Ok(frame) => check(stream, frame?)?,
-                    Err(_) => return silent().map(|()| answers),
-                };
-                answers.extend_from_slice(&frame.payload);
-                if frame.flags.has(Flags::END) {
-                    return Ok(answers);
-                }
-            }
-        };
-        written.await.map_err(|error: SessionError| match error {
-            SessionError::Rejected(ref rejection) if rejection.message != UNCONFIRMED.message => error.into(),
-            error => ValueError::Unconfirmed(error.to_string()),
-        })
-    }
-
-    pub(super) async fn read(&self, key: &Topic) -> Result<Update, ValueError> {
-        let payload = self.request(Exchange::Read { key, patience: FIRST_READ, has_moved: false }).await?;
-        Ok(Update::decode(&payload).ok_or(MALFORMED)?)
-    }
-
-    /// Returns the entries as the mesh has them, once two daemons do.
-    pub(super) async fn write(
-        &self,
-        drafts: &[Entry],
-        id: Option<u64>,
-        complete: Option<TopicFilter>,
-    ) -> Result<Vec<Entry>, ValueError> {
-        let request = Request::Write { id: id.unwrap_or_else(|| fastrand::u64(..)), complete };
-        let payload = self.request(Exchange::Write { request, drafts }).await?;
-        let entries: Vec<Entry> =
-            drafts.iter().zip(stamps(&payload)).map(|(draft, stamp)| draft.stamped(stamp)).collect();
-        if entries.len() < drafts.len() {
-            return Err(MALFORMED.into());
-        }
-        self.cache.change(self.tenant, |view| ((), entries.iter().flat_map(|entry| view.learn(entry)).collect()));
-        Ok(entries)
-    }
-}
-
-fn is_isolated(payload: &[u8]) -> bool {
-    Update::decode(payload)
-        .and_then(|update| update.standing?.doubt)
-        .is_some_and(|doubt| doubt.cause == Cause::Isolated)
 }

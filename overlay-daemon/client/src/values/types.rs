@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use overlay_core::object::ObjectName;
-use overlay_core::values::{self, Entry, NEVER, Unknown, Version};
+use overlay_core::values::{self, Entry, NEVER, Unknown, Version, WriteError, WriteId};
 
 use crate::doubt::Doubt;
 use crate::error::{Rejection, SessionError};
@@ -152,6 +152,10 @@ impl SetOptions {
     pub fn with_size(self, size: impl Into<Option<u64>>) -> Self {
         Self { size: size.into(), ..self }
     }
+
+    pub(super) fn write_id(&self) -> WriteId {
+        self.id.map_or_else(|| WriteId::Random(fastrand::u64(..)), WriteId::Idempotent)
+    }
 }
 
 /// Why a request for values failed.
@@ -164,12 +168,16 @@ pub enum ValueError {
     /// The daemon rejected the request: 401 or 403 for its token, 413 or 429 if there is no room.
     #[error("{0}")]
     Rejected(Rejection),
-    /// No daemon could answer in time. A write has had no effect, except that a fill may have set some of its keys.
+    /// No daemon could answer in time. A write has had no effect, except that a daemon of version 0.3 may have set some keys
+    /// of a fill.
     #[error("{0}")]
     Unavailable(String),
     /// A write was not confirmed in time, and may still take effect.
     #[error("the write may or may not take effect: {0}")]
     Unconfirmed(String),
+    /// The version of a replace no longer shows what has happened since. Take a new one, and read the original again.
+    #[error("{0}")]
+    Outdated(String),
     /// The request is not valid, or its content or token cannot be read.
     #[error("{0}")]
     Invalid(String),
@@ -179,12 +187,22 @@ impl From<SessionError> for ValueError {
     fn from(error: SessionError) -> Self {
         match error {
             SessionError::Rejected(Rejection { code: 503, message, .. }) => Self::Unavailable(message),
+            SessionError::Rejected(Rejection { code: 409, message, .. }) => Self::Outdated(message),
             // This is what earlier versions answer.
             SessionError::Rejected(rejection) if rejection.message == "app_proto_id is not known" => {
                 Self::Unavailable("values need version 0.3 in every daemon, and this one is older".to_owned())
             }
             SessionError::Rejected(rejection) => Self::Rejected(rejection),
             error => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<WriteError> for ValueError {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::OlderDaemon => Self::Unavailable(error.to_string()),
+            WriteError::TooOld | WriteError::Malformed => Self::Unconfirmed(error.to_string()),
         }
     }
 }

@@ -67,8 +67,8 @@ impl Values {
             }
             let (listed, has_source) = watch.feed.with_mirror(|it| (it.list(), it.has_source())).ok_or_else(ended)?;
             if let Some((entries, state)) = listed {
-                return match (&state.unknown, state.doubt) {
-                    (Some(unknown), _) => Err(ValueError::Unknown(unknown.to_string())),
+                return match (state.explain_unknown(), state.doubt) {
+                    (Some(unknown), _) => Err(ValueError::Unknown(unknown)),
                     (None, Some(doubt)) if has_source == Some(true) => {
                         Err(ValueError::Unknown(super::out_of_sight(doubt.cause)))
                     }

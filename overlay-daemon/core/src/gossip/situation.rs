@@ -1,9 +1,10 @@
 //! What gossip knows about the mesh and passes on, for [`crate::values`].
 
 use super::link_id::LinkSet;
-use super::{Engine, LinkOutboxes};
+use super::{Engine, LinkOutboxes, PeerKind};
 use crate::counts::{Cause, Serial};
 use crate::identity::{Incarnation, TenantId};
+use crate::record::Name;
 use crate::time::Millis;
 
 /// The mesh of one tenant, as a daemon sees it.
@@ -12,6 +13,8 @@ pub(crate) struct Situation {
     /// Why the daemon is not current.
     pub(crate) cause: Option<Cause>,
     pub(crate) has_peers: bool,
+    /// How many of its configured peers may carry the tenant.
+    pub(crate) peers: usize,
     /// Some daemon of the mesh is of an earlier version.
     pub(crate) has_older: bool,
     /// How many daemons it knows of.
@@ -30,9 +33,12 @@ impl Engine {
         let working = self.links.iter().filter(|(id, link)| !link.is_silent && out.is_exchanging(**id, tenant));
         let confirming = self.links.iter().filter(|(_, link)| self.confirmations.may_confirm(link));
         let (has_older, daemons, losses) = ledger.census();
+        let kinds = self.tenants.get(&tenant).map(|tenant| &tenant.kinds);
+        let is_foreign = |name: &Name| kinds.and_then(|kinds| kinds.get(name)) == Some(&PeerKind::Foreign);
         Situation {
             cause: ledger.doubt().map(|doubt| doubt.cause),
             has_peers: !self.peers.is_empty(),
+            peers: self.peers.iter().filter(|name| !is_foreign(name)).count(),
             has_older,
             daemons,
             losses,

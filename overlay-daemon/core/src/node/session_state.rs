@@ -16,7 +16,7 @@ use crate::grant::{Principal, Validity};
 use crate::identity::{Incarnation, SpiffeId, TenantId, Topic};
 use crate::memory::{STREAM_BYTES, TOPIC_BYTES};
 use crate::message::Digest;
-use crate::record::ENVELOPES_SINCE;
+use crate::record::{COMMITS_SINCE, ENVELOPES_SINCE};
 use crate::session::Session;
 use crate::status::Rejection;
 use crate::time::Millis;
@@ -55,13 +55,19 @@ pub(super) struct SessionState {
 pub(super) enum ClientRecords {
     /// Its events name this OverlayNode.
     Version1(SpiffeId),
+    /// It differs only in what it is told about values.
+    BeforeCommits,
     Current,
 }
 
 impl ClientRecords {
     /// `identity` is that of this daemon.
     pub(super) fn new(version: u16, identity: &SpiffeId) -> Self {
-        if version < ENVELOPES_SINCE { Self::Version1(identity.without_pod()) } else { Self::Current }
+        match version {
+            COMMITS_SINCE.. => Self::Current,
+            ENVELOPES_SINCE.. => Self::BeforeCommits,
+            _ => Self::Version1(identity.without_pod()),
+        }
     }
 }
 
@@ -189,7 +195,7 @@ impl SessionState {
     pub(super) fn version1(&self) -> Option<&SpiffeId> {
         match &self.records {
             Some(ClientRecords::Version1(node)) => Some(node),
-            Some(ClientRecords::Current) | None => None,
+            Some(ClientRecords::BeforeCommits | ClientRecords::Current) | None => None,
         }
     }
 

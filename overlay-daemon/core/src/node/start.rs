@@ -9,7 +9,7 @@ use super::peer_problem::{FOREIGN_TENANT, NOT_A_PEER};
 use super::publisher::Publisher;
 use super::session_state::{ClientRecords, SessionKind, StreamKind, Upload};
 use super::{Node, admission, answers};
-use crate::control::{Follow, LastMessage, LaterOperation, MAX_TOPICS, Operation, parse};
+use crate::control::{Follow, LastMessage, LaterOperation, MAX_TOPICS, Operation, parse_start};
 use crate::frame::{AppProto, CHUNK_BYTES, Flags, Frame};
 use crate::grant::{Action, Grant, Principal};
 use crate::identity::TopicFilter;
@@ -179,8 +179,8 @@ impl Node {
         if start.app == AppProto::VALUES {
             return self.open_value_stream(id, start, &grant, time).map(|()| None);
         }
-        let Some(operation) = parse(&start.payload) else {
-            let (action, purpose) = match parse(&start.payload).ok_or(NO_OPERATION)? {
+        let Some(operation) = parse_start(&start.payload) else {
+            let (action, purpose) = match parse_start(&start.payload).ok_or(NO_OPERATION)? {
                 LaterOperation::Follow(request) => {
                     let (kind, progress) = self.subscribe(id, start, (request, true), &grant, time.now)?;
                     *answer = Record::Progress(progress).encode();

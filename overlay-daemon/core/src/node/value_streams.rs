@@ -4,13 +4,13 @@ use super::Node;
 use super::admission::{self, STOPPING};
 use super::events::SessionId;
 use super::object_queue::stream_id;
-use super::session_state::StreamKind;
-use crate::control::parse;
+use super::session_state::{ClientRecords, StreamKind};
+use crate::control::parse_start;
 use crate::frame::{Flags, Frame};
 use crate::grant::Grant;
 use crate::status::{Rejection, Status};
 use crate::time::{Millis, Time};
-use crate::values::Request;
+use crate::values::{Caller, ClientVersion, Request};
 
 const NO_REQUEST: Rejection =
     Rejection::new(Status::BadRequest, "the START is no read, watch or write of values, or it has END");
@@ -24,14 +24,22 @@ impl Node {
         grant: &Grant,
         time: Time,
     ) -> Result<(), Rejection> {
-        let request: Request = parse(&start.payload).filter(|_| !start.flags.has(Flags::END)).ok_or(NO_REQUEST)?;
+        let request: Request =
+            parse_start(&start.payload).filter(|_| !start.flags.has(Flags::END)).ok_or(NO_REQUEST)?;
         match request {
-            Request::Write { .. } => admission::admit_write(&self.cx, 0)?,
+            Request::Write { .. } | Request::Commit { .. } | Request::Begin { .. } => {
+                admission::admit_write(&self.cx, 0)?
+            }
             _ if self.cx.is_draining => return Err(STOPPING),
             _ => {}
         }
         let kind = admission::admit_stream(&self.cx, StreamKind::Values(start.payload.len()))?;
-        self.cx.values.handle_start((stream_id(id, start.corr_id), start.tenant), request, grant, time)?;
+        let version = match self.cx.sessions.get(id).and_then(|state| state.records.as_ref()) {
+            Some(ClientRecords::Current) => ClientVersion::Current,
+            _ => ClientVersion::BeforeCommits,
+        };
+        let caller = Caller { stream: stream_id(id, start.corr_id), grant, version };
+        self.cx.values.handle_start(start.tenant, request, caller, time)?;
         self.cx.sessions.add_stream(id, start, kind);
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
         self.carry_out_value_commands();
@@ -39,14 +47,14 @@ impl Node {
     }
 
     pub(super) fn handle_value_request(&mut self, id: SessionId, frame: &Frame, time: Time) {
-        // The empty frame ends a write whose entries are stored, so it is too late to refuse that.
+        // The empty frame ends a write of version 0.3, whose entries are stored, so it is too late to refuse that.
         if !frame.payload.is_empty()
             && let Err(rejection) = admission::admit_write(&self.cx, frame.payload.len() as u64)
         {
             self.streams.reset_stream(&mut self.cx, id, frame.corr_id, &rejection);
             return;
         }
-        self.cx.values.handle_request((stream_id(id, frame.corr_id), frame.tenant), &frame.payload, time);
+        self.cx.values.handle_request(stream_id(id, frame.corr_id), frame.tenant, &frame.payload, time);
         self.update_other_memory();
         self.carry_out_value_commands();
     }

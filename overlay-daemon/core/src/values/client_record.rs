@@ -4,7 +4,9 @@ use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::entry::{Entry, Kind, STAMP_BYTES, Stamp};
-use super::wire::{Batch, Horizon, pack, unpack};
+use super::marks::Unfilled;
+use super::store::Store;
+use super::wire::{Batch, Horizon, decode_filter, encode_filter, pack, unpack};
 use crate::counts::Cause;
 use crate::identity::{Topic, TopicFilter};
 use crate::subscriber::Doubt;
@@ -23,7 +25,8 @@ pub enum Request {
         /// From 1 to 64 keys or prefixes.
         keys: Vec<TopicFilter>,
     },
-    /// Write the [`Batch`]es that follow, up to an empty frame. The answers are the [`Stamp`]s of the entries.
+    /// Write the [`Batch`]es that follow, up to an empty frame, as version 0.3 does. The answers are the [`Stamp`]s of the
+    /// entries.
     Write {
         /// A random number, which stays the same if the request is repeated.
         id: u64,
@@ -31,19 +34,78 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         complete: Option<TopicFilter>,
     },
+    /// Write the [`Batch`]es that follow, all or none, with the clock of a commit.
+    Commit {
+        /// A random number, which stays the same if the request is repeated.
+        id: u64,
+        /// What it does to the keys that it does not list.
+        #[serde(default, skip_serializing_if = "Scope::is_keys")]
+        scope: Scope,
+        /// Whether the request may be repeated by somebody who does not know its clock.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        receipt: bool,
+    },
+    /// Give a source the clock for a replace, before it reads its original.
+    Begin {
+        /// What it is going to replace.
+        prefix: TopicFilter,
+        /// The clock is at least this one, unless that is far ahead.
+        #[serde(default)]
+        at_least: u64,
+    },
+}
+
+/// What a write does to the keys that it does not list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Scope {
+    /// It leaves them.
+    #[default]
+    Keys,
+    /// It marks this prefix as complete, which has a source. If that was unknown, the keys from before are deleted.
+    Complete(TopicFilter),
+    /// It deletes the older ones under this prefix, and marks the sources within that as complete.
+    Replace(TopicFilter),
+    /// It lists none, and deletes the older ones under this prefix.
+    Delete(TopicFilter),
+}
+
+impl Scope {
+    fn is_keys(&self) -> bool {
+        *self == Self::Keys
+    }
+
+    pub(super) fn prefix(&self) -> Option<&TopicFilter> {
+        match self {
+            Self::Keys => None,
+            Self::Complete(prefix) | Self::Replace(prefix) | Self::Delete(prefix) => Some(prefix),
+        }
+    }
+}
+
+/// What a client understands of a daemon's updates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientVersion {
+    /// It is sent neither cuts nor the causes of unknown prefixes.
+    BeforeCommits,
+    /// It understands all.
+    Current,
 }
 
 /// Reads the stamps in the answer to a write.
-pub fn stamps(payload: &[u8]) -> impl Iterator<Item = Stamp> {
+pub(super) fn stamps(payload: &[u8]) -> impl Iterator<Item = Stamp> {
     payload.chunks_exact(STAMP_BYTES).map(Stamp::decode)
 }
 
-/// A prefix with a source.
+/// A prefix with a source. A key whose content is lost looks like a source that has not filled it, so that clients of
+/// version 0.3 take it for unknown too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Source {
     pub(super) keys: TopicFilter,
     /// When it was last marked as complete. None while it is unknown.
     pub(super) filled_ms: Option<u64>,
+    /// Why it is unknown, if the daemon says so.
+    pub(super) cause: Option<Unfilled>,
 }
 
 /// How far a daemon's values can be trusted.
@@ -69,33 +131,59 @@ pub enum Unknown {
     /// The daemon has dropped values.
     #[error("the daemon has more values than it can hold: raise values.memory and values.maxKeys")]
     Full,
+    /// No daemon has the object of this key's large value any more.
+    #[error("the content of {0} is lost or was removed: set the key again, or delete it")]
+    LostContent(Topic),
 }
 
 impl Standing {
     /// Why the client may lack keys although the daemon is current.
     #[must_use]
     pub fn unknown(&self) -> Option<Unknown> {
-        let unfilled = self.sources.iter().find(|source| source.filled_ms.is_none());
-        self.is_full.then_some(Unknown::Full).or_else(|| Some(Unknown::Unfilled(unfilled?.keys.clone())))
+        if self.is_full {
+            return Some(Unknown::Full);
+        }
+        let keys = &self.unfilled()?.keys;
+        Some(keys.topic().map_or_else(|| Unknown::Unfilled(keys.clone()), Unknown::LostContent))
+    }
+
+    fn unfilled(&self) -> Option<&Source> {
+        self.sources.iter().find(|source| source.filled_ms.is_none())
+    }
+
+    /// Why the prefix of [`Unknown::Unfilled`] waits for its source.
+    pub(super) fn unfilled_cause(&self) -> Option<Unfilled> {
+        self.unfilled().filter(|_| !self.is_full)?.cause
+    }
+
+    fn prefixes(&self) -> impl Iterator<Item = &Source> {
+        self.sources.iter().filter(|source| source.keys.prefix().is_some())
     }
 
     /// Whether any of the client's keys has a source.
     #[must_use]
     pub fn has_source(&self) -> bool {
-        !self.sources.is_empty()
+        self.prefixes().next().is_some()
     }
 
-    /// The part that concerns these keys.
-    pub(super) fn concerning(&self, keys: &[TopicFilter]) -> Self {
-        let overlaps = |source: &&Source| keys.iter().any(|key| key.covers(&source.keys) || source.keys.covers(key));
-        Self { sources: self.sources.iter().filter(overlaps).cloned().collect(), ..*self }
+    /// What a client is told that asks for these keys. `lost` has the keys whose content is lost.
+    pub(super) fn for_client(&self, keys: &[TopicFilter], lost: &Store, version: ClientVersion) -> Self {
+        let first_lost = keys.iter().find_map(|keys| lost.matching(keys).next()?.key().parse().ok());
+        let mut sources = Vec::from_iter(first_lost.map(|keys| Source { keys, filled_ms: None, cause: None }));
+        for source in &self.sources {
+            if keys.iter().any(|key| key.covers(&source.keys) || source.keys.covers(key)) {
+                let cause = source.cause.filter(|_| version == ClientVersion::Current);
+                sources.push(Source { cause, ..source.clone() });
+            }
+        }
+        Self { sources, ..*self }
     }
 
     /// Whether a value that the daemon lacks must have been deleted. Otherwise the mesh has forgotten it, or it has not
     /// come to this daemon yet.
     pub(super) fn rules_out(&self, entry: &Entry) -> bool {
         let is_forgotten = entry.version().unix_ms() < self.horizon.remembers_since_ms();
-        let is_ruled_out = match self.sources.iter().find(|source| entry.matches(&source.keys)) {
+        let is_ruled_out = match self.prefixes().find(|source| entry.matches(&source.keys)) {
             // A fill replaces only what the mesh has lost. Any other key may be on its way, however old it is.
             Some(Source { filled_ms: Some(filled_ms), .. }) if entry.kind() == Kind::Forgotten => {
                 entry.stamp().at_ms < *filled_ms
@@ -113,28 +201,37 @@ impl Standing {
     }
 
     fn encode(&self, to: &mut Vec<u8>) {
-        to.put_slice(&[pack([self.is_full]), self.doubt.map_or(0, |doubt| doubt.cause as u8)]);
+        let has_causes = self.sources.iter().any(|source| source.cause.is_some());
+        to.put_slice(&[pack([self.is_full, has_causes]), self.doubt.map_or(0, |doubt| doubt.cause as u8)]);
         to.put_u64(self.doubt.map_or(0, |doubt| doubt.since_unix_ms));
         self.horizon.encode(to);
         to.put_u8(u8::try_from(self.sources.len()).unwrap_or(u8::MAX));
-        for Source { keys, filled_ms } in &self.sources {
-            to.put_u64(filled_ms.unwrap_or(0));
-            to.put_u8(u8::try_from(keys.as_str().len()).unwrap_or(u8::MAX));
-            to.put_slice(keys.as_str().as_bytes());
+        for source in &self.sources {
+            to.put_u64(source.filled_ms.unwrap_or(0));
+            encode_filter(&source.keys, to);
+            if has_causes {
+                to.put_u8(source.cause.map_or(0, |cause| cause as u8));
+            }
         }
     }
 
     fn decode(from: &mut &[u8]) -> Option<Self> {
-        let ([is_full], code, since_unix_ms) = (unpack(from)?, from.try_get_u8().ok()?, from.try_get_u64().ok()?);
+        let [is_full, has_causes] = unpack(from)?;
+        let code = from.try_get_u8().ok()?;
+        let since_unix_ms = from.try_get_u64().ok()?;
         // A later version may know more causes.
         let cause = Cause::ALL.into_iter().find(|cause| *cause as u8 == code).unwrap_or(Cause::Behind);
-        let (doubt, horizon) = ((code != 0).then_some(Doubt { cause, since_unix_ms }), Horizon::decode(from)?);
-        let sources = (0..from.try_get_u8().ok()?).map(|_| {
-            let (filled_ms, length) = (from.try_get_u64().ok()?, from.try_get_u8().ok()?.into());
-            let keys = str::from_utf8(from.split_off(..length)?).ok()?.parse().ok()?;
-            Some(Source { keys, filled_ms: (filled_ms > 0).then_some(filled_ms) })
-        });
-        Some(Self { doubt, is_full, horizon, sources: sources.collect::<Option<_>>()? })
+        let doubt = (code != 0).then_some(Doubt { cause, since_unix_ms });
+        let horizon = Horizon::decode(from)?;
+        let mut sources = Vec::new();
+        for _ in 0..from.try_get_u8().ok()? {
+            let filled_ms = Some(from.try_get_u64().ok()?).filter(|ms| *ms > 0);
+            let keys = decode_filter(from)?;
+            let code = if has_causes { from.try_get_u8().ok()? } else { 0 };
+            let cause = Unfilled::ALL.into_iter().find(|cause| *cause as u8 == code);
+            sources.push(Source { keys, filled_ms, cause });
+        }
+        Some(Self { doubt, is_full, horizon, sources })
     }
 }
 

@@ -1,18 +1,23 @@
-//! The time of the mesh: the median of a daemon's own clock and its peers' clocks.
+//! The time of the mesh, from which versions and lifetimes are made. A daemon uses its own clock, unless most of its peers
+//! show that it is wrong.
+//!
+//! A record only shows that its sender's clock is *at least* the time in it, since it may have been delayed. A daemon that
+//! was paused for 5 s reads records that look 5 s slow. Only the answer to a request also shows what that clock is *at
+//! most*, as in NTP.
 
 use crate::time::{Millis, Time};
 
-/// Clocks that differ by more than this are far apart. A record can be on its way for a whole idle timeout.
+/// Clocks that differ by more than this are far apart.
 pub(super) const MAX_SKEW_MS: u64 = 30_000;
-/// Peers are told if this daemon's clock is set by more than this.
-const JUMP_MS: u64 = 1_000;
+/// Clocks that differ by no more than this agree. Peers are told if this daemon's clock is set by more.
+pub(super) const TOLERANCE_MS: u64 = 1_000;
 
 /// A wall clock, as its difference from this daemon's monotonic clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Offset(i128);
+struct Offset(i128);
 
 impl Offset {
-    pub(super) fn new(unix_ms: u64, now: Millis) -> Self {
+    fn new(unix_ms: u64, now: Millis) -> Self {
         Self(i128::from(unix_ms) - i128::from(now.0))
     }
 
@@ -20,8 +25,45 @@ impl Offset {
         u64::try_from((self.0 + i128::from(now.0)).max(0)).unwrap_or(u64::MAX)
     }
 
-    fn exceeds(self, other: Self, ms: u64) -> bool {
-        self.0.abs_diff(other.0) > ms.into()
+    fn differs(self, other: Self, by_ms: u64) -> bool {
+        self.0.abs_diff(other.0) > by_ms.into()
+    }
+
+    fn is_clearly_after(self, other: Self) -> bool {
+        self > other && self.differs(other, TOLERANCE_MS)
+    }
+}
+
+/// What is known of a peer's clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PeerClock {
+    earliest: Offset,
+    /// None until the peer has answered, and again after its clock was set forward.
+    latest: Option<Offset>,
+}
+
+impl PeerClock {
+    /// A record with this time has arrived.
+    pub(super) fn handle_record(&mut self, unix_ms: u64, now: Millis) {
+        self.earliest = Offset::new(unix_ms, now);
+        self.latest = self.latest.filter(|latest| !self.earliest.is_clearly_after(*latest));
+    }
+
+    /// That record answers a request which was sent at `asked_at`.
+    pub(super) fn handle_answer(&mut self, unix_ms: u64, asked_at: Millis) {
+        self.latest = Some(Offset::new(unix_ms, asked_at));
+    }
+
+    /// The peer's clock as far as it contradicts `own`, and otherwise `own`. None if it may or may not.
+    fn compare(self, own: Offset) -> Option<Offset> {
+        if self.earliest.is_clearly_after(own) {
+            return Some(self.earliest);
+        }
+        match self.latest {
+            Some(latest) if own.is_clearly_after(latest) => Some(latest),
+            None if own.is_clearly_after(self.earliest) => None,
+            Some(_) | None => Some(own),
+        }
     }
 }
 
@@ -37,13 +79,14 @@ impl MeshClock {
     /// Reads this daemon's clock. Returns whether that has been set.
     pub(super) fn handle_time(&mut self, time: Time) -> bool {
         let before = std::mem::replace(&mut self.own, Offset::new(time.unix_ms, time.now));
-        before.exceeds(self.own, JUMP_MS)
+        before.differs(self.own, TOLERANCE_MS)
     }
 
     /// Takes the clocks of the peers that are connected. Of two medians the earlier counts, so that nothing expires early.
-    pub(super) fn update(&mut self, peers: impl Iterator<Item = Offset>, has_peers: bool) {
-        let mut all: Vec<Offset> = peers.collect();
-        self.is_far = 2 * all.iter().filter(|peer| peer.exceeds(self.own, MAX_SKEW_MS)).count() > all.len();
+    pub(super) fn update(&mut self, peers: impl Iterator<Item = PeerClock>, has_peers: bool) {
+        let mut all: Vec<Offset> = peers.filter_map(|peer| peer.compare(self.own)).collect();
+        let far = all.iter().filter(|peer| peer.differs(self.own, MAX_SKEW_MS)).count();
+        self.is_far = 2 * far > all.len();
         if !all.is_empty() {
             all.push(self.own);
             all.sort_unstable();
@@ -51,6 +94,12 @@ impl MeshClock {
         } else if !has_peers {
             self.median = None;
         }
+    }
+
+    /// Whether it takes another round trip to tell if a peer's records are late or its clock differs.
+    pub(super) fn is_unsure_of(&self, peer: PeerClock) -> bool {
+        let is_vague = peer.latest.is_none_or(|latest| latest.is_clearly_after(peer.earliest));
+        is_vague && self.own.differs(peer.earliest, TOLERANCE_MS)
     }
 
     /// Whether this daemon's clock is far from those of most of its peers.
@@ -64,5 +113,33 @@ impl MeshClock {
 
     pub(super) fn mesh_ms(&self, now: Millis) -> u64 {
         self.median.unwrap_or(self.own).unix_ms(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_round_trip_shows_that_the_own_clock_is_ahead() {
+        const NOW: Time = Time { now: Millis(50_000), unix_ms: 1_000_000 };
+        // What the peers' records say, how long ago they were asked for, and the time of the mesh.
+        for (case, unix_ms, asked_ms_ago, expected_ms) in [
+            ("the clocks agree", 999_700, Some(2), 1_000_000),
+            ("the answer was delayed", 995_000, Some(5_002), 1_000_000),
+            ("nothing was asked", 995_000, None, 1_000_000),
+            ("the own clock is ahead", 995_000, Some(2), 995_002),
+            ("the own clock is behind", 1_005_000, None, 1_005_000),
+        ] {
+            let mut peer = PeerClock::default();
+            peer.handle_record(unix_ms, NOW.now);
+            if let Some(ms) = asked_ms_ago {
+                peer.handle_answer(unix_ms, NOW.now.before(ms));
+            }
+            let mut clock = MeshClock::default();
+            clock.handle_time(NOW);
+            clock.update([peer, peer].into_iter(), true);
+            assert_eq!(clock.mesh_ms(NOW.now), expected_ms, "{case}");
+        }
     }
 }

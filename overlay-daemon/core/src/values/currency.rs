@@ -14,7 +14,7 @@ use crate::subscriber::Doubt;
 /// The depth of a daemon that has caught up with the whole mesh.
 pub(super) const SETTLED: u8 = u8::MAX;
 /// No daemon is more hops away than this. The planned topology has about ten with a thousand daemons.
-const MAX_HOPS: u8 = 32;
+pub(super) const MAX_HOPS: u8 = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Currency {

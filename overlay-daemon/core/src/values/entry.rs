@@ -1,6 +1,7 @@
 //! One version of one key. It is stored in the form in which it travels, and all who hold it share its memory.
 
 use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,6 +30,10 @@ const OVERHEAD_BYTES: u64 = 112;
 /// The bits of a clock that count writes within a millisecond.
 const COUNTER_BITS: u32 = 16;
 
+/// Remarks stand in the place of a tombstone's content type, which daemons of version 0.3 pass on unread. This one is
+/// followed by the time at which the value would have ended.
+const LOST_REMARK: &str = "lost until ";
+
 /// Orders the writes to a key: the higher one wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
@@ -44,6 +49,11 @@ impl Version {
         unix_ms.saturating_mul(1 << COUNTER_BITS)
     }
 
+    /// The millisecond of a clock.
+    pub(super) fn ms_of(clock: u64) -> u64 {
+        clock >> COUNTER_BITS
+    }
+
     /// What is displayed, without an allocation.
     #[doc(hidden)]
     #[must_use]
@@ -55,7 +65,7 @@ impl Version {
     /// When it was written, in milliseconds since 1970.
     #[must_use]
     pub fn unix_ms(self) -> u64 {
-        self.clock >> COUNTER_BITS
+        Self::ms_of(self.clock)
     }
 }
 
@@ -63,6 +73,25 @@ impl Version {
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(str::from_utf8(&self.digits()).unwrap_or_default())
+    }
+}
+
+/// A text is not a [`Version`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a version has 32 hexadecimal digits")]
+pub struct InvalidVersion;
+
+impl FromStr for Version {
+    type Err = InvalidVersion;
+
+    fn from_str(text: &str) -> Result<Self, InvalidVersion> {
+        let digits = text.trim();
+        if digits.len() != 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            return Err(InvalidVersion);
+        }
+        let number = |digits| u64::from_str_radix(digits, 16).map_err(|_| InvalidVersion);
+        let (clock, tag) = digits.split_at(16);
+        Ok(Self { clock: number(clock)?, tag: number(tag)? })
     }
 }
 
@@ -104,7 +133,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 5] = [Self::Bytes, Self::Object, Self::Deleted, Self::Expired, Self::Forgotten];
+    pub(super) const ALL: [Self; 5] = [Self::Bytes, Self::Object, Self::Deleted, Self::Expired, Self::Forgotten];
 }
 
 /// A value, a tombstone, or the mark that a prefix is complete. The key of a mark is the prefix with its `*`.
@@ -151,15 +180,77 @@ impl Entry {
         Self([&stamp.encode(), &self.0[STAMP_BYTES..]].concat().into())
     }
 
-    /// The same, with a lifetime that its writer has not asked for.
-    pub(super) fn imposed(&self, stamp: Stamp) -> Self {
-        Self([&stamp.encode()[..], &[self.kind() as u8 | IMPOSED], &self.0[STAMP_BYTES + 1..]].concat().into())
+    /// What a writer's draft is stored as. Its lifetime begins at `start_ms`, and is `max_ttl_ms` unless it has its own.
+    pub(super) fn written(&self, version: Version, start_ms: u64, max_ttl_ms: u64) -> Self {
+        let ttl_ms = self.stamp().at_ms;
+        let is_imposed = ttl_ms == 0 && !self.is_tombstone();
+        let lasts_ms = match ttl_ms {
+            _ if self.is_tombstone() => 0,
+            0 => max_ttl_ms,
+            ttl_ms => ttl_ms,
+        };
+        let stamp = Stamp { version, at_ms: start_ms.saturating_add(lasts_ms) };
+        let kind = self.kind() as u8 | if is_imposed { IMPOSED } else { 0 };
+        Self([&stamp.encode()[..], &[kind], &self.0[STAMP_BYTES + 1..]].concat().into())
+    }
+
+    fn tombstone(&self, kind: Kind, stamp: Stamp, remark: &str) -> Self {
+        let head = [kind as u8, self.0[STAMP_BYTES + 1], u8::try_from(remark.len()).unwrap_or(0)];
+        Self([&stamp.encode()[..], &head, self.key_bytes(), remark.as_bytes()].concat().into())
     }
 
     /// The tombstone of this very version.
     pub(super) fn ended(&self, kind: Kind, at_ms: u64) -> Self {
-        let (stamp, key) = (Stamp { at_ms, ..self.stamp() }.encode(), self.key_bytes());
-        Self([&stamp[..], &[kind as u8, self.0[STAMP_BYTES + 1], 0], key].concat().into())
+        self.tombstone(kind, Stamp { at_ms, ..self.stamp() }, "")
+    }
+
+    /// The tombstone of this very version, with a short remark on why the mesh has forgotten it.
+    pub(super) fn forgotten(&self, at_ms: u64, remark: &str) -> Self {
+        self.tombstone(Kind::Forgotten, Stamp { at_ms, ..self.stamp() }, remark)
+    }
+
+    /// The tombstone of a large value whose object is lost.
+    pub(super) fn lost(&self, at_ms: u64) -> Self {
+        self.forgotten(at_ms, &format!("{LOST_REMARK}{}", self.stamp().at_ms))
+    }
+
+    /// If it is the tombstone of a large value whose object is lost: when that value would have ended.
+    pub(super) fn lost_until_ms(&self) -> Option<u64> {
+        if self.kind() != Kind::Forgotten {
+            return None;
+        }
+        self.content_type().strip_prefix(LOST_REMARK)?.parse().ok()
+    }
+
+    /// A tombstone that supersedes this entry, and has at least this clock.
+    pub(super) fn succeeded(&self, kind: Kind, clock: u64, at_ms: u64) -> Self {
+        let own = self.version();
+        let version = Version { clock: clock.max(own.clock), tag: own.tag.saturating_add(1) };
+        self.tombstone(kind, Stamp { version, at_ms }, "")
+    }
+
+    /// The tombstone that a replace with the clock `cut` leaves of this entry, if it deletes it. That tombstone is just
+    /// below the clock, so that it loses to the replace's own value for the key.
+    pub(super) fn cut_off(&self, cut: u64, at_ms: u64) -> Option<Self> {
+        let is_deleted = self.version().clock < cut && self.may_be_held() && !self.is_mark();
+        is_deleted.then(|| self.succeeded(Kind::Deleted, cut - 1, at_ms))
+    }
+
+    /// The same for the cut that a client has heard of, if this entry is under its prefix.
+    pub(super) fn cut_off_by(&self, cut: &Self) -> Option<Self> {
+        let prefix = cut.key_bytes().strip_suffix(b"*")?;
+        self.key_bytes().starts_with(prefix).then(|| self.cut_off(cut.version().clock, cut.stamp().at_ms))?
+    }
+
+    /// Whether readers may hold a value of this key. They are not told when the mesh forgets one.
+    pub(super) fn may_be_held(&self) -> bool {
+        !matches!(self.kind(), Kind::Deleted | Kind::Expired)
+    }
+
+    /// How a client hears that a replace has deleted the older keys of a prefix.
+    pub(super) fn of_cut(prefix: &TopicFilter, clock: u64) -> Option<Self> {
+        let stamp = Stamp { version: Version { clock, tag: 0 }, at_ms: Version::ms_of(clock) };
+        Some(Self::new(Kind::Deleted, prefix.as_str(), "", &[], None)?.stamped(stamp))
     }
 
     /// Its version and time.

@@ -17,6 +17,8 @@ const HOLDUP_MS: u64 = 1_000;
 pub(super) struct Inbound {
     /// How many comparisons this daemon has asked for.
     comparisons: u32,
+    /// When it has last done so.
+    compared_at: Millis,
     /// The number of the next record. None while a comparison is owed.
     expected: Option<u64>,
     /// Records since the last acknowledgement.
@@ -62,7 +64,20 @@ impl Inbound {
         u64::from(self.comparisons.wrapping_add(1)) << 32
     }
 
-    pub(super) fn handle_comparison_sent(&mut self) {
+    /// When the comparison was asked for that this record begins to answer, if it does.
+    pub(super) fn asked_at(&self, number: u64) -> Option<Millis> {
+        let first = u64::from(self.comparisons) << 32;
+        (number == first && self.expected == Some(first)).then_some(self.compared_at)
+    }
+
+    /// Whether the peer has answered the last comparison in full, which is at least `ms` old.
+    pub(super) fn is_idle_for(&self, ms: u64, now: Millis) -> bool {
+        let is_answered = self.expected.is_some_and(|number| self.asked_at(number).is_none());
+        is_answered && self.open_since.is_none() && now.since(self.compared_at) >= ms
+    }
+
+    pub(super) fn handle_comparison_sent(&mut self, now: Millis) {
+        self.compared_at = now;
         (self.expected, self.comparisons) = (Some(self.next_first()), self.comparisons.wrapping_add(1));
     }
 

@@ -2,6 +2,7 @@
 
 use super::client_record::{Standing, Unknown, Update};
 use super::entry::{Entry, Kind, NEVER};
+use super::marks::Unfilled;
 use super::store::{Cursor, Store};
 use crate::counts::Cause;
 use crate::identity::TopicFilter;
@@ -18,6 +19,8 @@ pub struct State {
     pub doubt: Option<Doubt>,
     /// Why it may lack keys that the mesh does not know.
     pub unknown: Option<Unknown>,
+    /// Why a prefix waits for its source, if the daemon has said so.
+    pub unfilled: Option<Unfilled>,
     /// Since when the mesh has lost no write, in milliseconds since 1970. None until a daemon has said so.
     pub remembers_since_ms: Option<u64>,
 }
@@ -28,12 +31,24 @@ impl State {
     pub fn is_synced(&self) -> bool {
         self.doubt.is_none() && self.unknown.is_none()
     }
+
+    /// What is unknown and why, for people.
+    #[must_use]
+    pub fn explain_unknown(&self) -> Option<String> {
+        let unknown = self.unknown.as_ref()?;
+        Some(self.unfilled.map_or_else(|| unknown.to_string(), |cause| format!("{unknown}: {}", cause.detail())))
+    }
 }
 
 impl From<&Standing> for State {
     fn from(standing: &Standing) -> Self {
         let remembers_since_ms = Some(standing.horizon.remembers_since_ms());
-        Self { doubt: standing.doubt, unknown: standing.unknown(), remembers_since_ms }
+        Self {
+            doubt: standing.doubt,
+            unknown: standing.unknown(),
+            unfilled: standing.unfilled_cause(),
+            remembers_since_ms,
+        }
     }
 }
 
@@ -106,15 +121,30 @@ impl Mirror {
         self.session.standing.is_some() || self.store.len() > 0
     }
 
-    /// Takes an entry that the client has come to know in any way. Returns whether it is new.
+    /// Takes an entry that the client has come to know in another session. Returns whether it is new.
     pub(super) fn learn(&mut self, entry: &Entry) -> bool {
+        // The key may have been deleted since, and its tombstone purged. Otherwise this mirror's daemon has it too.
+        let is_outdated = entry.version().unix_ms() <= self.purged_ms && self.store.get(entry.key_bytes()).is_none();
+        !is_outdated && self.merge(entry)
+    }
+
+    fn merge(&mut self, entry: &Entry) -> bool {
         self.keys.iter().any(|keys| entry.matches(keys)) && self.store.merge(entry)
+    }
+
+    /// Deletes the keys that the daemon lacks and that a replace has left out. Its cut comes behind all entries.
+    fn handle_cut(&mut self, cut: &Entry) {
+        let tombstones: Vec<Entry> = self.unseen.iter().filter_map(|entry| entry.cut_off_by(cut)).collect();
+        for tombstone in tombstones {
+            self.unseen.remove(tombstone.key_bytes());
+            self.store.merge(&tombstone);
+        }
     }
 
     /// A new session begins, in which the daemon sends everything again.
     pub fn handle_start(&mut self) {
         (self.session, self.unseen) = Default::default();
-        self.store.iter().filter(|entry| may_be_held(entry)).for_each(|entry| drop(self.unseen.insert(entry.clone())));
+        self.store.iter().filter(|entry| entry.may_be_held()).for_each(|entry| drop(self.unseen.insert(entry.clone())));
     }
 
     /// The session has ended. Its daemon may have been cut off for seconds without knowing, so there is little time for the
@@ -132,9 +162,14 @@ impl Mirror {
 
     pub(super) fn handle_update(&mut self, update: Update, time: Time) {
         for entry in &update.entries {
+            if entry.is_mark() {
+                self.handle_cut(entry);
+                continue;
+            }
             self.unseen.remove(entry.key_bytes());
-            self.learn(entry);
-            if entry.kind() == Kind::Forgotten {
+            self.merge(entry);
+            // The daemon keeps the tombstone of a lost content until the key changes. It purges any other.
+            if entry.kind() == Kind::Forgotten && entry.lost_until_ms().is_none() {
                 self.unseen.insert(entry.clone());
             }
         }
@@ -169,7 +204,7 @@ impl Mirror {
         }
         // One purge behind the daemon, so that readers have had time for the tombstones that were added just now.
         if standing.horizon.purged_ms > self.purged_ms {
-            let is_purged = |entry: &&Entry| !may_be_held(entry) && entry.stamp().at_ms <= self.purged_ms;
+            let is_purged = |entry: &&Entry| !entry.may_be_held() && entry.stamp().at_ms <= self.purged_ms;
             for tombstone in self.store.iter().filter(is_purged).cloned().collect::<Vec<_>>() {
                 self.store.remove(tombstone.key_bytes());
             }
@@ -191,7 +226,12 @@ impl Mirror {
     pub fn handle_timeout(&mut self, time: Time) -> bool {
         let is_due = self.poll_timeout().is_some_and(|at| at <= time.now);
         if is_due {
-            let state = self.state.get_or_insert(State { doubt: None, unknown: None, remembers_since_ms: None });
+            let state = self.state.get_or_insert(State {
+                doubt: None,
+                unknown: None,
+                unfilled: None,
+                remembers_since_ms: None,
+            });
             let since_unix_ms = state.doubt.map_or(time.unix_ms, |doubt| doubt.since_unix_ms);
             state.doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms });
         }
@@ -262,11 +302,6 @@ impl Mirror {
         }
         Ok(changes)
     }
-}
-
-/// Whether readers may hold a value of this key. They are not told when the mesh forgets one.
-fn may_be_held(entry: &Entry) -> bool {
-    !matches!(entry.kind(), Kind::Deleted | Kind::Expired)
 }
 
 /// Whether it is a value with a lifetime that its writer has chosen.

@@ -5,39 +5,60 @@
 //!
 //! | Module | Decides |
 //! | --- | --- |
-//! | `entry`, `store` | what a version is, and in which order readers get the entries |
-//! | `wire`, `peer_record`, `client_record` | what is sent |
-//! | `table` | which entry wins, what fits, what expires, and which prefixes are complete |
+//! | `entry`, `store`, `notes` | what a version is, and in which order readers get entries and notes |
+//! | `purge`, `capacity`, `marks`, `table` | which entry wins, what fits, what ends, and which prefixes are complete |
+//! | `wire`, `peer_record`, `client_record`, `write_record` | what is sent |
 //! | `clock`, `currency`, `tally` | what time it is in the mesh, and whether the daemon is current |
 //! | `inbound`, `outbound`, `replica` | what crosses a link, and when a write is confirmed |
-//! | `writer`, `watcher`, `engine` | what a client's stream gets next |
+//! | `stage`, `versioning`, `writer` | which version a write gets, and what it changes |
+//! | `watcher`, `tenant`, `stats`, `engine` | what a client's stream gets next |
+//! | `objects` | which objects are kept for large values |
 //! | `mirror`, `view` | what a client shows its application |
+//! | `drafts`, `client_clock`, `write` | how a client writes, and repeats a write |
 
 mod entry;
 mod store;
 mod wire;
+mod notes;
+mod purge;
+mod capacity;
+mod marks;
+mod table;
 mod peer_record;
 mod client_record;
-mod table;
+mod write_record;
 mod clock;
 mod currency;
 mod tally;
 mod inbound;
 mod outbound;
 mod replica;
+mod stage;
+mod versioning;
 mod writer;
 mod watcher;
+mod tenant;
+mod stats;
 mod engine;
 mod objects;
 mod mirror;
+mod client_clock;
 mod view;
+mod drafts;
+mod write;
 
-pub use client_record::{Request, Standing, Unknown, Update, stamps};
-pub use engine::{Engine, Outboxes, ValueStats};
-pub use entry::{Entry, Kind, MAX_CONTENT_BYTES, MAX_CONTENT_TYPE_BYTES, NEVER, Stamp, Version};
+pub use client_record::{ClientVersion, Request, Scope, Standing, Unknown, Update};
+pub use drafts::Drafts;
+pub use engine::Engine;
+pub use entry::{Entry, InvalidVersion, Kind, MAX_CONTENT_BYTES, MAX_CONTENT_TYPE_BYTES, NEVER, Stamp, Version};
+pub use marks::Unfilled;
 pub use mirror::{Change, MOVE_MS, Mirror, Reader, State, TooSlow};
 pub use objects::LEASE_MS;
 pub use peer_record::RECORD_KIND;
-pub use view::{MirrorId, View};
+pub use stats::ValueStats;
+pub use tenant::Caller;
+pub use view::{MirrorId, View, Written};
+pub use watcher::Outboxes;
 pub use wire::{Batch, Horizon};
+pub use write::{Write, WriteError, WriteId, begin, handle_begun};
 pub use writer::UNCONFIRMED;

@@ -4,15 +4,27 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::entry::MAX_CONTENT_BYTES;
 use super::inbound::WINDOW;
-use super::peer_record::{BUCKETS, MAX_WRITES, PeerRecord, Progress, Role};
-use super::table::{Table, bucket};
+use super::notes::{MAX_NOTE_BYTES, Note};
+use super::peer_record::{MAX_WRITES, PeerRecord, Progress, Role};
+use super::table::{BUCKETS, Table, bucket};
 use super::tally::Tally;
 use super::wire::Batch;
 
-/// The position that peers acknowledge. Both parts only grow, so whoever has reached it has the entries and their numbers.
+/// The position that peers acknowledge. All its parts only grow, so whoever has reached it has the entries, their notes
+/// and their numbers.
 pub(super) fn end_position(table: &Table, tally: &Tally) -> u64 {
-    table.store().head() + tally.head()
+    table.store().head() + table.notes().head() + tally.head()
+}
+
+/// A record after which there was nothing more to send.
+#[derive(Clone, Copy, Debug)]
+struct End {
+    number: u64,
+    /// The [`end_position`] at that time, and the part of it that is the position in the notes.
+    position: u64,
+    noted: u64,
 }
 
 /// The answer to one comparison.
@@ -22,15 +34,33 @@ struct Feed {
     position: u64,
     /// The position in the tally up to which the peer has the numbers.
     tallied: u64,
+    /// The same in the notes.
+    noted: u64,
     /// The head at the time of the comparison, and the buckets that differed. Of the others, only later entries are sent.
     differing: Option<(u64, Vec<bool>)>,
     next: u64,
     acknowledged: u64,
-    /// The records after which there was nothing more to send, each with the [`end_position`] at that time.
-    ends: VecDeque<(u64, u64)>,
+    /// Those that are not acknowledged yet.
+    ends: VecDeque<End>,
     told: Option<Progress>,
     /// The highest [`end_position`] for which an acknowledgement was asked.
     asked: u64,
+}
+
+impl Feed {
+    /// The next notes, as many as surely fit into `bytes`.
+    fn take_notes(&mut self, table: &Table, bytes: usize) -> Vec<Note> {
+        let mut notes = Vec::new();
+        let mut unsent = table.notes().after(self.noted);
+        for (position, note) in unsent.by_ref().take(bytes / MAX_NOTE_BYTES) {
+            notes.push(note.clone());
+            self.noted = position;
+        }
+        if unsent.next().is_none() {
+            self.noted = table.notes().head();
+        }
+        notes
+    }
 }
 
 #[derive(Debug, Default)]
@@ -42,6 +72,8 @@ pub(super) struct Outbound {
     received: u64,
     /// The same, as far as it said so while it was not draining.
     confirmed: u64,
+    /// The peer has the notes up to this position. They are not compared, so the next feed goes on from here.
+    noted: u64,
     /// By how much each bucket differed at the last comparison, if it did.
     differences: Vec<(usize, u64)>,
     /// A bucket has differed in the same way at two comparisons in a row.
@@ -80,11 +112,12 @@ impl Outbound {
             return;
         };
         feed.acknowledged = number + 1;
-        while let Some((_, head)) = feed.ends.front().copied().filter(|(end, _)| *end <= number) {
+        while let Some(end) = feed.ends.front().copied().filter(|end| end.number <= number) {
             feed.ends.pop_front();
             if !role.is_full {
-                self.received = head;
-                self.confirmed = if role.is_draining { self.confirmed } else { head };
+                self.received = end.position;
+                self.noted = end.noted;
+                self.confirmed = if role.is_draining { self.confirmed } else { end.position };
             }
         }
     }
@@ -97,6 +130,11 @@ impl Outbound {
     /// The tally has grown from `before` to `after` by this peer's numbers, which need not go back either.
     pub(super) fn skip_tally(&mut self, before: u64, after: u64) {
         self.feed.iter_mut().filter(|feed| feed.tallied == before).for_each(|feed| feed.tallied = after);
+    }
+
+    /// The same for the notes.
+    pub(super) fn skip_notes(&mut self, before: u64, after: u64) {
+        self.feed.iter_mut().filter(|feed| feed.noted == before).for_each(|feed| feed.noted = after);
     }
 
     /// Tells the progress again, also if it has not changed.
@@ -114,7 +152,17 @@ impl Outbound {
         let (position, differing) = if differences.is_empty() { (head, None) } else { (0, Some((head, buckets))) };
         self.differences = differences;
         let (ends, asked) = (VecDeque::new(), self.received);
-        Feed { position, tallied: 0, differing, next: first, acknowledged: first, ends, told: None, asked }
+        Feed {
+            position,
+            tallied: 0,
+            noted: self.noted,
+            differing,
+            next: first,
+            acknowledged: first,
+            ends,
+            told: None,
+            asked,
+        }
     }
 
     /// The next record, which must be sent. The peer is to acknowledge once it has everything up to `wanted`.
@@ -137,23 +185,30 @@ impl Outbound {
         let left_out = lacking.find(|(_, entry)| !batch.push(entry)).map(|(position, _)| position);
         drop(lacking);
         feed.position = left_out.map_or(head, |position| position - 1);
-        let mut untold = tally.after(if left_out.is_none() { feed.tallied } else { tally.head() });
+        let mut notes = Vec::new();
+        if progress.upkeep.is_none() {
+            feed.noted = table.notes().head();
+        } else if left_out.is_none() {
+            notes = feed.take_notes(table, MAX_CONTENT_BYTES.saturating_sub(batch.bytes()));
+        }
+        let has_sent_all = left_out.is_none() && feed.noted == table.notes().head();
+        let mut untold = tally.after(if has_sent_all { feed.tallied } else { tally.head() });
         let (positions, writes): (Vec<_>, Vec<_>) = untold.by_ref().take(MAX_WRITES.into()).unzip();
-        let is_end = left_out.is_none() && untold.next().is_none();
+        let is_end = has_sent_all && untold.next().is_none();
         feed.tallied = if is_end { tally.head() } else { positions.last().copied().unwrap_or(feed.tallied) };
         let wants_ack = is_end && feed.asked < wanted;
-        if batch.is_empty() && writes.is_empty() && !wants_ack && feed.told == Some(progress) {
+        if batch.is_empty() && notes.is_empty() && writes.is_empty() && !wants_ack && feed.told == Some(progress) {
             return None;
         }
-        let (number, progress) = (feed.next, left_out.is_none().then_some(progress));
+        let (number, progress) = (feed.next, has_sent_all.then_some(progress));
         (feed.next, feed.told) = (number.checked_add(1)?, progress);
         if is_end {
             let end = end_position(table, tally);
             feed.differing = None;
-            feed.ends.push_back((number, end));
+            feed.ends.push_back(End { number, position: end, noted: feed.noted });
             feed.asked = if wants_ack { end } else { feed.asked };
         }
         let progress = progress.map(|progress| (progress, writes));
-        Some(PeerRecord::Entries { unix_ms, number, wants_ack, progress, entries: Vec::new() }.encode(batch))
+        Some(PeerRecord::Entries { unix_ms, number, wants_ack, progress, notes, entries: Vec::new() }.encode(batch))
     }
 }

@@ -3,13 +3,14 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::entry::Entry;
+use super::notes::Note;
+use super::purge::Purge;
+use super::table::BUCKETS;
 use super::wire::{Batch, Horizon, pack, unpack};
 use crate::counts::Serial;
 
 /// The first byte of these records, beside the kinds in [`crate::record`].
 pub const RECORD_KIND: u8 = 32;
-/// Daemons compare their entries in so many buckets.
-pub(super) const BUCKETS: usize = 1_024;
 /// Numbers of writes that a daemon puts into one record, at most.
 pub(super) const MAX_WRITES: u8 = 64;
 
@@ -29,6 +30,16 @@ pub(super) struct Progress {
     pub(super) holdup: u8,
     pub(super) horizon: Horizon,
     pub(super) role: Role,
+    /// None from and to daemons of version 0.3.
+    pub(super) upkeep: Option<Upkeep>,
+}
+
+/// The part of a progress that version 0.4 adds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Upkeep {
+    pub(super) purge: Purge,
+    /// Not 0 while the mesh has a daemon of version 0.3. It is highest beside that daemon, and one less with each hop.
+    pub(super) older: u8,
 }
 
 /// Whether a daemon can be relied on to hold what it is sent.
@@ -42,7 +53,7 @@ pub(super) struct Role {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PeerRecord {
     /// The sender's stream is open, and what it has sent before may be lost.
-    Hello { unix_ms: u64, is_empty: bool },
+    Hello { unix_ms: u64, is_empty: bool, has_notes: bool },
     /// The sender asks for the buckets whose digests differ, and then for every change, in records from number `first` on.
     /// A daemon without entries sends no digests.
     Compare { unix_ms: u64, first: u64, digests: Vec<u64> },
@@ -53,6 +64,8 @@ pub(super) enum PeerRecord {
         number: u64,
         wants_ack: bool,
         progress: Option<(Progress, Vec<Serial>)>,
+        /// They count as if they came behind the entries.
+        notes: Vec<Note>,
         entries: Vec<Entry>,
     },
     /// The sender has handled the entries up to this record.
@@ -68,14 +81,22 @@ impl PeerRecord {
             numbers.iter().for_each(|number| head.put_u64(*number));
         };
         match self {
-            Self::Hello { unix_ms, is_empty } => begin(HELLO, &[*unix_ms], pack([*is_empty])),
+            Self::Hello { unix_ms, is_empty, has_notes } => begin(HELLO, &[*unix_ms], pack([*is_empty, *has_notes])),
             Self::Compare { unix_ms, first, digests } => {
                 begin(COMPARE, &[&[*unix_ms, *first], &digests[..]].concat(), 0)
             }
             Self::Ack { number, role } => begin(ACK, &[*number], pack([role.is_full, role.is_draining])),
-            Self::Entries { unix_ms, number, wants_ack, progress, .. } => {
+            Self::Entries { unix_ms, number, wants_ack, progress, notes, .. } => {
                 let role = progress.as_ref().map(|(progress, _)| progress.role).unwrap_or_default();
-                let flags = pack([role.is_full, role.is_draining, *wants_ack, progress.is_some()]);
+                let upkeep = progress.as_ref().and_then(|(progress, _)| progress.upkeep);
+                let flags = pack([
+                    role.is_full,
+                    role.is_draining,
+                    *wants_ack,
+                    progress.is_some(),
+                    upkeep.is_some(),
+                    !notes.is_empty(),
+                ]);
                 begin(ENTRIES, &[*unix_ms, *number], flags);
                 if let Some((progress, writes)) = progress {
                     head.put_u32(progress.round);
@@ -85,6 +106,14 @@ impl PeerRecord {
                     head.put_u8(u8::try_from(writes.len()).unwrap_or(MAX_WRITES));
                     writes.iter().for_each(|write| write.encode(&mut head));
                 }
+                if let Some(upkeep) = upkeep {
+                    upkeep.purge.encode(&mut head);
+                    head.put_u8(upkeep.older);
+                }
+                if !notes.is_empty() {
+                    head.put_u8(u8::try_from(notes.len()).unwrap_or(u8::MAX));
+                    notes.iter().for_each(|note| note.encode(&mut head));
+                }
             }
         }
         batch.encode(&head)
@@ -93,10 +122,10 @@ impl PeerRecord {
     /// None if the payload is not well-formed.
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         let (&[RECORD_KIND, kind], mut rest) = payload.split_first_chunk()? else { return None };
-        let [first_flag, second_flag, wants_ack, has_progress] = unpack(&mut rest)?;
+        let [first_flag, second_flag, wants_ack, has_progress, has_upkeep, has_notes] = unpack(&mut rest)?;
         let (role, leading) = (Role { is_full: first_flag, is_draining: second_flag }, rest.try_get_u64().ok()?);
         Some(match kind {
-            HELLO => Self::Hello { unix_ms: leading, is_empty: first_flag },
+            HELLO => Self::Hello { unix_ms: leading, is_empty: first_flag, has_notes: second_flag },
             ACK => Self::Ack { number: leading, role },
             COMPARE => {
                 let first = rest.try_get_u64().ok().filter(|_| [0, 8 * BUCKETS].contains(&rest.len()))?;
@@ -111,9 +140,15 @@ impl PeerRecord {
                     let horizon = Horizon::decode(&mut rest)?;
                     let writes =
                         (0..rest.try_get_u8().ok()?).map(|_| Serial::decode(&mut rest)).collect::<Option<_>>()?;
-                    progress = Some((Progress { round, echo, depth, holdup, horizon, role }, writes));
+                    let mut upkeep = None;
+                    if has_upkeep {
+                        upkeep = Some(Upkeep { purge: Purge::decode(&mut rest)?, older: rest.try_get_u8().ok()? });
+                    }
+                    progress = Some((Progress { round, echo, depth, holdup, horizon, role, upkeep }, writes));
                 }
-                Self::Entries { unix_ms: leading, number, wants_ack, progress, entries: Batch::decode(rest)? }
+                let count = if has_notes { rest.try_get_u8().ok()? } else { 0 };
+                let notes = (0..count).map(|_| Note::decode(&mut rest)).collect::<Option<_>>()?;
+                Self::Entries { unix_ms: leading, number, wants_ack, progress, notes, entries: Batch::decode(rest)? }
             }
             _ => return None,
         })

@@ -2,42 +2,49 @@
 
 use std::collections::BTreeMap;
 
-use super::client_record::{Source, Standing};
-use super::clock::{MeshClock, Offset};
-use super::currency::{Currency, SETTLED};
+use super::capacity;
+use super::client_record::{Scope, Source, Standing};
+use super::clock::{MeshClock, PeerClock};
+use super::currency::{Currency, MAX_HOPS, SETTLED};
 use super::entry::Entry;
 use super::inbound::Inbound;
+use super::marks::Fill;
+use super::notes::Note;
 use super::outbound::{Outbound, end_position};
-use super::peer_record::{PeerRecord, Progress, Role};
-use super::table::{Rules, Table};
+use super::peer_record::{PeerRecord, Progress, Role, Upkeep};
+use super::purge::{Purge, Watermark};
+use super::table::{Merged, Rules, Table};
 use super::tally::Tally;
 use super::wire::Batch;
 use crate::config::ValueLimits;
 use crate::counts::{Cause, Serial};
 use crate::gossip::{LinkId, LinkOutboxes, Situation};
-use crate::identity::{Incarnation, TenantId};
+use crate::identity::{Incarnation, TenantId, TopicFilter};
 use crate::outbox::{self, TrafficClass};
-use crate::status::{Rejection, Status};
+use crate::status::Rejection;
 use crate::time::{Millis, Time};
 
 /// How often a daemon that has entries compares them with each peer's while their session lasts.
 const COMPARE_MS: u64 = 60_000;
+/// How often at most it does so only for the round trip, which shows a peer's clock.
+const MEASURE_MS: u64 = 10_000;
 const CONTROL: (TrafficClass, outbox::Source) = (TrafficClass::Control, outbox::Source::Local);
 /// All entries take one lane, so that they stay in order, and that no small message waits behind many of them.
 const ENTRIES: (TrafficClass, outbox::Source) = (TrafficClass::Bulk, outbox::Source::Local);
 
-const OLDER_PEER: Rejection =
-    unavailable("values need version 0.3 in every daemon, and one of this mesh is older: finish the upgrade");
-const LOADING: Rejection = unavailable("the daemon has just started, and has not got the values of its peers yet");
-const NO_PEER: Rejection = unavailable("no peer is connected that could confirm it");
-const WRONG_CLOCK: Rejection =
-    unavailable("the daemon's clock differs by more than 30 s from those of most of its peers: set the nodes' clocks");
+const OLDER_PEER: Rejection = Rejection::unavailable(
+    "values need version 0.3 in every daemon, and one of this mesh is older: finish the upgrade",
+);
+const NO_REPLACE: Rejection =
+    Rejection::unavailable("a prefix can be replaced or deleted once every daemon has version 0.4: finish the upgrade");
+const LOADING: Rejection =
+    Rejection::unavailable("the daemon has just started, and has not got the values of its peers yet");
+const NO_PEER: Rejection = Rejection::unavailable("no peer is connected that could confirm it");
+const WRONG_CLOCK: Rejection = Rejection::unavailable(
+    "the daemon's clock differs by more than 30 s from those of most of its peers: set the nodes' clocks",
+);
 const FULL: Rejection =
-    unavailable("the daemon has more values than it can hold: raise values.memory and values.maxKeys");
-
-pub(super) const fn unavailable(message: &'static str) -> Rejection {
-    Rejection::retry_after(Status::Unavailable, message, 500)
-}
+    Rejection::unavailable("the daemon has more values than it can hold: raise values.memory and values.maxKeys");
 
 #[derive(Debug, Default)]
 struct Link {
@@ -45,7 +52,9 @@ struct Link {
     has_greeted: Option<bool>,
     /// Whether the peer had no entries. None until its Hello has come.
     was_empty: Option<bool>,
-    clock: Offset,
+    /// The peer is of version 0.4 or later.
+    has_notes: bool,
+    clock: PeerClock,
     role: Role,
     inbound: Inbound,
     outbound: Outbound,
@@ -55,6 +64,10 @@ impl Link {
     /// Whether the first comparison is being answered.
     fn is_loading(&self) -> bool {
         self.inbound.has_compared() && self.outbound.is_asked() && self.inbound.progress().is_none()
+    }
+
+    fn upkeep(&self) -> Option<Upkeep> {
+        self.inbound.progress()?.upkeep
     }
 }
 
@@ -69,6 +82,7 @@ enum Room {
 
 #[derive(Debug)]
 pub(super) struct Replica {
+    origin: Incarnation,
     pub(super) table: Table,
     pub(super) tally: Tally,
     links: BTreeMap<LinkId, Link>,
@@ -87,8 +101,9 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(origin: Incarnation) -> Self {
         Self {
+            origin,
             table: Table::new(),
             tally: Tally::default(),
             links: BTreeMap::new(),
@@ -110,6 +125,10 @@ impl Replica {
         self.links.iter().map(|(id, link)| (*id, link)).filter(move |(id, link)| works(*id, link))
     }
 
+    pub(super) fn origin(&self) -> Incarnation {
+        self.origin
+    }
+
     pub(super) fn clock(&self) -> &MeshClock {
         &self.clock
     }
@@ -118,6 +137,33 @@ impl Replica {
         if self.clock.handle_time(time) {
             self.links.values_mut().for_each(|link| link.outbound.repeat_progress());
         }
+    }
+
+    /// Takes what a record shows of its sender's clock.
+    pub(super) fn read_clock(&mut self, id: LinkId, record: &PeerRecord, now: Millis) {
+        let link = self.links.entry(id).or_default();
+        match record {
+            PeerRecord::Hello { unix_ms, .. } | PeerRecord::Compare { unix_ms, .. } => {
+                link.clock.handle_record(*unix_ms, now);
+            }
+            PeerRecord::Entries { unix_ms, number, .. } => {
+                link.clock.handle_record(*unix_ms, now);
+                if let Some(asked_at) = link.inbound.asked_at(*number) {
+                    link.clock.handle_answer(*unix_ms, asked_at);
+                    self.update_clock(Some(id));
+                }
+            }
+            PeerRecord::Ack { .. } => {}
+        }
+    }
+
+    /// Finds the time of the mesh. A link that has just answered counts, even if gossip has not reported it yet.
+    fn update_clock(&mut self, answering: Option<LinkId>) {
+        let counts = |id: LinkId, link: &Link| {
+            answering == Some(id) || link.was_empty.is_some() && self.situation.working.contains(id)
+        };
+        let clocks = self.links.iter().filter(|(id, link)| counts(**id, link)).map(|(_, link)| link.clock);
+        self.clock.update(clocks, self.situation.has_peers);
     }
 
     /// This daemon's stream to a peer is open. What it has sent before may be lost.
@@ -141,38 +187,63 @@ impl Replica {
     pub(super) fn handle_record(&mut self, id: LinkId, record: PeerRecord, rules: Rules<'_>, now: Millis) {
         let link = self.links.entry(id).or_default();
         match record {
-            PeerRecord::Hello { unix_ms, is_empty } => {
-                (link.clock, link.was_empty) = (Offset::new(unix_ms, now), Some(is_empty));
+            PeerRecord::Hello { is_empty, has_notes, .. } => {
+                link.was_empty = Some(is_empty);
+                link.has_notes = has_notes;
                 link.inbound.restart();
             }
-            PeerRecord::Compare { unix_ms, first, digests } => {
-                link.clock = Offset::new(unix_ms, now);
+            PeerRecord::Compare { first, digests, .. } => {
                 link.outbound.handle_comparison(first, digests);
             }
             PeerRecord::Ack { number, role } => {
                 link.role = role;
                 link.outbound.handle_ack(number, role);
             }
-            PeerRecord::Entries { unix_ms, number, wants_ack, progress, entries } => {
-                link.clock = Offset::new(unix_ms, now);
+            PeerRecord::Entries { number, wants_ack, progress, notes, entries, .. } => {
                 let is_next = link.inbound.accept(number, wants_ack, now);
                 let (marks, entries): (Vec<_>, _) =
                     entries.into_iter().partition(|it| it.is_mark() && !it.is_tombstone());
                 marks.into_iter().filter(|_| is_next).for_each(|mark| link.inbound.hold(mark));
                 self.merge(id, entries, rules);
-                progress.into_iter().filter(|_| is_next).for_each(|progress| self.handle_progress(id, progress, rules));
+                if !is_next {
+                    return;
+                }
+                self.merge_notes(id, notes, rules);
+                if let Some(progress) = progress {
+                    self.handle_progress(id, progress, rules);
+                }
             }
         }
     }
 
     fn merge(&mut self, from: LinkId, entries: Vec<Entry>, rules: Rules<'_>) {
-        let (before, returned) = (self.table.store().head(), self.table.counts().returned);
-        if entries.into_iter().map(|entry| self.table.merge(entry, rules)).filter(|fits| !fits).count() > 0 {
-            self.room = Room::Full;
+        let before = self.table.store().head();
+        let mut has_answer = false;
+        for entry in entries {
+            match self.table.merge(entry, rules) {
+                Merged::Done => {}
+                Merged::Answered => has_answer = true,
+                Merged::NoCapacity => self.room = Room::Full,
+            }
         }
-        // A key that returns ends a mark, and its sender must hear of that too.
-        if let Some(link) = self.links.get_mut(&from).filter(|_| self.table.counts().returned == returned) {
+        if let Some(link) = self.links.get_mut(&from).filter(|_| !has_answer) {
             link.outbound.skip(before, self.table.store().head());
+        }
+    }
+
+    /// A daemon that has dropped entries takes no notes, since a cut would delete the keys whose new values it lacks.
+    fn merge_notes(&mut self, from: LinkId, notes: Vec<Note>, rules: Rules<'_>) {
+        if self.room == Room::Full {
+            return;
+        }
+        let before = self.table.notes().head();
+        let has_only_receipts = notes.iter().all(|note| matches!(note, Note::Receipt { .. }));
+        for note in notes {
+            self.table.add_note(note, rules);
+        }
+        // The note on a prefix may have become more than its sender knows.
+        if let Some(link) = self.links.get_mut(&from).filter(|_| has_only_receipts) {
+            link.outbound.skip_notes(before, self.table.notes().head());
         }
     }
 
@@ -193,8 +264,12 @@ impl Replica {
             self.table.horizon.merge(progress.horizon);
             self.merge(id, marks, rules);
         }
+        let has_new_marks = self.table.store().head() > before;
+        if let Some(upkeep) = progress.upkeep.filter(|_| !progress.role.is_full) {
+            self.table.change_purge(rules, |purge| purge.merge(upkeep.purge));
+        }
         // A mark is only as good as its sender, who may have been away while the rest of the mesh forgot.
-        if progress.depth < SETTLED && self.table.store().head() > before {
+        if progress.depth < SETTLED && has_new_marks {
             self.currency.restart();
         }
         if self.is_draining && progress.role.is_draining {
@@ -205,8 +280,7 @@ impl Replica {
     /// Draws the conclusions from what has changed, here and in gossip. `reaches` says whether an origin is within reach.
     pub(super) fn review(&mut self, situation: Situation, reaches: impl Fn(Incarnation) -> bool, now: Millis) {
         let losses = std::mem::replace(&mut self.situation, situation).losses;
-        let clocks: Vec<Offset> = self.working().map(|(_, link)| link.clock).collect();
-        self.clock.update(clocks.into_iter(), situation.has_peers);
+        self.update_clock(None);
         let now_ms = self.clock.mesh_ms(now);
         if !self.is_loaded && situation.cause != Some(Cause::Starting) {
             let has_loaded = self.working().map(|(_, link)| link.inbound.progress().is_some()).min();
@@ -239,10 +313,48 @@ impl Replica {
         }
     }
 
+    /// What each peer has said about a purge. None unless this daemon and all its peers take part in one.
+    fn purging_peers(&self) -> Option<Vec<Purge>> {
+        let is_ready = self.is_loaded && self.room == Room::Enough && self.currency.doubt().is_none();
+        let takes_part = |link: &Link| link.upkeep().filter(|_| !link.role.is_full).map(|upkeep| upkeep.purge);
+        let peers: Vec<Purge> = self.working().map(|(_, link)| takes_part(link)).collect::<Option<_>>()?;
+        (is_ready && peers.len() >= self.situation.peers).then_some(peers)
+    }
+
+    /// Whether the daemons can agree on a purge, as far as this one sees.
+    pub(super) fn can_purge(&self) -> bool {
+        self.purging_peers().is_some() && self.older() == 0
+    }
+
+    pub(super) fn awaits_purge(&self) -> bool {
+        self.table.purge().is_under_way() && self.can_purge()
+    }
+
+    pub(super) fn request_purge(&mut self, watermark: Watermark, rules: Rules<'_>) {
+        self.table.change_purge(rules, |purge| purge.request(watermark));
+    }
+
+    /// Takes the next step in the agreement on a purge.
+    pub(super) fn review_purge(&mut self, rules: Rules<'_>) {
+        let peers = self.table.purge().is_under_way().then(|| self.purging_peers()).flatten();
+        let hops = u8::try_from(self.situation.daemons).unwrap_or(MAX_HOPS).clamp(1, MAX_HOPS);
+        self.table.change_purge(rules, |purge| purge.count(peers.as_deref(), hops));
+    }
+
+    /// See [`Upkeep::older`].
+    fn older(&self) -> u8 {
+        let through = |link: &Link| match link.upkeep() {
+            _ if !link.has_notes => MAX_HOPS,
+            upkeep => upkeep.map_or(0, |upkeep| upkeep.older.min(MAX_HOPS).saturating_sub(1)),
+        };
+        self.working().map(|(_, link)| through(link)).max().unwrap_or(0)
+    }
+
     /// Does what is due, about once a second.
     pub(super) fn tick(&mut self, rules: Rules<'_>, now: Millis) {
         self.table.expire(rules);
-        let recovers = self.room == Room::Full && self.table.has_recovered(rules);
+        let recovers =
+            self.room == Room::Full && capacity::has_recovered(self.table.usage() + rules.others, rules.limits);
         if recovers {
             self.room = Room::Recovering;
             self.currency.restart();
@@ -255,6 +367,11 @@ impl Replica {
                 |link: &&mut Link| recovers || link.inbound.progress().is_some() && !link.inbound.is_lagging(now);
             self.links.values_mut().filter(is_calm).for_each(|link| link.inbound.restart());
         }
+        for link in self.links.values_mut() {
+            if self.clock.is_unsure_of(link.clock) && link.inbound.is_idle_for(MEASURE_MS, now) {
+                link.inbound.restart();
+            }
+        }
     }
 
     /// Sends what peers are owed. Returns false if a lane was too full for something.
@@ -262,6 +379,7 @@ impl Replica {
         let (unix_ms, is_empty, mut has_sent_all) = (self.clock.own_ms(now), self.table.store().len() == 0, true);
         let role = Role { is_full: self.room == Room::Full, is_draining: self.is_draining };
         let (round, depth, horizon) = (self.currency.round(), self.currency.depth(), self.table.horizon);
+        let upkeep = Upkeep { purge: self.table.purge(), older: self.older() };
         // A daemon that starts gets everything from one peer, and from the others only what it lacks then.
         let mut is_loading = self.working().any(|(_, link)| link.is_loading());
         for (id, link) in self
@@ -276,7 +394,7 @@ impl Replica {
                 is_sent
             };
             if link.has_greeted == Some(false) {
-                link.has_greeted = Some(send(PeerRecord::Hello { unix_ms, is_empty }));
+                link.has_greeted = Some(send(PeerRecord::Hello { unix_ms, is_empty, has_notes: true }));
             }
             let Some(was_empty) = link.was_empty.filter(|_| link.has_greeted == Some(true)) else { continue };
             let has_turn =
@@ -284,7 +402,7 @@ impl Replica {
             if link.inbound.owes_comparison() && has_turn {
                 let (first, digests) = (link.inbound.next_first(), self.table.digests().to_vec());
                 if send(PeerRecord::Compare { unix_ms, first, digests }) {
-                    link.inbound.handle_comparison_sent();
+                    link.inbound.handle_comparison_sent(now);
                     is_loading |= link.is_loading();
                 }
             }
@@ -292,7 +410,8 @@ impl Replica {
                 link.inbound.handle_ack_sent();
             }
             let echo = link.inbound.progress().map_or(0, |progress| progress.round);
-            let progress = Progress { round, echo, depth, holdup: self.currency.holdup(), horizon, role };
+            let upkeep = link.has_notes.then_some(upkeep);
+            let progress = Progress { round, echo, depth, holdup: self.currency.holdup(), horizon, role, upkeep };
             while link.inbound.has_compared() {
                 if out.capacity(*id, tenant, ENTRIES.0, ENTRIES.1) == 0 {
                     has_sent_all = false;
@@ -324,11 +443,12 @@ impl Replica {
     }
 
     /// Whether a write can be stamped and confirmed.
-    pub(super) fn admit_write(&self) -> Result<(), Rejection> {
+    pub(super) fn admit_write(&self, scope: &Scope) -> Result<(), Rejection> {
         self.admit_read()?;
         let has_holder = self.holders().any(|link| link.role == Role::default()) || !self.situation.has_peers;
         let obstacles = [
             (self.situation.has_older, OLDER_PEER),
+            (matches!(scope, Scope::Replace(_) | Scope::Delete(_)) && self.older() > 0, NO_REPLACE),
             (self.room != Room::Enough, FULL),
             (!has_holder, NO_PEER),
             (self.clock.is_far(), WRONG_CLOCK),
@@ -339,6 +459,11 @@ impl Replica {
     /// The peers that may hold the second copy of a write: the same as for a message, since gossip's doubt relies on that.
     fn holders(&self) -> impl Iterator<Item = &Link> {
         self.working().filter(|(id, _)| self.situation.confirming.contains(*id)).map(|(_, link)| link)
+    }
+
+    /// Gives a number to the write that was just stored.
+    pub(super) fn count_write(&mut self) -> Serial {
+        self.tally.count(self.origin)
     }
 
     /// Asks peers to say when they have everything that is here now. Returns that position.
@@ -370,7 +495,10 @@ impl Replica {
     }
 
     pub(super) fn standing(&self, limits: &ValueLimits) -> Standing {
-        let source = |keys: &_| Source { filled_ms: self.table.filled_ms(keys).ok(), keys: keys.clone() };
+        let source = |keys: &TopicFilter| match self.table.fill(keys) {
+            Fill::Complete { since_ms } => Source { keys: keys.clone(), filled_ms: Some(since_ms), cause: None },
+            Fill::Unknown { cause, .. } => Source { keys: keys.clone(), filled_ms: None, cause: Some(cause) },
+        };
         let (sources, is_full) = (limits.sources.iter().map(source).collect(), self.room != Room::Enough);
         Standing { doubt: self.currency.doubt(), is_full, horizon: self.table.horizon, sources }
     }

@@ -1,30 +1,26 @@
-//! The values of one tenant: which entry wins, what fits, what expires, and which prefixes are complete.
+//! The values of one tenant: which entry wins, what a replace deletes, what expires, and when a tombstone goes.
 
 use std::num::NonZeroUsize;
 
 use lru::LruCache;
 
-use super::entry::{Entry, Kind, NEVER, STAMP_BYTES, Stamp, Version};
-use super::peer_record::BUCKETS;
+use super::capacity::{Growth, Usage};
+use super::entry::{Entry, Kind, NEVER, Version};
+use super::marks::{Fill, Unfilled};
+use super::notes::{Note, Notes, Replaces};
+use super::purge::{Purge, Watermark};
 use super::store::Store;
 use super::wire::Horizon;
 use crate::config::ValueLimits;
 use crate::identity::TopicFilter;
-use crate::status::{Refusal, Rejection, Status};
 
-/// Replaced versions that are remembered, so that a request which is repeated does not bring one back.
+/// Daemons compare their entries in so many buckets.
+pub(super) const BUCKETS: usize = 1_024;
+/// For this long after a source has begun to read, no later tombstone under its prefix is purged.
+pub(super) const REPLACE_MS: u64 = 600_000;
+/// Replaced versions that are remembered. Daemons of version 0.3 leave no receipts, and so only this shows that one of
+/// their requests is repeated.
 const MAX_REPLACED: NonZeroUsize = NonZeroUsize::MIN.saturating_add(16_383);
-/// What peers send may exceed the limits by this factor, since two sides of a partition can both fill them.
-const HARD_CAP: u64 = 2;
-
-const NO_ROOM: Rejection = Rejection::retry_after(Status::QuotaExhausted, "the mesh has no room for the value", 30_000);
-
-/// A number of entries, and their bytes.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Usage {
-    pub(super) keys: u64,
-    pub(super) bytes: u64,
-}
 
 /// What a table needs to know for any change.
 #[derive(Clone, Copy, Debug)]
@@ -36,28 +32,54 @@ pub(super) struct Rules<'a> {
     pub(super) now_ms: u64,
 }
 
+impl Rules<'_> {
+    fn has_source(&self, entry: &Entry) -> bool {
+        self.limits.sources.iter().any(|source| entry.matches(source))
+    }
+
+    /// For how long a replace is remembered, and may be under way.
+    pub(super) fn replace_memory_ms(&self) -> u64 {
+        self.limits.tombstone_ms.max(REPLACE_MS)
+    }
+}
+
 /// What a table has counted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     pub(super) values: u64,
+    pub(super) without_source: u64,
     pub(super) tombstones: u64,
     pub(super) tombstone_bytes: u64,
+    /// How often the large values have changed, and the keys whose content is lost.
     pub(super) object_changes: u64,
-    pub(super) capacity_refusals: u64,
+    pub(super) lost_changes: u64,
     /// Keys that came from a peer although they are older than a purged tombstone.
     pub(super) returned: u64,
+}
+
+/// What has become of a peer's entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Merged {
+    /// It is stored, or is no news.
+    Done,
+    /// It has caused a tombstone that the peer may lack.
+    Answered,
+    NoCapacity,
 }
 
 #[derive(Debug)]
 pub(super) struct Table {
     store: Store,
-    /// The entries that name an object.
+    /// The entries that name an object, and the tombstones of those whose object is lost.
     objects: Store,
+    lost: Store,
+    notes: Notes,
     /// The sum of the hashes in each bucket. It is empty until there is an entry.
     digests: Vec<u64>,
     /// The clock of each replaced version, by its tag.
     replaced: LruCache<u64, u64>,
     pub(super) horizon: Horizon,
+    purge: Purge,
     /// Nothing ends before this time.
     due_ms: u64,
     counts: Counts,
@@ -70,9 +92,18 @@ pub(super) fn bucket(entry: &Entry) -> usize {
 
 impl Table {
     pub(super) fn new() -> Self {
-        let (store, objects, replaced) = (Store::default(), Store::default(), LruCache::sparse(MAX_REPLACED));
-        let (digests, counts) = (Vec::new(), Counts::default());
-        Self { store, objects, digests, replaced, horizon: Horizon::NONE, due_ms: NEVER, counts }
+        Self {
+            store: Store::default(),
+            objects: Store::default(),
+            lost: Store::default(),
+            notes: Notes::default(),
+            digests: Vec::new(),
+            replaced: LruCache::sparse(MAX_REPLACED),
+            horizon: Horizon::NONE,
+            purge: Purge::default(),
+            due_ms: NEVER,
+            counts: Counts::default(),
+        }
     }
 
     pub(super) fn store(&self) -> &Store {
@@ -81,6 +112,19 @@ impl Table {
 
     pub(super) fn objects(&self) -> impl Iterator<Item = &Entry> {
         self.objects.iter()
+    }
+
+    /// The tombstones of the large values whose object is lost.
+    pub(super) fn lost(&self) -> &Store {
+        &self.lost
+    }
+
+    pub(super) fn notes(&self) -> &Notes {
+        &self.notes
+    }
+
+    pub(super) fn purge(&self) -> Purge {
+        self.purge
     }
 
     pub(super) fn digests(&self) -> &[u64] {
@@ -95,205 +139,270 @@ impl Table {
         Usage { keys: self.store.len() as u64, bytes: self.store.bytes() }
     }
 
-    /// Whether peers could send a third more before the hard cap.
-    pub(super) fn has_recovered(&self, rules: Rules<'_>) -> bool {
-        let (own, Rules { limits, others, .. }) = (self.usage(), rules);
-        4 * (own.keys + others.keys) <= 3 * HARD_CAP * limits.max_keys
-            && 4 * (own.bytes + others.bytes) <= 3 * HARD_CAP * limits.memory_bytes
+    pub(super) fn tombstones(&self) -> Usage {
+        Usage { keys: self.counts.tombstones, bytes: self.counts.tombstone_bytes }
     }
 
-    /// Names the limit that an entry would exceed so many times. What takes no more room always fits.
-    fn check_room(&self, entry: &Entry, held: Option<&Entry>, rules: Rules<'_>, times: u64) -> Result<(), Refusal> {
-        let (own, Rules { limits, others, .. }) = (self.usage(), rules);
-        let more_bytes = entry.memory().saturating_sub(held.map_or(0, Entry::memory));
-        let (limit, field) = if held.is_none() && own.keys + others.keys >= times * limits.max_keys {
-            (format!("{} keys", limits.max_keys), "values.maxKeys")
-        } else if more_bytes > 0 && own.bytes + others.bytes + more_bytes > times * limits.memory_bytes {
-            (format!("{} MiB", limits.memory_bytes >> 20), "values.memory")
-        } else {
-            return Ok(());
-        };
-        let (deleted, seconds) = (self.counts.tombstones, limits.tombstone_ms / 1_000);
-        let note = if deleted > 0 { format!(". {deleted} deleted keys count for {seconds} s") } else { String::new() };
-        Err(Refusal(NO_ROOM, format!(" within its limit of {limit}: raise {field}{note}")))
+    pub(super) fn fill(&self, source: &TopicFilter) -> Fill {
+        Fill::of(source, &self.store, self.horizon)
     }
 
-    /// Stamps and stores what a client writes in the request `id`. Its version is later than `after_ms`.
-    pub(super) fn write(&mut self, draft: &Entry, id: u64, after_ms: u64, rules: Rules<'_>) -> Result<Stamp, Refusal> {
-        let (ttl_ms, max_ttl_ms) = (draft.stamp().at_ms, rules.limits.max_ttl_ms);
-        if ttl_ms > max_ttl_ms {
-            let rejection = Rejection::new(Status::BadRequest, "the lifetime is too long");
-            return Err(Refusal(rejection, format!(": values.maxLifetime is {} s", max_ttl_ms / 1_000)));
-        }
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&id.to_be_bytes()).update(&ttl_ms.to_be_bytes()).update(&draft.encoded()[STAMP_BYTES..]);
-        let tag = hasher.finalize().as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
-        let held = self.store.get(draft.key_bytes());
-        let repeated = held.map(Entry::stamp).filter(|stamp| stamp.version.tag == tag).or_else(|| {
-            let clock = *self.replaced.peek(&tag).filter(|_| held.is_some())?;
-            Some(Stamp { version: Version { clock, tag }, at_ms: rules.now_ms })
-        });
-        if let Some(stamp) = repeated.filter(|stamp| stamp.version.unix_ms() > after_ms) {
-            return Ok(stamp);
-        }
-        if let Err(refusal) = self.check_room(draft, held, rules, 1) {
-            self.counts.capacity_refusals += 1;
-            return Err(refusal);
-        }
-        let earliest = held.map_or(0, |held| held.version().clock.saturating_add(1));
-        let version =
-            Version { clock: Version::clock_at(rules.now_ms.max(after_ms.saturating_add(1))).max(earliest), tag };
-        let until = |ms| Stamp { version, at_ms: rules.now_ms.saturating_add(ms) };
-        let entry = match ttl_ms {
-            _ if draft.is_tombstone() => draft.stamped(until(0)),
-            0 => draft.imposed(until(max_ttl_ms)),
-            ttl_ms => draft.stamped(until(ttl_ms)),
-        };
-        let stamp = entry.stamp();
-        self.insert(entry, rules);
-        Ok(stamp)
+    /// A write with a version up to this time is refused: the tombstone that would beat it may be gone.
+    pub(super) fn fence_ms(&self) -> u64 {
+        self.purge.fence_ms().max(self.horizon.purged_ms)
     }
 
-    /// Takes an entry of a peer if it is newer. Returns false if there is no room for it.
-    pub(super) fn merge(&mut self, mut entry: Entry, rules: Rules<'_>) -> bool {
-        if !entry.is_tombstone() && entry.stamp().at_ms <= rules.now_ms {
-            entry = tombstone(&entry, rules);
+    /// The clock of the version with this tag, if the key has or had it.
+    pub(super) fn clock_of(&self, key: &[u8], tag: u64) -> Option<u64> {
+        let held = self.store.get(key)?.version();
+        if held.tag == tag { Some(held.clock) } else { self.replaced.peek(&tag).copied() }
+    }
+
+    /// Takes an entry of a peer if it is newer.
+    pub(super) fn merge(&mut self, mut entry: Entry, rules: Rules<'_>) -> Merged {
+        let mut merged = Merged::Done;
+        if let Some(tombstone) = entry.cut_off(self.notes.cut(entry.key_bytes()), rules.now_ms) {
+            entry = tombstone;
+            merged = Merged::Answered;
+        } else if !entry.is_tombstone() && entry.stamp().at_ms <= rules.now_ms {
+            entry = expired(&entry, rules);
         }
         let held = self.store.get(entry.key_bytes());
-        let is_void = held.is_none() && ends_ms(&entry, rules) <= rules.now_ms;
-        if is_void || held.is_some_and(|held| !entry.supersedes(held)) {
-            if held.is_some_and(|held| held.version() != entry.version()) {
+        if let Some(held) = held.filter(|held| !entry.supersedes(held)) {
+            if held.version() != entry.version() {
                 self.replaced.put(entry.version().tag, entry.version().clock);
             }
-            return true;
+            return Merged::Done;
         }
-        if self.check_room(&entry, held, rules, HARD_CAP).is_err() {
-            return false;
+        if held.is_none() && is_purgeable(&entry) && self.ends_ms(&entry, rules) <= rules.now_ms {
+            return Merged::Done;
+        }
+        let mut growth = Growth::default();
+        growth.count(&entry, held);
+        if !growth.lack_below_hard_cap(self.usage() + rules.others, rules.limits).is_zero() {
+            return Merged::NoCapacity;
         }
         // This daemon would have had the key, unless it was deleted or written during a very long separation.
         let is_old = entry.version().unix_ms() <= self.horizon.purged_ms;
         if held.is_none() && is_old && !entry.is_tombstone() && !entry.is_mark() {
             self.counts.returned += 1;
-            self.void_marks(&entry, NEVER, rules);
+            self.void_marks(&entry, NEVER, Unfilled::ReturnedKey, rules);
+            merged = Merged::Answered;
         }
         self.insert(entry, rules);
-        true
+        merged
     }
 
-    fn insert(&mut self, entry: Entry, rules: Rules<'_>) {
-        if entry.kind() == Kind::Forgotten {
-            self.void_marks(&entry, entry.stamp().at_ms, rules);
+    /// Takes a note, from a peer or for a client's request.
+    pub(super) fn add_note(&mut self, note: Note, rules: Rules<'_>) {
+        match note {
+            Note::Receipt { tag, clock } => self.notes.add_receipt(tag, clock),
+            Note::Prefix(prefix, replaces) => self.add_replaces(&prefix, replaces, rules),
         }
-        self.due_ms = self.due_ms.min(ends_ms(&entry, rules));
+    }
+
+    fn add_replaces(&mut self, prefix: &TopicFilter, mut replaces: Replaces, rules: Rules<'_>) {
+        let known = self.notes.replaces(prefix);
+        if known.is_none() {
+            // Until now, nobody has noted whether a purge concerned this prefix.
+            replaces.outdated_ms = replaces.outdated_ms.max(self.horizon.purged_ms);
+        }
+        if replaces.cut > known.map_or(0, |known| known.cut) {
+            let older = self.store.matching(prefix);
+            let tombstones: Vec<Entry> = older.filter_map(|entry| entry.cut_off(replaces.cut, rules.now_ms)).collect();
+            for tombstone in tombstones {
+                self.insert(tombstone, rules);
+            }
+            // The tombstones that were kept for this replace may go.
+            self.due_ms = 0;
+        }
+        if !is_outdated(replaces, rules) || known.is_some() {
+            self.notes.add_replaces(prefix, replaces);
+        }
+    }
+
+    /// Stores an entry that supersedes the one of its key.
+    pub(super) fn insert(&mut self, entry: Entry, rules: Rules<'_>) {
+        if entry.kind() == Kind::Forgotten {
+            let cause = if entry.lost_until_ms().is_some() { Unfilled::LostContent } else { Unfilled::Lifetime };
+            self.void_marks(&entry, entry.stamp().at_ms, cause, rules);
+        }
+        self.due_ms = self.due_ms.min(self.ends_ms(&entry, rules));
         if let Some(old) = self.store.insert(entry.clone()) {
             self.replaced.put(old.version().tag, old.version().clock);
-            self.account(&old, false);
+            self.account(&old, Direction::Removed, rules);
         }
-        self.account(&entry, true);
+        self.account(&entry, Direction::Added, rules);
     }
 
-    fn account(&mut self, entry: &Entry, is_added: bool) {
+    fn account(&mut self, entry: &Entry, direction: Direction, rules: Rules<'_>) {
         let Version { clock, tag } = entry.version();
         let hash = (tag ^ clock.rotate_left(32)).wrapping_mul(if entry.is_tombstone() { 3 } else { 1 }) | 1;
-        let change = |sum: &mut u64, by| *sum = if is_added { sum.wrapping_add(by) } else { sum.wrapping_sub(by) };
         self.digests.resize(BUCKETS, 0);
-        change(&mut self.digests[bucket(entry)], hash);
-        match entry.kind() {
-            _ if entry.is_mark() => {}
-            Kind::Bytes | Kind::Object => change(&mut self.counts.values, 1),
-            Kind::Deleted | Kind::Expired | Kind::Forgotten => {
-                change(&mut self.counts.tombstones, 1);
-                change(&mut self.counts.tombstone_bytes, entry.memory());
-            }
+        direction.change(&mut self.digests[bucket(entry)], hash);
+        if entry.is_mark() {
+            return;
+        }
+        if entry.is_tombstone() {
+            direction.change(&mut self.counts.tombstones, 1);
+            direction.change(&mut self.counts.tombstone_bytes, entry.memory());
+        } else {
+            direction.change(&mut self.counts.values, 1);
+            direction.change(&mut self.counts.without_source, u64::from(!rules.has_source(entry)));
         }
         if entry.kind() == Kind::Object {
             self.counts.object_changes += 1;
-            drop(if is_added { self.objects.insert(entry.clone()) } else { self.objects.remove(entry.key_bytes()) });
+            direction.index(&mut self.objects, entry);
+        } else if entry.lost_until_ms().is_some() {
+            self.counts.lost_changes += 1;
+            direction.index(&mut self.lost, entry);
         }
     }
 
+    /// No daemon has the object of this value. Nothing happens if the key has a later version by now.
     pub(super) fn forget_content(&mut self, value: &Entry, rules: Rules<'_>) {
-        if self.store.get(value.key_bytes()) == Some(value) {
-            self.insert(value.ended(Kind::Forgotten, rules.now_ms), rules);
+        let held = self.objects.get(value.key_bytes()).filter(|held| held.version() == value.version());
+        if let Some(held) = held {
+            self.insert(held.lost(rules.now_ms), rules);
         }
     }
 
     /// Makes the source of a key unknown, if it was marked as complete until `until_ms`.
-    fn void_marks(&mut self, entry: &Entry, until_ms: u64, rules: Rules<'_>) {
+    fn void_marks(&mut self, entry: &Entry, until_ms: u64, cause: Unfilled, rules: Rules<'_>) {
         for source in rules.limits.sources.iter().filter(|source| entry.matches(source)) {
             let mark = self.store.get(source.as_str().as_bytes());
             if let Some(mark) = mark.filter(|mark| !mark.is_tombstone() && mark.version().unix_ms() <= until_ms) {
-                self.insert(mark.ended(Kind::Forgotten, rules.now_ms), rules);
+                self.insert(mark.forgotten(rules.now_ms, cause.remark()), rules);
             }
         }
     }
 
-    /// When a prefix was marked as complete. If it is unknown, the error says since when, or 0 if it always was.
-    pub(super) fn filled_ms(&self, source: &TopicFilter) -> Result<u64, u64> {
-        match self.store.get(source.as_str().as_bytes()) {
-            Some(mark) if mark.is_tombstone() => Err(mark.stamp().at_ms.max(self.horizon.lost_ms)),
-            Some(mark) if mark.version().unix_ms() > self.horizon.lost_ms => Ok(mark.version().unix_ms()),
-            Some(_) | None => Err(self.horizon.lost_ms),
+    /// Looks at all entries again, since the limits have changed.
+    pub(super) fn handle_limits(&mut self, limits: &ValueLimits) {
+        self.due_ms = 0;
+        let sourced = limits.sources.iter().flat_map(|source| self.store.matching(source));
+        let with_source = sourced.filter(|entry| !entry.is_tombstone()).count() as u64;
+        self.counts.without_source = self.counts.values.saturating_sub(with_source);
+    }
+
+    /// Takes a step in the agreement on a purge, and carries out what that releases.
+    pub(super) fn change_purge(&mut self, rules: Rules<'_>, change: impl FnOnce(&mut Purge)) {
+        let released = self.purge.released();
+        change(&mut self.purge);
+        if self.purge.released() != released {
+            self.due_ms = 0;
+            self.expire(rules);
         }
     }
 
-    /// Marks a prefix as complete. The source has just written all its keys, so those from until `stale_ms` are deleted.
-    pub(super) fn complete(
-        &mut self,
-        source: &TopicFilter,
-        id: u64,
-        stale_ms: u64,
-        rules: Rules<'_>,
-    ) -> Result<(), Refusal> {
-        let is_stale = |entry: &&Entry| match entry.kind() {
-            Kind::Bytes | Kind::Object => entry.version().unix_ms() <= stale_ms,
-            kind => kind == Kind::Forgotten,
-        };
-        let stale = self.store.matching(source).filter(is_stale);
-        let deletions: Vec<_> =
-            stale.filter_map(|entry| Entry::new(Kind::Deleted, entry.key(), "", &[], None)).collect();
-        let mark = Entry::new(Kind::Bytes, source.as_str(), "", &[], None);
-        deletions.iter().chain(&mark).try_for_each(|draft| self.write(draft, id, stale_ms, rules).map(drop))
+    /// Until when a tombstone is kept for a source that is reading: its replace must not bring that key back.
+    fn kept_until_ms(&self, tombstone: &Entry) -> u64 {
+        let is_reading = |replaces: &Replaces| replaces.cut < replaces.begun;
+        let since_begun = |replaces: &Replaces| Version::ms_of(replaces.begun) <= tombstone.version().unix_ms();
+        let covering = self.notes.covering(tombstone.key_bytes()).map(|(_, replaces)| replaces);
+        let begun = covering.filter(is_reading).filter(since_begun).map(|replaces| replaces.begun).max();
+        begun.map_or(0, |clock| Version::ms_of(clock) + REPLACE_MS)
     }
 
-    /// Looks at all entries again, since the limits have changed.
-    pub(super) fn handle_limits(&mut self) {
-        self.due_ms = 0;
+    /// The tombstones that a purge could remove now.
+    pub(super) fn spare_tombstones(&self, now_ms: u64) -> impl Iterator<Item = &Entry> {
+        let present = Watermark { version_ms: now_ms, ended_ms: now_ms };
+        let tombstones = self.store.iter().filter(|entry| is_purgeable(entry));
+        tombstones.filter(move |entry| present.covers(Watermark::of(entry)) && self.kept_until_ms(entry) <= now_ms)
+    }
+
+    /// When a value expires, or a tombstone is purged.
+    fn ends_ms(&self, entry: &Entry, rules: Rules<'_>) -> u64 {
+        if !entry.is_tombstone() {
+            return entry.stamp().at_ms;
+        }
+        if !is_purgeable(entry) {
+            return entry.lost_until_ms().unwrap_or(NEVER);
+        }
+        let is_released = self.purge.released().covers(Watermark::of(entry));
+        let ends_ms = if is_released { 0 } else { entry.stamp().at_ms.saturating_add(rules.limits.tombstone_ms) };
+        if ends_ms <= rules.now_ms { self.kept_until_ms(entry) } else { ends_ms }
     }
 
     /// Ends the values and purges the tombstones whose time is over.
     pub(super) fn expire(&mut self, rules: Rules<'_>) {
+        let outdated = self.notes.prefixes().filter(|(_, replaces)| is_outdated(*replaces, rules));
+        for prefix in outdated.map(|(prefix, _)| prefix.clone()).collect::<Vec<_>>() {
+            self.notes.remove_prefix(&prefix);
+        }
         if rules.now_ms < self.due_ms {
             return;
         }
-        let (mut due, mut next_ms) = (Vec::new(), NEVER);
+        let mut due = Vec::new();
+        let mut next_ms = NEVER;
         for entry in self.store.iter() {
-            match ends_ms(entry, rules) {
+            match self.ends_ms(entry, rules) {
                 at_ms if at_ms <= rules.now_ms => due.push(entry.clone()),
                 at_ms => next_ms = next_ms.min(at_ms),
             }
         }
         self.due_ms = next_ms;
         for entry in due {
-            if !entry.is_tombstone() {
-                self.insert(tombstone(&entry, rules), rules);
-            } else if let Some(purged) = self.store.remove(entry.key_bytes()) {
-                self.account(&purged, false);
-                // A version that is ahead of the clocks must not make all new keys look old.
-                self.horizon.purged_ms = self.horizon.purged_ms.max(entry.version().unix_ms().min(entry.stamp().at_ms));
+            if is_purgeable(&entry) {
+                self.remove_tombstone(&entry, rules);
+            } else {
+                self.insert(expired(&entry, rules), rules);
             }
+        }
+    }
+
+    fn remove_tombstone(&mut self, tombstone: &Entry, rules: Rules<'_>) {
+        self.store.remove(tombstone.key_bytes());
+        self.account(tombstone, Direction::Removed, rules);
+        // A version that is ahead of the clocks must not make all new keys look old.
+        let purged_ms = tombstone.version().unix_ms().min(tombstone.stamp().at_ms);
+        self.horizon.purged_ms = self.horizon.purged_ms.max(purged_ms);
+        let covering = self.notes.covering(tombstone.key_bytes());
+        let prefixes: Vec<TopicFilter> = covering.map(|(prefix, _)| prefix.clone()).collect();
+        for prefix in prefixes {
+            self.notes.add_replaces(&prefix, Replaces { outdated_ms: purged_ms, ..Replaces::default() });
         }
     }
 }
 
-/// When a value expires, or a tombstone is purged. That of a mark stays, since it says which keys the next fill deletes.
-fn ends_ms(entry: &Entry, rules: Rules<'_>) -> u64 {
-    let stays_ms = if entry.is_mark() { NEVER } else { rules.limits.tombstone_ms };
-    entry.stamp().at_ms.saturating_add(if entry.is_tombstone() { stays_ms } else { 0 })
+#[derive(Clone, Copy)]
+enum Direction {
+    Added,
+    Removed,
+}
+
+impl Direction {
+    fn change(self, sum: &mut u64, by: u64) {
+        *sum = match self {
+            Self::Added => sum.wrapping_add(by),
+            Self::Removed => sum.wrapping_sub(by),
+        };
+    }
+
+    fn index(self, index: &mut Store, entry: &Entry) {
+        match self {
+            Self::Added => index.insert(entry.clone()),
+            Self::Removed => index.remove(entry.key_bytes()),
+        };
+    }
+}
+
+/// The tombstone of a mark stays, since it says which keys the next fill deletes. That of a lost content keeps its key
+/// unknown for as long as the value would have lasted.
+fn is_purgeable(entry: &Entry) -> bool {
+    entry.is_tombstone() && !entry.is_mark() && entry.lost_until_ms().is_none()
+}
+
+fn is_outdated(replaces: Replaces, rules: Rules<'_>) -> bool {
+    Version::ms_of(replaces.last_clock()).saturating_add(rules.replace_memory_ms()) < rules.now_ms
 }
 
 /// What is left of a value that has expired. A source that has chosen no lifetime still has the key.
-fn tombstone(entry: &Entry, rules: Rules<'_>) -> Entry {
-    let has_source = entry.is_mark() || rules.limits.sources.iter().any(|source| entry.matches(source));
-    entry.ended(if has_source && entry.is_imposed() { Kind::Forgotten } else { Kind::Expired }, entry.stamp().at_ms)
+fn expired(entry: &Entry, rules: Rules<'_>) -> Entry {
+    let has_source = entry.is_mark() || rules.has_source(entry);
+    match entry.lost_until_ms() {
+        Some(at_ms) => entry.succeeded(if has_source { Kind::Forgotten } else { Kind::Expired }, 0, at_ms),
+        None if has_source && entry.is_imposed() => entry.ended(Kind::Forgotten, entry.stamp().at_ms),
+        None => entry.ended(Kind::Expired, entry.stamp().at_ms),
+    }
 }

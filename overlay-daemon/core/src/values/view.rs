@@ -2,8 +2,9 @@
 //! or for the length of a partition. Through a view, the client still sees its own writes, and never an older version after
 //! a newer one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
+use super::client_clock::ClientClock;
 use super::client_record::{Standing, Update};
 use super::entry::Entry;
 use super::mirror::Mirror;
@@ -14,14 +15,29 @@ use crate::time::{Millis, Time};
 /// The bytes of the entries that were last read or written. Above it, the oldest are evicted.
 const MAX_RECENT_BYTES: u64 = 4 << 20;
 
+/// How many of its own replaces a client remembers.
+const MAX_CUTS: usize = 16;
+
 /// Names a mirror of a view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MirrorId(u64);
+
+/// What a write that is accepted has changed for its client.
+#[derive(Debug, Default)]
+pub struct Written {
+    /// Its first entry, as it is stored.
+    pub first: Option<Entry>,
+    /// The mirrors whose readers have news.
+    pub changed: Vec<MirrorId>,
+}
 
 /// A client's mirrors, and the entries that it has last read or written.
 #[derive(Debug, Default)]
 pub struct View {
     recent: Store,
+    /// The last prefixes that the client has replaced. Each counts while it is in `recent`, and so are its values.
+    cuts: VecDeque<Entry>,
+    pub(super) clock: ClientClock,
     mirrors: BTreeMap<MirrorId, Mirror>,
     last: MirrorId,
 }
@@ -54,17 +70,67 @@ impl View {
         std::iter::once(&self.recent).chain(self.mirrors.values().map(Mirror::store))
     }
 
-    /// Takes an entry that the client has written or read. Returns the mirrors that have changed.
-    pub fn learn(&mut self, entry: &Entry) -> Vec<MirrorId> {
+    /// The lowest clock for the next write of a key.
+    pub(super) fn lowest_clock(&self, key: &str, time: Time) -> u64 {
+        let known = self.stores().filter_map(|store| store.get(key.as_bytes())).map(|entry| entry.version().clock);
+        self.clock.lowest(key, known.max().unwrap_or(0), time)
+    }
+
+    /// Takes an entry that the client has read. Returns the mirrors that have changed.
+    fn learn(&mut self, entry: &Entry) -> Vec<MirrorId> {
         self.recent.merge(entry);
+        self.evict();
+        self.share(entry, None)
+    }
+
+    fn evict(&mut self) {
         while self.recent.bytes() > MAX_RECENT_BYTES {
             let oldest = self.recent.iter().next().cloned();
             oldest.and_then(|oldest| self.recent.remove(oldest.key_bytes()));
         }
-        self.share(entry, None)
+    }
+
+    /// Takes what the client has written. With a `cut`, that has deleted the other keys of a prefix.
+    pub(super) fn learn_write(&mut self, entries: impl Iterator<Item = Entry>, cut: Option<Entry>) -> Written {
+        let mut written = Written::default();
+        if let Some(cut) = &cut {
+            self.recent.merge(cut);
+            self.cuts.truncate(MAX_CUTS - 1);
+            self.cuts.push_front(cut.clone());
+        }
+        for entry in entries {
+            // It moves to the end in any case, so that it is evicted after its cut.
+            let newer = self.recent.get(entry.key_bytes()).filter(|known| !entry.supersedes(known));
+            self.recent.insert(newer.unwrap_or(&entry).clone());
+            self.evict();
+            written.changed.extend(self.share(&entry, None));
+            written.first.get_or_insert(entry);
+        }
+        if let Some(cut) = &cut
+            && let Ok(prefix) = cut.key().parse()
+        {
+            let known = self.stores().flat_map(|store| store.matching(&prefix));
+            let tombstones: Vec<Entry> = known.filter_map(|entry| entry.cut_off_by(cut)).collect();
+            for tombstone in &tombstones {
+                written.changed.extend(self.learn(tombstone));
+            }
+        }
+        written.changed.sort_unstable();
+        written.changed.dedup();
+        written
+    }
+
+    /// What the client knows that is newer than an entry of a daemon.
+    fn newer_than(&self, entry: &Entry) -> Option<Entry> {
+        if let Some(recent) = self.recent.get(entry.key_bytes()).filter(|recent| recent.supersedes(entry)) {
+            return Some(recent.clone());
+        }
+        let mut cuts = self.cuts.iter().filter(|cut| self.recent.get(cut.key_bytes()) == Some(cut));
+        cuts.find_map(|cut| entry.cut_off_by(cut))
     }
 
     fn share(&mut self, entry: &Entry, except: Option<MirrorId>) -> Vec<MirrorId> {
+        self.clock.handle_seen(entry.version().clock);
         let others = self.mirrors.iter_mut().filter(|(id, mirror)| Some(**id) != except && mirror.is_admitted());
         others.filter_map(|(id, mirror)| mirror.learn(entry).then_some(*id)).collect()
     }
@@ -83,9 +149,9 @@ impl View {
             }
         }
         let mut changed = Vec::new();
-        for entry in &mut update.entries {
-            if let Some(newer) = self.recent.get(entry.key_bytes()).filter(|recent| recent.supersedes(entry)) {
-                *entry = newer.clone();
+        for entry in update.entries.iter_mut().filter(|entry| !entry.is_mark()) {
+            if let Some(newer) = self.newer_than(entry) {
+                *entry = newer;
             }
             changed.extend(if is_remembered { self.learn(entry) } else { self.share(entry, Some(id)) });
         }
@@ -99,7 +165,8 @@ impl View {
 
     /// Handles the answer to a read. Returns the value of the key, if it has one, and the mirrors that have changed.
     pub fn handle_read(&mut self, key: &Topic, answer: &Update, time: Time) -> (Option<Entry>, Vec<MirrorId>) {
-        let changed = answer.entries.first().map(|entry| self.learn(entry)).unwrap_or_default();
+        let sent = answer.entries.first().map(|entry| self.newer_than(entry).unwrap_or_else(|| entry.clone()));
+        let changed = sent.map(|entry| self.learn(&entry)).unwrap_or_default();
         let known = self.stores().filter_map(|store| store.get(key.as_str().as_bytes()));
         let newest = known.reduce(|newest, entry| if entry.supersedes(newest) { entry } else { newest });
         let is_valid = |entry: &&Entry| match (answer.entries.first(), &answer.standing) {

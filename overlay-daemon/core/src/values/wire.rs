@@ -3,6 +3,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::entry::{Entry, MAX_CONTENT_BYTES};
+use crate::identity::TopicFilter;
 
 /// Entries for one record, each after its length. It takes one entry of any size, and more of them up to 64 KiB.
 #[derive(Debug, Default)]
@@ -24,6 +25,10 @@ impl Batch {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.0.len()
     }
 
     /// Its bytes, after `head`.
@@ -77,6 +82,16 @@ impl Horizon {
         let mut next = || from.try_get_u64().ok();
         Some(Self { began_ms: next()?, lost_ms: next()?, purged_ms: next()? })
     }
+}
+
+pub(super) fn encode_filter(filter: &TopicFilter, to: &mut Vec<u8>) {
+    to.put_u8(u8::try_from(filter.as_str().len()).unwrap_or(u8::MAX));
+    to.put_slice(filter.as_str().as_bytes());
+}
+
+pub(super) fn decode_filter(from: &mut &[u8]) -> Option<TopicFilter> {
+    let length = from.try_get_u8().ok()?.into();
+    str::from_utf8(from.split_off(..length)?).ok()?.parse().ok()
 }
 
 /// Packs flags into a byte, the first one into the lowest bit.

@@ -1,124 +1,369 @@
-//! The stream of a client that writes: its entries are stored as they come, and answered once a peer has them all.
+//! The stream of a client that writes. Its entries are collected, get their version, and are stored together. The answer
+//! comes once a peer has them all.
+//!
+//! A client of version 0.3 sends no commit. Each of its batches is stored as it comes, with a clock that the daemon chooses.
 
 use bytes::Bytes;
 
-use super::entry::Kind;
-use super::replica::{Replica, unavailable};
+use super::capacity::{self, Usage};
+use super::client_record::Scope;
+use super::clock::TOLERANCE_MS;
+use super::entry::{Entry, Kind, MAX_CONTENT_BYTES, Version};
+use super::purge::Watermark;
+use super::replica::Replica;
+use super::stage::{Clocks, Stage};
 use super::table::Rules;
+use super::versioning::{Decision, Versioning};
 use super::wire::Batch;
+use super::write_record::{Commit, Offer, Stamping};
 use crate::counts::Serial;
 use crate::gossip::CONFIRM_MS;
 use crate::grant::{Action, Grant};
-use crate::identity::{Incarnation, TenantId, TopicFilter};
+use crate::identity::{TenantId, TopicFilter};
 use crate::status::{Refusal, Rejection, Status};
 use crate::time::Millis;
 
 /// Stamps wait for the last answer, unless there are more bytes of them than this.
 const MAX_STAMP_BYTES: usize = 4_096;
+/// How long a write waits for a purge. Together with [`CONFIRM_MS`], that is less than a client waits for its answer.
+const PURGE_WAIT_MS: u64 = 1_000;
+/// A client that sends nothing for this long loses what it has not committed.
+const STALL_MS: u64 = 60_000;
 
 const MALFORMED: Rejection = Rejection::new(Status::BadRequest, "the frame is no batch of values and deletions");
 const NO_SOURCE: Rejection =
     Rejection::new(Status::BadRequest, "only a prefix in values.sources can be marked as complete");
 const OUTSIDE: Rejection = Rejection::new(Status::BadRequest, "a key is outside the prefix that is to be complete");
+const OUTSIDE_REPLACE: Rejection = Rejection::new(Status::BadRequest, "a key is outside the prefix that is replaced");
+const TOO_LONG: Rejection = Rejection::new(Status::BadRequest, "the lifetime is too long");
 /// This is no 503, since the same keys must not be sent again: the mesh may have lost one that was set after they were read.
 const INTERRUPTED: Rejection = Rejection::new(
     Status::BadRequest,
     "the prefix became unknown again while it was being filled: read the source once more, and fill with that",
 );
+const STALLED: Rejection = Rejection::unavailable("the client has not gone on with its write for a minute");
+const BUSY: Rejection =
+    Rejection::retry_after(Status::QuotaExhausted, "other large writes take the daemon's memory for now", 500);
+const PURGING: Rejection =
+    Rejection::retry_after(Status::QuotaExhausted, "the daemons are still agreeing to purge tombstones for room", 200);
 /// The client takes a 503 with these words for a write that may have taken effect.
-pub const UNCONFIRMED: Rejection = unavailable("no peer has confirmed the write in time");
+pub const UNCONFIRMED: Rejection = Rejection::unavailable("no peer has confirmed the write in time");
+
+/// What a client has asked for in its START.
+#[derive(Debug)]
+pub(super) struct Opening {
+    pub(super) id: u64,
+    pub(super) scope: Scope,
+    pub(super) protocol: Protocol,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protocol {
+    /// The daemon chooses the clock, as in version 0.3.
+    Stamped,
+    /// The client commits.
+    Committed { needs_receipt: bool },
+}
+
+/// What the engine must do for a writer.
+#[derive(Debug)]
+pub(super) enum Effect {
+    /// A further answer.
+    Send(Bytes),
+    /// So many keys were written, and these stamps are due.
+    Stored {
+        keys: u64,
+        stamps: Option<Bytes>,
+    },
+    /// The write goes on once the engine has purged tombstones that take this much.
+    Lacks(Usage),
+    /// The write is larger than everything that a daemon may hold.
+    Exceeds(Usage),
+    None,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Receiving {
+        until: Millis,
+    },
+    /// The commit is decided again when the purge has ended.
+    Purging {
+        commit: Commit,
+        until: Millis,
+    },
+    /// A peer must confirm everything up to `position`.
+    Confirming {
+        write: Serial,
+        position: u64,
+        until: Millis,
+    },
+}
 
 #[derive(Debug)]
 pub(super) struct Writer {
     grant: Grant,
+    tenant: TenantId,
     id: u64,
-    /// The prefix that it fills, and since when that is unknown.
-    fill: Option<(TopicFilter, u64)>,
+    protocol: Protocol,
+    stage: Stage,
+    phase: Phase,
+    /// The stamps that the client has not been sent yet, or how its committed entries were stored.
     stamps: Vec<u8>,
-    /// Once it has written everything: its number, the position that a peer must confirm, and until when.
-    awaited: Option<(Serial, u64, Millis)>,
+    stamping: Option<Stamping>,
 }
 
 /// Until when the keys of a prefix are stale: those that a fill leaves out are then deleted.
-fn stale_ms(replica: &Replica, source: &TopicFilter) -> u64 {
-    replica.table.filled_ms(source).err().unwrap_or(0)
+fn stale_ms(scope: &Scope, replica: &Replica) -> u64 {
+    match scope {
+        Scope::Complete(source) => replica.table.fill(source).stale_ms(),
+        Scope::Keys | Scope::Replace(_) | Scope::Delete(_) => 0,
+    }
 }
 
 impl Writer {
     pub(super) fn open(
+        opening: Opening,
         grant: Grant,
-        (id, complete): (u64, Option<TopicFilter>),
+        tenant: TenantId,
         replica: &Replica,
         rules: Rules<'_>,
+        now: Millis,
     ) -> Result<Self, Rejection> {
-        if complete.as_ref().is_some_and(|prefix| !rules.limits.sources.contains(prefix)) {
+        let Opening { id, scope, protocol } = opening;
+        if matches!(&scope, Scope::Complete(prefix) if !rules.limits.sources.contains(prefix)) {
             return Err(NO_SOURCE);
         }
-        replica.admit_write()?;
-        let fill =
-            complete.map(|source| (stale_ms(replica, &source), source)).map(|(stale_ms, source)| (source, stale_ms));
-        Ok(Self { grant, id, fill, stamps: Vec::new(), awaited: None })
+        replica.admit_write(&scope)?;
+        let stale_ms = stale_ms(&scope, replica);
+        let needs_receipt = protocol != Protocol::Committed { needs_receipt: false };
+        let stage = Stage::new(id, scope, stale_ms, needs_receipt);
+        let phase = Phase::Receiving { until: now.after(STALL_MS) };
+        Ok(Self { grant, tenant, id, protocol, stage, phase, stamps: Vec::new(), stamping: None })
     }
 
-    /// Stores a batch. Returns how many entries it had, and stamps that are to be sent now.
-    pub(super) fn handle_batch(
-        &mut self,
-        (tenant, payload): (TenantId, &[u8]),
-        replica: &mut Replica,
-        rules: Rules<'_>,
-    ) -> Result<(u64, Option<Bytes>), Refusal> {
-        let drafts = Batch::decode(payload).filter(|_| self.awaited.is_none()).ok_or(MALFORMED)?;
-        replica.admit_write()?;
-        for draft in &drafts {
-            let is_allowed = !draft.is_mark() && matches!(draft.kind(), Kind::Bytes | Kind::Object | Kind::Deleted);
-            let key: TopicFilter = draft.key().parse().ok().filter(|_| is_allowed).ok_or(MALFORMED)?;
-            self.grant.permit(Action::Write(&key), tenant).map_err(|no| Refusal(no, format!(": {key}")))?;
-            if self.fill.as_ref().is_some_and(|(source, _)| !source.covers(&key)) {
-                return Err(Refusal(OUTSIDE, format!(": {key}")));
-            }
-        }
-        let after_ms = self.fill.as_ref().map_or(0, |(_, stale_ms)| *stale_ms);
-        for draft in &drafts {
-            self.stamps.extend(replica.table.write(draft, self.id, after_ms, rules)?.encode());
-        }
-        Ok((
-            drafts.len() as u64,
-            (self.stamps.len() > MAX_STAMP_BYTES).then(|| std::mem::take(&mut self.stamps).into()),
-        ))
+    /// The bytes of the entries that it has received and not stored.
+    pub(super) fn staged_bytes(&self) -> u64 {
+        self.stage.usage().bytes
     }
 
-    /// The client has sent everything to this `origin`.
-    pub(super) fn handle_end(
+    /// Handles a frame of the client. All writers of the daemon have `all_staged` bytes.
+    pub(super) fn handle_frame(
         &mut self,
-        origin: Incarnation,
+        payload: &[u8],
+        all_staged: u64,
         replica: &mut Replica,
         rules: Rules<'_>,
         now: Millis,
-    ) -> Result<(), Refusal> {
-        if self.awaited.is_some() {
+    ) -> Result<Effect, Refusal> {
+        if !matches!(self.phase, Phase::Receiving { .. }) {
             return Err(MALFORMED.into());
         }
-        if let Some((source, began_with_ms)) = &self.fill {
-            if stale_ms(replica, source) > *began_with_ms {
-                return Err(INTERRUPTED.into());
+        self.phase = Phase::Receiving { until: now.after(STALL_MS) };
+        match (self.protocol, Commit::decode(payload)) {
+            (Protocol::Stamped, _) if payload.is_empty() => self.end_stamped(replica, rules, now),
+            (Protocol::Stamped, _) => self.store_batch(payload, replica, rules),
+            (Protocol::Committed { .. }, Some(commit)) => {
+                self.commit(commit, now.after(PURGE_WAIT_MS), replica, rules, now)
             }
-            replica.table.complete(source, self.id, *began_with_ms, rules)?;
+            (Protocol::Committed { .. }, None) => self.stage_batch(payload, all_staged, replica, rules),
         }
-        let write = replica.tally.count(origin);
-        self.awaited = Some((write, replica.ask_for_confirmation(), now.after(CONFIRM_MS)));
-        Ok(())
+    }
+
+    /// Reads a batch, of which the client may write every entry.
+    fn check_batch(&self, payload: &[u8], replica: &Replica, rules: Rules<'_>) -> Result<Vec<Entry>, Refusal> {
+        let drafts = Batch::decode(payload).filter(|drafts| !drafts.is_empty()).ok_or(MALFORMED)?;
+        replica.admit_write(&self.stage.scope)?;
+        for draft in &drafts {
+            let is_allowed = !draft.is_mark() && matches!(draft.kind(), Kind::Bytes | Kind::Object | Kind::Deleted);
+            let key: TopicFilter = draft.key().parse().ok().filter(|_| is_allowed).ok_or(MALFORMED)?;
+            self.grant.permit(Action::Write(&key), self.tenant).map_err(|no| Refusal(no, format!(": {key}")))?;
+            match &self.stage.scope {
+                Scope::Complete(prefix) if !prefix.covers(&key) => return Err(Refusal(OUTSIDE, format!(": {key}"))),
+                Scope::Replace(prefix) if !prefix.covers(&key) => {
+                    return Err(Refusal(OUTSIDE_REPLACE, format!(": {key}")));
+                }
+                Scope::Delete(_) => return Err(MALFORMED.into()),
+                Scope::Keys | Scope::Complete(_) | Scope::Replace(_) => {}
+            }
+            if draft.stamp().at_ms > rules.limits.max_ttl_ms {
+                return Err(Refusal(
+                    TOO_LONG,
+                    format!(": values.maxLifetime is {} s", rules.limits.max_ttl_ms / 1_000),
+                ));
+            }
+        }
+        Ok(drafts)
+    }
+
+    fn stage_batch(
+        &mut self,
+        payload: &[u8],
+        all_staged: u64,
+        replica: &Replica,
+        rules: Rules<'_>,
+    ) -> Result<Effect, Refusal> {
+        let others = all_staged - self.staged_bytes();
+        for draft in self.check_batch(payload, replica, rules)? {
+            self.stage.push(draft);
+        }
+        // A mesh that is above its limits still takes a write that replaces what it has.
+        let max_bytes = rules.limits.memory_bytes.max(replica.table.usage().bytes);
+        if self.staged_bytes() > max_bytes {
+            return Ok(Effect::Exceeds(Usage { keys: 0, bytes: self.staged_bytes() - max_bytes }));
+        }
+        let is_large = self.staged_bytes() > 2 * MAX_CONTENT_BYTES as u64;
+        if is_large && others > self.staged_bytes() && others + self.staged_bytes() > max_bytes {
+            return Err(BUSY.into());
+        }
+        Ok(Effect::None)
+    }
+
+    fn commit(
+        &mut self,
+        commit: Commit,
+        until: Millis,
+        replica: &mut Replica,
+        rules: Rules<'_>,
+        now: Millis,
+    ) -> Result<Effect, Refusal> {
+        replica.admit_write(&self.stage.scope)?;
+        self.check_source(replica)?;
+        let versioning = Versioning { table: &replica.table, rules };
+        let decision = versioning.decide(&self.stage, commit)?;
+        self.phase = Phase::Purging { commit, until };
+        if let Decision::Offer(clock) = decision {
+            self.phase = Phase::Receiving { until: now.after(STALL_MS) };
+            return Ok(Effect::Send(Offer { clock, now_ms: rules.now_ms }.encode()));
+        }
+        if let Scope::Replace(prefix) | Scope::Delete(prefix) = &self.stage.scope
+            && let Some(cut) = versioning.unsettled_cut(prefix)
+        {
+            let version_ms = Version::ms_of(cut).max(rules.now_ms.saturating_sub(TOLERANCE_MS));
+            replica.request_purge(Watermark { version_ms, ended_ms: 0 }, rules);
+            return Ok(Effect::None);
+        }
+        match store(&self.stage, decision, replica, rules) {
+            Ok(stamping) => {
+                let keys = self.stage.drafts().len() as u64;
+                self.stamping = Some(stamping);
+                self.await_confirmation(replica, now);
+                Ok(Effect::Stored { keys, stamps: None })
+            }
+            Err(effect) => Ok(effect),
+        }
+    }
+
+    fn check_source(&self, replica: &Replica) -> Result<(), Rejection> {
+        if stale_ms(&self.stage.scope, replica) > self.stage.stale_ms { Err(INTERRUPTED) } else { Ok(()) }
+    }
+
+    fn store_batch(&mut self, payload: &[u8], replica: &mut Replica, rules: Rules<'_>) -> Result<Effect, Refusal> {
+        let mut batch = Stage::new(self.id, Scope::Keys, self.stage.stale_ms, true);
+        for draft in self.check_batch(payload, replica, rules)? {
+            batch.push(draft);
+        }
+        let decision = Versioning { table: &replica.table, rules }.decide_alone(&batch);
+        let stamping = match store(&batch, decision, replica, rules) {
+            Ok(stamping) => stamping,
+            Err(effect) => return Ok(effect),
+        };
+        for (index, draft) in batch.drafts().iter().enumerate() {
+            self.stamps.extend(stamping.entry(index, draft).stamp().encode());
+        }
+        let stamps = (self.stamps.len() > MAX_STAMP_BYTES).then(|| std::mem::take(&mut self.stamps).into());
+        Ok(Effect::Stored { keys: batch.drafts().len() as u64, stamps })
+    }
+
+    fn end_stamped(&mut self, replica: &mut Replica, rules: Rules<'_>, now: Millis) -> Result<Effect, Refusal> {
+        self.check_source(replica)?;
+        if self.stage.scope != Scope::Keys {
+            // Two fills with the same id may have different keys.
+            self.stage.needs_receipt = false;
+            let decision = Versioning { table: &replica.table, rules }.decide_alone(&self.stage);
+            if let Err(effect) = store(&self.stage, decision, replica, rules) {
+                return Ok(effect);
+            }
+        }
+        self.await_confirmation(replica, now);
+        Ok(Effect::None)
+    }
+
+    fn await_confirmation(&mut self, replica: &mut Replica, now: Millis) {
+        self.stage = Stage::new(self.id, Scope::Keys, 0, false);
+        let write = replica.count_write();
+        self.phase =
+            Phase::Confirming { write, position: replica.ask_for_confirmation(), until: now.after(CONFIRM_MS) };
+    }
+
+    /// The engine has begun the purge that this writer needs.
+    ///
+    /// # Errors
+    /// A client of version 0.3 sends on meanwhile, and so must repeat its request.
+    pub(super) fn handle_purging(&self) -> Result<(), Rejection> {
+        if self.protocol == Protocol::Stamped { Err(PURGING) } else { Ok(()) }
+    }
+
+    pub(super) fn is_purging(&self) -> bool {
+        matches!(self.phase, Phase::Purging { .. })
+    }
+
+    /// Goes on with a write that has waited for a purge.
+    pub(super) fn resume(&mut self, replica: &mut Replica, rules: Rules<'_>, now: Millis) -> Result<Effect, Refusal> {
+        let Phase::Purging { commit, until } = self.phase else { return Ok(Effect::None) };
+        self.commit(commit, until, replica, rules, now)
+    }
+
+    /// Why the write ends, if it has waited too long for its client or for a purge.
+    pub(super) fn poll_timeout(&self, replica: &Replica, now: Millis) -> Option<Refusal> {
+        match self.phase {
+            Phase::Receiving { until } if now >= until && self.staged_bytes() > 0 => Some(STALLED.into()),
+            Phase::Purging { until, .. } if now >= until && replica.can_purge() => Some(PURGING.into()),
+            Phase::Purging { until, .. } if now >= until => Some(capacity::waits_for_daemons()),
+            Phase::Receiving { .. } | Phase::Purging { .. } | Phase::Confirming { .. } => None,
+        }
     }
 
     pub(super) fn is_waiting(&self) -> bool {
-        self.awaited.is_some()
+        matches!(self.phase, Phase::Confirming { .. })
     }
 
     /// The last answer, once there is one. A write that is accepted comes with its number.
     pub(super) fn poll_answer(&mut self, replica: &Replica, now: Millis) -> Option<Result<(Serial, Bytes), Rejection>> {
-        let (write, position, deadline) = self.awaited?;
-        if replica.is_confirmed(position) {
-            return Some(Ok((write, std::mem::take(&mut self.stamps).into())));
+        let Phase::Confirming { write, position, until } = self.phase else { return None };
+        if !replica.is_confirmed(position) {
+            return (now >= until).then_some(Err(UNCONFIRMED));
         }
-        (now >= deadline).then_some(Err(UNCONFIRMED))
+        let answer = match self.stamping {
+            Some(stamping) => stamping.encode(replica.clock().mesh_ms(now)),
+            None => std::mem::take(&mut self.stamps).into(),
+        };
+        Some(Ok((write, answer)))
     }
+}
+
+/// Carries out a decision. The error says what must happen first.
+fn store(stage: &Stage, decision: Decision, replica: &mut Replica, rules: Rules<'_>) -> Result<Stamping, Effect> {
+    let clocks = match decision {
+        Decision::Store(clocks) => clocks,
+        Decision::Done(clock) => return Ok(stamping(stage, Clocks::at(clock), rules)),
+        Decision::Offer(_) | Decision::Wait => return Err(Effect::None),
+    };
+    let stamping = stamping(stage, clocks, rules);
+    let plan = stage.plan(clocks, stamping, &replica.table, rules);
+    let lack = plan.growth.lack(replica.table.usage() + rules.others, rules.limits);
+    if !lack.is_zero() {
+        return Err(Effect::Lacks(lack));
+    }
+    plan.apply(&mut replica.table, rules);
+    Ok(stamping)
+}
+
+/// Lifetimes begin with the version, so that every attempt stores the same entries. They begin now if that version is from
+/// the future, or from before a source began to read.
+fn stamping(stage: &Stage, clocks: Clocks, rules: Rules<'_>) -> Stamping {
+    let first = Version { clock: clocks.stored, tag: stage.tag() };
+    let is_present = first.unix_ms() <= rules.now_ms + TOLERANCE_MS && !matches!(stage.scope, Scope::Replace(_));
+    let start_ms = if is_present { first.unix_ms() } else { rules.now_ms };
+    Stamping { first, start_ms, max_ttl_ms: rules.limits.max_ttl_ms }
 }

@@ -111,8 +111,8 @@ impl Encoder {
 pub fn state(state: &State) -> Value {
     let mut members = json!(doubt::State::from(state.doubt));
     members["complete"] = (state.unknown.is_none() && state.remembers_since_ms.is_some()).into();
-    if let Some(unknown) = &state.unknown {
-        members["unknown"] = unknown.to_string().into();
+    if let Some(unknown) = state.explain_unknown() {
+        members["unknown"] = unknown.into();
     }
     if let Some(since) = state.remembers_since_ms.and_then(rfc3339) {
         members["remembers_since"] = since.into();

@@ -6,7 +6,7 @@ use crate::values::{SetOptions, ValueError};
 /// Receives a write, and ends its session. Returns its request.
 async fn interrupt(test: &Test) -> bytes::Bytes {
     let mut daemon = ScriptedDaemon::new(test.listener.accept().await.unwrap().0);
-    daemon.answer_hello(4).await;
+    daemon.answer_hello_with(4, 4).await;
     let start = daemon.receive().await.unwrap();
     while !daemon.receive().await.unwrap().payload.is_empty() {}
     start.payload

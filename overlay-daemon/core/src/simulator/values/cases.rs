@@ -19,12 +19,6 @@ fn unknown(scene: &Scene, watcher: Host) -> Option<Unknown> {
     scene.client(watcher).state.as_ref()?.unknown.clone()
 }
 
-fn restart_all(scene: &mut Scene) {
-    scene.members().into_iter().for_each(|daemon| scene.crash(daemon, false));
-    scene.pass(1_000);
-    scene.start_all();
-}
-
 #[test]
 fn a_daemon_that_starts_later_is_ready_once_it_has_all_values() {
     let mut scene = mesh(3);
@@ -125,7 +119,7 @@ fn a_repeated_request_does_not_undo_a_later_write() {
 fn a_write_is_accepted_only_with_a_second_copy_on_another_node() {
     let mut scene = mesh(4);
     scene.place(&[0, 0, 1, 2]);
-    restart_all(&mut scene);
+    scene.restart_all();
     scene.await_ready();
     let writer = scene.watcher("flags/*", 0);
     scene.cut(&[0, 1], &[2, 3]);
@@ -173,7 +167,8 @@ fn a_watcher_that_was_away_hears_of_deletions_and_expiry_although_their_tombston
     let [writer, away] = [0, 1].map(|daemon| scene.watcher("flags/*", daemon));
     scene.pass(1_000);
     let brief = Entry::new(Kind::Bytes, "flags/brief", "", b"1", Some(5_000)).unwrap();
-    scene.send(writer, vec![draft("flags/stays", "1"), draft("flags/goes", "1"), brief], false);
+    scene.send(writer, vec![draft("flags/stays", "1"), draft("flags/goes", "1")], false);
+    scene.send(writer, vec![brief], false);
     scene.until("the watcher has them", |scene| scene.client(away).values().len() == 3);
     scene.cut(&[away], &[1]);
     scene.write(writer, deletion("flags/goes"));
@@ -217,7 +212,7 @@ fn a_mesh_that_has_forgotten_says_so_and_its_watchers_keep_what_they_have() {
     scene.pass(20_000);
     let since = |scene: &Scene| scene.client(flags).state.as_ref().unwrap().remembers_since_ms;
     let before = since(&scene);
-    restart_all(&mut scene);
+    scene.restart_all();
     scene.until("both are told", |scene| unknown(scene, source).is_some() && since(scene) > before);
     scene.pass(60_000);
     assert_eq!([source, flags].map(|host| scene.client(host).values().len()), [5, 1]);

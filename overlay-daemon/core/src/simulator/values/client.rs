@@ -3,18 +3,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
-
 use super::job::{Event, Job, Observation, Outcome, Scope};
 use crate::control::{json, parse};
 use crate::frame::{AppProto, Frame};
 use crate::identity::TopicFilter;
+use crate::record::VERSION;
 use crate::simulator::clock::Clock;
 use crate::simulator::connection::{Connection, Notice, Settings};
 use crate::simulator::network::{Host, Input, Network};
 use crate::status::ErrorBody;
 use crate::values::{
-    Batch, Change, Entry, MOVE_MS, MirrorId, Reader, Request, State, UNCONFIRMED, Update, View, stamps,
+    self, Change, Drafts, Entry, MOVE_MS, MirrorId, Reader, Request, State, UNCONFIRMED, Update, View, Write, WriteId,
 };
 
 /// The library's times: for an answer of one daemon, and for the whole job.
@@ -26,14 +25,46 @@ const MAX_WAIT_MS: u64 = 1_000;
 /// The job that is under way.
 struct Call {
     job: Job,
-    id: u64,
+    /// None while a source has no version for its replace.
+    write: Option<Write<Drafts>>,
+    /// A source reads until then.
+    not_before: u64,
     deadline: u64,
     /// While an attempt waits for its answer: when it is abandoned.
     abandon_at: Option<u64>,
-    stamps: Vec<u8>,
-    is_unconfirmed: bool,
     /// Why the last attempt has failed.
     reason: String,
+}
+
+impl Call {
+    fn new(job: Job, network: &mut Network) -> Self {
+        let id = job.idempotency_key.map_or(WriteId::Random(network.random.within(0..u64::MAX)), WriteId::Idempotent);
+        let scope = match job.scope {
+            Scope::Keys => Some(values::Scope::Keys),
+            Scope::Complete(prefix) => Some(values::Scope::Complete(prefix.parse().unwrap())),
+            Scope::Delete(prefix) => Some(values::Scope::Delete(prefix.parse().unwrap())),
+            Scope::Replace { .. } => None,
+        };
+        Self {
+            write: scope.map(|scope| Write::new(id, scope, job.drafts.iter().collect(), lifetime_ms(&job.drafts))),
+            job,
+            not_before: 0,
+            deadline: network.now + TIMEOUT_MS,
+            abandon_at: None,
+            reason: "no daemon has answered".to_owned(),
+        }
+    }
+
+    fn poll_timeout(&self) -> u64 {
+        self.abandon_at.or(Some(self.not_before).filter(|at| *at > 0)).unwrap_or(self.deadline)
+    }
+}
+
+/// The entries of one write have the same lifetime.
+fn lifetime_ms(drafts: &[Entry]) -> Option<u64> {
+    let lifetimes: Vec<u64> = drafts.iter().map(|draft| draft.stamp().at_ms).collect();
+    assert!(lifetimes.is_sorted() && lifetimes.first() == lifetimes.last());
+    lifetimes.first().copied().filter(|ms| *ms > 0)
 }
 
 pub(in crate::simulator) struct ValueClient {
@@ -49,6 +80,10 @@ pub(in crate::simulator) struct ValueClient {
     /// What its application has been told, with the tombstones.
     pub(super) held: BTreeMap<String, Entry>,
     pub(super) state: Option<State>,
+    /// What a source reads when it has the version for a replace, in place of the keys of its job.
+    pub(super) original: Option<Vec<Entry>>,
+    /// The version of the records with which it writes.
+    pub(super) records: u16,
     pub(super) jobs: VecDeque<Job>,
     call: Option<Call>,
     pub(super) last_outcome: Option<Outcome>,
@@ -76,6 +111,8 @@ impl ValueClient {
             moved_at: 0,
             held: BTreeMap::new(),
             state: None,
+            original: None,
+            records: VERSION,
             jobs: VecDeque::new(),
             call: None,
             last_outcome: None,
@@ -114,7 +151,7 @@ impl ValueClient {
         let silence = mirror.poll_timeout().map(|at| self.clock.when(at));
         let moves =
             (mirror.wants_another_daemon() && self.watching.addresses.len() > 1).then_some(self.moved_at + MOVE_MS);
-        let call = self.call.as_ref().map(|call| call.abandon_at.unwrap_or(call.deadline));
+        let call = self.call.as_ref().map(Call::poll_timeout);
         let sessions = [self.watching.poll_timeout(true), self.writing.poll_timeout(self.call.is_some())];
         [silence, moves, call].into_iter().chain(sessions).flatten().min()
     }
@@ -172,58 +209,75 @@ impl ValueClient {
             && let Some(job) = self.jobs.pop_front()
         {
             self.observe(Event::Began(job.clone()), network);
-            self.call = Some(Call {
-                id: job.idempotency_key.unwrap_or_else(|| network.random.within(0..u64::MAX)),
-                job,
-                deadline: network.now + TIMEOUT_MS,
-                abandon_at: None,
-                stamps: Vec::new(),
-                is_unconfirmed: false,
-                reason: "no daemon has answered".to_owned(),
-            });
+            self.call = Some(Call::new(job, network));
         }
-        if self.writing.daemon().is_some() {
-            self.attempt(network);
+        if let Some(call) = self.call.as_mut().filter(|call| call.not_before <= network.now) {
+            call.not_before = 0;
+            if call.abandon_at.is_none() && self.writing.daemon().is_some() {
+                self.attempt(network);
+            }
         }
     }
 
     fn attempt(&mut self, network: &mut Network) {
-        let Some(call) = self.call.as_mut().filter(|call| call.abandon_at.is_none()) else { return };
-        call.stamps.clear();
-        let complete = match call.job.scope {
-            Scope::Keys => None,
-            Scope::Complete(prefix) => prefix.parse().ok(),
-        };
-        self.writing.start(json(&Request::Write { id: call.id, complete }), network);
-        let mut drafts = call.job.drafts.iter().peekable();
+        let Some(call) = &mut self.call else { return };
+        let time = self.clock.at(network.now);
         let mut bytes = 0;
-        while drafts.peek().is_some() {
-            let mut batch = Batch::default();
-            while drafts.next_if(|draft| batch.push(draft)).is_some() {}
-            let payload = batch.encode(&[]);
-            bytes += payload.len() as u64;
-            self.writing.send(payload, network);
+        match (&mut call.write, call.job.scope) {
+            (Some(write), _) => {
+                self.writing.start(json(&write.start(self.records).unwrap()), network);
+                for batch in write.batches() {
+                    bytes += batch.len() as u64;
+                    self.writing.send(batch, network);
+                }
+                self.writing.send(write.commit(&mut self.view, time), network);
+            }
+            (None, Scope::Replace { prefix, .. }) => {
+                self.writing.start(json(&values::begin(&prefix.parse().unwrap(), &self.view, time)), network);
+            }
+            (None, _) => unreachable!(),
         }
-        self.writing.send(Bytes::new(), network);
         call.abandon_at = Some(network.now + bytes / network.bytes_per_ms + SILENCE_MS);
     }
 
     fn handle_writing(&mut self, input: Input, network: &mut Network) {
         let notice = self.writing.handle(input, self.call.is_some(), network);
         let Some(call) = self.call.as_mut().filter(|call| call.abandon_at.is_some()) else { return };
-        match notice {
-            Some(Notice::Started(payload) | Notice::Frame(Frame { payload, .. })) => call.stamps.extend(payload),
-            Some(Notice::Finished(payload)) => {
-                call.stamps.extend(payload);
-                assert_eq!(stamps(&call.stamps).count(), call.job.drafts.len());
-                for (draft, stamp) in call.job.drafts.iter().zip(stamps(&call.stamps)) {
-                    self.view.learn(&draft.stamped(stamp));
+        let time = self.clock.at(network.now);
+        match (notice, &mut call.write) {
+            (Some(Notice::Started(payload) | Notice::Frame(Frame { payload, .. })), Some(write)) => {
+                call.abandon_at = Some(network.now + SILENCE_MS);
+                match write.handle_answer(&payload, &mut self.view, time) {
+                    Ok(commit) => commit.into_iter().for_each(|commit| self.writing.send(commit, network)),
+                    Err(error) => {
+                        assert_eq!(error, values::WriteError::TooOld);
+                        self.writing.leave(network);
+                        self.give_up(network);
+                    }
                 }
+            }
+            (Some(Notice::Finished(payload)), Some(write)) => {
+                write.handle_accepted(&payload, &mut self.view, time).unwrap();
                 self.end(Outcome::Accepted, network);
             }
-            Some(Notice::Lost) => self.handle_failure(network),
-            Some(Notice::Established(_) | Notice::Pong(_)) | None => {}
+            (Some(Notice::Finished(payload)), None) => self.handle_begun(&payload, network),
+            (Some(Notice::Lost), _) => self.handle_failure(network),
+            _ => {}
         }
+    }
+
+    /// The source has its version, and reads its original.
+    fn handle_begun(&mut self, payload: &[u8], network: &Network) {
+        let Some(call) = &mut self.call else { return };
+        let Scope::Replace { prefix, read_ms } = call.job.scope else { unreachable!() };
+        let prefix = prefix.parse().unwrap();
+        let version = values::handle_begun(&prefix, payload, &mut self.view, self.clock.at(network.now)).unwrap();
+        let drafts = self.original.clone().unwrap_or_else(|| call.job.drafts.clone());
+        call.write = Some(Write::replace(&prefix, version, drafts.iter().collect(), lifetime_ms(&drafts)).unwrap());
+        call.abandon_at = None;
+        call.not_before = network.now + read_ms;
+        call.deadline = call.not_before + TIMEOUT_MS;
+        self.observe(Event::Read(drafts), network);
     }
 
     /// The attempt was rejected, or has no answer.
@@ -236,10 +290,7 @@ impl ValueClient {
                 call.reason = body.message;
                 body.retry_after_ms.is_some_and(|ms| ms <= MAX_WAIT_MS)
             }
-            None => {
-                call.is_unconfirmed = true;
-                call.job.scope == Scope::Keys
-            }
+            None => call.write.as_mut().is_none_or(Write::handle_no_answer),
         };
         if !may_repeat {
             self.give_up(network);
@@ -248,7 +299,11 @@ impl ValueClient {
 
     fn give_up(&mut self, network: &mut Network) {
         let Some(call) = &self.call else { return };
-        let outcome = if call.is_unconfirmed { Outcome::Unconfirmed } else { Outcome::Refused(call.reason.clone()) };
+        let outcome = if call.write.as_ref().is_some_and(Write::is_unconfirmed) {
+            Outcome::Unconfirmed
+        } else {
+            Outcome::Refused(call.reason.clone())
+        };
         self.end(outcome, network);
     }
 

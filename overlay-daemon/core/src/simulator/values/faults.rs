@@ -67,14 +67,8 @@ impl Run {
             4 => scene.terminate(one),
             5 => scene.pause(one),
             6 if is_silent => members.iter().for_each(|daemon| scene.crash(*daemon, false)),
-            _ => self.mend(),
+            _ => scene.mend(),
         }
-    }
-
-    fn mend(&mut self) {
-        self.scene.heal();
-        self.scene.members().into_iter().for_each(|daemon| self.scene.unpause(daemon));
-        self.scene.start_all();
     }
 }
 
@@ -138,7 +132,7 @@ fn with_any_faults(seed: u64) {
         run.cause_fault();
     }
     for _ in 0..2 {
-        run.mend();
+        run.scene.mend();
         run.pass(45_000, false);
     }
     let values = run.scene.assert_equal();

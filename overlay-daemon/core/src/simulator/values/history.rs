@@ -13,7 +13,7 @@ use super::scene::REVOKED;
 use crate::simulator::clock::UNIX_MS;
 use crate::simulator::ledger::Ledger;
 use crate::simulator::network::Host;
-use crate::values::State;
+use crate::values::{Entry, State, Unknown};
 
 /// How well a client knows the time of its daemon.
 const CLIENT_ERROR_MS: u64 = 25;
@@ -37,7 +37,7 @@ struct Effect {
 struct Write {
     client: Host,
     began: u64,
-    /// What begins after this time wins over it.
+    /// What begins after this time wins over it. For a replace, that is when its source began to read.
     answered: Option<u64>,
     outcome: Option<Outcome>,
     /// When it had that outcome.
@@ -54,13 +54,13 @@ impl Write {
     fn may_delete(&self, key: &str) -> bool {
         match self.scope {
             Scope::Keys => false,
-            Scope::Complete(prefix) => is_within(key, prefix),
+            Scope::Complete(prefix) | Scope::Replace { prefix, .. } | Scope::Delete(prefix) => is_within(key, prefix),
         }
     }
 
     /// Whether it must have decided about a key, once it is accepted.
     fn decides(&self, key: &str) -> bool {
-        self.listed.contains_key(key)
+        self.listed.contains_key(key) || !matches!(self.scope, Scope::Complete(_)) && self.may_delete(key)
     }
 
     fn describe(&self, key: &str) -> String {
@@ -142,6 +142,7 @@ impl History {
     pub(super) fn observe(&mut self, Observation { client, event, .. }: Observation, excuses: &Excuses) {
         match event {
             Event::Began(job) => self.begin(client, job),
+            Event::Read(drafts) => self.read(client, &drafts),
             Event::Ended(outcome) => self.end(client, outcome),
             Event::Delivered { contents, state } => self.deliver(client, contents, state, excuses),
         }
@@ -149,24 +150,14 @@ impl History {
 
     fn begin(&mut self, client: Host, job: Job) {
         let index = self.writes.len();
-        let mut listed = BTreeMap::new();
-        for draft in &job.drafts {
-            let content = (!draft.is_tombstone()).then(|| draft.content().to_vec());
-            let lifetime_ms = Some(draft.stamp().at_ms).filter(|ms| *ms > 0);
-            listed.insert(draft.key().to_owned(), Effect { content, lifetime_ms });
-        }
         let is_original = |write: &Write| {
             write.idempotency_key.is_some_and(|key| Some(key) == job.idempotency_key)
                 && write.outcome == Some(Outcome::Accepted)
         };
-        if self.writes.iter().any(is_original) {
-            // The repetition of an accepted write is no write, so it explains nothing.
-            listed.clear();
-        }
-        for key in listed.keys() {
-            self.by_key.entry(key.clone()).or_default().push(index);
-        }
-        if job.scope != Scope::Keys {
+        // The repetition of an accepted write is no write, so it explains nothing.
+        let is_repetition = self.writes.iter().any(is_original);
+        let scope = if is_repetition { Scope::Keys } else { job.scope };
+        if scope != Scope::Keys {
             self.of_prefixes.push(index);
         }
         self.writes.push(Write {
@@ -175,12 +166,30 @@ impl History {
             answered: None,
             outcome: None,
             ended: 0,
-            listed,
-            scope: job.scope,
+            listed: BTreeMap::new(),
+            scope,
             idempotency_key: job.idempotency_key,
             is_due: false,
         });
         self.open.insert(client, index);
+        if !is_repetition && !matches!(scope, Scope::Replace { .. }) {
+            self.list(index, &job.drafts);
+        }
+    }
+
+    fn list(&mut self, index: usize, drafts: &[Entry]) {
+        for draft in drafts {
+            let content = (!draft.is_tombstone()).then(|| draft.content().to_vec());
+            let lifetime_ms = Some(draft.stamp().at_ms).filter(|ms| *ms > 0);
+            self.writes[index].listed.insert(draft.key().to_owned(), Effect { content, lifetime_ms });
+            self.by_key.entry(draft.key().to_owned()).or_default().push(index);
+        }
+    }
+
+    fn read(&mut self, client: Host, drafts: &[Entry]) {
+        let index = self.open[&client];
+        self.writes[index].answered = Some(self.now);
+        self.list(index, drafts);
     }
 
     fn end(&mut self, client: Host, outcome: Outcome) {
@@ -278,7 +287,7 @@ impl History {
         if write.client == host && is_remembered {
             return true;
         }
-        let is_current = state.doubt.is_none() && state.unknown != Some(crate::values::Unknown::Full);
+        let is_current = state.doubt.is_none() && state.unknown != Some(Unknown::Full);
         write.is_due && if is_within(key, REVOKED) { state.is_synced() } else { is_current && is_remembered }
     }
 

@@ -12,6 +12,12 @@ pub(super) enum Scope {
     Keys,
     /// The prefix has a source, of which these are all keys.
     Complete(&'static str),
+    /// The source takes a version, reads these keys at once, and replaces the prefix with them so much later.
+    Replace {
+        prefix: &'static str,
+        read_ms: u64,
+    },
+    Delete(&'static str),
 }
 
 /// One call of the library.
@@ -31,6 +37,14 @@ impl Job {
 
     pub(super) fn fill(drafts: Vec<Entry>, prefix: &'static str) -> Self {
         Self { scope: Scope::Complete(prefix), ..Self::write(drafts) }
+    }
+
+    pub(super) fn replace(drafts: Vec<Entry>, prefix: &'static str, read_ms: u64) -> Self {
+        Self { scope: Scope::Replace { prefix, read_ms }, ..Self::write(drafts) }
+    }
+
+    pub(super) fn delete_prefix(prefix: &'static str) -> Self {
+        Self { scope: Scope::Delete(prefix), ..Self::write(Vec::new()) }
     }
 
     pub(super) fn with_idempotency_key(self, key: u64) -> Self {
@@ -63,6 +77,8 @@ pub(super) struct Observation {
 #[derive(Debug)]
 pub(super) enum Event {
     Began(Job),
+    /// A source has the version for its replace, and has read these keys.
+    Read(Vec<Entry>),
     Ended(Outcome),
     /// Its watch has delivered these contents or removals, and perhaps a state after them.
     Delivered {

@@ -9,5 +9,7 @@ mod scene;
 mod cases;
 mod faults;
 mod order;
+mod replaces;
+mod room;
 
 pub(super) use client::ValueClient;

@@ -41,6 +41,11 @@ pub(super) fn draft(key: &str, content: &str) -> Entry {
     Entry::new(Kind::Bytes, key, "", content.as_bytes(), None).unwrap()
 }
 
+/// A key with the content `yes` for each number.
+pub(super) fn drafts(prefix: &str, numbers: std::ops::Range<usize>) -> Vec<Entry> {
+    numbers.map(|number| draft(&format!("{prefix}{number}"), "yes")).collect()
+}
+
 pub(super) fn deletion(key: &str) -> Entry {
     Entry::new(Kind::Deleted, key, "", &[], None).unwrap()
 }
@@ -104,6 +109,14 @@ impl Scene {
         self.queue(client, job.until_accepted());
     }
 
+    /// Lets a client do a job, which must be accepted.
+    #[track_caller]
+    pub(super) fn accept(&mut self, client: Host, job: Job) {
+        self.queue(client, job);
+        self.await_accepted(client);
+    }
+
+    #[track_caller]
     pub(super) fn await_accepted(&mut self, client: Host) {
         assert_eq!(self.outcome(client), Outcome::Accepted);
     }
@@ -121,7 +134,7 @@ impl Scene {
 
     /// Sets these keys below [`REVOKED`], and marks that as complete.
     pub(super) fn fill(&mut self, client: Host, keys: std::ops::Range<usize>) {
-        self.send(client, keys.map(|key| draft(&format!("revoked/{key}"), "yes")).collect(), true);
+        self.send(client, drafts("revoked/", keys), true);
         self.await_accepted(client);
     }
 
@@ -133,6 +146,19 @@ impl Scene {
             Outcome::Refused(reason) => reason,
             other => panic!("the write has ended as {other:?}"),
         }
+    }
+
+    pub(super) fn restart_all(&mut self) {
+        self.members().into_iter().for_each(|daemon| self.crash(daemon, false));
+        self.pass(1_000);
+        self.start_all();
+    }
+
+    /// Ends all faults.
+    pub(super) fn mend(&mut self) {
+        self.heal();
+        self.members().into_iter().for_each(|daemon| self.unpause(daemon));
+        self.start_all();
     }
 
     pub(super) fn pass(&mut self, ms: u64) {

@@ -1,0 +1,164 @@
+//! After a replace, a prefix has exactly the keys that its source read, and what others have written since.
+
+use super::job::{Job, Outcome};
+use super::scene::{REVOKED, Scene, deletion, draft, drafts};
+use crate::config::Values;
+use crate::simulator::network::Host;
+use crate::values::{Entry, Kind, Unfilled, Unknown};
+
+fn mesh(members: usize) -> Scene {
+    Scene::new(1, (members, 6), Values::default())
+}
+
+fn keys(scene: &Scene, watcher: Host) -> Vec<&str> {
+    scene.client(watcher).values().into_keys().collect()
+}
+
+fn unfilled(scene: &Scene, watcher: Host) -> Option<Unfilled> {
+    scene.client(watcher).state.as_ref()?.unfilled
+}
+
+#[test]
+fn what_others_write_while_the_source_reads_stays() {
+    for prefix in [REVOKED, "flags/*"] {
+        let mut scene = mesh(3);
+        let [source, service] = [0, 2].map(|daemon| scene.watcher(prefix, daemon));
+        let key = |name: &str| prefix.replace('*', name);
+        let old = |names: &[&str]| names.iter().map(|name| draft(&key(name), "old")).collect();
+        scene.accept(source, Job::replace(old(&["changed", "deleted", "dropped", "same"]), prefix, 0));
+        scene.queue(source, Job::replace(old(&["changed", "deleted", "same"]), prefix, 5_000));
+        scene.pass(1_000);
+        scene.write(service, deletion(&key("deleted")));
+        scene.write(service, draft(&key("changed"), "new"));
+        scene.write(service, draft(&key("added"), "new"));
+        scene.await_accepted(source);
+        scene.pass(12_000);
+        let expected = [("added", "new"), ("changed", "new"), ("same", "old")];
+        assert_eq!(scene.assert_equal(), expected.map(|(name, content)| (key(name), content.to_owned())).into());
+        assert!(scene.client(service).is_synced());
+    }
+}
+
+#[test]
+fn a_key_that_the_replacing_daemon_has_never_seen_is_deleted_when_it_arrives() {
+    let mut scene = mesh(4);
+    let [near, far] = [0, 3].map(|daemon| scene.watcher("flags/*", daemon));
+    scene.cut(&[0, 1], &[2, 3]);
+    scene.write(far, draft("flags/earlier", "1"));
+    scene.pass(1_000);
+    scene.accept(near, Job::replace(vec![draft("flags/listed", "1")], "flags/*", 0));
+    scene.pass(1_000);
+    scene.write(far, draft("flags/later", "1"));
+    scene.heal();
+    scene.pass(20_000);
+    assert_eq!(keys(&scene, far), ["flags/later", "flags/listed"]);
+    assert_eq!(scene.assert_equal().len(), 2);
+}
+
+#[test]
+fn of_two_sources_the_one_that_began_to_read_later_wins() {
+    let mut scene = mesh(3);
+    let [slow, quick] = [0, 2].map(|daemon| scene.watcher(REVOKED, daemon));
+    scene.queue(slow, Job::replace(drafts("revoked/", 0..3), REVOKED, 5_000));
+    scene.pass(1_000);
+    scene.accept(quick, Job::replace(drafts("revoked/", 2..4), REVOKED, 0));
+    scene.await_accepted(slow);
+    scene.pass(12_000);
+    assert_eq!(keys(&scene, slow), ["revoked/2", "revoked/3"]);
+}
+
+#[test]
+fn a_replace_fails_if_the_mesh_has_forgotten_since_its_source_began_to_read() {
+    let mut scene = mesh(3);
+    let source = scene.watcher(REVOKED, 0);
+    scene.queue(source, Job::replace(drafts("revoked/", 0..3), REVOKED, 20_000));
+    scene.pass(2_000);
+    scene.restart_all();
+    assert!(matches!(scene.outcome(source), Outcome::Refused(why) if why.contains("take a new version")));
+    assert_eq!((scene.stats(0).values, unfilled(&scene, source)), (0, Some(Unfilled::NeverFilled)));
+}
+
+#[test]
+fn an_open_watcher_drops_a_forgotten_key_that_a_replace_leaves_out_even_without_a_source() {
+    let mut scene = mesh(3);
+    let [source, watcher] = [0, 1].map(|daemon| scene.watcher("flags/*", daemon));
+    scene.accept(source, Job::write(drafts("flags/", 0..3)));
+    scene.pass(1_000);
+    scene.restart_all();
+    scene.pass(20_000);
+    assert_eq!(keys(&scene, watcher).len(), 3);
+    scene.accept(source, Job::replace(drafts("flags/", 0..2), "flags/*", 0));
+    assert_eq!(keys(&scene, source), ["flags/0", "flags/1"]);
+    scene.pass(12_000);
+    assert_eq!(keys(&scene, watcher), ["flags/0", "flags/1"]);
+}
+
+#[test]
+fn a_client_sees_its_own_replace_at_a_daemon_that_lacks_it() {
+    let mut scene = mesh(4);
+    let client = scene.watcher("flags/*", 0);
+    let other = scene.watcher("none/*", 3);
+    scene.cut(&[0, 1], &[2, 3]);
+    scene.write(other, draft("flags/unseen", "1"));
+    scene.pass(1_000);
+    scene.accept(client, Job::replace(drafts("flags/", 0..1), "flags/*", 0));
+    scene.move_to(client, 3, true);
+    scene.pass(3_000);
+    assert_eq!(keys(&scene, client), ["flags/0"]);
+}
+
+#[test]
+fn regular_replaces_keep_a_prefix_complete_beyond_the_longest_lifetime() {
+    let mut scene = Scene::new(1, (3, 6), Values { max_lifetime_ms: Some(40_000), ..Values::default() });
+    let source = scene.watcher(REVOKED, 0);
+    scene.accept(source, Job::replace(drafts("revoked/", 0..2), REVOKED, 0));
+    for _ in 0..5 {
+        scene.pass(15_000);
+        assert!(scene.client(source).is_synced());
+        scene.accept(source, Job::replace(drafts("revoked/", 0..1), REVOKED, 0));
+    }
+    assert_eq!(keys(&scene, source), ["revoked/0"]);
+    scene.pass(45_000);
+    assert_eq!(unfilled(&scene, source), Some(Unfilled::Lifetime));
+}
+
+#[test]
+fn to_delete_a_prefix_makes_no_source_complete() {
+    let mut scene = mesh(3);
+    let client = scene.watcher("*", 0);
+    scene.accept(client, Job::write([drafts("revoked/", 0..3), drafts("flags/", 0..1)].concat()));
+    scene.accept(client, Job::delete_prefix(REVOKED));
+    assert_eq!(scene.assert_equal().len(), 1);
+    assert_eq!(unfilled(&scene, client), Some(Unfilled::NeverFilled));
+}
+
+#[test]
+fn more_prefixes_can_be_deleted_than_daemons_remember() {
+    let mut scene = mesh(2);
+    let client = scene.watcher("none/*", 0);
+    for user in 0..1_100 {
+        scene.queue(client, Job::delete_prefix(format!("users/{user}/*").leak()));
+    }
+    while !scene.client(client).is_idle() {
+        scene.pass(100);
+        assert!(!matches!(scene.client(client).last_outcome, Some(Outcome::Refused(_) | Outcome::Unconfirmed)));
+    }
+}
+
+#[test]
+fn a_key_whose_content_is_lost_is_unknown_everywhere_until_it_is_set_again() {
+    let mut scene = Scene::new(1, (3, 6), Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() });
+    let [writer, near, unconcerned] = ["models/*", "models/*", "flags/*"].map(|keys| scene.watcher(keys, 2));
+    let large = Entry::new(Kind::Object, "models/a", "", &[b'7'; 40], None).unwrap();
+    scene.write(writer, large);
+    // No daemon has that object, and they find that out by themselves.
+    let lost = Some(Unknown::LostContent("models/a".parse().unwrap()));
+    scene.until("the watcher is told", |scene| scene.client(near).state.as_ref().unwrap().unknown == lost);
+    scene.pass(30_000);
+    let late = scene.watcher("models/*", 0);
+    assert_eq!(scene.client(late).state.as_ref().unwrap().unknown, lost);
+    assert_eq!(keys(&scene, near), ["models/a"]);
+    assert!(scene.client(unconcerned).is_synced());
+    scene.write(writer, draft("models/a", "small"));
+    scene.until("both are synced", |scene| scene.client(near).is_synced() && scene.client(late).is_synced());
+}

@@ -1,0 +1,220 @@
+//! Only live values, and tombstones that some daemon may still need, cause a refusal. A write that does not fit changes
+//! nothing.
+
+use super::job::{Job, Outcome};
+use super::scene::{REVOKED, Scene, deletion, draft, drafts};
+use crate::config::Values;
+use crate::simulator::network::{Host, MAX_HOSTS};
+use crate::simulator::random::{Random, for_each_seed};
+use crate::simulator::world::At;
+use crate::values::{Entry, Kind};
+
+const MAX_KEYS: usize = 40;
+
+fn limits() -> Values {
+    Values { max_keys: Some(MAX_KEYS as u64), ..Values::default() }
+}
+
+/// Keys that last for two seconds.
+fn brief(prefix: &str, numbers: std::ops::Range<usize>) -> Job {
+    let entry = |number| Entry::new(Kind::Bytes, &format!("{prefix}{number}"), "", b"1", Some(2_000)).unwrap();
+    Job::write(numbers.map(entry).collect())
+}
+
+/// Lets more short-lived keys pass through than fit at a time.
+fn churn(scene: &mut Scene, client: Host, prefix: &str) {
+    for round in 0..8 {
+        scene.accept(client, brief(prefix, 20 * round..20 * round + 20));
+        scene.pass(4_000);
+    }
+}
+
+#[test]
+fn expired_keys_make_way_in_meshes_of_any_shape() {
+    for shape in [(1, 6), (3, 6), (8, 2)] {
+        let mut scene = Scene::new(1, shape, limits());
+        let [writer, watcher] = [0, shape.0 - 1].map(|daemon| scene.watcher("sessions/*", daemon));
+        scene.write(writer, draft("sessions/stays", "1"));
+        churn(&mut scene, writer, "sessions/");
+        assert_eq!(scene.client(watcher).values().len(), 1);
+        assert_eq!(scene.assert_equal().len(), 1);
+        assert!(scene.members().into_iter().all(|daemon| scene.stats(daemon).returned == 0));
+    }
+}
+
+#[test]
+fn a_client_of_the_last_release_gets_room_too() {
+    let mut scene = Scene::new(1, (3, 6), limits());
+    let writer = scene.watcher("sessions/*", 0);
+    scene.value_clients.get_mut(&writer).unwrap().records = 4;
+    churn(&mut scene, writer, "sessions/");
+    scene.fill(writer, 0..30);
+    assert_eq!(scene.assert_equal().len(), 30);
+}
+
+#[test]
+fn a_tombstone_stays_while_a_daemon_that_lacks_it_is_away() {
+    let mut scene = Scene::new(1, (4, 6), limits());
+    let writer = scene.watcher("flags/*", 0);
+    scene.accept(writer, Job::write(drafts("flags/", 0..MAX_KEYS)));
+    scene.pass(1_000);
+    scene.cut(&[0, 1, 2], &[3]);
+    scene.write(writer, deletion("flags/0"));
+    scene.pass(20_000);
+    assert!(scene.refusal(writer, draft("flags/new", "1")).contains("while every daemon is connected"));
+    scene.heal();
+    scene.write(writer, draft("flags/new", "1"));
+    scene.pass(12_000);
+    assert!(!scene.assert_equal().contains_key("flags/0"));
+}
+
+#[test]
+fn a_late_write_does_not_bring_back_a_key_whose_tombstone_has_made_way() {
+    for_each_seed(0..6, |seed| {
+        let mut scene = Scene::new(seed, (3, 6), limits());
+        let writer = scene.add("flags/*", At::First(0));
+        scene.accept(writer, Job::write(drafts("flags/", 0..MAX_KEYS)));
+        let daemon = scene.client(writer).writing_daemon().unwrap();
+        scene.cut(&[writer], &[daemon]);
+        scene.write(writer, draft("flags/0", "abandoned once"));
+        scene.write(writer, deletion("flags/0"));
+        scene.write(writer, draft("flags/new", "1"));
+        // The late write would fit.
+        scene.write(writer, deletion("flags/1"));
+        scene.heal();
+        scene.pass(15_000);
+        assert!(!scene.assert_equal().contains_key("flags/0"));
+    });
+}
+
+#[test]
+fn a_fill_or_replace_that_does_not_fit_changes_nothing() {
+    let mut scene = Scene::new(1, (3, 6), Values { memory_bytes: Some(1 << 20), ..limits() });
+    let client = scene.watcher("*", 0);
+    scene.accept(client, Job::replace(drafts("revoked/", 100..110), REVOKED, 0));
+    let large = "x".repeat(60_000);
+    let too_large: Vec<Entry> = (0..20).map(|number| draft(&format!("revoked/{number}"), &large)).collect();
+    for (entries, field) in [(drafts("revoked/", 0..MAX_KEYS), "values.maxKeys"), (too_large, "values.memory")] {
+        for job in [Job::write(entries.clone()), Job::fill(entries.clone(), REVOKED), Job::replace(entries, REVOKED, 0)]
+        {
+            scene.queue(client, job);
+            assert!(matches!(scene.outcome(client), Outcome::Refused(why) if why.contains(field)));
+        }
+    }
+    assert_eq!(scene.assert_equal().len(), 10);
+    assert_eq!(scene.stats(0).capacity_refusals, 6);
+}
+
+#[test]
+fn a_replace_whose_result_fits_is_accepted_however_much_it_removes() {
+    let mut scene = Scene::new(1, (3, 6), limits());
+    let [source, watcher] = [0, 2].map(|daemon| scene.watcher(REVOKED, daemon));
+    for round in 0..5 {
+        // The mark takes the last key.
+        let first = 100 * round;
+        scene.accept(source, Job::replace(drafts("revoked/", first..first + MAX_KEYS - 1), REVOKED, 0));
+        scene.pass(200);
+        assert!(scene.members().into_iter().all(|daemon| !scene.stats(daemon).is_full));
+    }
+    scene.accept(source, Job::delete_prefix(REVOKED));
+    scene.accept(source, Job::write(drafts("flags/", 0..MAX_KEYS - 1)));
+    scene.pass(12_000);
+    assert!(scene.client(watcher).is_synced() && scene.client(watcher).values().is_empty());
+}
+
+#[test]
+fn purges_neither_starve_a_slow_replace_nor_wait_for_it() {
+    let mut scene = Scene::new(1, (3, 6), limits());
+    let [source, service] = [0, 2].map(|daemon| scene.watcher(REVOKED, daemon));
+    scene.accept(source, Job::replace(drafts("revoked/", 0..4), REVOKED, 0));
+    scene.queue(source, Job::replace(drafts("revoked/", 1..6), REVOKED, 60_000));
+    scene.pass(1_000);
+    scene.write(service, deletion("revoked/1"));
+    scene.write(service, draft("revoked/2", "changed"));
+    churn(&mut scene, service, "sessions/");
+    scene.await_accepted(source);
+    scene.pass(12_000);
+    let expected = [("revoked/2", "changed"), ("revoked/3", "yes"), ("revoked/4", "yes"), ("revoked/5", "yes")];
+    assert_eq!(scene.client(service).values(), expected.into());
+    assert!(scene.client(service).is_synced() && scene.stats(1).returned == 0);
+}
+
+/// A source replaces its prefix, a service changes the original and then single keys, and short-lived keys keep the mesh
+/// full.
+struct Run {
+    scene: Scene,
+    source: Host,
+    service: Host,
+    churner: Host,
+    original: Vec<Entry>,
+    sessions: usize,
+}
+
+impl Run {
+    fn act(&mut self) {
+        let scene = &mut self.scene;
+        if scene.client(self.service).is_idle() && scene.random().one_in(2) {
+            let key = format!("revoked/{}", scene.random().index(8));
+            self.original.retain(|entry| entry.key() != key);
+            let write = if scene.random().one_in(3) { deletion(&key) } else { draft(&key, &scene.now().to_string()) };
+            self.original.extend(Some(write.clone()).filter(|entry| !entry.is_tombstone()));
+            scene.value_clients.get_mut(&self.source).unwrap().original = Some(self.original.clone());
+            scene.queue(self.service, Job::write(vec![write]).until_accepted());
+        }
+        if scene.client(self.source).is_idle() && scene.random().one_in(4) {
+            let read_ms = scene.random().pick(&[0, 2_000, 15_000]);
+            scene.queue(self.source, Job::replace(Vec::new(), REVOKED, read_ms));
+        }
+        if scene.client(self.churner).is_idle() {
+            self.sessions += 5;
+            scene.queue(self.churner, brief("sessions/", self.sessions - 5..self.sessions));
+        }
+        let pause_ms = scene.random().within(600..1_500);
+        scene.pass(pause_ms);
+    }
+
+    fn cause_fault(&mut self) {
+        let scene = &mut self.scene;
+        let mut members = scene.members();
+        scene.random().shuffle(&mut members);
+        let everybody_else: Vec<Host> = (0..MAX_HOSTS).filter(|host| *host != members[0]).collect();
+        let client = scene.random().pick(&[self.source, self.service, self.churner]);
+        match scene.random().index(7) {
+            0 => scene.cut(&members[..1], &everybody_else),
+            1 => scene.cut(&members[..2], &members[2..]),
+            2 => scene.cut(&[client], &members[..1]),
+            3 => scene.crash(members[0], false),
+            4 => scene.terminate(members[0]),
+            5 => scene.pause(members[0]),
+            _ => members[..2].iter().for_each(|daemon| scene.crash(*daemon, false)),
+        }
+    }
+}
+
+#[test]
+fn replaces_and_purges_keep_every_answered_write_whatever_fails() {
+    for_each_seed(0..6, |seed| {
+        let mut random = Random::new(!seed);
+        let mut scene = Scene::new(seed, (3 + random.index(3), random.pick(&[2, 6])), limits());
+        let [source, service] = [0, 1].map(|daemon| scene.add(REVOKED, At::First(daemon)));
+        let churner = scene.add("sessions/*", At::First(2));
+        let watcher = scene.add("*", At::First(random.index(3)));
+        let mut run = Run { scene, source, service, churner, original: Vec::new(), sessions: 0 };
+        for _ in 0..4 {
+            (0..random.pick(&[3, 15])).for_each(|_| run.act());
+            run.cause_fault();
+            (0..random.pick(&[2, 6, 15])).for_each(|_| run.act());
+            run.scene.mend();
+        }
+        for _ in 0..2 {
+            run.scene.mend();
+            run.scene.pass(30_000);
+        }
+        run.scene.accept(source, Job::replace(Vec::new(), REVOKED, 0));
+        run.scene.pass(12_000);
+        let content = |entry: &Entry| (entry.key().to_owned(), String::from_utf8_lossy(entry.content()).into_owned());
+        assert_eq!(run.scene.assert_equal(), run.original.iter().map(content).collect());
+        assert!(run.scene.client(watcher).is_synced());
+        assert!(run.scene.checked() > 10, "only {} comparisons", run.scene.checked());
+    });
+}

@@ -1,0 +1,100 @@
+//! The entries of a write, before they have versions. A fill can have millions of tiny ones, so they are kept in little more
+//! than the bytes of their keys and contents, and become entries only while they are sent.
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::entry::{Entry, Kind};
+use super::wire::Batch;
+
+/// A bit beside the kind: a content type follows. Otherwise it is that of the entry before.
+const HAS_TYPE: u8 = 0x80;
+
+/// A sequence of entries. Their lifetimes are given when they are read.
+#[derive(Clone, Default)]
+pub struct Drafts {
+    bytes: Vec<u8>,
+    last_type: String,
+    len: usize,
+}
+
+fn put_text(text: &str, to: &mut Vec<u8>) {
+    to.put_u8(u8::try_from(text.len()).unwrap_or(u8::MAX));
+    to.put_slice(text.as_bytes());
+}
+
+fn take_text<'a>(from: &mut &'a [u8]) -> Option<&'a str> {
+    let length = from.try_get_u8().ok()?.into();
+    str::from_utf8(from.split_off(..length)?).ok()
+}
+
+impl Drafts {
+    /// Adds an entry at the end.
+    pub fn push(&mut self, draft: &Entry) {
+        if draft.content_type() == self.last_type {
+            self.bytes.put_u8(draft.kind() as u8);
+        } else {
+            self.bytes.put_u8(draft.kind() as u8 | HAS_TYPE);
+            put_text(draft.content_type(), &mut self.bytes);
+            draft.content_type().clone_into(&mut self.last_type);
+        }
+        put_text(draft.key(), &mut self.bytes);
+        self.bytes.put_uint(draft.content().len() as u64, 3);
+        self.bytes.put_slice(draft.content());
+        self.len += 1;
+    }
+
+    /// How many entries there are.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there is none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The entries, each with this lifetime.
+    pub fn iter(&self, ttl_ms: Option<u64>) -> impl Iterator<Item = Entry> {
+        let mut rest = &self.bytes[..];
+        let mut content_type = "";
+        std::iter::from_fn(move || {
+            let head = rest.try_get_u8().ok()?;
+            if head & HAS_TYPE != 0 {
+                content_type = take_text(&mut rest)?;
+            }
+            let key = take_text(&mut rest)?;
+            let length = rest.try_get_uint(3).ok()?.try_into().ok()?;
+            let kind = *Kind::ALL.get(usize::from(head & !HAS_TYPE))?;
+            Entry::new(kind, key, content_type, rest.split_off(..length)?, ttl_ms)
+        })
+    }
+
+    /// The payloads of the frames that carry the entries.
+    pub(super) fn batches(&self, ttl_ms: Option<u64>) -> impl Iterator<Item = Bytes> {
+        let mut drafts = self.iter(ttl_ms).peekable();
+        std::iter::from_fn(move || {
+            let mut batch = Batch::default();
+            while drafts.next_if(|draft| batch.push(draft)).is_some() {}
+            (!batch.is_empty()).then(|| batch.encode(&[]))
+        })
+    }
+}
+
+impl<'a> FromIterator<&'a Entry> for Drafts {
+    fn from_iter<T: IntoIterator<Item = &'a Entry>>(entries: T) -> Self {
+        let mut drafts = Self::default();
+        for entry in entries {
+            drafts.push(entry);
+        }
+        drafts
+    }
+}
+
+/// The contents may be secrets, and are not shown.
+impl std::fmt::Debug for Drafts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Drafts").field("len", &self.len).finish_non_exhaustive()
+    }
+}

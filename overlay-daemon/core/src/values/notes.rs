@@ -1,0 +1,256 @@
+//! What daemons remember about requests, beside the entries that these have written. Notes spread like entries and behind
+//! them, so whoever has a note also has the entries that it speaks of. Daemons of version 0.3 get none.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+
+use bytes::{Buf, BufMut};
+
+use super::wire::{decode_filter, encode_filter};
+use crate::identity::TopicFilter;
+
+/// Above these numbers, the oldest note of the kind is evicted.
+const MAX_RECEIPTS: usize = 16_384;
+const MAX_PREFIXES: usize = 1_024;
+/// The bytes of the largest note on the wire.
+pub(super) const MAX_NOTE_BYTES: usize = 1 + 3 * 8 + 1 + 255;
+
+const RECEIPT: u8 = 0;
+const PREFIX: u8 = 1;
+
+/// What replaces have done to a prefix. Each part only grows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Replaces {
+    /// The clock of the last replace. Older entries under the prefix are deleted, whenever they arrive.
+    pub(super) cut: u64,
+    /// The clock that a source was given before it began to read.
+    pub(super) begun: u64,
+    /// A replace with a version up to this time can't tell any more what has happened under the prefix since it began.
+    pub(super) outdated_ms: u64,
+}
+
+impl Replaces {
+    fn join(self, other: Self) -> Self {
+        Self {
+            cut: self.cut.max(other.cut),
+            begun: self.begun.max(other.begun),
+            outdated_ms: self.outdated_ms.max(other.outdated_ms),
+        }
+    }
+
+    pub(super) fn last_clock(self) -> u64 {
+        self.cut.max(self.begun)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Note {
+    /// The request with this tag was stored with this clock. If it is repeated, it gets the same one.
+    Receipt {
+        tag: u64,
+        clock: u64,
+    },
+    Prefix(TopicFilter, Replaces),
+}
+
+impl Note {
+    pub(super) fn encode(&self, to: &mut Vec<u8>) {
+        match self {
+            Self::Receipt { tag, clock } => {
+                to.put_u8(RECEIPT);
+                to.put_u64(*tag);
+                to.put_u64(*clock);
+            }
+            Self::Prefix(prefix, replaces) => {
+                to.put_u8(PREFIX);
+                encode_filter(prefix, to);
+                to.put_u64(replaces.cut);
+                to.put_u64(replaces.begun);
+                to.put_u64(replaces.outdated_ms);
+            }
+        }
+    }
+
+    pub(super) fn decode(from: &mut &[u8]) -> Option<Self> {
+        match from.try_get_u8().ok()? {
+            RECEIPT => Some(Self::Receipt { tag: from.try_get_u64().ok()?, clock: from.try_get_u64().ok()? }),
+            PREFIX => {
+                let prefix = decode_filter(from).filter(|filter| filter.prefix().is_some())?;
+                let mut number = || from.try_get_u64().ok();
+                Some(Self::Prefix(prefix, Replaces { cut: number()?, begun: number()?, outdated_ms: number()? }))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Notes in the order of their arrival. As in a store, one that changes moves to the end.
+#[derive(Debug, Default)]
+pub(super) struct Notes {
+    by_position: BTreeMap<u64, Note>,
+    head: u64,
+    /// The position of each receipt by its tag, and the tags from the oldest on.
+    receipts: BTreeMap<u64, u64>,
+    receipt_order: VecDeque<u64>,
+    /// The position of each prefix, by its text without the `*`.
+    prefixes: BTreeMap<Box<[u8]>, u64>,
+}
+
+fn stem(prefix: &TopicFilter) -> &[u8] {
+    prefix.prefix().unwrap_or_default().as_bytes()
+}
+
+impl Notes {
+    pub(super) fn head(&self) -> u64 {
+        self.head
+    }
+
+    pub(super) fn after(&self, position: u64) -> impl Iterator<Item = (u64, &Note)> {
+        self.by_position.range(position + 1..).map(|(position, note)| (*position, note))
+    }
+
+    fn push(&mut self, note: Note) -> u64 {
+        self.head += 1;
+        self.by_position.insert(self.head, note);
+        self.head
+    }
+
+    /// The clock with which the request with this tag was stored.
+    pub(super) fn receipt(&self, tag: u64) -> Option<u64> {
+        match self.by_position.get(self.receipts.get(&tag)?)? {
+            Note::Receipt { clock, .. } => Some(*clock),
+            Note::Prefix(..) => None,
+        }
+    }
+
+    pub(super) fn add_receipt(&mut self, tag: u64, clock: u64) {
+        if self.receipt(tag).is_some_and(|known| known >= clock) {
+            return;
+        }
+        if self.receipts.len() == MAX_RECEIPTS && !self.receipts.contains_key(&tag) {
+            // A receipt that was evicted must not come back from a peer, or it would circle for ever.
+            let Some(&oldest) = self.receipt_order.front() else { return };
+            if self.receipt(oldest).is_some_and(|oldest| oldest >= clock) {
+                return;
+            }
+            self.receipt_order.pop_front();
+            if let Some(position) = self.receipts.remove(&oldest) {
+                self.by_position.remove(&position);
+            }
+        }
+        let position = self.push(Note::Receipt { tag, clock });
+        match self.receipts.insert(tag, position) {
+            Some(earlier) => drop(self.by_position.remove(&earlier)),
+            None => self.receipt_order.push_back(tag),
+        }
+    }
+
+    fn prefix_at(&self, position: u64) -> Option<(&TopicFilter, Replaces)> {
+        match self.by_position.get(&position)? {
+            Note::Prefix(prefix, replaces) => Some((prefix, *replaces)),
+            Note::Receipt { .. } => None,
+        }
+    }
+
+    pub(super) fn prefixes(&self) -> impl Iterator<Item = (&TopicFilter, Replaces)> {
+        self.prefixes.values().filter_map(|position| self.prefix_at(*position))
+    }
+
+    pub(super) fn replaces(&self, prefix: &TopicFilter) -> Option<Replaces> {
+        Some(self.prefix_at(*self.prefixes.get(stem(prefix))?)?.1)
+    }
+
+    /// The prefixes that a key begins with, the longest first.
+    pub(super) fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a TopicFilter, Replaces)> {
+        let mut rest = Some(key);
+        std::iter::from_fn(move || {
+            loop {
+                let text = rest?;
+                let range = (Bound::Unbounded, Bound::Included(text));
+                let (candidate, position) = self.prefixes.range::<[u8], _>(range).next_back()?;
+                let common = candidate.iter().zip(text).take_while(|(one, other)| one == other).count();
+                if common == candidate.len() {
+                    rest = common.checked_sub(1).map(|shorter| &text[..shorter]);
+                    return self.prefix_at(*position);
+                }
+                rest = Some(&text[..common]);
+            }
+        })
+    }
+
+    /// Entries of this key with a lower clock are deleted.
+    pub(super) fn cut(&self, key: &[u8]) -> u64 {
+        self.covering(key).map(|(_, replaces)| replaces.cut).max().unwrap_or(0)
+    }
+
+    /// The prefix that would be evicted for this one.
+    pub(super) fn displaced_by(&self, prefix: &TopicFilter) -> Option<(&TopicFilter, Replaces)> {
+        if self.prefixes.len() < MAX_PREFIXES || self.prefixes.contains_key(stem(prefix)) {
+            return None;
+        }
+        self.prefixes().min_by_key(|(_, replaces)| replaces.last_clock())
+    }
+
+    /// Adds to what is known of a prefix. Returns whether that is news.
+    pub(super) fn add_replaces(&mut self, prefix: &TopicFilter, replaces: Replaces) -> bool {
+        let known = self.replaces(prefix);
+        let joined = known.unwrap_or_default().join(replaces);
+        if known == Some(joined) {
+            return false;
+        }
+        if let Some((oldest, its_replaces)) = self.displaced_by(prefix) {
+            if its_replaces.last_clock() >= joined.last_clock() {
+                return false;
+            }
+            self.remove_prefix(&oldest.clone());
+        }
+        let position = self.push(Note::Prefix(prefix.clone(), joined));
+        if let Some(earlier) = self.prefixes.insert(stem(prefix).into(), position) {
+            self.by_position.remove(&earlier);
+        }
+        true
+    }
+
+    pub(super) fn remove_prefix(&mut self, prefix: &TopicFilter) {
+        if let Some(position) = self.prefixes.remove(stem(prefix)) {
+            self.by_position.remove(&position);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cut_at(cut: u64) -> Replaces {
+        Replaces { cut, ..Replaces::default() }
+    }
+
+    #[test]
+    fn a_key_is_covered_by_each_prefix_that_it_begins_with() {
+        let mut notes = Notes::default();
+        for prefix in ["*", "a*", "a/b*", "a/ba/*", "a/c*", "b*"] {
+            notes.add_replaces(&prefix.parse().unwrap(), cut_at(1));
+        }
+        for (key, expected) in [("a/bb", vec!["a/b*", "a*", "*"]), ("a", vec!["a*", "*"]), ("c", vec!["*"])] {
+            let covering: Vec<_> = notes.covering(key.as_bytes()).map(|(prefix, _)| prefix.as_str()).collect();
+            assert_eq!(covering, expected, "{key}");
+        }
+    }
+
+    #[test]
+    fn the_oldest_notes_are_evicted_and_do_not_come_back() {
+        let mut notes = Notes::default();
+        for _ in 0..2 {
+            for number in 1..=2 * MAX_RECEIPTS as u64 {
+                notes.add_receipt(number, number);
+            }
+            for number in 1..=MAX_PREFIXES as u64 + 10 {
+                notes.add_replaces(&format!("{number}/*").parse().unwrap(), cut_at(number));
+            }
+        }
+        assert_eq!(notes.after(0).count(), MAX_RECEIPTS + MAX_PREFIXES);
+        assert_eq!(notes.head(), (2 * MAX_RECEIPTS + MAX_PREFIXES + 10) as u64);
+        assert_eq!([notes.cut(b"10/a"), notes.cut(b"11/a")], [0, 11]);
+    }
+}

@@ -1,0 +1,234 @@
+//! A client's side of one write, through all its attempts. The first clock with which a daemon may have stored it is the only
+//! one that it ever uses: see `versioning`.
+//!
+//! For each attempt, send [`Write::start`], [`Write::batches`] and [`Write::commit`]. Then pass on what the daemon answers,
+//! or call [`Write::handle_no_answer`].
+
+use std::borrow::Borrow;
+
+use bytes::Bytes;
+
+use super::client_record::{Request, Scope, stamps};
+use super::drafts::Drafts;
+use super::entry::{Entry, Version};
+use super::view::{View, Written};
+use super::write_record::{Commit, Intent, Offer, Stamping, Tagger};
+use crate::identity::TopicFilter;
+use crate::record::COMMITS_SINCE;
+use crate::time::{Millis, Time};
+
+/// Identifies a write, so that its repetition counts as the same one.
+#[derive(Clone, Copy, Debug)]
+pub enum WriteId {
+    /// Only this client repeats it.
+    Random(u64),
+    /// The application may repeat it too, also through another client.
+    Idempotent(u64),
+}
+
+/// Why a write can't go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WriteError {
+    /// Another daemon may know more.
+    #[error("a prefix can be replaced or deleted once every daemon has version 0.4: finish the upgrade")]
+    OlderDaemon,
+    /// It must not get another version, since it may have taken effect with this one.
+    #[error("the daemon no longer accepts the version with which it was first sent")]
+    TooOld,
+    /// The daemon has broken the protocol.
+    #[error("the daemon sent an answer that cannot be read")]
+    Malformed,
+}
+
+#[derive(Debug)]
+enum Attempt {
+    /// No commit was sent.
+    Sending,
+    Committed {
+        commit: Commit,
+        sent_at: Millis,
+    },
+    /// The daemon is of version 0.3, and has sent these stamps.
+    Stamped(Vec<u8>),
+}
+
+/// One write. It owns or borrows its drafts.
+#[derive(Debug)]
+pub struct Write<D> {
+    id: WriteId,
+    scope: Scope,
+    drafts: D,
+    ttl_ms: Option<u64>,
+    /// The clock that every further attempt must carry.
+    clock: Option<u64>,
+    is_unconfirmed: bool,
+    attempt: Attempt,
+}
+
+/// The version for a replace has a checksum for its tag, so that no other version is taken for one.
+fn replace_version(prefix: &TopicFilter, clock: u64) -> Version {
+    let mut tagger = Tagger::new(clock);
+    tagger.add_text(prefix.as_str());
+    Version { clock, tag: tagger.tag() }
+}
+
+/// Asks for the version of a replace. Pass the answer to [`handle_begun`].
+#[must_use]
+pub fn begin(prefix: &TopicFilter, view: &View, time: Time) -> Request {
+    Request::Begin { prefix: prefix.clone(), at_least: view.lowest_clock(prefix.as_str(), time) }
+}
+
+/// The version of a replace. None if the payload is not well-formed.
+pub fn handle_begun(prefix: &TopicFilter, payload: &[u8], view: &mut View, time: Time) -> Option<Version> {
+    let offer = Offer::decode(payload)?;
+    view.clock.handle_used(prefix.as_str(), offer.clock, time);
+    Some(replace_version(prefix, offer.clock))
+}
+
+impl<D: Borrow<Drafts>> Write<D> {
+    /// A write that gets its version when it is sent. Use [`Self::replace`] for [`Scope::Replace`].
+    #[must_use]
+    pub fn new(id: WriteId, scope: Scope, drafts: D, ttl_ms: Option<u64>) -> Self {
+        Self { id, scope, drafts, ttl_ms, clock: None, is_unconfirmed: false, attempt: Attempt::Sending }
+    }
+
+    /// None unless [`handle_begun`] has given this version for this prefix.
+    #[must_use]
+    pub fn replace(prefix: &TopicFilter, version: Version, drafts: D, ttl_ms: Option<u64>) -> Option<Self> {
+        let write = Self::new(WriteId::Idempotent(version.tag), Scope::Replace(prefix.clone()), drafts, ttl_ms);
+        (version == replace_version(prefix, version.clock)).then_some(Self { clock: Some(version.clock), ..write })
+    }
+
+    /// Whether an attempt without an answer may have taken effect, or still may.
+    #[must_use]
+    pub fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed
+    }
+
+    /// Begins an attempt at a daemon with this version of the records.
+    ///
+    /// # Errors
+    /// That daemon can't carry it out.
+    pub fn start(&mut self, records: u16) -> Result<Request, WriteError> {
+        let (WriteId::Random(id) | WriteId::Idempotent(id)) = self.id;
+        if records >= COMMITS_SINCE {
+            self.attempt = Attempt::Sending;
+            let receipt = matches!(self.id, WriteId::Idempotent(_));
+            return Ok(Request::Commit { id, scope: self.scope.clone(), receipt });
+        }
+        let complete = match &self.scope {
+            Scope::Keys => None,
+            Scope::Complete(prefix) => Some(prefix.clone()),
+            Scope::Replace(_) | Scope::Delete(_) => return Err(WriteError::OlderDaemon),
+        };
+        self.attempt = Attempt::Stamped(Vec::new());
+        Ok(Request::Write { id, complete })
+    }
+
+    /// The frames that follow the START.
+    pub fn batches(&self) -> impl Iterator<Item = Bytes> {
+        self.drafts.borrow().batches(self.ttl_ms)
+    }
+
+    /// The frame that follows the batches.
+    pub fn commit(&mut self, view: &mut View, time: Time) -> Bytes {
+        if matches!(self.attempt, Attempt::Stamped(_)) {
+            return Bytes::new();
+        }
+        if let Some(clock) = self.clock {
+            return self.send(Commit { intent: Intent::Insist, clock }, view, time);
+        }
+        let lowest = view.lowest_clock(&self.subject(), time);
+        // Only a daemon can tell whether the write has a clock already.
+        let is_new = matches!(self.id, WriteId::Random(_)) && !self.is_unconfirmed;
+        let commit = match view.clock.now(time).filter(|_| is_new) {
+            Some(now) => Commit { intent: Intent::Propose, clock: now.max(lowest) },
+            None => Commit { intent: Intent::Ask, clock: lowest },
+        };
+        self.send(commit, view, time)
+    }
+
+    /// The prefix or the first key.
+    fn subject(&self) -> String {
+        match self.scope.prefix() {
+            Some(prefix) => prefix.as_str().to_owned(),
+            None => self.drafts.borrow().iter(None).next().map(|draft| draft.key().to_owned()).unwrap_or_default(),
+        }
+    }
+
+    fn send(&mut self, commit: Commit, view: &mut View, time: Time) -> Bytes {
+        if commit.intent != Intent::Ask {
+            view.clock.handle_used(&self.subject(), commit.clock, time);
+        }
+        self.attempt = Attempt::Committed { commit, sent_at: time.now };
+        commit.encode()
+    }
+
+    /// Handles an answer that is not the last. Returns a frame to send.
+    ///
+    /// # Errors
+    /// The write can't go on.
+    pub fn handle_answer(&mut self, payload: &[u8], view: &mut View, time: Time) -> Result<Option<Bytes>, WriteError> {
+        match &mut self.attempt {
+            Attempt::Sending => Err(WriteError::Malformed),
+            Attempt::Stamped(stamps) => {
+                stamps.extend_from_slice(payload);
+                Ok(None)
+            }
+            Attempt::Committed { sent_at, .. } => {
+                let offer = Offer::decode(payload).ok_or(WriteError::Malformed)?;
+                view.clock.handle_answer(offer.now_ms, *sent_at, time);
+                if self.clock.is_some() {
+                    return Err(WriteError::TooOld);
+                }
+                Ok(Some(self.send(Commit { intent: Intent::Insist, clock: offer.clock }, view, time)))
+            }
+        }
+    }
+
+    /// Handles the last answer, which says that the write is accepted.
+    ///
+    /// # Errors
+    /// The answer is not well-formed.
+    pub fn handle_accepted(&mut self, payload: &[u8], view: &mut View, time: Time) -> Result<Written, WriteError> {
+        match std::mem::replace(&mut self.attempt, Attempt::Sending) {
+            Attempt::Sending => Err(WriteError::Malformed),
+            Attempt::Stamped(mut all) => {
+                all.extend_from_slice(payload);
+                if stamps(&all).count() < self.drafts.borrow().len() {
+                    return Err(WriteError::Malformed);
+                }
+                let drafts = self.drafts.borrow().iter(self.ttl_ms);
+                Ok(view.learn_write(drafts.zip(stamps(&all)).map(|(draft, stamp)| draft.stamped(stamp)), None))
+            }
+            Attempt::Committed { sent_at, .. } => {
+                let (stamping, now_ms) = Stamping::decode(payload).ok_or(WriteError::Malformed)?;
+                view.clock.handle_answer(now_ms, sent_at, time);
+                let clock = stamping.first.clock;
+                let cut = match &self.scope {
+                    Scope::Keys | Scope::Complete(_) => None,
+                    // A purge has overtaken it. Only the daemon knows which of its keys were written meanwhile.
+                    Scope::Replace(_) if self.clock != Some(clock) => return Ok(Written::default()),
+                    Scope::Replace(prefix) | Scope::Delete(prefix) => Entry::of_cut(prefix, clock),
+                };
+                let drafts = self.drafts.borrow().iter(self.ttl_ms).enumerate();
+                Ok(view.learn_write(drafts.map(|(index, draft)| stamping.entry(index, &draft)), cut))
+            }
+        }
+    }
+
+    /// The attempt has ended without an answer, or with one that says that no peer has confirmed it. Returns whether the
+    /// write may be repeated.
+    pub fn handle_no_answer(&mut self) -> bool {
+        match std::mem::replace(&mut self.attempt, Attempt::Sending) {
+            Attempt::Sending | Attempt::Committed { commit: Commit { intent: Intent::Ask, .. }, .. } => {}
+            Attempt::Stamped(_) => self.is_unconfirmed = true,
+            Attempt::Committed { commit, .. } => {
+                self.is_unconfirmed = true;
+                self.clock = Some(commit.clock);
+            }
+        }
+        // The mesh may have forgotten a key that was set after the source read these, so it must read them again.
+        !matches!(self.scope, Scope::Complete(_))
+    }
+}

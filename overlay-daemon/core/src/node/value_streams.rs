@@ -64,6 +64,15 @@ impl Node {
         self.carry_out_value_commands();
     }
 
+    /// The simulator has no objects, so it says itself that those of all large values are lost.
+    #[cfg(test)]
+    pub(crate) fn lose_all_contents(&mut self, time: Time) {
+        let values: Vec<_> = self.cx.values.large_values().map(|(tenant, entry)| (tenant, entry.clone())).collect();
+        for (tenant, entry) in values {
+            self.cx.values.handle_lost_content(tenant, &entry, time);
+        }
+    }
+
     fn carry_out_value_commands(&mut self) {
         for command in self.cx.values.take_commands() {
             self.streams.handle_command(&mut self.cx, command);

@@ -129,7 +129,13 @@ impl Mirror {
     }
 
     fn merge(&mut self, entry: &Entry) -> bool {
-        self.keys.iter().any(|keys| entry.matches(keys)) && self.store.merge(entry)
+        // A daemon may keep a tombstone for longer than this mirror, and send it again.
+        let is_repeated = self.is_purged(entry) && self.store.get(entry.key_bytes()).is_none();
+        !is_repeated && self.keys.iter().any(|keys| entry.matches(keys)) && self.store.merge(entry)
+    }
+
+    fn is_purged(&self, entry: &Entry) -> bool {
+        !entry.may_be_held() && entry.stamp().at_ms <= self.purged_ms
     }
 
     /// Deletes the keys that the daemon lacks and that a replace has left out. Its cut comes behind all entries.
@@ -204,8 +210,7 @@ impl Mirror {
         }
         // One purge behind the daemon, so that readers have had time for the tombstones that were added just now.
         if standing.horizon.purged_ms > self.purged_ms {
-            let is_purged = |entry: &&Entry| !entry.may_be_held() && entry.stamp().at_ms <= self.purged_ms;
-            for tombstone in self.store.iter().filter(is_purged).cloned().collect::<Vec<_>>() {
+            for tombstone in self.store.iter().filter(|entry| self.is_purged(entry)).cloned().collect::<Vec<_>>() {
                 self.store.remove(tombstone.key_bytes());
             }
             self.purged_ms = standing.horizon.purged_ms;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::entry::MAX_CONTENT_BYTES;
 use super::inbound::WINDOW;
 use super::notes::{MAX_NOTE_BYTES, Note};
-use super::peer_record::{MAX_WRITES, PeerRecord, Progress, Role};
+use super::peer_record::{MAX_WRITES, PeerRecord, Progress, Role, Upkeep};
 use super::table::{BUCKETS, Table, bucket};
 use super::tally::Tally;
 use super::wire::Batch;
@@ -42,7 +42,7 @@ struct Feed {
     acknowledged: u64,
     /// Those that are not acknowledged yet.
     ends: VecDeque<End>,
-    told: Option<Progress>,
+    told: Option<(Progress, Option<Upkeep>)>,
     /// The highest [`end_position`] for which an acknowledgement was asked.
     asked: u64,
 }
@@ -170,6 +170,7 @@ impl Outbound {
         &mut self,
         (table, tally): (&Table, &Tally),
         progress: Progress,
+        upkeep: Option<Upkeep>,
         wanted: u64,
         unix_ms: u64,
     ) -> Option<Bytes> {
@@ -186,7 +187,7 @@ impl Outbound {
         drop(lacking);
         feed.position = left_out.map_or(head, |position| position - 1);
         let mut notes = Vec::new();
-        if progress.upkeep.is_none() {
+        if upkeep.is_none() {
             feed.noted = table.notes().head();
         } else if left_out.is_none() {
             notes = feed.take_notes(table, MAX_CONTENT_BYTES.saturating_sub(batch.bytes()));
@@ -197,11 +198,12 @@ impl Outbound {
         let is_end = has_sent_all && untold.next().is_none();
         feed.tallied = if is_end { tally.head() } else { positions.last().copied().unwrap_or(feed.tallied) };
         let wants_ack = is_end && feed.asked < wanted;
-        if batch.is_empty() && notes.is_empty() && writes.is_empty() && !wants_ack && feed.told == Some(progress) {
+        if batch.is_empty() && notes.is_empty() && writes.is_empty() && !wants_ack && feed.told == Some((progress, upkeep)) {
             return None;
         }
         let (number, progress) = (feed.next, has_sent_all.then_some(progress));
-        (feed.next, feed.told) = (number.checked_add(1)?, progress);
+        feed.next = number.checked_add(1)?;
+        feed.told = progress.map(|progress| (progress, upkeep));
         if is_end {
             let end = end_position(table, tally);
             feed.differing = None;
@@ -209,6 +211,6 @@ impl Outbound {
             feed.asked = if wants_ack { end } else { feed.asked };
         }
         let progress = progress.map(|progress| (progress, writes));
-        Some(PeerRecord::Entries { unix_ms, number, wants_ack, progress, notes, entries: Vec::new() }.encode(batch))
+        Some(PeerRecord::Entries { unix_ms, number, wants_ack, progress, upkeep, notes, entries: Vec::new() }.encode(batch))
     }
 }

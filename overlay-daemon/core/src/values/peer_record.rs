@@ -30,11 +30,10 @@ pub(super) struct Progress {
     pub(super) holdup: u8,
     pub(super) horizon: Horizon,
     pub(super) role: Role,
-    /// None from and to daemons of version 0.3.
-    pub(super) upkeep: Option<Upkeep>,
 }
 
-/// The part of a progress that version 0.4 adds.
+/// What daemons of version 0.4 add to each record with entries. It counts like a progress, and only beside one. The exception
+/// is the released fence, which makes room for the entries of the same record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Upkeep {
     pub(super) purge: Purge,
@@ -64,6 +63,7 @@ pub(super) enum PeerRecord {
         number: u64,
         wants_ack: bool,
         progress: Option<(Progress, Vec<Serial>)>,
+        upkeep: Option<Upkeep>,
         /// They count as if they came behind the entries.
         notes: Vec<Note>,
         entries: Vec<Entry>,
@@ -86,9 +86,8 @@ impl PeerRecord {
                 begin(COMPARE, &[&[*unix_ms, *first], &digests[..]].concat(), 0)
             }
             Self::Ack { number, role } => begin(ACK, &[*number], pack([role.is_full, role.is_draining])),
-            Self::Entries { unix_ms, number, wants_ack, progress, notes, .. } => {
+            Self::Entries { unix_ms, number, wants_ack, progress, upkeep, notes, .. } => {
                 let role = progress.as_ref().map(|(progress, _)| progress.role).unwrap_or_default();
-                let upkeep = progress.as_ref().and_then(|(progress, _)| progress.upkeep);
                 let flags = pack([
                     role.is_full,
                     role.is_draining,
@@ -140,15 +139,15 @@ impl PeerRecord {
                     let horizon = Horizon::decode(&mut rest)?;
                     let writes =
                         (0..rest.try_get_u8().ok()?).map(|_| Serial::decode(&mut rest)).collect::<Option<_>>()?;
-                    let mut upkeep = None;
-                    if has_upkeep {
-                        upkeep = Some(Upkeep { purge: Purge::decode(&mut rest)?, older: rest.try_get_u8().ok()? });
-                    }
-                    progress = Some((Progress { round, echo, depth, holdup, horizon, role, upkeep }, writes));
+                    progress = Some((Progress { round, echo, depth, holdup, horizon, role }, writes));
+                }
+                let mut upkeep = None;
+                if has_upkeep {
+                    upkeep = Some(Upkeep { purge: Purge::decode(&mut rest)?, older: rest.try_get_u8().ok()? });
                 }
                 let count = if has_notes { rest.try_get_u8().ok()? } else { 0 };
                 let notes = (0..count).map(|_| Note::decode(&mut rest)).collect::<Option<_>>()?;
-                Self::Entries { unix_ms: leading, number, wants_ack, progress, notes, entries: Batch::decode(rest)? }
+                Self::Entries { unix_ms: leading, number, wants_ack, progress, upkeep, notes, entries: Batch::decode(rest)? }
             }
             _ => return None,
         })

@@ -73,10 +73,16 @@ impl Purge {
         }
     }
 
+    /// Takes only what a peer has released. That holds wherever in its entries it comes.
+    pub(super) fn merge_released(&mut self, peer: Self) {
+        self.released = self.released.join(peer.released);
+        self.fence = self.fence.join(self.released);
+    }
+
     /// Takes what a peer has said behind all its entries.
     pub(super) fn merge(&mut self, peer: Self) {
-        self.released = self.released.join(peer.released);
-        self.fence = self.fence.join(peer.fence).join(self.released);
+        self.merge_released(peer);
+        self.fence = self.fence.join(peer.fence);
     }
 
     /// Counts on. `peers` has what each of them said last, and is None unless all of them take part. No daemon is more

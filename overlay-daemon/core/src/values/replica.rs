@@ -54,6 +54,8 @@ struct Link {
     was_empty: Option<bool>,
     /// The peer is of version 0.4 or later.
     has_notes: bool,
+    /// What it said with its last progress.
+    upkeep: Option<Upkeep>,
     clock: PeerClock,
     role: Role,
     inbound: Inbound,
@@ -64,10 +66,6 @@ impl Link {
     /// Whether the first comparison is being answered.
     fn is_loading(&self) -> bool {
         self.inbound.has_compared() && self.outbound.is_asked() && self.inbound.progress().is_none()
-    }
-
-    fn upkeep(&self) -> Option<Upkeep> {
-        self.inbound.progress()?.upkeep
     }
 }
 
@@ -199,11 +197,15 @@ impl Replica {
                 link.role = role;
                 link.outbound.handle_ack(number, role);
             }
-            PeerRecord::Entries { number, wants_ack, progress, notes, entries, .. } => {
+            PeerRecord::Entries { number, wants_ack, progress, upkeep, notes, entries, .. } => {
                 let is_next = link.inbound.accept(number, wants_ack, now);
                 let (marks, entries): (Vec<_>, _) =
                     entries.into_iter().partition(|it| it.is_mark() && !it.is_tombstone());
                 marks.into_iter().filter(|_| is_next).for_each(|mark| link.inbound.hold(mark));
+                // A daemon that is loading lacks the notes which say what tombstones are kept.
+                if let Some(upkeep) = upkeep.filter(|_| self.is_loaded) {
+                    self.table.change_purge(rules, |purge| purge.merge_released(upkeep.purge));
+                }
                 self.merge(id, entries, rules);
                 if !is_next {
                     return;
@@ -211,6 +213,7 @@ impl Replica {
                 self.merge_notes(id, notes, rules);
                 if let Some(progress) = progress {
                     self.handle_progress(id, progress, rules);
+                    self.handle_upkeep(id, upkeep, rules);
                 }
             }
         }
@@ -264,16 +267,20 @@ impl Replica {
             self.table.horizon.merge(progress.horizon);
             self.merge(id, marks, rules);
         }
-        let has_new_marks = self.table.store().head() > before;
-        if let Some(upkeep) = progress.upkeep.filter(|_| !progress.role.is_full) {
-            self.table.change_purge(rules, |purge| purge.merge(upkeep.purge));
-        }
         // A mark is only as good as its sender, who may have been away while the rest of the mesh forgot.
-        if progress.depth < SETTLED && has_new_marks {
+        if progress.depth < SETTLED && self.table.store().head() > before {
             self.currency.restart();
         }
         if self.is_draining && progress.role.is_draining {
             self.ask_for_confirmation();
+        }
+    }
+
+    fn handle_upkeep(&mut self, id: LinkId, upkeep: Option<Upkeep>, rules: Rules<'_>) {
+        let Some(link) = self.links.get_mut(&id) else { return };
+        link.upkeep = upkeep;
+        if let Some(upkeep) = upkeep.filter(|_| !link.role.is_full) {
+            self.table.change_purge(rules, |purge| purge.merge(upkeep.purge));
         }
     }
 
@@ -316,7 +323,7 @@ impl Replica {
     /// What each peer has said about a purge. None unless this daemon and all its peers take part in one.
     fn purging_peers(&self) -> Option<Vec<Purge>> {
         let is_ready = self.is_loaded && self.room == Room::Enough && self.currency.doubt().is_none();
-        let takes_part = |link: &Link| link.upkeep().filter(|_| !link.role.is_full).map(|upkeep| upkeep.purge);
+        let takes_part = |link: &Link| link.upkeep.filter(|_| !link.role.is_full).map(|upkeep| upkeep.purge);
         let peers: Vec<Purge> = self.working().map(|(_, link)| takes_part(link)).collect::<Option<_>>()?;
         (is_ready && peers.len() >= self.situation.peers).then_some(peers)
     }
@@ -343,7 +350,7 @@ impl Replica {
 
     /// See [`Upkeep::older`].
     fn older(&self) -> u8 {
-        let through = |link: &Link| match link.upkeep() {
+        let through = |link: &Link| match link.upkeep {
             _ if !link.has_notes => MAX_HOPS,
             upkeep => upkeep.map_or(0, |upkeep| upkeep.older.min(MAX_HOPS).saturating_sub(1)),
         };
@@ -411,13 +418,13 @@ impl Replica {
             }
             let echo = link.inbound.progress().map_or(0, |progress| progress.round);
             let upkeep = link.has_notes.then_some(upkeep);
-            let progress = Progress { round, echo, depth, holdup: self.currency.holdup(), horizon, role, upkeep };
+            let progress = Progress { round, echo, depth, holdup: self.currency.holdup(), horizon, role };
             while link.inbound.has_compared() {
                 if out.capacity(*id, tenant, ENTRIES.0, ENTRIES.1) == 0 {
                     has_sent_all = false;
                     break;
                 }
-                let Some(record) = link.outbound.poll((&self.table, &self.tally), progress, self.wanted, unix_ms)
+                let Some(record) = link.outbound.poll((&self.table, &self.tally), progress, upkeep, self.wanted, unix_ms)
                 else {
                     break;
                 };

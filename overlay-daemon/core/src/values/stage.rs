@@ -64,7 +64,7 @@ pub(super) struct Stage {
 impl Stage {
     pub(super) fn new(id: u64, scope: Scope, stale_ms: u64, needs_receipt: bool) -> Self {
         let mut tagger = Tagger::new(id);
-        if let Scope::Replace(prefix) | Scope::Delete(prefix) = &scope {
+        if let Some(prefix) = scope.prefix() {
             tagger.add_text(prefix.as_str());
         }
         Self { scope, stale_ms, needs_receipt, drafts: Vec::new(), usage: Usage::default(), tagger }

@@ -73,6 +73,14 @@ impl Versioning<'_> {
         })
     }
 
+    /// See [`Accepted::is_overtaken`](super::write_record::Accepted::is_overtaken).
+    pub(super) fn is_overtaken(self, stage: &Stage, decision: Decision) -> bool {
+        let (Decision::Store(Clocks { order: clock, .. }) | Decision::Done(clock)) = decision else { return false };
+        let is_repeated_replace = matches!((decision, &stage.scope), (Decision::Done(_), Scope::Replace(_)));
+        let is_cut_off = |draft: &Entry| clock < self.table.notes().cut(draft.key_bytes());
+        is_repeated_replace || self.is_fenced(stage, clock) || stage.drafts().iter().any(is_cut_off)
+    }
+
     /// The clock for a source that is about to read, and the note that keeps the tombstones which it will need.
     pub(super) fn begin(self, prefix: &TopicFilter, at_least: u64) -> (u64, Option<Note>) {
         let known = self.table.notes().replaces(prefix).unwrap_or_default();

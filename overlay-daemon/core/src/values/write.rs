@@ -12,7 +12,7 @@ use super::client_record::{Request, Scope, stamps};
 use super::drafts::Drafts;
 use super::entry::{Entry, Version};
 use super::view::{View, Written};
-use super::write_record::{Commit, Intent, Offer, Stamping, Tagger};
+use super::write_record::{Accepted, Commit, Intent, Offer, Tagger};
 use crate::identity::TopicFilter;
 use crate::record::COMMITS_SINCE;
 use crate::time::{Millis, Time};
@@ -202,17 +202,18 @@ impl<D: Borrow<Drafts>> Write<D> {
                 Ok(view.learn_write(drafts.zip(stamps(&all)).map(|(draft, stamp)| draft.stamped(stamp)), None))
             }
             Attempt::Committed { sent_at, .. } => {
-                let (stamping, now_ms) = Stamping::decode(payload).ok_or(WriteError::Malformed)?;
-                view.clock.handle_answer(now_ms, sent_at, time);
-                let clock = stamping.first.clock;
+                let accepted = Accepted::decode(payload).ok_or(WriteError::Malformed)?;
+                view.clock.handle_answer(accepted.now_ms, sent_at, time);
+                let drafts = self.drafts.borrow().iter(self.ttl_ms).enumerate();
+                let mut entries = drafts.map(|(index, draft)| accepted.stamping.entry(index, &draft));
+                if accepted.is_overtaken {
+                    return Ok(Written { first: entries.next(), changed: Vec::new() });
+                }
                 let cut = match &self.scope {
                     Scope::Keys | Scope::Complete(_) => None,
-                    // A purge has overtaken it. Only the daemon knows which of its keys were written meanwhile.
-                    Scope::Replace(_) if self.clock != Some(clock) => return Ok(Written::default()),
-                    Scope::Replace(prefix) | Scope::Delete(prefix) => Entry::of_cut(prefix, clock),
+                    Scope::Replace(prefix) | Scope::Delete(prefix) => Entry::of_cut(prefix, accepted.stamping.first.clock),
                 };
-                let drafts = self.drafts.borrow().iter(self.ttl_ms).enumerate();
-                Ok(view.learn_write(drafts.map(|(index, draft)| stamping.entry(index, &draft)), cut))
+                Ok(view.learn_write(entries, cut))
             }
         }
     }

@@ -3,6 +3,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::entry::{Entry, STAMP_BYTES, Version};
+use super::wire::{pack, unpack};
 
 /// What a client wants to happen with the entries that it has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,16 +74,34 @@ impl Stamping {
     pub(super) fn entry(&self, index: usize, draft: &Entry) -> Entry {
         draft.written(self.version(index), self.start_ms, self.max_ttl_ms)
     }
+}
 
-    /// The last answer to a write, with the time of the mesh.
-    pub(super) fn encode(self, now_ms: u64) -> Bytes {
-        [self.first.clock, self.first.tag, self.start_ms, self.max_ttl_ms, now_ms].map(u64::to_be_bytes).concat().into()
+/// The last answer to a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Accepted {
+    pub(super) stamping: Stamping,
+    /// The time of the mesh.
+    pub(super) now_ms: u64,
+    /// A replace or a purge has passed the write's clock. Some of its entries may have lost without leaving a trace, so its
+    /// client must not show them to its readers.
+    pub(super) is_overtaken: bool,
+}
+
+impl Accepted {
+    pub(super) fn encode(self) -> Bytes {
+        let Stamping { first, start_ms, max_ttl_ms } = self.stamping;
+        let mut bytes = [first.clock, first.tag, start_ms, max_ttl_ms, self.now_ms].map(u64::to_be_bytes).concat();
+        bytes.put_u8(pack([self.is_overtaken]));
+        bytes.into()
     }
 
-    pub(super) fn decode(mut payload: &[u8]) -> Option<(Self, u64)> {
+    pub(super) fn decode(mut payload: &[u8]) -> Option<Self> {
         let mut number = || payload.try_get_u64().ok();
         let first = Version { clock: number()?, tag: number()? };
-        Some((Self { first, start_ms: number()?, max_ttl_ms: number()? }, number()?))
+        let stamping = Stamping { first, start_ms: number()?, max_ttl_ms: number()? };
+        let now_ms = number()?;
+        let [is_overtaken] = unpack(&mut payload)?;
+        Some(Self { stamping, now_ms, is_overtaken })
     }
 }
 

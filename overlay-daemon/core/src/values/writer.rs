@@ -15,7 +15,7 @@ use super::stage::{Clocks, Stage};
 use super::table::Rules;
 use super::versioning::{Decision, Versioning};
 use super::wire::Batch;
-use super::write_record::{Commit, Offer, Stamping};
+use super::write_record::{Accepted, Commit, Offer, Stamping};
 use crate::counts::Serial;
 use crate::gossip::CONFIRM_MS;
 use crate::grant::{Action, Grant};
@@ -110,7 +110,7 @@ pub(super) struct Writer {
     phase: Phase,
     /// The stamps that the client has not been sent yet, or how its committed entries were stored.
     stamps: Vec<u8>,
-    stamping: Option<Stamping>,
+    accepted: Option<Accepted>,
 }
 
 /// Until when the keys of a prefix are stale: those that a fill leaves out are then deleted.
@@ -139,7 +139,7 @@ impl Writer {
         let needs_receipt = protocol != Protocol::Committed { needs_receipt: false };
         let stage = Stage::new(id, scope, stale_ms, needs_receipt);
         let phase = Phase::Receiving { until: now.after(STALL_MS) };
-        Ok(Self { grant, tenant, id, protocol, stage, phase, stamps: Vec::new(), stamping: None })
+        Ok(Self { grant, tenant, id, protocol, stage, phase, stamps: Vec::new(), accepted: None })
     }
 
     /// The bytes of the entries that it has received and not stored.
@@ -231,6 +231,7 @@ impl Writer {
         self.check_source(replica)?;
         let versioning = Versioning { table: &replica.table, rules };
         let decision = versioning.decide(&self.stage, commit)?;
+        let is_overtaken = versioning.is_overtaken(&self.stage, decision);
         self.phase = Phase::Purging { commit, until };
         if let Decision::Offer(clock) = decision {
             self.phase = Phase::Receiving { until: now.after(STALL_MS) };
@@ -246,7 +247,7 @@ impl Writer {
         match store(&self.stage, decision, replica, rules) {
             Ok(stamping) => {
                 let keys = self.stage.drafts().len() as u64;
-                self.stamping = Some(stamping);
+                self.accepted = Some(Accepted { stamping, now_ms: rules.now_ms, is_overtaken });
                 self.await_confirmation(replica, now);
                 Ok(Effect::Stored { keys, stamps: None })
             }
@@ -278,7 +279,7 @@ impl Writer {
     fn end_stamped(&mut self, replica: &mut Replica, rules: Rules<'_>, now: Millis) -> Result<Effect, Refusal> {
         self.check_source(replica)?;
         if self.stage.scope != Scope::Keys {
-            // Two fills with the same id may have different keys.
+            // This stage has only the mark, which says nothing about the batches before it.
             self.stage.needs_receipt = false;
             let decision = Versioning { table: &replica.table, rules }.decide_alone(&self.stage);
             if let Err(effect) = store(&self.stage, decision, replica, rules) {
@@ -334,8 +335,8 @@ impl Writer {
         if !replica.is_confirmed(position) {
             return (now >= until).then_some(Err(UNCONFIRMED));
         }
-        let answer = match self.stamping {
-            Some(stamping) => stamping.encode(replica.clock().mesh_ms(now)),
+        let answer = match self.accepted {
+            Some(accepted) => Accepted { now_ms: replica.clock().mesh_ms(now), ..accepted }.encode(),
             None => std::mem::take(&mut self.stamps).into(),
         };
         Some(Ok((write, answer)))

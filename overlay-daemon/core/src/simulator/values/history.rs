@@ -287,7 +287,8 @@ impl History {
         if write.client == host && is_remembered {
             return true;
         }
-        let is_current = state.doubt.is_none() && state.unknown != Some(Unknown::Full);
+        // A prefix that waits for its source says nothing about other keys. Whatever else is unknown does.
+        let is_current = state.doubt.is_none() && matches!(state.unknown, None | Some(Unknown::Unfilled(_)));
         write.is_due && if is_within(key, REVOKED) { state.is_synced() } else { is_current && is_remembered }
     }
 

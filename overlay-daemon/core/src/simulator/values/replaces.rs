@@ -151,7 +151,9 @@ fn a_key_whose_content_is_lost_is_unknown_everywhere_until_it_is_set_again() {
     let [writer, near, unconcerned] = ["models/*", "models/*", "flags/*"].map(|keys| scene.watcher(keys, 2));
     let large = Entry::new(Kind::Object, "models/a", "", &[b'7'; 40], None).unwrap();
     scene.write(writer, large);
-    // No daemon has that object, and they find that out by themselves.
+    scene.pass(1_000);
+    let time = scene.daemons[&1].clock.at(scene.now());
+    scene.daemons.get_mut(&1).unwrap().node.lose_all_contents(time);
     let lost = Some(Unknown::LostContent("models/a".parse().unwrap()));
     scene.until("the watcher is told", |scene| scene.client(near).state.as_ref().unwrap().unknown == lost);
     scene.pass(30_000);

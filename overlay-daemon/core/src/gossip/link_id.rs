@@ -25,6 +25,11 @@ impl LinkSet {
         self.0 & (1 << link.0) != 0
     }
 
+    /// How many links it has.
+    pub(crate) fn len(self) -> usize {
+        self.0.count_ones() as usize
+    }
+
     /// The links of this set that `other` lacks.
     pub(super) fn difference(self, other: Self) -> Self {
         Self(self.0 & !other.0)

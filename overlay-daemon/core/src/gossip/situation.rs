@@ -13,8 +13,8 @@ pub(crate) struct Situation {
     /// Why the daemon is not current.
     pub(crate) cause: Option<Cause>,
     pub(crate) has_peers: bool,
-    /// How many of its configured peers may carry the tenant.
-    pub(crate) peers: usize,
+    /// Each configured peer has a working link, or does not carry the tenant.
+    pub(crate) has_all_peers: bool,
     /// Some daemon of the mesh is of an earlier version.
     pub(crate) has_older: bool,
     /// How many daemons it knows of.
@@ -35,10 +35,11 @@ impl Engine {
         let (has_older, daemons, losses) = ledger.census();
         let kinds = self.tenants.get(&tenant).map(|tenant| &tenant.kinds);
         let is_foreign = |name: &Name| kinds.and_then(|kinds| kinds.get(name)) == Some(&PeerKind::Foreign);
+        let is_working = |name: &Name| working.clone().any(|(_, link)| link.remote.name == *name);
         Situation {
             cause: ledger.doubt().map(|doubt| doubt.cause),
             has_peers: !self.peers.is_empty(),
-            peers: self.peers.iter().filter(|name| !is_foreign(name)).count(),
+            has_all_peers: self.peers.iter().all(|name| is_foreign(name) || is_working(name)),
             has_older,
             daemons,
             losses,

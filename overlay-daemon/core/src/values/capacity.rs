@@ -33,7 +33,7 @@ impl Usage {
         Self { keys: 1, bytes: entry.memory() }
     }
 
-    fn limit(limits: &ValueLimits) -> Self {
+    pub(super) fn limit(limits: &ValueLimits) -> Self {
         Self { keys: limits.max_keys, bytes: limits.memory_bytes }
     }
 

@@ -86,7 +86,7 @@ impl Scope {
 /// What a client understands of a daemon's updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientVersion {
-    /// It is sent neither cuts nor the causes of unknown prefixes.
+    /// It is sent neither cutoffs nor the causes of unknown prefixes.
     BeforeCommits,
     /// It understands all.
     Current,

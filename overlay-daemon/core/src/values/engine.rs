@@ -147,6 +147,7 @@ impl Engine {
             Effect::Send(payload) => self.commands.push(Command::Send(stream, payload)),
             Effect::Stored { keys, stamps } => {
                 self.writes += keys;
+                self.tenants.purge_excess(now);
                 self.commands.extend(stamps.map(|stamps| Command::Send(stream, stamps)));
             }
             Effect::Lacks(lack) => {

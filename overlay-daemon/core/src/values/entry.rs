@@ -223,23 +223,23 @@ impl Entry {
     }
 
     /// A tombstone that supersedes this entry, and has at least this clock.
-    pub(super) fn succeeded(&self, kind: Kind, clock: u64, at_ms: u64) -> Self {
+    pub(super) fn superseding_tombstone(&self, kind: Kind, clock: u64, at_ms: u64) -> Self {
         let own = self.version();
         let version = Version { clock: clock.max(own.clock), tag: own.tag.saturating_add(1) };
         self.tombstone(kind, Stamp { version, at_ms }, "")
     }
 
-    /// The tombstone that a replace with the clock `cut` leaves of this entry, if it deletes it. That tombstone is just
+    /// The tombstone that a replace with the clock `cutoff` leaves of this entry, if it deletes it. That tombstone is just
     /// below the clock, so that it loses to the replace's own value for the key.
-    pub(super) fn cut_off(&self, cut: u64, at_ms: u64) -> Option<Self> {
-        let is_deleted = self.version().clock < cut && self.may_be_held() && !self.is_mark();
-        is_deleted.then(|| self.succeeded(Kind::Deleted, cut - 1, at_ms))
+    pub(super) fn cut_off(&self, cutoff: u64, at_ms: u64) -> Option<Self> {
+        let is_deleted = self.version().clock < cutoff && self.may_be_held() && !self.is_mark();
+        is_deleted.then(|| self.superseding_tombstone(Kind::Deleted, cutoff - 1, at_ms))
     }
 
-    /// The same for the cut that a client has heard of, if this entry is under its prefix.
-    pub(super) fn cut_off_by(&self, cut: &Self) -> Option<Self> {
-        let prefix = cut.key_bytes().strip_suffix(b"*")?;
-        self.key_bytes().starts_with(prefix).then(|| self.cut_off(cut.version().clock, cut.stamp().at_ms))?
+    /// The same for the cutoff that a client has heard of, if this entry is under its prefix.
+    pub(super) fn cut_off_by(&self, cutoff: &Self) -> Option<Self> {
+        let prefix = cutoff.key_bytes().strip_suffix(b"*")?;
+        self.key_bytes().starts_with(prefix).then(|| self.cut_off(cutoff.version().clock, cutoff.stamp().at_ms))?
     }
 
     /// Whether readers may hold a value of this key. They are not told when the mesh forgets one.
@@ -248,7 +248,7 @@ impl Entry {
     }
 
     /// How a client hears that a replace has deleted the older keys of a prefix.
-    pub(super) fn of_cut(prefix: &TopicFilter, clock: u64) -> Option<Self> {
+    pub(super) fn of_cutoff(prefix: &TopicFilter, clock: u64) -> Option<Self> {
         let stamp = Stamp { version: Version { clock, tag: 0 }, at_ms: Version::ms_of(clock) };
         Some(Self::new(Kind::Deleted, prefix.as_str(), "", &[], None)?.stamped(stamp))
     }

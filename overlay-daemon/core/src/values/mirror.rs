@@ -138,9 +138,9 @@ impl Mirror {
         !entry.may_be_held() && entry.stamp().at_ms <= self.purged_ms
     }
 
-    /// Deletes the keys that the daemon lacks and that a replace has left out. Its cut comes behind all entries.
-    fn handle_cut(&mut self, cut: &Entry) {
-        let tombstones: Vec<Entry> = self.unseen.iter().filter_map(|entry| entry.cut_off_by(cut)).collect();
+    /// Deletes the keys that the daemon lacks and that a replace has left out. Its cutoff comes behind all entries.
+    fn handle_cutoff(&mut self, cutoff: &Entry) {
+        let tombstones: Vec<Entry> = self.unseen.iter().filter_map(|entry| entry.cut_off_by(cutoff)).collect();
         for tombstone in tombstones {
             self.unseen.remove(tombstone.key_bytes());
             self.store.merge(&tombstone);
@@ -169,7 +169,7 @@ impl Mirror {
     pub(super) fn handle_update(&mut self, update: Update, time: Time) {
         for entry in &update.entries {
             if entry.is_mark() {
-                self.handle_cut(entry);
+                self.handle_cutoff(entry);
                 continue;
             }
             self.unseen.remove(entry.key_bytes());

@@ -1,7 +1,7 @@
 //! What daemons remember about requests, beside the entries that these have written. Notes spread like entries and behind
 //! them, so whoever has a note also has the entries that it speaks of. Daemons of version 0.3 get none.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::{Buf, BufMut};
@@ -13,33 +13,38 @@ use crate::identity::TopicFilter;
 const MAX_RECEIPTS: usize = 16_384;
 const MAX_PREFIXES: usize = 1_024;
 /// The bytes of the largest note on the wire.
-pub(super) const MAX_NOTE_BYTES: usize = 1 + 3 * 8 + 1 + 255;
+pub(super) const MAX_NOTE_BYTES: usize = 1 + 5 * 8 + 1 + 255;
 
 const RECEIPT: u8 = 0;
 const PREFIX: u8 = 1;
 
 /// What replaces have done to a prefix. Each part only grows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Replaces {
+pub(super) struct PrefixClocks {
     /// The clock of the last replace. Older entries under the prefix are deleted, whenever they arrive.
-    pub(super) cut: u64,
+    pub(super) cutoff: u64,
     /// The clock that a source was given before it began to read.
     pub(super) begun: u64,
     /// A replace with a version up to this time can't tell any more what has happened under the prefix since it began.
     pub(super) outdated_ms: u64,
+    /// The clock of the last replace that has asked to be stored above the fence, and the time at which one was.
+    pub(super) claimed: u64,
+    pub(super) lifted_ms: u64,
 }
 
-impl Replaces {
+impl PrefixClocks {
     fn join(self, other: Self) -> Self {
         Self {
-            cut: self.cut.max(other.cut),
+            cutoff: self.cutoff.max(other.cutoff),
             begun: self.begun.max(other.begun),
             outdated_ms: self.outdated_ms.max(other.outdated_ms),
+            claimed: self.claimed.max(other.claimed),
+            lifted_ms: self.lifted_ms.max(other.lifted_ms),
         }
     }
 
     pub(super) fn last_clock(self) -> u64 {
-        self.cut.max(self.begun)
+        self.cutoff.max(self.begun)
     }
 }
 
@@ -50,7 +55,7 @@ pub(super) enum Note {
         tag: u64,
         clock: u64,
     },
-    Prefix(TopicFilter, Replaces),
+    Prefix(TopicFilter, PrefixClocks),
 }
 
 impl Note {
@@ -61,12 +66,14 @@ impl Note {
                 to.put_u64(*tag);
                 to.put_u64(*clock);
             }
-            Self::Prefix(prefix, replaces) => {
+            Self::Prefix(prefix, clocks) => {
                 to.put_u8(PREFIX);
                 encode_filter(prefix, to);
-                to.put_u64(replaces.cut);
-                to.put_u64(replaces.begun);
-                to.put_u64(replaces.outdated_ms);
+                to.put_u64(clocks.cutoff);
+                to.put_u64(clocks.begun);
+                to.put_u64(clocks.outdated_ms);
+                to.put_u64(clocks.claimed);
+                to.put_u64(clocks.lifted_ms);
             }
         }
     }
@@ -77,7 +84,16 @@ impl Note {
             PREFIX => {
                 let prefix = decode_filter(from).filter(|filter| filter.prefix().is_some())?;
                 let mut number = || from.try_get_u64().ok();
-                Some(Self::Prefix(prefix, Replaces { cut: number()?, begun: number()?, outdated_ms: number()? }))
+                Some(Self::Prefix(
+                    prefix,
+                    PrefixClocks {
+                        cutoff: number()?,
+                        begun: number()?,
+                        outdated_ms: number()?,
+                        claimed: number()?,
+                        lifted_ms: number()?,
+                    },
+                ))
             }
             _ => None,
         }
@@ -89,9 +105,9 @@ impl Note {
 pub(super) struct Notes {
     by_position: BTreeMap<u64, Note>,
     head: u64,
-    /// The position of each receipt by its tag, and the tags from the oldest on.
+    /// The position of each receipt by its tag, and the clock and tag of each.
     receipts: BTreeMap<u64, u64>,
-    receipt_order: VecDeque<u64>,
+    receipts_by_clock: BTreeSet<(u64, u64)>,
     /// The position of each prefix, by its text without the `*`.
     prefixes: BTreeMap<Box<[u8]>, u64>,
 }
@@ -124,44 +140,54 @@ impl Notes {
     }
 
     pub(super) fn add_receipt(&mut self, tag: u64, clock: u64) {
-        if self.receipt(tag).is_some_and(|known| known >= clock) {
+        let known = self.receipt(tag);
+        // A receipt that was evicted must not come back from a peer, or it would circle for ever.
+        let is_evicted = self.receipts.len() == MAX_RECEIPTS && self.receipts_by_clock.first() > Some(&(clock, tag));
+        if is_evicted || known.is_some_and(|known| known >= clock) {
             return;
         }
-        if self.receipts.len() == MAX_RECEIPTS && !self.receipts.contains_key(&tag) {
-            // A receipt that was evicted must not come back from a peer, or it would circle for ever.
-            let Some(&oldest) = self.receipt_order.front() else { return };
-            if self.receipt(oldest).is_some_and(|oldest| oldest >= clock) {
-                return;
-            }
-            self.receipt_order.pop_front();
-            if let Some(position) = self.receipts.remove(&oldest) {
-                self.by_position.remove(&position);
-            }
+        if let Some(known) = known {
+            self.remove_receipt(known, tag);
+        } else if self.receipts.len() == MAX_RECEIPTS
+            && let Some(&(oldest_clock, oldest_tag)) = self.receipts_by_clock.first()
+        {
+            self.remove_receipt(oldest_clock, oldest_tag);
         }
         let position = self.push(Note::Receipt { tag, clock });
-        match self.receipts.insert(tag, position) {
-            Some(earlier) => drop(self.by_position.remove(&earlier)),
-            None => self.receipt_order.push_back(tag),
+        self.receipts.insert(tag, position);
+        self.receipts_by_clock.insert((clock, tag));
+    }
+
+    fn remove_receipt(&mut self, clock: u64, tag: u64) {
+        self.receipts_by_clock.remove(&(clock, tag));
+        if let Some(position) = self.receipts.remove(&tag) {
+            self.by_position.remove(&position);
         }
     }
 
-    fn prefix_at(&self, position: u64) -> Option<(&TopicFilter, Replaces)> {
+    fn prefix_at(&self, position: u64) -> Option<(&TopicFilter, PrefixClocks)> {
         match self.by_position.get(&position)? {
-            Note::Prefix(prefix, replaces) => Some((prefix, *replaces)),
+            Note::Prefix(prefix, clocks) => Some((prefix, *clocks)),
             Note::Receipt { .. } => None,
         }
     }
 
-    pub(super) fn prefixes(&self) -> impl Iterator<Item = (&TopicFilter, Replaces)> {
+    pub(super) fn prefixes(&self) -> impl Iterator<Item = (&TopicFilter, PrefixClocks)> {
         self.prefixes.values().filter_map(|position| self.prefix_at(*position))
     }
 
-    pub(super) fn replaces(&self, prefix: &TopicFilter) -> Option<Replaces> {
+    pub(super) fn prefix(&self, prefix: &TopicFilter) -> Option<PrefixClocks> {
         Some(self.prefix_at(*self.prefixes.get(stem(prefix))?)?.1)
     }
 
+    /// What is known of the prefixes that share keys with this one.
+    pub(super) fn overlapping<'a>(&'a self, prefix: &'a TopicFilter) -> impl Iterator<Item = PrefixClocks> {
+        let overlapping = self.prefixes().filter(|(other, _)| prefix.covers(other) || other.covers(prefix));
+        overlapping.map(|(_, clocks)| clocks)
+    }
+
     /// The prefixes that a key begins with, the longest first.
-    pub(super) fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a TopicFilter, Replaces)> {
+    pub(super) fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a TopicFilter, PrefixClocks)> {
         let mut rest = Some(key);
         std::iter::from_fn(move || {
             loop {
@@ -179,28 +205,28 @@ impl Notes {
     }
 
     /// Entries of this key with a lower clock are deleted.
-    pub(super) fn cut(&self, key: &[u8]) -> u64 {
-        self.covering(key).map(|(_, replaces)| replaces.cut).max().unwrap_or(0)
+    pub(super) fn cutoff(&self, key: &[u8]) -> u64 {
+        self.covering(key).map(|(_, clocks)| clocks.cutoff).max().unwrap_or(0)
     }
 
     /// The prefix that would be evicted for this one.
-    pub(super) fn displaced_by(&self, prefix: &TopicFilter) -> Option<(&TopicFilter, Replaces)> {
+    pub(super) fn displaced_by(&self, prefix: &TopicFilter) -> Option<(&TopicFilter, PrefixClocks)> {
         if self.prefixes.len() < MAX_PREFIXES || self.prefixes.contains_key(stem(prefix)) {
             return None;
         }
-        self.prefixes().min_by_key(|(_, replaces)| replaces.last_clock())
+        self.prefixes().min_by_key(|(_, clocks)| clocks.last_clock())
     }
 
-    /// Adds to what is known of a prefix. Returns whether that is news.
-    pub(super) fn add_replaces(&mut self, prefix: &TopicFilter, replaces: Replaces) -> bool {
-        let known = self.replaces(prefix);
-        let joined = known.unwrap_or_default().join(replaces);
+    /// Adds to what is known of a prefix.
+    pub(super) fn add_prefix(&mut self, prefix: &TopicFilter, clocks: PrefixClocks) {
+        let known = self.prefix(prefix);
+        let joined = known.unwrap_or_default().join(clocks);
         if known == Some(joined) {
-            return false;
+            return;
         }
-        if let Some((oldest, its_replaces)) = self.displaced_by(prefix) {
-            if its_replaces.last_clock() >= joined.last_clock() {
-                return false;
+        if let Some((oldest, its_clocks)) = self.displaced_by(prefix) {
+            if its_clocks.last_clock() >= joined.last_clock() {
+                return;
             }
             self.remove_prefix(&oldest.clone());
         }
@@ -208,7 +234,6 @@ impl Notes {
         if let Some(earlier) = self.prefixes.insert(stem(prefix).into(), position) {
             self.by_position.remove(&earlier);
         }
-        true
     }
 
     pub(super) fn remove_prefix(&mut self, prefix: &TopicFilter) {
@@ -222,15 +247,15 @@ impl Notes {
 mod tests {
     use super::*;
 
-    fn cut_at(cut: u64) -> Replaces {
-        Replaces { cut, ..Replaces::default() }
+    fn cutoff_at(cutoff: u64) -> PrefixClocks {
+        PrefixClocks { cutoff, ..PrefixClocks::default() }
     }
 
     #[test]
     fn a_key_is_covered_by_each_prefix_that_it_begins_with() {
         let mut notes = Notes::default();
         for prefix in ["*", "a*", "a/b*", "a/ba/*", "a/c*", "b*"] {
-            notes.add_replaces(&prefix.parse().unwrap(), cut_at(1));
+            notes.add_prefix(&prefix.parse().unwrap(), cutoff_at(1));
         }
         for (key, expected) in [("a/bb", vec!["a/b*", "a*", "*"]), ("a", vec!["a*", "*"]), ("c", vec!["*"])] {
             let covering: Vec<_> = notes.covering(key.as_bytes()).map(|(prefix, _)| prefix.as_str()).collect();
@@ -241,16 +266,18 @@ mod tests {
     #[test]
     fn the_oldest_notes_are_evicted_and_do_not_come_back() {
         let mut notes = Notes::default();
+        // A receipt from the future keeps no other one out.
+        notes.add_receipt(0, u64::MAX);
         for _ in 0..2 {
             for number in 1..=2 * MAX_RECEIPTS as u64 {
                 notes.add_receipt(number, number);
             }
             for number in 1..=MAX_PREFIXES as u64 + 10 {
-                notes.add_replaces(&format!("{number}/*").parse().unwrap(), cut_at(number));
+                notes.add_prefix(&format!("{number}/*").parse().unwrap(), cutoff_at(number));
             }
         }
         assert_eq!(notes.after(0).count(), MAX_RECEIPTS + MAX_PREFIXES);
-        assert_eq!(notes.head(), (2 * MAX_RECEIPTS + MAX_PREFIXES + 10) as u64);
-        assert_eq!([notes.cut(b"10/a"), notes.cut(b"11/a")], [0, 11]);
+        assert_eq!(notes.head(), (2 * MAX_RECEIPTS + MAX_PREFIXES + 11) as u64);
+        assert_eq!([notes.cutoff(b"10/a"), notes.cutoff(b"11/a")], [0, 11]);
     }
 }

@@ -198,7 +198,12 @@ impl Outbound {
         let is_end = has_sent_all && untold.next().is_none();
         feed.tallied = if is_end { tally.head() } else { positions.last().copied().unwrap_or(feed.tallied) };
         let wants_ack = is_end && feed.asked < wanted;
-        if batch.is_empty() && notes.is_empty() && writes.is_empty() && !wants_ack && feed.told == Some((progress, upkeep)) {
+        if batch.is_empty()
+            && notes.is_empty()
+            && writes.is_empty()
+            && !wants_ack
+            && feed.told == Some((progress, upkeep))
+        {
             return None;
         }
         let (number, progress) = (feed.next, has_sent_all.then_some(progress));
@@ -211,6 +216,9 @@ impl Outbound {
             feed.asked = if wants_ack { end } else { feed.asked };
         }
         let progress = progress.map(|progress| (progress, writes));
-        Some(PeerRecord::Entries { unix_ms, number, wants_ack, progress, upkeep, notes, entries: Vec::new() }.encode(batch))
+        Some(
+            PeerRecord::Entries { unix_ms, number, wants_ack, progress, upkeep, notes, entries: Vec::new() }
+                .encode(batch),
+        )
     }
 }

@@ -147,7 +147,15 @@ impl PeerRecord {
                 }
                 let count = if has_notes { rest.try_get_u8().ok()? } else { 0 };
                 let notes = (0..count).map(|_| Note::decode(&mut rest)).collect::<Option<_>>()?;
-                Self::Entries { unix_ms: leading, number, wants_ack, progress, upkeep, notes, entries: Batch::decode(rest)? }
+                Self::Entries {
+                    unix_ms: leading,
+                    number,
+                    wants_ack,
+                    progress,
+                    upkeep,
+                    notes,
+                    entries: Batch::decode(rest)?,
+                }
             }
             _ => return None,
         })

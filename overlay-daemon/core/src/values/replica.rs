@@ -35,7 +35,7 @@ const ENTRIES: (TrafficClass, outbox::Source) = (TrafficClass::Bulk, outbox::Sou
 const OLDER_PEER: Rejection = Rejection::unavailable(
     "values need version 0.3 in every daemon, and one of this mesh is older: finish the upgrade",
 );
-const NO_REPLACE: Rejection =
+pub(super) const NO_REPLACE: Rejection =
     Rejection::unavailable("a prefix can be replaced or deleted once every daemon has version 0.4: finish the upgrade");
 const LOADING: Rejection =
     Rejection::unavailable("the daemon has just started, and has not got the values of its peers yet");
@@ -63,6 +63,10 @@ struct Link {
 }
 
 impl Link {
+    fn works(&self, id: LinkId, situation: &Situation) -> bool {
+        self.was_empty.is_some() && situation.working.contains(id)
+    }
+
     /// Whether the first comparison is being answered.
     fn is_loading(&self) -> bool {
         self.inbound.has_compared() && self.outbound.is_asked() && self.inbound.progress().is_none()
@@ -119,8 +123,7 @@ impl Replica {
 
     /// The links that are not silent, and whose peers have values.
     fn working(&self) -> impl Iterator<Item = (LinkId, &Link)> {
-        let works = |id: LinkId, link: &Link| link.was_empty.is_some() && self.situation.working.contains(id);
-        self.links.iter().map(|(id, link)| (*id, link)).filter(move |(id, link)| works(*id, link))
+        self.links.iter().map(|(id, link)| (*id, link)).filter(|(id, link)| link.works(*id, &self.situation))
     }
 
     pub(super) fn origin(&self) -> Incarnation {
@@ -157,9 +160,7 @@ impl Replica {
 
     /// Finds the time of the mesh. A link that has just answered counts, even if gossip has not reported it yet.
     fn update_clock(&mut self, answering: Option<LinkId>) {
-        let counts = |id: LinkId, link: &Link| {
-            answering == Some(id) || link.was_empty.is_some() && self.situation.working.contains(id)
-        };
+        let counts = |id: LinkId, link: &Link| answering == Some(id) || link.works(id, &self.situation);
         let clocks = self.links.iter().filter(|(id, link)| counts(**id, link)).map(|(_, link)| link.clock);
         self.clock.update(clocks, self.situation.has_peers);
     }
@@ -221,20 +222,20 @@ impl Replica {
 
     fn merge(&mut self, from: LinkId, entries: Vec<Entry>, rules: Rules<'_>) {
         let before = self.table.store().head();
-        let mut has_answer = false;
+        let mut has_new_tombstones = false;
         for entry in entries {
             match self.table.merge(entry, rules) {
                 Merged::Done => {}
-                Merged::Answered => has_answer = true,
+                Merged::CreatedTombstone => has_new_tombstones = true,
                 Merged::NoCapacity => self.room = Room::Full,
             }
         }
-        if let Some(link) = self.links.get_mut(&from).filter(|_| !has_answer) {
+        if let Some(link) = self.links.get_mut(&from).filter(|_| !has_new_tombstones) {
             link.outbound.skip(before, self.table.store().head());
         }
     }
 
-    /// A daemon that has dropped entries takes no notes, since a cut would delete the keys whose new values it lacks.
+    /// A daemon that has dropped entries takes no notes, since a cutoff would delete the keys whose new values it lacks.
     fn merge_notes(&mut self, from: LinkId, notes: Vec<Note>, rules: Rules<'_>) {
         if self.room == Room::Full {
             return;
@@ -325,7 +326,7 @@ impl Replica {
         let is_ready = self.is_loaded && self.room == Room::Enough && self.currency.doubt().is_none();
         let takes_part = |link: &Link| link.upkeep.filter(|_| !link.role.is_full).map(|upkeep| upkeep.purge);
         let peers: Vec<Purge> = self.working().map(|(_, link)| takes_part(link)).collect::<Option<_>>()?;
-        (is_ready && peers.len() >= self.situation.peers).then_some(peers)
+        (is_ready && self.situation.has_all_peers && peers.len() == self.situation.working.len()).then_some(peers)
     }
 
     /// Whether the daemons can agree on a purge, as far as this one sees.
@@ -424,7 +425,8 @@ impl Replica {
                     has_sent_all = false;
                     break;
                 }
-                let Some(record) = link.outbound.poll((&self.table, &self.tally), progress, upkeep, self.wanted, unix_ms)
+                let Some(record) =
+                    link.outbound.poll((&self.table, &self.tally), progress, upkeep, self.wanted, unix_ms)
                 else {
                     break;
                 };

@@ -4,7 +4,7 @@ use super::capacity::{Growth, Usage};
 use super::client_record::Scope;
 use super::entry::{Entry, Kind, Version};
 use super::marks;
-use super::notes::{Note, Replaces};
+use super::notes::{Note, PrefixClocks};
 use super::table::{Rules, Table};
 use super::write_record::{Stamping, Tagger};
 use crate::identity::TopicFilter;
@@ -111,7 +111,7 @@ impl Stage {
             let draft = &self.drafts[index];
             let held = table.store().get(draft.key_bytes());
             let version = Version { clock: clocks.order, ..stamping.version(index) };
-            let is_cut_off = clocks.order < table.notes().cut(draft.key_bytes());
+            let is_cut_off = clocks.order < table.notes().cutoff(draft.key_bytes());
             if !is_cut_off && held.is_none_or(|held| version > held.version()) {
                 plan.add(stamping.entry(index, draft), held);
             }
@@ -137,9 +137,11 @@ impl Stage {
             }
         }
         if let Scope::Replace(prefix) | Scope::Delete(prefix) = &self.scope {
-            // Its entries look as if they had been written after another replace began, so that one must begin again.
-            let outdated_ms = if clocks.stored > clocks.order { Version::ms_of(clocks.stored) } else { 0 };
-            plan.notes.push(Note::Prefix(prefix.clone(), Replaces { cut: clocks.order, begun: 0, outdated_ms }));
+            let lifted_ms = if clocks.stored > clocks.order { Version::ms_of(clocks.stored) } else { 0 };
+            plan.notes.push(Note::Prefix(
+                prefix.clone(),
+                PrefixClocks { cutoff: clocks.order, lifted_ms, ..PrefixClocks::default() },
+            ));
         }
         if self.needs_receipt {
             plan.notes.push(Note::Receipt { tag: stamping.first.tag, clock: clocks.stored });
@@ -157,7 +159,7 @@ impl Stage {
                     Kind::Bytes | Kind::Object => held.version().unix_ms() <= self.stale_ms,
                     kind => kind == Kind::Forgotten,
                 };
-                is_stale.then(|| held.succeeded(Kind::Deleted, clocks.order, rules.now_ms))
+                is_stale.then(|| held.superseding_tombstone(Kind::Deleted, clocks.order, rules.now_ms))
             }
         }
     }

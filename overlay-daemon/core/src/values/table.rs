@@ -7,7 +7,7 @@ use lru::LruCache;
 use super::capacity::{Growth, Usage};
 use super::entry::{Entry, Kind, NEVER, Version};
 use super::marks::{Fill, Unfilled};
-use super::notes::{Note, Notes, Replaces};
+use super::notes::{Note, Notes, PrefixClocks};
 use super::purge::{Purge, Watermark};
 use super::store::Store;
 use super::wire::Horizon;
@@ -63,7 +63,7 @@ pub(super) enum Merged {
     /// It is stored, or is no news.
     Done,
     /// It has caused a tombstone that the peer may lack.
-    Answered,
+    CreatedTombstone,
     NoCapacity,
 }
 
@@ -161,9 +161,9 @@ impl Table {
     /// Takes an entry of a peer if it is newer.
     pub(super) fn merge(&mut self, mut entry: Entry, rules: Rules<'_>) -> Merged {
         let mut merged = Merged::Done;
-        if let Some(tombstone) = entry.cut_off(self.notes.cut(entry.key_bytes()), rules.now_ms) {
+        if let Some(tombstone) = entry.cut_off(self.notes.cutoff(entry.key_bytes()), rules.now_ms) {
             entry = tombstone;
-            merged = Merged::Answered;
+            merged = Merged::CreatedTombstone;
         } else if !entry.is_tombstone() && entry.stamp().at_ms <= rules.now_ms {
             entry = expired(&entry, rules);
         }
@@ -187,7 +187,7 @@ impl Table {
         if held.is_none() && is_old && !entry.is_tombstone() && !entry.is_mark() {
             self.counts.returned += 1;
             self.void_marks(&entry, NEVER, Unfilled::ReturnedKey, rules);
-            merged = Merged::Answered;
+            merged = Merged::CreatedTombstone;
         }
         self.insert(entry, rules);
         merged
@@ -197,27 +197,27 @@ impl Table {
     pub(super) fn add_note(&mut self, note: Note, rules: Rules<'_>) {
         match note {
             Note::Receipt { tag, clock } => self.notes.add_receipt(tag, clock),
-            Note::Prefix(prefix, replaces) => self.add_replaces(&prefix, replaces, rules),
+            Note::Prefix(prefix, clocks) => self.add_prefix(&prefix, clocks, rules),
         }
     }
 
-    fn add_replaces(&mut self, prefix: &TopicFilter, mut replaces: Replaces, rules: Rules<'_>) {
-        let known = self.notes.replaces(prefix);
+    fn add_prefix(&mut self, prefix: &TopicFilter, mut clocks: PrefixClocks, rules: Rules<'_>) {
+        let known = self.notes.prefix(prefix);
         if known.is_none() {
             // Until now, nobody has noted whether a purge concerned this prefix.
-            replaces.outdated_ms = replaces.outdated_ms.max(self.horizon.purged_ms);
+            clocks.outdated_ms = clocks.outdated_ms.max(self.horizon.purged_ms);
         }
-        if replaces.cut > known.map_or(0, |known| known.cut) {
+        if clocks.cutoff > known.map_or(0, |known| known.cutoff) {
             let older = self.store.matching(prefix);
-            let tombstones: Vec<Entry> = older.filter_map(|entry| entry.cut_off(replaces.cut, rules.now_ms)).collect();
+            let tombstones: Vec<Entry> = older.filter_map(|entry| entry.cut_off(clocks.cutoff, rules.now_ms)).collect();
             for tombstone in tombstones {
                 self.insert(tombstone, rules);
             }
             // The tombstones that were kept for this replace may go.
             self.due_ms = 0;
         }
-        if !is_outdated(replaces, rules) || known.is_some() {
-            self.notes.add_replaces(prefix, replaces);
+        if !is_note_expired(clocks, rules) || known.is_some() {
+            self.notes.add_prefix(prefix, clocks);
         }
     }
 
@@ -297,10 +297,10 @@ impl Table {
 
     /// Until when a tombstone is kept for a source that is reading: its replace must not bring that key back.
     fn kept_until_ms(&self, tombstone: &Entry) -> u64 {
-        let is_reading = |replaces: &Replaces| replaces.cut < replaces.begun;
-        let since_begun = |replaces: &Replaces| Version::ms_of(replaces.begun) <= tombstone.version().unix_ms();
-        let covering = self.notes.covering(tombstone.key_bytes()).map(|(_, replaces)| replaces);
-        let begun = covering.filter(is_reading).filter(since_begun).map(|replaces| replaces.begun).max();
+        let is_reading = |clocks: &PrefixClocks| clocks.cutoff < clocks.begun;
+        let since_begun = |clocks: &PrefixClocks| Version::ms_of(clocks.begun) <= tombstone.version().unix_ms();
+        let covering = self.notes.covering(tombstone.key_bytes()).map(|(_, clocks)| clocks);
+        let begun = covering.filter(is_reading).filter(since_begun).map(|clocks| clocks.begun).max();
         begun.map_or(0, |clock| Version::ms_of(clock) + REPLACE_MS)
     }
 
@@ -326,7 +326,7 @@ impl Table {
 
     /// Ends the values and purges the tombstones whose time is over.
     pub(super) fn expire(&mut self, rules: Rules<'_>) {
-        let outdated = self.notes.prefixes().filter(|(_, replaces)| is_outdated(*replaces, rules));
+        let outdated = self.notes.prefixes().filter(|(_, clocks)| is_note_expired(*clocks, rules));
         for prefix in outdated.map(|(prefix, _)| prefix.clone()).collect::<Vec<_>>() {
             self.notes.remove_prefix(&prefix);
         }
@@ -360,7 +360,7 @@ impl Table {
         let covering = self.notes.covering(tombstone.key_bytes());
         let prefixes: Vec<TopicFilter> = covering.map(|(prefix, _)| prefix.clone()).collect();
         for prefix in prefixes {
-            self.notes.add_replaces(&prefix, Replaces { outdated_ms: purged_ms, ..Replaces::default() });
+            self.notes.add_prefix(&prefix, PrefixClocks { outdated_ms: purged_ms, ..PrefixClocks::default() });
         }
     }
 }
@@ -393,15 +393,15 @@ fn is_purgeable(entry: &Entry) -> bool {
     entry.is_tombstone() && !entry.is_mark() && entry.lost_until_ms().is_none()
 }
 
-fn is_outdated(replaces: Replaces, rules: Rules<'_>) -> bool {
-    Version::ms_of(replaces.last_clock()).saturating_add(rules.replace_memory_ms()) < rules.now_ms
+fn is_note_expired(clocks: PrefixClocks, rules: Rules<'_>) -> bool {
+    Version::ms_of(clocks.last_clock()).saturating_add(rules.replace_memory_ms()) < rules.now_ms
 }
 
 /// What is left of a value that has expired. A source that has chosen no lifetime still has the key.
 fn expired(entry: &Entry, rules: Rules<'_>) -> Entry {
     let has_source = entry.is_mark() || rules.has_source(entry);
     match entry.lost_until_ms() {
-        Some(at_ms) => entry.succeeded(if has_source { Kind::Forgotten } else { Kind::Expired }, 0, at_ms),
+        Some(at_ms) => entry.superseding_tombstone(if has_source { Kind::Forgotten } else { Kind::Expired }, 0, at_ms),
         None if has_source && entry.is_imposed() => entry.ended(Kind::Forgotten, entry.stamp().at_ms),
         None => entry.ended(Kind::Expired, entry.stamp().at_ms),
     }

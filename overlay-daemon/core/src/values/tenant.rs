@@ -60,7 +60,7 @@ impl Tenant {
             Request::Watch { keys } => return self.watch(&keys, caller).map(|()| None),
             Request::Begin { prefix, at_least } => return self.begin(prefix, at_least, caller, rules).map(Some),
             Request::Write { id, complete } => {
-                Opening { id, scope: complete.map_or(Scope::Keys, Scope::Complete), protocol: Protocol::Stamped }
+                Opening { id, scope: complete.map_or(Scope::Keys, Scope::Complete), protocol: Protocol::Legacy }
             }
             Request::Commit { id, scope, receipt } => {
                 Opening { id, scope, protocol: Protocol::Committed { needs_receipt: receipt } }
@@ -205,20 +205,27 @@ impl Tenants {
         Some((tenant, rules))
     }
 
-    /// Begins a purge that frees `lack`. The tombstones of every tenant count, since all share the limits.
+    fn tombstones(&self) -> Usage {
+        self.replicas().fold(Usage::default(), |sum, replica| sum + replica.table.tombstones())
+    }
+
+    /// Begins a purge that frees `lack`, unless one is under way. The tombstones of every tenant count, since all share the
+    /// limits.
     ///
     /// # Errors
     /// No purge can free that much now.
     pub(super) fn make_room(&mut self, lack: Usage, now: Millis) -> Result<(), Refusal> {
+        if !lack.beyond(self.tombstones()).is_zero() {
+            return Err(capacity::no_room(lack, &self.limits, ""));
+        }
+        if self.replicas().any(Replica::awaits_purge) {
+            return Ok(());
+        }
         let willing = self.replicas().filter(|replica| replica.can_purge());
         let spare = willing.flat_map(|replica| replica.table.spare_tombstones(replica.clock().mesh_ms(now)));
         let Some(watermark) = capacity::choose_tombstones(spare.collect(), lack, &self.limits) else {
-            let tombstones = self.replicas().fold(Usage::default(), |sum, replica| sum + replica.table.tombstones());
-            let remark = match lack.beyond(tombstones).is_zero() {
-                false => "",
-                true if self.replicas().all(Replica::can_purge) => capacity::KEPT_FOR_REPLACE,
-                true => capacity::KEPT_FOR_DAEMONS,
-            };
+            let is_whole = self.replicas().all(Replica::can_purge);
+            let remark = if is_whole { capacity::KEPT_FOR_REPLACE } else { capacity::KEPT_FOR_DAEMONS };
             return Err(capacity::no_room(lack, &self.limits, remark));
         };
         for id in self.ids() {
@@ -228,5 +235,15 @@ impl Tenants {
             }
         }
         Ok(())
+    }
+
+    /// Purges what a replace has left above the limits, so that the writes of other daemons stay below the hard cap.
+    pub(super) fn purge_excess(&mut self, now: Millis) {
+        let excess = self.usage().beyond(Usage::limit(&self.limits));
+        let purgeable = excess.beyond(excess.beyond(self.tombstones()));
+        if !purgeable.is_zero() {
+            // If that can't be done now, the next write that lacks room tries again.
+            let _ = self.make_room(purgeable, now);
+        }
     }
 }

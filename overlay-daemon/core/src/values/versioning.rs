@@ -5,14 +5,16 @@
 //! that its client knows already, and every further attempt carries the same clock. A late one is then an ordinary older
 //! entry, and loses.
 //!
-//! A replace takes its clock even earlier, before its source reads the original. If a purge passes that clock meanwhile,
-//! the replace still wins only over what is older than it, but its entries are stored just above the fence. That changes no
-//! order, since the daemon has every write up to the fence.
+//! A replace takes its clock even earlier, before its source reads the original. If a purge passes that clock meanwhile, the
+//! replace is *lifted*: it still wins only over what is older than its clock, but its entries are stored just above the
+//! fence. The daemon has every write up to the fence, so that changes no order among single writes. To another replace,
+//! however, these entries look as if they were written after it began. So of two overlapping replaces only one is lifted.
+//! Each first *claims* that in a note, and waits for an agreement on the fence, which brings it all other claims.
 
 use super::client_record::Scope;
 use super::clock::MAX_SKEW_MS;
 use super::entry::{Entry, Kind, Version};
-use super::notes::{Note, Replaces};
+use super::notes::{Note, PrefixClocks};
 use super::stage::{Clocks, Stage};
 use super::table::{REPLACE_MS, Rules, Table};
 use super::write_record::{Commit, Intent};
@@ -22,7 +24,7 @@ use crate::status::{Refusal, Rejection, Status};
 /// A clock that a client proposes may be this much behind the daemon's.
 const MAX_PROPOSAL_AGE_MS: u64 = 50;
 
-const OUTDATED: Rejection =
+pub(super) const OUTDATED: Rejection =
     Rejection::new(Status::Conflict, "take a new version, read the source again, and replace with that");
 
 /// What a daemon does with a commit.
@@ -32,6 +34,8 @@ pub(super) enum Decision {
     /// The write has had its effect with this clock, or has lost to later ones. There is nothing to store.
     Done(u64),
     Offer(u64),
+    /// A replace must be lifted. Spread its claim, raise the fence, and wait.
+    Claim,
     /// Decide again when the purge that is under way has ended.
     Wait,
 }
@@ -48,56 +52,66 @@ fn first_clock_after(unix_ms: u64) -> u64 {
 }
 
 impl Versioning<'_> {
-    /// For a client of version 0.3, which leaves the clock to the daemon.
-    pub(super) fn decide_alone(self, stage: &Stage) -> Decision {
-        self.recognise(stage).unwrap_or_else(|| Decision::Store(Clocks::at(self.fresh(self.lowest(stage)))))
+    /// The clock that this daemon would give a new write now.
+    pub(super) fn clock_for(self, stage: &Stage) -> u64 {
+        self.next_clock(self.lowest(stage))
     }
 
     pub(super) fn decide(self, stage: &Stage, commit: Commit) -> Result<Decision, Refusal> {
         if let Scope::Replace(prefix) = &stage.scope {
             return self.decide_replace(stage, prefix, commit.clock);
         }
-        if let Some(decision) = self.recognise(stage) {
-            return Ok(decision);
+        if let Some(clock) = self.earlier_clock(stage) {
+            // A receipt comes behind all entries of its request, but the first entry may have come alone.
+            let is_whole = self.table.notes().receipt(stage.tag()).is_some() || self.is_fenced(stage, clock);
+            return Ok(if is_whole { Decision::Done(clock) } else { Decision::Store(Clocks::at(clock)) });
         }
         let lowest = self.lowest(stage);
-        if commit.clock > self.highest(lowest) {
-            return Ok(Decision::Offer(self.fresh(lowest)));
+        if commit.clock > self.max_client_clock(lowest) {
+            return Ok(Decision::Offer(self.next_clock(lowest)));
         }
         let is_recent = Version::ms_of(commit.clock) + MAX_PROPOSAL_AGE_MS >= self.rules.now_ms;
         Ok(match commit.intent {
             Intent::Propose if is_recent && commit.clock >= lowest => Decision::Store(Clocks::at(commit.clock)),
             Intent::Insist if !self.is_fenced(stage, commit.clock) => Decision::Store(Clocks::at(commit.clock)),
             Intent::Insist if self.has_lost(stage, commit.clock) => Decision::Done(commit.clock),
-            Intent::Ask | Intent::Propose | Intent::Insist => Decision::Offer(self.fresh(lowest).max(commit.clock)),
+            Intent::Ask | Intent::Propose | Intent::Insist => {
+                Decision::Offer(self.next_clock(lowest).max(commit.clock))
+            }
         })
     }
 
     /// See [`Accepted::is_overtaken`](super::write_record::Accepted::is_overtaken).
     pub(super) fn is_overtaken(self, stage: &Stage, decision: Decision) -> bool {
-        let (Decision::Store(Clocks { order: clock, .. }) | Decision::Done(clock)) = decision else { return false };
-        let is_repeated_replace = matches!((decision, &stage.scope), (Decision::Done(_), Scope::Replace(_)));
-        let is_cut_off = |draft: &Entry| clock < self.table.notes().cut(draft.key_bytes());
-        is_repeated_replace || self.is_fenced(stage, clock) || stage.drafts().iter().any(is_cut_off)
+        let is_cut_off = |clock: u64| stage.drafts().iter().any(|it| clock < self.table.notes().cutoff(it.key_bytes()));
+        match decision {
+            Decision::Store(clocks) => is_cut_off(clocks.order),
+            Decision::Done(clock) => {
+                matches!(stage.scope, Scope::Replace(_)) || self.is_fenced(stage, clock) || is_cut_off(clock)
+            }
+            Decision::Offer(_) | Decision::Claim | Decision::Wait => false,
+        }
     }
 
     /// The clock for a source that is about to read, and the note that keeps the tombstones which it will need.
     pub(super) fn begin(self, prefix: &TopicFilter, at_least: u64) -> (u64, Option<Note>) {
-        let known = self.table.notes().replaces(prefix).unwrap_or_default();
-        let times = [self.table.fence_ms(), self.table.horizon.remembers_since_ms(), known.outdated_ms];
+        let known = self.table.notes().prefix(prefix).unwrap_or_default();
+        let lifted_ms = self.table.notes().overlapping(prefix).map(|other| other.lifted_ms).max().unwrap_or(0);
+        let times = [self.table.fence_ms(), self.table.horizon.remembers_since_ms(), known.outdated_ms, lifted_ms];
         let lowest = times.into_iter().map(first_clock_after).fold(self.lowest_for_prefix(prefix), u64::max);
-        let wanted = if at_least <= self.highest(lowest) { at_least } else { 0 };
-        let clock = self.fresh(lowest).max(wanted);
-        let is_reading = known.cut < known.begun && self.rules.now_ms < Version::ms_of(known.begun) + REPLACE_MS;
-        let is_noted = !is_reading && self.unsettled_cut(prefix).is_none();
-        let note = is_noted.then(|| Note::Prefix(prefix.clone(), Replaces { begun: clock, ..Replaces::default() }));
+        let wanted = if at_least <= self.max_client_clock(lowest) { at_least } else { 0 };
+        let clock = self.next_clock(lowest).max(wanted);
+        let is_reading = known.cutoff < known.begun && self.rules.now_ms < Version::ms_of(known.begun) + REPLACE_MS;
+        let is_noted = !is_reading && self.unsettled_cutoff(prefix).is_none();
+        let note =
+            is_noted.then(|| Note::Prefix(prefix.clone(), PrefixClocks { begun: clock, ..PrefixClocks::default() }));
         (clock, note)
     }
 
-    /// The clock of the cut that would be forgotten for a note on this prefix, if a late write could still need it.
-    pub(super) fn unsettled_cut(self, prefix: &TopicFilter) -> Option<u64> {
+    /// The clock of the cutoff that would be forgotten for a note on this prefix, if a late write could still need it.
+    pub(super) fn unsettled_cutoff(self, prefix: &TopicFilter) -> Option<u64> {
         let (_, displaced) = self.table.notes().displaced_by(prefix)?;
-        Some(displaced.cut).filter(|cut| Version::ms_of(*cut) > self.table.purge().released().version_ms)
+        Some(displaced.cutoff).filter(|cutoff| Version::ms_of(*cutoff) > self.table.purge().released().version_ms)
     }
 
     fn decide_replace(self, stage: &Stage, prefix: &TopicFilter, clock: u64) -> Result<Decision, Refusal> {
@@ -111,25 +125,35 @@ impl Versioning<'_> {
         if let Some(stored) = self.table.notes().receipt(stage.tag()) {
             return Ok(Decision::Done(stored));
         }
-        if clock > self.highest(self.lowest_for_prefix(prefix).max(self.above_horizon())) {
+        if clock > self.max_client_clock(self.lowest_for_prefix(prefix).max(self.above_horizon())) {
             return outdated("this version is ahead of the mesh's clock");
         }
-        let known = self.table.notes().replaces(prefix);
-        if known.is_some_and(|known| known.cut == clock) {
+        let known = self.table.notes().prefix(prefix);
+        if known.is_some_and(|known| known.cutoff == clock) {
             return outdated("this version was used for other keys or contents already");
         }
         let outdated_ms = known.map_or(self.table.fence_ms(), |known| known.outdated_ms);
         if began_ms <= outdated_ms || began_ms.saturating_add(self.rules.replace_memory_ms()) < self.rules.now_ms {
             return outdated("the mesh no longer knows which keys were deleted since this version was taken");
         }
-        if began_ms <= self.table.fence_ms() && self.table.purge().is_under_way() {
-            return Ok(Decision::Wait);
+        let is_lifted = began_ms <= self.table.fence_ms();
+        let conflicts = |other: PrefixClocks| other.lifted_ms >= began_ms || is_lifted && other.claimed > clock;
+        if self.table.notes().overlapping(prefix).any(conflicts) {
+            return outdated("another source has replaced some of these keys since this version was taken");
         }
-        Ok(Decision::Store(Clocks { order: clock, stored: clock.max(first_clock_after(self.table.fence_ms())) }))
+        Ok(if !is_lifted {
+            Decision::Store(Clocks::at(clock))
+        } else if self.table.purge().is_under_way() {
+            Decision::Wait
+        } else if known.is_none_or(|known| known.claimed < clock) {
+            Decision::Claim
+        } else {
+            Decision::Store(Clocks { order: clock, stored: first_clock_after(self.table.fence_ms()) })
+        })
     }
 
-    /// If the request was stored before, it keeps its clock.
-    fn recognise(self, stage: &Stage) -> Option<Decision> {
+    /// The clock of a request that was stored before.
+    pub(super) fn earlier_clock(self, stage: &Stage) -> Option<u64> {
         let tag = stage.tag();
         let first_key = stage.drafts().first().map(Entry::key_bytes);
         let is_remembered =
@@ -141,12 +165,7 @@ impl Versioning<'_> {
             let held = self.table.store().get(draft.key_bytes());
             held.is_some_and(|held| held.kind() == Kind::Forgotten && held.version().clock == clock)
         };
-        if Version::ms_of(clock) <= stage.stale_ms || stage.drafts().iter().any(is_forgotten) {
-            return None;
-        }
-        // A receipt comes behind all entries of its request, but the first entry may have come alone.
-        let is_whole = receipt.is_some() || self.is_fenced(stage, clock);
-        Some(if is_whole { Decision::Done(clock) } else { Decision::Store(Clocks::at(clock)) })
+        (Version::ms_of(clock) > stage.stale_ms && !stage.drafts().iter().any(is_forgotten)).then_some(clock)
     }
 
     fn is_fenced(self, stage: &Stage, clock: u64) -> bool {
@@ -157,7 +176,8 @@ impl Versioning<'_> {
     fn has_lost(self, stage: &Stage, clock: u64) -> bool {
         let has_lost = |draft: &Entry| {
             let held = self.table.store().get(draft.key_bytes());
-            held.is_some_and(|held| held.version().clock >= clock) || clock < self.table.notes().cut(draft.key_bytes())
+            held.is_some_and(|held| held.version().clock >= clock)
+                || clock < self.table.notes().cutoff(draft.key_bytes())
         };
         stage.scope == Scope::Keys && stage.drafts().iter().all(has_lost)
     }
@@ -185,8 +205,8 @@ impl Versioning<'_> {
 
     fn lowest_for_key(self, key: &[u8]) -> u64 {
         let held = self.table.store().get(key).map_or(0, |held| held.version().clock);
-        let replaces = self.table.notes().covering(key).map(|(_, replaces)| replaces.last_clock());
-        replaces.fold(held, u64::max).saturating_add(1)
+        let clocks = self.table.notes().covering(key).map(|(_, clocks)| clocks.last_clock());
+        clocks.fold(held, u64::max).saturating_add(1)
     }
 
     fn lowest_for_prefix(self, prefix: &TopicFilter) -> u64 {
@@ -194,17 +214,17 @@ impl Versioning<'_> {
         let entries = self.table.store().matching(prefix);
         let sources = self.rules.limits.sources.iter().filter(|source| overlaps(source));
         let marks = sources.filter_map(|source| self.table.store().get(source.as_str().as_bytes()));
-        let replaces = self.table.notes().prefixes().filter(|(other, _)| overlaps(other));
+        let noted = self.table.notes().overlapping(prefix).map(PrefixClocks::last_clock);
         let clocks = entries.chain(marks).map(|entry| entry.version().clock);
-        clocks.chain(replaces.map(|(_, replaces)| replaces.last_clock())).max().unwrap_or(0).saturating_add(1)
+        clocks.chain(noted).max().unwrap_or(0).saturating_add(1)
     }
 
-    fn fresh(self, lowest: u64) -> u64 {
+    fn next_clock(self, lowest: u64) -> u64 {
         lowest.max(Version::clock_at(self.rules.now_ms))
     }
 
     /// The highest clock that a client may choose. With a higher one, it could keep others from writing a key.
-    fn highest(self, lowest: u64) -> u64 {
+    fn max_client_clock(self, lowest: u64) -> u64 {
         let ahead = Version::clock_at(self.rules.now_ms.saturating_add(2 * MAX_SKEW_MS));
         ahead.max(lowest.saturating_add(Version::clock_at(1)))
     }

@@ -16,7 +16,7 @@ use crate::time::{Millis, Time};
 const MAX_RECENT_BYTES: u64 = 4 << 20;
 
 /// How many of its own replaces a client remembers.
-const MAX_CUTS: usize = 16;
+const MAX_CUTOFFS: usize = 16;
 
 /// Names a mirror of a view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +36,7 @@ pub struct Written {
 pub struct View {
     recent: Store,
     /// The last prefixes that the client has replaced. Each counts while it is in `recent`, and so are its values.
-    cuts: VecDeque<Entry>,
+    cutoffs: VecDeque<Entry>,
     pub(super) clock: ClientClock,
     mirrors: BTreeMap<MirrorId, Mirror>,
     last: MirrorId,
@@ -90,27 +90,27 @@ impl View {
         }
     }
 
-    /// Takes what the client has written. With a `cut`, that has deleted the other keys of a prefix.
-    pub(super) fn learn_write(&mut self, entries: impl Iterator<Item = Entry>, cut: Option<Entry>) -> Written {
+    /// Takes what the client has written. With a `cutoff`, that has deleted the other keys of a prefix.
+    pub(super) fn learn_write(&mut self, entries: impl Iterator<Item = Entry>, cutoff: Option<Entry>) -> Written {
         let mut written = Written::default();
-        if let Some(cut) = &cut {
-            self.recent.merge(cut);
-            self.cuts.truncate(MAX_CUTS - 1);
-            self.cuts.push_front(cut.clone());
+        if let Some(cutoff) = &cutoff {
+            self.recent.merge(cutoff);
+            self.cutoffs.truncate(MAX_CUTOFFS - 1);
+            self.cutoffs.push_front(cutoff.clone());
         }
         for entry in entries {
-            // It moves to the end in any case, so that it is evicted after its cut.
+            // It moves to the end in any case, so that it is evicted after its cutoff.
             let newer = self.recent.get(entry.key_bytes()).filter(|known| !entry.supersedes(known));
             self.recent.insert(newer.unwrap_or(&entry).clone());
             self.evict();
             written.changed.extend(self.share(&entry, None));
             written.first.get_or_insert(entry);
         }
-        if let Some(cut) = &cut
-            && let Ok(prefix) = cut.key().parse()
+        if let Some(cutoff) = &cutoff
+            && let Ok(prefix) = cutoff.key().parse()
         {
             let known = self.stores().flat_map(|store| store.matching(&prefix));
-            let tombstones: Vec<Entry> = known.filter_map(|entry| entry.cut_off_by(cut)).collect();
+            let tombstones: Vec<Entry> = known.filter_map(|entry| entry.cut_off_by(cutoff)).collect();
             for tombstone in &tombstones {
                 written.changed.extend(self.learn(tombstone));
             }
@@ -125,8 +125,8 @@ impl View {
         if let Some(recent) = self.recent.get(entry.key_bytes()).filter(|recent| recent.supersedes(entry)) {
             return Some(recent.clone());
         }
-        let mut cuts = self.cuts.iter().filter(|cut| self.recent.get(cut.key_bytes()) == Some(cut));
-        cuts.find_map(|cut| entry.cut_off_by(cut))
+        let mut cutoffs = self.cutoffs.iter().filter(|cutoff| self.recent.get(cutoff.key_bytes()) == Some(cutoff));
+        cutoffs.find_map(|cutoff| entry.cut_off_by(cutoff))
     }
 
     fn share(&mut self, entry: &Entry, except: Option<MirrorId>) -> Vec<MirrorId> {

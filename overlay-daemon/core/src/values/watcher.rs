@@ -29,7 +29,7 @@ pub trait Outboxes: LinkOutboxes {
 struct Watcher {
     client: ClientVersion,
     cursor: Cursor,
-    /// Its position in the notes, of which it gets the cuts.
+    /// Its position in the notes, of which it gets the cutoffs.
     noted: u64,
     /// Which standing it was told, by the count of them. None before the first update.
     told: Option<u64>,
@@ -41,7 +41,8 @@ impl Watcher {
     /// The next update, which must be sent.
     fn poll(&mut self, table: &Table, count: u64, standing: &Standing) -> Option<Bytes> {
         let mut batch = Batch::default();
-        let is_drained = self.cursor.read(table.store(), |entry| batch.push(entry)) && self.add_cuts(table, &mut batch);
+        let is_drained =
+            self.cursor.read(table.store(), |entry| batch.push(entry)) && self.add_cutoffs(table, &mut batch);
         let tells = self.told.is_none_or(|told| is_drained && told != count);
         if batch.is_empty() && self.is_drained && !tells {
             return None;
@@ -56,16 +57,16 @@ impl Watcher {
 
     /// A client may hold keys that the mesh has forgotten, and for which a replace therefore leaves no tombstones. It hears
     /// of each replace behind all entries. Returns whether none is left.
-    fn add_cuts(&mut self, table: &Table, batch: &mut Batch) -> bool {
+    fn add_cutoffs(&mut self, table: &Table, batch: &mut Batch) -> bool {
         if self.client == ClientVersion::BeforeCommits {
             return true;
         }
         for (position, note) in table.notes().after(self.noted) {
-            if let Note::Prefix(prefix, replaces) = note
-                && replaces.cut > 0
+            if let Note::Prefix(prefix, clocks) = note
+                && clocks.cutoff > 0
                 && self.cursor.filters().iter().any(|keys| keys.covers(prefix) || prefix.covers(keys))
-                && let Some(cut) = Entry::of_cut(prefix, replaces.cut)
-                && !batch.push(&cut)
+                && let Some(cutoff) = Entry::of_cutoff(prefix, clocks.cutoff)
+                && !batch.push(&cutoff)
             {
                 return false;
             }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::client_record::{Request, Scope, stamps};
 use super::drafts::Drafts;
 use super::entry::{Entry, Version};
+use super::replica::NO_REPLACE;
 use super::view::{View, Written};
 use super::write_record::{Accepted, Commit, Intent, Offer, Tagger};
 use crate::identity::TopicFilter;
@@ -30,7 +31,7 @@ pub enum WriteId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
     /// Another daemon may know more.
-    #[error("a prefix can be replaced or deleted once every daemon has version 0.4: finish the upgrade")]
+    #[error("{}", NO_REPLACE.message)]
     OlderDaemon,
     /// It must not get another version, since it may have taken effect with this one.
     #[error("the daemon no longer accepts the version with which it was first sent")]
@@ -49,7 +50,7 @@ enum Attempt {
         sent_at: Millis,
     },
     /// The daemon is of version 0.3, and has sent these stamps.
-    Stamped(Vec<u8>),
+    Legacy(Vec<u8>),
 }
 
 /// One write. It owns or borrows its drafts.
@@ -121,7 +122,7 @@ impl<D: Borrow<Drafts>> Write<D> {
             Scope::Complete(prefix) => Some(prefix.clone()),
             Scope::Replace(_) | Scope::Delete(_) => return Err(WriteError::OlderDaemon),
         };
-        self.attempt = Attempt::Stamped(Vec::new());
+        self.attempt = Attempt::Legacy(Vec::new());
         Ok(Request::Write { id, complete })
     }
 
@@ -132,7 +133,7 @@ impl<D: Borrow<Drafts>> Write<D> {
 
     /// The frame that follows the batches.
     pub fn commit(&mut self, view: &mut View, time: Time) -> Bytes {
-        if matches!(self.attempt, Attempt::Stamped(_)) {
+        if matches!(self.attempt, Attempt::Legacy(_)) {
             return Bytes::new();
         }
         if let Some(clock) = self.clock {
@@ -171,7 +172,7 @@ impl<D: Borrow<Drafts>> Write<D> {
     pub fn handle_answer(&mut self, payload: &[u8], view: &mut View, time: Time) -> Result<Option<Bytes>, WriteError> {
         match &mut self.attempt {
             Attempt::Sending => Err(WriteError::Malformed),
-            Attempt::Stamped(stamps) => {
+            Attempt::Legacy(stamps) => {
                 stamps.extend_from_slice(payload);
                 Ok(None)
             }
@@ -193,7 +194,7 @@ impl<D: Borrow<Drafts>> Write<D> {
     pub fn handle_accepted(&mut self, payload: &[u8], view: &mut View, time: Time) -> Result<Written, WriteError> {
         match std::mem::replace(&mut self.attempt, Attempt::Sending) {
             Attempt::Sending => Err(WriteError::Malformed),
-            Attempt::Stamped(mut all) => {
+            Attempt::Legacy(mut all) => {
                 all.extend_from_slice(payload);
                 if stamps(&all).count() < self.drafts.borrow().len() {
                     return Err(WriteError::Malformed);
@@ -205,15 +206,20 @@ impl<D: Borrow<Drafts>> Write<D> {
                 let accepted = Accepted::decode(payload).ok_or(WriteError::Malformed)?;
                 view.clock.handle_answer(accepted.now_ms, sent_at, time);
                 let drafts = self.drafts.borrow().iter(self.ttl_ms).enumerate();
-                let mut entries = drafts.map(|(index, draft)| accepted.stamping.entry(index, &draft));
+                let mut stamping = accepted.stamping;
+                if matches!(self.scope, Scope::Replace(_)) {
+                    // A replace that was lifted still loses to what was written since this clock.
+                    stamping.first.clock = self.clock.unwrap_or(stamping.first.clock);
+                }
+                let mut entries = drafts.map(|(index, draft)| stamping.entry(index, &draft));
                 if accepted.is_overtaken {
                     return Ok(Written { first: entries.next(), changed: Vec::new() });
                 }
-                let cut = match &self.scope {
+                let cutoff = match &self.scope {
                     Scope::Keys | Scope::Complete(_) => None,
-                    Scope::Replace(prefix) | Scope::Delete(prefix) => Entry::of_cut(prefix, accepted.stamping.first.clock),
+                    Scope::Replace(prefix) | Scope::Delete(prefix) => Entry::of_cutoff(prefix, stamping.first.clock),
                 };
-                Ok(view.learn_write(entries, cut))
+                Ok(view.learn_write(entries, cutoff))
             }
         }
     }
@@ -223,7 +229,7 @@ impl<D: Borrow<Drafts>> Write<D> {
     pub fn handle_no_answer(&mut self) -> bool {
         match std::mem::replace(&mut self.attempt, Attempt::Sending) {
             Attempt::Sending | Attempt::Committed { commit: Commit { intent: Intent::Ask, .. }, .. } => {}
-            Attempt::Stamped(_) => self.is_unconfirmed = true,
+            Attempt::Legacy(_) => self.is_unconfirmed = true,
             Attempt::Committed { commit, .. } => {
                 self.is_unconfirmed = true;
                 self.clock = Some(commit.clock);

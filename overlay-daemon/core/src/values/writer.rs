@@ -1,7 +1,7 @@
 //! The stream of a client that writes. Its entries are collected, get their version, and are stored together. The answer
 //! comes once a peer has them all.
 //!
-//! A client of version 0.3 sends no commit. Each of its batches is stored as it comes, with a clock that the daemon chooses.
+//! A client of version 0.3 sends no commit. Each of its entries is stored as it comes, with a clock that the daemon chooses.
 
 use bytes::Bytes;
 
@@ -9,11 +9,12 @@ use super::capacity::{self, Usage};
 use super::client_record::Scope;
 use super::clock::TOLERANCE_MS;
 use super::entry::{Entry, Kind, MAX_CONTENT_BYTES, Version};
+use super::notes::{Note, PrefixClocks};
 use super::purge::Watermark;
 use super::replica::Replica;
 use super::stage::{Clocks, Stage};
 use super::table::Rules;
-use super::versioning::{Decision, Versioning};
+use super::versioning::{Decision, OUTDATED, Versioning};
 use super::wire::Batch;
 use super::write_record::{Accepted, Commit, Offer, Stamping};
 use crate::counts::Serial;
@@ -44,6 +45,11 @@ const INTERRUPTED: Rejection = Rejection::new(
 const STALLED: Rejection = Rejection::unavailable("the client has not gone on with its write for a minute");
 const BUSY: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "other large writes take the daemon's memory for now", 500);
+const TOO_MANY_PREFIXES: Rejection = Rejection::retry_after(
+    Status::QuotaExhausted,
+    "1,024 prefixes were replaced or deleted while a daemon is missing, and further ones must wait until it is back",
+    30_000,
+);
 const PURGING: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "the daemons are still agreeing to purge tombstones for room", 200);
 /// The client takes a 503 with these words for a write that may have taken effect.
@@ -60,7 +66,7 @@ pub(super) struct Opening {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     /// The daemon chooses the clock, as in version 0.3.
-    Stamped,
+    Legacy,
     /// The client commits.
     Committed { needs_receipt: bool },
 }
@@ -136,7 +142,7 @@ impl Writer {
         }
         replica.admit_write(&scope)?;
         let stale_ms = stale_ms(&scope, replica);
-        let needs_receipt = protocol != Protocol::Committed { needs_receipt: false };
+        let needs_receipt = protocol == Protocol::Committed { needs_receipt: true };
         let stage = Stage::new(id, scope, stale_ms, needs_receipt);
         let phase = Phase::Receiving { until: now.after(STALL_MS) };
         Ok(Self { grant, tenant, id, protocol, stage, phase, stamps: Vec::new(), accepted: None })
@@ -161,8 +167,8 @@ impl Writer {
         }
         self.phase = Phase::Receiving { until: now.after(STALL_MS) };
         match (self.protocol, Commit::decode(payload)) {
-            (Protocol::Stamped, _) if payload.is_empty() => self.end_stamped(replica, rules, now),
-            (Protocol::Stamped, _) => self.store_batch(payload, replica, rules),
+            (Protocol::Legacy, _) if payload.is_empty() => self.end_legacy(replica, rules, now),
+            (Protocol::Legacy, _) => self.store_batch(payload, replica, rules),
             (Protocol::Committed { .. }, Some(commit)) => {
                 self.commit(commit, now.after(PURGE_WAIT_MS), replica, rules, now)
             }
@@ -212,6 +218,7 @@ impl Writer {
         if self.staged_bytes() > max_bytes {
             return Ok(Effect::Exceeds(Usage { keys: 0, bytes: self.staged_bytes() - max_bytes }));
         }
+        // Of large writes that don't fit together, the smaller one yields.
         let is_large = self.staged_bytes() > 2 * MAX_CONTENT_BYTES as u64;
         if is_large && others > self.staged_bytes() && others + self.staged_bytes() > max_bytes {
             return Err(BUSY.into());
@@ -232,27 +239,52 @@ impl Writer {
         let versioning = Versioning { table: &replica.table, rules };
         let decision = versioning.decide(&self.stage, commit)?;
         let is_overtaken = versioning.is_overtaken(&self.stage, decision);
-        self.phase = Phase::Purging { commit, until };
-        if let Decision::Offer(clock) = decision {
-            self.phase = Phase::Receiving { until: now.after(STALL_MS) };
-            return Ok(Effect::Send(Offer { clock, now_ms: rules.now_ms }.encode()));
-        }
-        if let Scope::Replace(prefix) | Scope::Delete(prefix) = &self.stage.scope
-            && let Some(cut) = versioning.unsettled_cut(prefix)
-        {
-            let version_ms = Version::ms_of(cut).max(rules.now_ms.saturating_sub(TOLERANCE_MS));
-            replica.request_purge(Watermark { version_ms, ended_ms: 0 }, rules);
-            return Ok(Effect::None);
-        }
-        match store(&self.stage, decision, replica, rules) {
+        let unsettled = match &self.stage.scope {
+            Scope::Replace(prefix) | Scope::Delete(prefix) => versioning.unsettled_cutoff(prefix),
+            Scope::Keys | Scope::Complete(_) => None,
+        };
+        let stored = match (decision, unsettled) {
+            (Decision::Offer(clock), _) => {
+                self.phase = Phase::Receiving { until: now.after(STALL_MS) };
+                return Ok(Effect::Send(Offer { clock, now_ms: rules.now_ms }.encode()));
+            }
+            (Decision::Done(clock), _) => Ok(stamping(&self.stage, Clocks::at(clock), rules)),
+            (Decision::Store(clocks), None) => store(&self.stage, clocks, replica, rules).map_err(Effect::Lacks),
+            (Decision::Claim | Decision::Wait, _) if !replica.can_purge() => {
+                return Err(Refusal(OUTDATED, ": tombstones were purged since, and a daemon is missing".to_owned()));
+            }
+            (_, Some(_)) if !replica.can_purge() => return Err(TOO_MANY_PREFIXES.into()),
+            (_, Some(cutoff)) => {
+                let version_ms = Version::ms_of(cutoff).max(rules.now_ms.saturating_sub(TOLERANCE_MS));
+                replica.request_purge(Watermark { version_ms, ended_ms: 0 }, rules);
+                Err(Effect::None)
+            }
+            (Decision::Claim, None) => {
+                self.claim(commit.clock, replica, rules);
+                Err(Effect::None)
+            }
+            (Decision::Wait, None) => Err(Effect::None),
+        };
+        match stored {
             Ok(stamping) => {
                 let keys = self.stage.drafts().len() as u64;
                 self.accepted = Some(Accepted { stamping, now_ms: rules.now_ms, is_overtaken });
                 self.await_confirmation(replica, now);
                 Ok(Effect::Stored { keys, stamps: None })
             }
-            Err(effect) => Ok(effect),
+            Err(meanwhile) => {
+                self.phase = Phase::Purging { commit, until };
+                Ok(meanwhile)
+            }
         }
+    }
+
+    fn claim(&self, clock: u64, replica: &mut Replica, rules: Rules<'_>) {
+        let Some(prefix) = self.stage.scope.prefix() else { return };
+        replica
+            .table
+            .add_note(Note::Prefix(prefix.clone(), PrefixClocks { claimed: clock, ..PrefixClocks::default() }), rules);
+        replica.request_purge(Watermark { version_ms: replica.table.fence_ms() + 1, ended_ms: 0 }, rules);
     }
 
     fn check_source(&self, replica: &Replica) -> Result<(), Rejection> {
@@ -260,31 +292,26 @@ impl Writer {
     }
 
     fn store_batch(&mut self, payload: &[u8], replica: &mut Replica, rules: Rules<'_>) -> Result<Effect, Refusal> {
-        let mut batch = Stage::new(self.id, Scope::Keys, self.stage.stale_ms, true);
-        for draft in self.check_batch(payload, replica, rules)? {
-            batch.push(draft);
-        }
-        let decision = Versioning { table: &replica.table, rules }.decide_alone(&batch);
-        let stamping = match store(&batch, decision, replica, rules) {
-            Ok(stamping) => stamping,
-            Err(effect) => return Ok(effect),
-        };
-        for (index, draft) in batch.drafts().iter().enumerate() {
-            self.stamps.extend(stamping.entry(index, draft).stamp().encode());
+        let drafts = self.check_batch(payload, replica, rules)?;
+        let keys = drafts.len() as u64;
+        for draft in drafts {
+            let mut single = Stage::new(self.id, Scope::Keys, self.stage.stale_ms, false);
+            single.push(draft.clone());
+            match store_legacy(&single, replica, rules) {
+                Ok(stamping) => self.stamps.extend(stamping.entry(0, &draft).stamp().encode()),
+                Err(lack) => return Ok(Effect::Lacks(lack)),
+            }
         }
         let stamps = (self.stamps.len() > MAX_STAMP_BYTES).then(|| std::mem::take(&mut self.stamps).into());
-        Ok(Effect::Stored { keys: batch.drafts().len() as u64, stamps })
+        Ok(Effect::Stored { keys, stamps })
     }
 
-    fn end_stamped(&mut self, replica: &mut Replica, rules: Rules<'_>, now: Millis) -> Result<Effect, Refusal> {
+    fn end_legacy(&mut self, replica: &mut Replica, rules: Rules<'_>, now: Millis) -> Result<Effect, Refusal> {
         self.check_source(replica)?;
-        if self.stage.scope != Scope::Keys {
-            // This stage has only the mark, which says nothing about the batches before it.
-            self.stage.needs_receipt = false;
-            let decision = Versioning { table: &replica.table, rules }.decide_alone(&self.stage);
-            if let Err(effect) = store(&self.stage, decision, replica, rules) {
-                return Ok(effect);
-            }
+        if self.stage.scope != Scope::Keys
+            && let Err(lack) = store_legacy(&self.stage, replica, rules)
+        {
+            return Ok(Effect::Lacks(lack));
         }
         self.await_confirmation(replica, now);
         Ok(Effect::None)
@@ -302,7 +329,7 @@ impl Writer {
     /// # Errors
     /// A client of version 0.3 sends on meanwhile, and so must repeat its request.
     pub(super) fn handle_purging(&self) -> Result<(), Rejection> {
-        if self.protocol == Protocol::Stamped { Err(PURGING) } else { Ok(()) }
+        if self.protocol == Protocol::Legacy { Err(PURGING) } else { Ok(()) }
     }
 
     pub(super) fn is_purging(&self) -> bool {
@@ -343,18 +370,22 @@ impl Writer {
     }
 }
 
-/// Carries out a decision. The error says what must happen first.
-fn store(stage: &Stage, decision: Decision, replica: &mut Replica, rules: Rules<'_>) -> Result<Stamping, Effect> {
-    let clocks = match decision {
-        Decision::Store(clocks) => clocks,
-        Decision::Done(clock) => return Ok(stamping(stage, Clocks::at(clock), rules)),
-        Decision::Offer(_) | Decision::Wait => return Err(Effect::None),
-    };
+/// Stores a write with a clock of the daemon's choice.
+fn store_legacy(stage: &Stage, replica: &mut Replica, rules: Rules<'_>) -> Result<Stamping, Usage> {
+    let versioning = Versioning { table: &replica.table, rules };
+    match versioning.earlier_clock(stage) {
+        Some(clock) => Ok(stamping(stage, Clocks::at(clock), rules)),
+        None => store(stage, Clocks::at(versioning.clock_for(stage)), replica, rules),
+    }
+}
+
+/// Stores a write, or says what it lacks for that.
+fn store(stage: &Stage, clocks: Clocks, replica: &mut Replica, rules: Rules<'_>) -> Result<Stamping, Usage> {
     let stamping = stamping(stage, clocks, rules);
     let plan = stage.plan(clocks, stamping, &replica.table, rules);
     let lack = plan.growth.lack(replica.table.usage() + rules.others, rules.limits);
     if !lack.is_zero() {
-        return Err(Effect::Lacks(lack));
+        return Err(lack);
     }
     plan.apply(&mut replica.table, rules);
     Ok(stamping)

@@ -25,7 +25,8 @@ const MAX_WAIT_MS: u64 = 1_000;
 /// The job that is under way.
 struct Call {
     job: Job,
-    /// None while a source has no version for its replace.
+    began: u64,
+    /// None for a read, and while a source has no version for its replace.
     write: Option<Write<Drafts>>,
     /// A source reads until then.
     not_before: u64,
@@ -43,11 +44,12 @@ impl Call {
             Scope::Keys => Some(values::Scope::Keys),
             Scope::Complete(prefix) => Some(values::Scope::Complete(prefix.parse().unwrap())),
             Scope::Delete(prefix) => Some(values::Scope::Delete(prefix.parse().unwrap())),
-            Scope::Replace { .. } => None,
+            Scope::Replace { .. } | Scope::Get => None,
         };
         Self {
             write: scope.map(|scope| Write::new(id, scope, job.drafts.iter().collect(), lifetime_ms(&job.drafts))),
             job,
+            began: network.now,
             not_before: 0,
             deadline: network.now + TIMEOUT_MS,
             abandon_at: None,
@@ -208,7 +210,9 @@ impl ValueClient {
         if self.call.is_none()
             && let Some(job) = self.jobs.pop_front()
         {
-            self.observe(Event::Began(job.clone()), network);
+            if job.scope != Scope::Get {
+                self.observe(Event::Began(job.clone()), network);
+            }
             self.call = Some(Call::new(job, network));
         }
         if let Some(call) = self.call.as_mut().filter(|call| call.not_before <= network.now) {
@@ -235,7 +239,10 @@ impl ValueClient {
             (None, Scope::Replace { prefix, .. }) => {
                 self.writing.start(json(&values::begin(&prefix.parse().unwrap(), &self.view, time)), network);
             }
-            (None, _) => unreachable!(),
+            (None, _) => {
+                let key = call.job.drafts[0].key().parse().unwrap();
+                self.writing.start(json(&Request::Read { key }), network);
+            }
         }
         call.abandon_at = Some(network.now + bytes / network.bytes_per_ms + SILENCE_MS);
     }
@@ -260,10 +267,24 @@ impl ValueClient {
                 write.handle_accepted(&payload, &mut self.view, time).unwrap();
                 self.end(Outcome::Accepted, network);
             }
+            (Some(Notice::Finished(payload)), None) if call.job.scope == Scope::Get => {
+                self.handle_got(&payload, network)
+            }
             (Some(Notice::Finished(payload)), None) => self.handle_begun(&payload, network),
             (Some(Notice::Lost), _) => self.handle_failure(network),
             _ => {}
         }
+    }
+
+    fn handle_got(&mut self, payload: &[u8], network: &mut Network) {
+        let Some(call) = &self.call else { return };
+        let key = call.job.drafts[0].key().to_owned();
+        let answer = Update::decode(payload).unwrap();
+        let (entry, _) = self.view.handle_read(&key.parse().unwrap(), &answer, self.clock.at(network.now));
+        let content = entry.map(|entry| entry.content().to_vec());
+        let state = State::from(answer.standing.as_ref().unwrap());
+        self.observe(Event::Got { key, content, state, began: call.began }, network);
+        self.end(Outcome::Accepted, network);
     }
 
     /// The source has its version, and reads its original.
@@ -311,7 +332,9 @@ impl ValueClient {
         let Some(call) = self.call.take() else { return };
         trace!(network, "the job of client {} for {:?} ends as {outcome:?}", self.host, call.job.drafts.first());
         self.read(network);
-        self.observe(Event::Ended(outcome.clone()), network);
+        if call.job.scope != Scope::Get {
+            self.observe(Event::Ended(outcome.clone()), network);
+        }
         if call.job.is_repeated && outcome != Outcome::Accepted {
             self.jobs.push_front(call.job);
         }

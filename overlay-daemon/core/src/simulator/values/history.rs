@@ -1,4 +1,4 @@
-//! Judges watchers by the history of requests and answers in true time, as etcd's robustness tests do. It knows no
+//! Judges watchers and reads by the history of requests and answers in true time, as etcd's robustness tests do. It knows no
 //! versions, since the product chooses those.
 //!
 //! A write *precedes* another if it had its answer before the other began. What a watcher holds must come from some write,
@@ -45,15 +45,15 @@ struct Write {
     listed: BTreeMap<String, Effect>,
     scope: Scope,
     idempotency_key: Option<u64>,
-    /// All watchers that are current must have it by now.
-    is_due: bool,
+    /// Since when all readers that are current must have it.
+    due_since: Option<u64>,
 }
 
 impl Write {
     /// Whether it may have deleted a key that it does not list.
     fn may_delete(&self, key: &str) -> bool {
         match self.scope {
-            Scope::Keys => false,
+            Scope::Keys | Scope::Get => false,
             Scope::Complete(prefix) | Scope::Replace { prefix, .. } | Scope::Delete(prefix) => is_within(key, prefix),
         }
     }
@@ -74,6 +74,14 @@ struct Watcher {
     prefix: &'static str,
     contents: BTreeMap<String, Vec<u8>>,
     state: Option<State>,
+}
+
+/// Who has asked and when, and how far the answer says that it can be trusted.
+#[derive(Clone, Copy)]
+struct Answer<'a> {
+    reader: Host,
+    state: &'a State,
+    asked_at: u64,
 }
 
 pub(super) struct History {
@@ -131,7 +139,7 @@ impl History {
                 return;
             }
             self.accepted.pop_front();
-            self.writes[index].is_due = true;
+            self.writes[index].due_since = Some(now);
             let keys = self.keys_of(index);
             for host in self.watchers.keys().copied().collect::<Vec<_>>() {
                 self.judge(host, &keys);
@@ -144,6 +152,14 @@ impl History {
             Event::Began(job) => self.begin(client, job),
             Event::Read(drafts) => self.read(client, &drafts),
             Event::Ended(outcome) => self.end(client, outcome),
+            Event::Got { key, content, state, began } => {
+                self.check_memory(client, &state, excuses);
+                // The library then says that the key is unknown.
+                let is_unknown = content.is_none() && is_within(&key, REVOKED) && !state.is_synced();
+                if !is_unknown {
+                    self.compare(Answer { reader: client, state: &state, asked_at: began }, &key, content.as_deref());
+                }
+            }
             Event::Delivered { contents, state } => self.deliver(client, contents, state, excuses),
         }
     }
@@ -169,7 +185,7 @@ impl History {
             listed: BTreeMap::new(),
             scope,
             idempotency_key: job.idempotency_key,
-            is_due: false,
+            due_since: None,
         });
         self.open.insert(client, index);
         if !is_repetition && !matches!(scope, Scope::Replace { .. }) {
@@ -225,17 +241,21 @@ impl History {
             };
         }
         if let Some(state) = state {
-            let since = state.remembers_since_ms;
-            assert!(
-                since.is_none_or(|since| excuses.allows(since)),
-                "{}: watcher {host} is told that the mesh remembers since {:?}, and no fault explains that",
-                self.now,
-                since.map(|since| since.saturating_sub(UNIX_MS)),
-            );
+            self.check_memory(host, &state, excuses);
             self.watchers.get_mut(&host).unwrap().state = Some(state);
             keys = self.by_key.keys().cloned().collect();
         }
         self.judge(host, &keys);
+    }
+
+    fn check_memory(&self, host: Host, state: &State, excuses: &Excuses) {
+        let since = state.remembers_since_ms;
+        assert!(
+            since.is_none_or(|since| excuses.allows(since)),
+            "{}: client {host} is told that the mesh remembers since {:?}, and no fault explains that",
+            self.now,
+            since.map(|since| since.saturating_sub(UNIX_MS)),
+        );
     }
 
     /// The known keys that a write may have changed.
@@ -274,9 +294,9 @@ impl History {
         !std::ptr::eq(first, second) && first.answered.is_some_and(|answered| answered + margin_ms <= second.began)
     }
 
-    /// Whether a watcher must have a write of this key, or one that may have come later.
-    fn is_owed(&self, host: Host, write: &Write, key: &str) -> bool {
-        let Some(state) = &self.watchers[&host].state else { return false };
+    /// Whether an answer must have a write of this key, or one that may have come later.
+    fn is_owed(&self, answer: Answer<'_>, write: &Write, key: &str) -> bool {
+        let Answer { reader: host, state, asked_at } = answer;
         if write.outcome != Some(Outcome::Accepted) || !write.decides(key) {
             return false;
         }
@@ -289,7 +309,8 @@ impl History {
         }
         // A prefix that waits for its source says nothing about other keys. Whatever else is unknown does.
         let is_current = state.doubt.is_none() && matches!(state.unknown, None | Some(Unknown::Unfilled(_)));
-        write.is_due && if is_within(key, REVOKED) { state.is_synced() } else { is_current && is_remembered }
+        let is_due = write.due_since.is_some_and(|since| since <= asked_at);
+        is_due && if is_within(key, REVOKED) { state.is_synced() } else { is_current && is_remembered }
     }
 
     /// When the first write began. A mesh that remembers since before that has lost none.
@@ -297,26 +318,44 @@ impl History {
         self.writes.first().map_or(0, |write| write.began)
     }
 
+    /// Judges what a watcher holds of these keys.
     fn judge(&mut self, host: Host, keys: &[String]) {
-        let watcher = &self.watchers[&host];
-        let mut checked = Vec::new();
-        for key in keys.iter().filter(|key| is_within(key, watcher.prefix)) {
-            let content = watcher.contents.get(key).map(Vec::as_slice);
-            let owed: Vec<usize> = self.indexes(key).filter(|at| self.is_owed(host, &self.writes[*at], key)).collect();
-            let replaces = |write: &Write| owed.iter().rev().any(|later| self.precedes(write, &self.writes[*later]));
-            let is_right = content.is_none() && owed.is_empty()
-                || self.candidates(key).any(|write| self.may_give(write, key, content) && !replaces(write));
-            assert!(
-                is_right,
-                "{}: watcher {host} has {key} = {:?} in the state {:?}, after these writes: {:#?}",
-                self.now,
-                content.map(shorten),
-                watcher.state,
-                self.last_writes(key),
-            );
-            checked.extend(owed.into_iter().filter(|index| self.writes[*index].client != host));
+        let Watcher { prefix, state, .. } = &self.watchers[&host];
+        let prefix = *prefix;
+        let Some(state) = state.clone() else { return };
+        for key in keys.iter().filter(|key| is_within(key, prefix)) {
+            let content = self.watchers[&host].contents.get(key).cloned();
+            self.compare(Answer { reader: host, state: &state, asked_at: self.now }, key, content.as_deref());
         }
-        self.checked.extend(checked.into_iter().map(|index| (host, index)));
+    }
+
+    fn compare(&mut self, answer: Answer<'_>, key: &str, content: Option<&[u8]>) {
+        let owed: Vec<usize> = self.indexes(key).filter(|at| self.is_owed(answer, &self.writes[*at], key)).collect();
+        let is_replaced = |write: &Write| owed.iter().rev().any(|later| self.precedes(write, &self.writes[*later]));
+        let may_show = |write: &Write| {
+            self.may_give(write, key, content)
+                && !is_replaced(write)
+                && (content.is_none() || !self.is_over(answer, write, key))
+        };
+        let is_right = content.is_none() && owed.is_empty() || self.candidates(key).any(may_show);
+        assert!(
+            is_right,
+            "{}: client {} has {key} = {:?} in the state {:?}, after these writes: {:#?}",
+            self.now,
+            answer.reader,
+            content.map(shorten),
+            answer.state,
+            self.last_writes(key),
+        );
+        let of_others = owed.into_iter().filter(|index| self.writes[*index].client != answer.reader);
+        self.checked.extend(of_others.map(|index| (answer.reader, index)));
+    }
+
+    /// Whether the lifetime that a write gave a key has ended so long ago that a current reader must know.
+    fn is_over(&self, answer: Answer<'_>, write: &Write, key: &str) -> bool {
+        let lifetime_ms = write.listed.get(key).and_then(|effect| effect.lifetime_ms);
+        let is_over = |(ms, due_since): (u64, u64)| due_since + ms < answer.asked_at;
+        answer.state.is_synced() && lifetime_ms.zip(write.due_since).is_some_and(is_over)
     }
 
     fn last_writes(&self, key: &str) -> Vec<String> {

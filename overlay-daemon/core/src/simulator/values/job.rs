@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::simulator::network::Host;
-use crate::values::{Entry, State};
+use crate::values::{Entry, Kind, State};
 
 /// What a job says about the keys that it does not list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub(super) enum Scope {
         read_ms: u64,
     },
     Delete(&'static str),
+    /// It is no write, and gets the key of its one draft.
+    Get,
 }
 
 /// One call of the library.
@@ -45,6 +47,10 @@ impl Job {
 
     pub(super) fn delete_prefix(prefix: &'static str) -> Self {
         Self { scope: Scope::Delete(prefix), ..Self::write(Vec::new()) }
+    }
+
+    pub(super) fn get(key: &str) -> Self {
+        Self { scope: Scope::Get, ..Self::write(vec![Entry::new(Kind::Bytes, key, "", &[], None).unwrap()]) }
     }
 
     pub(super) fn with_idempotency_key(self, key: u64) -> Self {
@@ -80,6 +86,13 @@ pub(super) enum Event {
     /// A source has the version for its replace, and has read these keys.
     Read(Vec<Entry>),
     Ended(Outcome),
+    /// A read that began at `began` has this answer.
+    Got {
+        key: String,
+        content: Option<Vec<u8>>,
+        state: State,
+        began: u64,
+    },
     /// Its watch has delivered these contents or removals, and perhaps a state after them.
     Delivered {
         contents: BTreeMap<String, Option<Vec<u8>>>,

@@ -89,7 +89,11 @@ fn with_fault(seed: u64, fault: fn(&mut Scene, [Host; 2], &str)) {
         let key = format!("flags/{round}");
         scene.write(writers[0], draft(&key, "first"));
         fault(&mut scene, writers, &key);
+        scene.queue(writers[1], Job::get(&key));
         scene.pass(22_000);
+        for reader in writers {
+            call(&mut scene, reader, Job::get(&key));
+        }
     }
     scene.assert_equal();
     assert!(scene.checked() > 20, "only {} comparisons", scene.checked());

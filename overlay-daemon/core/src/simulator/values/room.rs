@@ -139,6 +139,37 @@ fn purges_neither_starve_a_slow_replace_nor_wait_for_it() {
     assert!(scene.client(service).is_synced() && scene.stats(1).returned == 0);
 }
 
+#[test]
+fn of_two_overlapping_replaces_that_a_purge_has_passed_only_one_succeeds() {
+    for (first_prefix, delay_ms) in [(REVOKED, 0), ("revoked/1*", 0), ("revoked/1*", 3_000)] {
+        let mut scene = Scene::new(1, (4, 6), limits());
+        let [first, second, churner] = [0, 2, 3].map(|daemon| scene.watcher(REVOKED, daemon));
+        scene.queue(first, Job::replace(drafts("revoked/", 10..12), first_prefix, 41_000));
+        scene.pass(1_000);
+        scene.queue(second, Job::replace(drafts("revoked/", 11..13), REVOKED, 40_000 + delay_ms));
+        churn(&mut scene, churner, "sessions/");
+        let outcomes = [first, second].map(|source| scene.outcome(source));
+        assert_eq!(outcomes.iter().filter(|outcome| **outcome == Outcome::Accepted).count(), 1, "{outcomes:?}");
+        scene.pass(12_000);
+        assert_eq!(scene.assert_equal().len(), 2);
+    }
+}
+
+#[test]
+fn replaces_at_two_daemons_stay_below_the_hard_cap() {
+    let mut scene = Scene::new(1, (3, 6), limits());
+    let sources = [("a/*", 0), ("b/*", 2)].map(|(prefix, daemon)| (prefix, scene.watcher(prefix, daemon)));
+    let replace = |prefix: &'static str, first| Job::replace(drafts(&prefix[..2], first..first + 20), prefix, 0);
+    for (round, count) in [2, 1, 2, 2].into_iter().enumerate() {
+        for (prefix, source) in &sources[..count] {
+            scene.queue(*source, replace(prefix, 100 * round));
+        }
+        scene.pass(3_000);
+        assert!(scene.members().into_iter().all(|daemon| !scene.stats(daemon).is_full));
+    }
+    assert_eq!(scene.assert_equal().len(), MAX_KEYS);
+}
+
 /// A source replaces its prefix, a service changes the original and then single keys, and short-lived keys keep the mesh
 /// full.
 struct Run {
@@ -166,6 +197,8 @@ impl Run {
             scene.queue(self.source, Job::replace(Vec::new(), REVOKED, read_ms));
         }
         if scene.client(self.churner).is_idle() {
+            let key = format!("revoked/{}", scene.random().index(8));
+            scene.queue(self.churner, Job::get(&key));
             self.sessions += 5;
             scene.queue(self.churner, brief("sessions/", self.sessions - 5..self.sessions));
         }

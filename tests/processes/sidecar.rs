@@ -17,6 +17,7 @@ use ureq::{Agent, Body};
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 
 mod current;
+mod large_values;
 mod metrics;
 mod objects;
 mod proxies;

@@ -208,6 +208,13 @@ pub enum LaterOperation {
         /// For how long.
         ttl_ms: u64,
     },
+    /// Protocol 2: store an object that a value is about to name.
+    Upload(Put),
+    /// Protocol 2: keep an object, since a value is about to name it.
+    Claim {
+        /// Which.
+        name: ObjectName,
+    },
     /// Protocol 2: ask how large an object may be at this daemon now.
     Capacity {},
     /// Protocol 2: list this daemon's copies.

@@ -36,6 +36,8 @@ pub const OBJECTS_SINCE: u16 = 3;
 pub const COUNTS_SINCE: u16 = 4;
 /// The first version in which a write of values keeps its version, and a prefix can be replaced.
 pub const COMMITS_SINCE: u16 = 5;
+/// The first version whose daemons know which part of an object's lifetime is only for a value.
+pub const LEASES_SINCE: u16 = 5;
 /// Messages that one IHAVE lists, at most.
 pub const MAX_IHAVE_IDS: usize = 1_024;
 /// Messages that one ACK lists, at most.

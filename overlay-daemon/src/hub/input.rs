@@ -10,7 +10,7 @@ use overlay_core::grant::{Grant, PeerTokens, TokenKey};
 use overlay_core::node::{CredentialExpiry, NewSession, SessionId};
 use overlay_core::readiness::ReadinessReport;
 use overlay_core::status::{Rejection, Status};
-use overlay_core::transfer::{Command, ObjectStats};
+use overlay_core::transfer::{Command, Naming, ObjectStats};
 use overlay_sync::{CountedBytes, ReadGate};
 use prometheus::IntGauge;
 use tokio::sync::{Notify, oneshot, watch};
@@ -78,6 +78,8 @@ pub enum Input {
     },
     /// The engine of objects has handled events, or a deadline.
     Objects(Vec<Command>, ObjectStats),
+    /// It has found that no daemon has these objects of values.
+    LostObjects(Vec<Naming>),
     /// The configuration has changed.
     Config(Box<DaemonConfig>),
     /// The configured peers have changed.

@@ -138,6 +138,7 @@ impl HubState {
                 self.node.handle_token(peer_tokens);
             }
             Input::Objects(commands, stats) => self.node.handle_object_commands(commands, stats),
+            Input::LostObjects(lost) => self.node.handle_lost_objects(&lost, self.time),
             Input::Config(config) => self.node.handle_config(&config, self.time.now),
             Input::Peers(peers) => self.replace_peers(peers),
             Input::Drain => self.node.handle_drain(),

@@ -64,9 +64,12 @@ impl Worker {
         while let Some(events) = self.next_events() {
             // The hub may have more events, and waits for no room in the channel: an answer wakes it.
             let must_answer = !events.is_empty();
-            let Outcome { commands, warnings, stats } = self.engine.handle(events, self.clock.time());
+            let Outcome { commands, lost, warnings, stats } = self.engine.handle(events, self.clock.time());
             warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
             self.metrics.objects.update(before, stats);
+            if !lost.is_empty() && self.hub.blocking_send(Input::LostObjects(lost)).is_err() {
+                break;
+            }
             let has_news = std::mem::replace(&mut before, stats) != stats || !commands.is_empty();
             if (must_answer || has_news) && self.hub.blocking_send(Input::Objects(commands, stats)).is_err() {
                 break;

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use overlay_core::config::ObjectLimits;
 use overlay_core::control::Put;
 use overlay_core::identity::{Incarnation, TenantId};
-use overlay_core::object::{CensusId, Counted, Description, ObjectRecord, Offer, Subject, Tally, TreeBuilder};
+use overlay_core::object::{
+    CensusId, Claim, Counted, Description, Lease, Need, ObjectRecord, Offer, Subject, Tally, TreeBuilder,
+};
 use overlay_core::time::{Millis, Time};
 use overlay_core::transfer::{Command, Engine, Event, Purpose, StreamId};
 
@@ -26,8 +28,14 @@ static HONEST: LazyLock<Option<(Description, Vec<ObjectRecord>)>> = LazyLock::ne
     pieces.iter().try_for_each(|piece| builder.push(piece.clone()).map(drop))?;
     let (tree, size_proof) = builder.finish()?;
     let (layout, name, all) = (tree.layout(), tree.layout().name, vec![0..1, 1..3]);
-    let description =
-        Description { layout, size_proof, put_at_ms: 1, expires_at_ms: 100_000, content_type: "a/b".into() };
+    let description = Description {
+        layout,
+        size_proof,
+        put_at_ms: 1,
+        expires_at_ms: 100_000,
+        content_type: "a/b".into(),
+        lease: None,
+    };
     let mut records = vec![
         ObjectRecord::Offer(Offer { description: description.clone(), distance: 0, is_keeper: true, valid_ms: 3_000 }),
         ObjectRecord::Keep(description.clone()),
@@ -47,10 +55,18 @@ static HONEST: LazyLock<Option<(Description, Vec<ObjectRecord>)>> = LazyLock::ne
     use ObjectRecord::{Busy, Done, Gone, Kept, NoRoom, Refuse, Relay, Release};
     records.extend([Done, Relay, Gone, Kept, Refuse, Release, Busy, NoRoom].map(|record| record(name)));
     let census = |daemon| CensusId { daemon: Incarnation(daemon), number: 1 };
-    let subjects = [Subject::Copy, Subject::Keeper, Subject::Extension(200_000)];
+    let subjects =
+        [Subject::Copy, Subject::Keeper, Subject::Extension(200_000), Subject::Claim(2), Subject::Superseded];
     records.extend(subjects.map(|subject| ObjectRecord::Census(census(1), name, subject)));
     records.extend([1, 9].map(|daemon| ObjectRecord::Tally(census(daemon), Tally { found: 1, state: Counted::All })));
     records.push(ObjectRecord::OnlyCopies(1));
+    let lease = Lease { promised_until_ms: 0, claim: Claim { at_ms: 1, need: Need::Released } };
+    records.extend([
+        ObjectRecord::Keep(Description { lease: Some(lease), ..description.clone() }),
+        ObjectRecord::Lease(name, lease),
+        ObjectRecord::RollCall(census(1), vec![name]),
+        ObjectRecord::Present(census(1), Counted::All, vec![name]),
+    ]);
     Some((description, records))
 });
 
@@ -78,8 +94,11 @@ pub fn objects(data: &[u8]) {
                 let purpose = match id.session {
                     3 => Purpose::Get(layout.name),
                     4 => Purpose::Remove(layout.name),
-                    5 | 6 => Purpose::Put(Put::default()),
-                    link => Purpose::Link { daemon: Incarnation(link), shares_node: link % 2 == 0 },
+                    5 => Purpose::Put(Put::default()),
+                    6 => Purpose::Upload(Put::default()),
+                    link => {
+                        Purpose::Link { daemon: Incarnation(link), shares_node: link % 2 == 0, knows_leases: link > 0 }
+                    }
                 };
                 vec![Event::Closed(id), Event::Opened(id, TenantId(0), purpose)]
             }

@@ -8,11 +8,11 @@ mod writer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use overlay_core::control::{LaterOperation, Operation, json};
 use overlay_core::identity::TenantId;
-use overlay_core::object::{Holding, ObjectName, ObjectRecord};
+use overlay_core::object::{Holding, LEASE_MS, ObjectName, ObjectRecord};
 
+use self::request::Start;
 use crate::endpoint::Connector;
 use crate::error::SessionError;
 use crate::timeouts;
@@ -87,6 +87,15 @@ impl Objects {
         self.look_up(name, json(&LaterOperation::Extend { name, ttl_ms })).await
     }
 
+    /// Keeps an object for a value that is about to name it. None if no daemon has it.
+    pub(crate) async fn claim(&self, name: ObjectName) -> Result<Option<ObjectInfo>, ObjectError> {
+        let start = Start {
+            payload: json(&LaterOperation::Claim { name }),
+            without_lease: json(&LaterOperation::Extend { name, ttl_ms: LEASE_MS }),
+        };
+        self.look_up(name, start).await
+    }
+
     /// The copies of one daemon and its remaining capacity, for the command line. Any version may change this.
     #[doc(hidden)]
     pub async fn list(&self) -> Result<(Vec<Holding>, u64), ObjectError> {
@@ -102,8 +111,8 @@ impl Objects {
         }
     }
 
-    async fn look_up(&self, name: ObjectName, operation: Bytes) -> Result<Option<ObjectInfo>, ObjectError> {
-        match self.open(operation, &mut self.retries()).await {
+    async fn look_up(&self, name: ObjectName, start: impl Into<Start>) -> Result<Option<ObjectInfo>, ObjectError> {
+        match self.open(start, &mut self.retries()).await {
             Ok((request, answer)) => {
                 request.close().await;
                 ObjectInfo::of(name, answer).map(Some)

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use overlay_core::control::{LaterOperation, json};
 use overlay_core::frame::{AppProto, Flags};
 use overlay_core::object::ObjectRecord;
+use overlay_core::record::LEASES_SINCE;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Objects;
@@ -24,6 +25,20 @@ const OTHER_DAEMONS: u8 = 2;
 /// How many daemons are asked for their capacity, and how long their answers are waited for.
 const MAX_COMPARED: usize = 8;
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The payload of a START.
+#[derive(Clone)]
+pub(super) struct Start {
+    pub(super) payload: Bytes,
+    /// What a daemon before version 0.4 is sent instead.
+    pub(super) without_lease: Bytes,
+}
+
+impl From<Bytes> for Start {
+    fn from(payload: Bytes) -> Self {
+        Self { without_lease: payload.clone(), payload }
+    }
+}
 
 /// A stream in a session of its own.
 pub(super) struct Request {
@@ -91,11 +106,12 @@ impl Objects {
     /// Opens a stream, and returns it with its first record.
     pub(super) async fn open(
         &self,
-        operation: Bytes,
+        start: impl Into<Start>,
         retries: &mut Retries,
     ) -> Result<(Request, ObjectRecord), ObjectError> {
+        let start = start.into();
         loop {
-            match self.open_once(None, operation.clone()).await {
+            match self.open_once(None, start.clone()).await {
                 Ok(opened) => return Ok(opened),
                 Err(error) => retries.wait(error).await?,
             }
@@ -106,7 +122,7 @@ impl Objects {
     pub(super) async fn open_once(
         &self,
         session: Option<AnySession>,
-        operation: Bytes,
+        start: Start,
     ) -> Result<(Request, ObjectRecord), ObjectError> {
         let mut session = match session {
             Some(session) => session,
@@ -114,6 +130,7 @@ impl Objects {
         };
         let token = self.token.read().map_err(|error| ObjectError::Token(error.to_string()))?;
         let daemon = session.daemon();
+        let operation = if session.records() >= LEASES_SINCE { start.payload } else { start.without_lease };
         let opened = async {
             let (stream, _) = session.open_encoded(AppProto::OBJECTS, self.tenant, &token, operation).await?;
             let mut request = Request { session, stream };
@@ -129,7 +146,8 @@ impl Objects {
 
     /// Sessions with the daemons that say how much capacity they have. The last one has the most.
     pub(super) async fn by_capacity(&self) -> Vec<AnySession> {
-        let ask = async |connecting| match self.open_once(Some(connecting?), json(&LaterOperation::Capacity {})).await {
+        let start = Start::from(json(&LaterOperation::Capacity {}));
+        let ask = async |connecting| match self.open_once(Some(connecting?), start.clone()).await {
             Ok((request, ObjectRecord::Capacity(bytes))) => Some((bytes, request.session)),
             _ => None,
         };

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream;
-use overlay_core::control::{Operation, json};
+use overlay_core::control::{LaterOperation, Operation, Put, json};
 use overlay_core::frame::CHUNK_BYTES;
-use overlay_core::object::{ObjectName, ObjectRecord, WINDOW_PIECES};
+use overlay_core::object::{LEASE_MS, ObjectName, ObjectRecord, WINDOW_PIECES};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, duplex};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::io::StreamReader;
 
 use super::Objects;
-use super::request::Request;
+use super::request::{Request, Start};
 use super::types::{ObjectError, ObjectInfo, PutOptions};
 use crate::endpoint::AnySession;
 use crate::error::{Rejection, SessionError};
@@ -34,15 +34,28 @@ impl Objects {
     /// # Errors
     /// The object wasn't accepted. After [`ObjectError::Unavailable`], put it again from its beginning.
     pub async fn put(&self, source: impl AsyncRead, options: PutOptions) -> Result<ObjectInfo, ObjectError> {
+        self.store(source, options.0.size.is_some(), json(&Operation::Put(options.0)).into()).await
+    }
+
+    /// Stores an object that a value is about to name. It makes way once that value is gone.
+    pub(crate) async fn upload(&self, source: impl AsyncRead, options: PutOptions) -> Result<ObjectInfo, ObjectError> {
+        let put = options.0;
+        let start = Start {
+            payload: json(&LaterOperation::Upload(put.clone())),
+            without_lease: json(&Operation::Put(Put { ttl_ms: Some(LEASE_MS), ..put.clone() })),
+        };
+        self.store(source, put.size.is_some(), start).await
+    }
+
+    async fn store(&self, source: impl AsyncRead, is_sized: bool, start: Start) -> Result<ObjectInfo, ObjectError> {
         let source = pin!(source);
         let (mut upload, mut retries) = (Upload::new(source), self.retries());
         // None until the daemons have been compared.
         let mut sessions: Option<Vec<_>> = None;
-        let (is_sized, operation) = (options.0.size.is_some(), json(&Operation::Put(options.0)));
         loop {
             let may_pause = !is_sized && sessions.is_none() && self.connector.is_mesh();
             let session = sessions.as_mut().and_then(Vec::pop);
-            let error = match self.attempt(session, operation.clone(), &mut upload, may_pause).await {
+            let error = match self.attempt(session, start.clone(), &mut upload, may_pause).await {
                 Ok(Some(info)) => return Ok(info),
                 Ok(None) => None,
                 Err(error) if upload.kept.is_none() || upload.read_at.elapsed() >= MAX_PAUSE => return Err(error),
@@ -63,11 +76,11 @@ impl Objects {
     async fn attempt(
         &self,
         session: Option<AnySession>,
-        operation: Bytes,
+        start: Start,
         upload: &mut Upload<impl AsyncRead + Unpin>,
         may_pause: bool,
     ) -> Result<Option<ObjectInfo>, ObjectError> {
-        let (mut request, first) = self.open_once(session, operation).await?;
+        let (mut request, first) = self.open_once(session, start).await?;
         let sending = async {
             let Some(name) = upload.send(&mut request, credit(&first)?, may_pause).await? else { return Ok(None) };
             request.send(&ObjectRecord::Done(name))?;

@@ -1,21 +1,17 @@
 //! Content above 64 KiB, which is an object that the value names.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use overlay_core::object::ObjectName;
-use overlay_core::values::LEASE_MS;
 use tokio::io::AsyncRead;
 
 use super::Values;
 use super::types::{SetOptions, Value, ValueError};
 use crate::error::Rejection;
 use crate::objects::{ObjectError, ObjectInfo, Objects, PutOptions};
-
-const LEASE: Duration = Duration::from_millis(LEASE_MS);
 
 impl Values {
     fn objects(&self) -> Objects {
@@ -25,30 +21,38 @@ impl Values {
     /// The content of a value, whether it is small or an object.
     ///
     /// # Errors
-    /// The object is lost, or no daemon is available. If the value has been replaced meanwhile, a token without the right to
-    /// get objects gets 403.
+    /// [`ValueError::Unknown`] if the mesh has found that the object is lost, and [`ValueError::Unavailable`] if it is out of
+    /// reach. If the value has been replaced meanwhile, a token without the right to get objects gets 403.
     pub async fn content(&self, value: &Value) -> Result<BoxStream<'static, Result<Bytes, ValueError>>, ValueError> {
-        Ok(match value.object() {
-            Some(name) => self.objects().get(name).await?.into_stream().map_err(ValueError::from).boxed(),
-            None => stream::iter(value.bytes().map(Ok)).boxed(),
-        })
+        let Some(name) = value.object() else { return Ok(stream::iter(value.bytes().map(Ok)).boxed()) };
+        let error = match self.objects().get(name).await {
+            Ok(reader) => return Ok(reader.into_stream().map_err(ValueError::from).boxed()),
+            Err(error) => error,
+        };
+        // Only the key says whether the object is lost.
+        if matches!(error, ObjectError::NotFound | ObjectError::Rejected(Rejection { code: 403, .. }))
+            && let Ok(key) = value.key().parse()
+            && let Err(unknown @ ValueError::Unknown(_)) = self.get(&key).await
+        {
+            return Err(unknown);
+        }
+        Err(error.into())
     }
 
-    /// Stores content that a value is about to name.
+    /// Stores content that a value is about to name. It awaits that value for 15 minutes.
     pub(super) async fn upload(&self, source: impl AsyncRead, options: &SetOptions) -> Result<ObjectInfo, ValueError> {
-        let put =
-            PutOptions::default().with_size(options.size).with_ttl(LEASE).with_content_type(&options.content_type);
-        Ok(self.objects().put(source, put).await?)
+        let put = PutOptions::default().with_size(options.size).with_content_type(&options.content_type);
+        Ok(self.objects().upload(source, put).await?)
     }
 
     /// Keeps an object that a value is about to name. None if the mesh does not have it.
     pub(super) async fn lease(&self, name: ObjectName) -> Result<Option<ObjectInfo>, ValueError> {
-        Ok(self.objects().extend(name, LEASE).await?)
+        Ok(self.objects().claim(name).await?)
     }
 }
 
 pub(super) fn no_such_object(name: ObjectName) -> ValueError {
-    let message = format!("no daemon has the object {name} any more: set the value to its content");
+    let message = format!("no daemon within reach has the object {name}: set the value to its content");
     ValueError::Rejected(Rejection { code: 404, name: "not_found".into(), message, retry_after: None })
 }
 
@@ -57,8 +61,9 @@ impl From<ObjectError> for ValueError {
         match error {
             ObjectError::Rejected(rejection) => Self::Rejected(rejection),
             ObjectError::Unavailable(reason) => Self::Unavailable(reason),
-            ObjectError::NotFound => Self::Unknown(
-                "the object with the value's content is lost or was removed: set the value again".to_owned(),
+            ObjectError::NotFound => Self::Unavailable(
+                "no daemon within reach has the value's content, or the value has just changed: repeat the request"
+                    .to_owned(),
             ),
             error => Self::Invalid(error.to_string()),
         }

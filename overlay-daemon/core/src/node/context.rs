@@ -10,6 +10,7 @@ use crate::control::DaemonHello;
 use crate::gossip::Engine;
 use crate::grant::Principal;
 use crate::identity::{Incarnation, SpiffeId, TenantId};
+use crate::record::LEASES_SINCE;
 use crate::session::Stream;
 use crate::time::Millis;
 use crate::transfer::Purpose;
@@ -110,6 +111,8 @@ impl Context {
     /// The purpose of a stream that is the link to a peer.
     pub(super) fn link_to(&self, daemon: Incarnation) -> Purpose {
         let shares_node = self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.shares_node);
-        Purpose::Link { daemon, shares_node }
+        let knows_leases =
+            self.sessions.peers().any(|(.., peer)| peer.incarnation == daemon && peer.records >= LEASES_SINCE);
+        Purpose::Link { daemon, shares_node, knows_leases }
     }
 }

@@ -108,8 +108,7 @@ use crate::readiness::ReadinessReport;
 use crate::session::{Role, Session, TimerAction, Timers};
 use crate::status::{Reason, Rejection, Status};
 use crate::time::{Millis, Time};
-use crate::transfer::{Command, Event, ObjectStats};
-use crate::values::LEASE_MS;
+use crate::transfer::{Command, Event, Naming, ObjectStats};
 
 pub use admission::STOPPING;
 pub use events::{CredentialExpiry, NewSession, Output, SessionId};
@@ -263,6 +262,7 @@ impl Node {
     /// The next batch for an idle writer: frames in order, at most [`BATCH_BYTES`].
     pub fn poll_transmit(&mut self, now: Millis) -> Option<(SessionId, Vec<Frame>)> {
         self.flush_values(now);
+        self.pass_on_large_values();
         self.cx.engine.flush(&mut self.cx.sessions);
         if self.cx.is_draining && self.has_finished() {
             self.cx.engine.leave(now, &mut self.cx.sessions);
@@ -293,10 +293,11 @@ impl Node {
         }
         if is_tick || !self.cx.values.has_ticked() {
             self.cx.values.tick(time);
-            let leases = self.cx.values.poll_leases(now);
-            if !leases.is_empty() {
-                self.streams.objects.push(Event::Leases(leases, LEASE_MS));
+            self.pass_on_large_values();
+            if let Some(loaded) = self.cx.values.poll_loaded() {
+                self.streams.objects.push(loaded);
             }
+            self.streams.objects.set_peers(self.peering.object_peers(&self.cx));
         }
         self.transfers.maintain_transfers(&mut self.cx, self.peering.streams.token());
         while let Some(stream) = self.streams.tokens.pop_expired(time) {
@@ -441,6 +442,22 @@ impl Node {
         }
         for command in commands {
             self.streams.handle_command(&mut self.cx, command);
+        }
+    }
+
+    /// The engine of objects has found that no daemon has these.
+    pub fn handle_lost_objects(&mut self, lost: &[Naming], time: Time) {
+        self.pass_on_large_values();
+        self.cx.values.handle_lost_objects(lost, time);
+    }
+
+    /// Tells the engine of objects which ones the values name.
+    fn pass_on_large_values(&mut self) {
+        for event in self.cx.values.poll_object_events() {
+            self.streams.objects.push(event);
+        }
+        if self.cx.values.names_objects() {
+            self.transfers.want();
         }
     }
 

@@ -60,7 +60,9 @@ fn cost(event: &Event) -> (u64, u64) {
     match event {
         Event::Record(stream, payload) => (stream.session, FRAME_BYTES + payload.len() as u64),
         Event::Opened(stream, ..) | Event::Closed(stream) => (stream.session, FRAME_BYTES),
-        Event::Limits(_) | Event::Peers(_) | Event::Leases(..) | Event::Drain => (0, FRAME_BYTES),
+        Event::Named(namings) => (0, FRAME_BYTES + size_of_val(namings.as_slice()) as u64),
+        Event::Unnamed(keys) | Event::Superseded(keys) => (0, FRAME_BYTES + size_of_val(keys.as_slice()) as u64),
+        Event::Limits(_) | Event::Peers(_) | Event::ValuesLoaded | Event::Drain => (0, FRAME_BYTES),
     }
 }
 

@@ -272,7 +272,11 @@ impl Peering {
 
     /// What the engine of objects needs to know.
     pub(super) fn object_peers(&self, cx: &Context) -> Peers {
-        Peers { count: cx.peers.iter().count(), excludes_own_node: self.excluded_node(cx).is_some() }
+        Peers {
+            count: cx.peers.iter().count(),
+            excludes_own_node: self.excluded_node(cx).is_some(),
+            is_any_missing: cx.peers.iter().any(|(index, _)| !cx.is_peer_connected(index)),
+        }
     }
 
     /// See [`super::Node::handle_peers`].

@@ -56,7 +56,7 @@ impl Node {
         // The content of a large value is an object, and the rights for the value are enough for it.
         let is_for_value = || match &purpose {
             Purpose::Get(name) | Purpose::Has(name) => self.cx.values.shows_object(*name, grant, start.tenant),
-            Purpose::Put(_) | Purpose::Extend(..) | Purpose::Capacity => {
+            Purpose::Put(_) | Purpose::Upload(_) | Purpose::Extend(..) | Purpose::Claim(_) | Purpose::Capacity => {
                 grant.permit(Action::WriteSome, start.tenant).is_ok()
             }
             Purpose::Remove(_) | Purpose::List | Purpose::Link { .. } => false,
@@ -65,7 +65,7 @@ impl Node {
         let kind = admission::admit_stream(&self.cx, StreamKind::Objects)?;
         match purpose {
             Purpose::Link { daemon, .. } => self.transfers.accept_link(&mut self.cx, id, daemon, start.tenant)?,
-            Purpose::Put(_) => admission::admit_write(&self.cx, 0)?,
+            Purpose::Put(_) | Purpose::Upload(_) => admission::admit_write(&self.cx, 0)?,
             _ => {}
         }
         self.cx.sessions.add_stream(id, start, kind);
@@ -188,6 +188,8 @@ impl Node {
                 }
                 _ if start.app != AppProto::OBJECTS => return Err(NO_SUCH_OPERATION),
                 LaterOperation::Extend { name, ttl_ms } => (Action::Put, Purpose::Extend(name, ttl_ms)),
+                LaterOperation::Upload(put) => (Action::Put, Purpose::Upload(put)),
+                LaterOperation::Claim { name } => (Action::Put, Purpose::Claim(name)),
                 LaterOperation::Capacity {} => (Action::Put, Purpose::Capacity),
                 LaterOperation::List {} => {
                     grant.permit(Action::Admin, start.tenant)?;

@@ -2,6 +2,7 @@
 
 use bytes::{Buf, Bytes};
 
+use super::lease::LEASE_MS;
 use crate::identity::Incarnation;
 
 /// Tells one census from all others.
@@ -24,6 +25,10 @@ pub enum Subject {
     NearbyKeeper,
     /// The keepers that have lengthened the lifetime until this time, in milliseconds since 1970.
     Extension(u64),
+    /// The keepers that keep it for a value which a client is about to write at this time, in milliseconds since 1970.
+    Claim(u64),
+    /// None. The value for which it was claimed has lost against a later one, so no daemon is to wait for that.
+    Superseded,
 }
 
 /// Which daemons have answered.
@@ -57,9 +62,20 @@ impl CensusId {
 }
 
 impl Subject {
+    /// Until when every copy is to live. None for a census that only counts.
+    pub(crate) fn expiry_ms(self) -> Option<u64> {
+        match self {
+            Self::Extension(until_ms) => Some(until_ms),
+            Self::Claim(at_ms) => Some(at_ms.saturating_add(LEASE_MS)),
+            Self::Copy | Self::Keeper | Self::NearbyKeeper | Self::Superseded => None,
+        }
+    }
+
     pub(super) fn decode(from: &mut Bytes) -> Option<Self> {
         match from.try_get_u8().ok()? {
             3 => from.try_get_u64().ok().map(Self::Extension),
+            4 => from.try_get_u64().ok().map(Self::Claim),
+            5 => Some(Self::Superseded),
             kind => [Self::Copy, Self::Keeper, Self::NearbyKeeper].get(usize::from(kind)).copied(),
         }
     }
@@ -70,7 +86,15 @@ impl Subject {
             Self::Keeper => vec![1],
             Self::NearbyKeeper => vec![2],
             Self::Extension(at_ms) => [&[3][..], &at_ms.to_be_bytes()].concat(),
+            Self::Claim(at_ms) => [&[4][..], &at_ms.to_be_bytes()].concat(),
+            Self::Superseded => vec![5],
         }
+    }
+}
+
+impl Counted {
+    pub(super) fn decode(from: &mut Bytes) -> Option<Self> {
+        [Self::Pending, Self::Some, Self::All].get(usize::from(from.try_get_u8().ok()?)).copied()
     }
 }
 
@@ -79,7 +103,6 @@ impl Tally {
     pub const ENOUGH: u8 = 2;
 
     pub(super) fn decode(from: &mut Bytes) -> Option<Self> {
-        let (found, state) = (from.try_get_u8().ok()?, usize::from(from.try_get_u8().ok()?));
-        Some(Self { found, state: *[Counted::Pending, Counted::Some, Counted::All].get(state)? })
+        Some(Self { found: from.try_get_u8().ok()?, state: Counted::decode(from)? })
     }
 }

@@ -4,11 +4,15 @@
 mod name;
 mod tree;
 mod census;
+mod lease;
 mod record;
 
 pub use census::{CensusId, Counted, Subject, Tally};
+pub use lease::{Claim, LEASE_MS, Lease, Need};
 pub use name::{InvalidObjectName, ObjectName};
-pub use record::{Description, Holding, MAX_RANGES, MAX_RECORD_BYTES, ObjectRecord, Offer, is_content_type};
+pub use record::{
+    Description, Holding, MAX_CALLED, MAX_RANGES, MAX_RECORD_BYTES, ObjectRecord, Offer, is_content_type,
+};
 pub use tree::{Layout, PIECE_BYTES, Tree, TreeBuilder};
 
 /// The lifetime of an object, unless its `put` names one.

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::census::{CensusId, Subject, Tally};
+use super::census::{CensusId, Counted, Subject, Tally};
+use super::lease::{LEASE_MS, Lease, Need};
 use super::name::ObjectName;
 use super::tree::Layout;
 use crate::frame::CHUNK_BYTES;
@@ -14,6 +15,8 @@ use crate::frame::CHUNK_BYTES;
 pub const MAX_RECORD_BYTES: usize = CHUNK_BYTES + 2_048;
 /// Ranges of pieces in one record, at most.
 pub const MAX_RANGES: usize = 1_024;
+/// Names in one roll call, at most.
+pub const MAX_CALLED: usize = 512;
 
 /// Whether a text may be the content type of an object. It must be safe in a header and on a terminal.
 #[must_use]
@@ -34,6 +37,8 @@ pub struct Description {
     pub expires_at_ms: u64,
     /// Its media type; empty if it has none.
     pub content_type: String,
+    /// None if all of its lifetime comes from `put` and `extend`, or from a daemon that does not know leases.
+    pub lease: Option<Lease>,
 }
 
 /// An answer to the request where an object is.
@@ -135,9 +140,29 @@ pub enum ObjectRecord {
     Capacity(u64),
     /// An entry of the list of a daemon's copies.
     Holding(Holding),
+    /// What the sender knows about the lease of an object that it keeps with the receiver.
+    Lease(ObjectName, Lease),
+    /// Which of these objects do you have, or any daemon that you reach?
+    RollCall(CensusId, Vec<ObjectName>),
+    /// The answer to that: which daemons have answered, and the objects that were found.
+    Present(CensusId, Counted, Vec<ObjectName>),
 }
 
 impl ObjectRecord {
+    /// Encodes it for a client, or for a daemon before version 0.4. To them, the whole lifetime is promised.
+    #[must_use]
+    pub fn encode_without_lease(&self) -> Bytes {
+        let plain = |description: &Description| Description { lease: None, ..description.clone() };
+        match self {
+            Self::Offer(offer) => Self::Offer(Offer { description: plain(&offer.description), ..*offer }).encode(),
+            Self::Keep(description) => Self::Keep(plain(description)).encode(),
+            Self::Census(id, name, Subject::Claim(at_ms)) => {
+                Self::Census(*id, *name, Subject::Extension(at_ms.saturating_add(LEASE_MS))).encode()
+            }
+            other => other.encode(),
+        }
+    }
+
     /// Decodes a payload. None if it is malformed, or of an unknown kind.
     #[must_use]
     pub fn decode(mut from: Bytes) -> Option<Self> {
@@ -145,7 +170,7 @@ impl ObjectRecord {
             return None;
         }
         let from = &mut from;
-        let record = match from.try_get_u8().ok()? {
+        let mut record = match from.try_get_u8().ok()? {
             0 => Self::Offer(Offer {
                 description: Description::decode(from)?,
                 distance: from.try_get_u8().ok()?,
@@ -191,8 +216,16 @@ impl ObjectRecord {
                 let [is_kept, is_paired, is_on_disk] = [1, 2, 4].map(|bit| flags & bit != 0);
                 Self::Holding(Holding { layout, expires_at_ms, content_type, is_kept, is_paired, is_on_disk })
             }
+            25 => Self::Lease(name(from)?, Lease::decode(from)?),
+            26 => Self::RollCall(CensusId::decode(from)?, names(from)?),
+            27 => Self::Present(CensusId::decode(from)?, Counted::decode(from)?, names(from)?),
             _ => return None,
         };
+        if let Self::Offer(Offer { description, .. }) | Self::Keep(description) = &mut record
+            && !from.is_empty()
+        {
+            description.lease = Some(Lease::decode(from)?);
+        }
         from.is_empty().then_some(record)
     }
 
@@ -203,9 +236,11 @@ impl ObjectRecord {
         let listed = |ranges: &[Range<u32>]| -> Vec<u8> {
             ranges.iter().flat_map(|range| [range.start, range.end]).flat_map(u32::to_be_bytes).collect()
         };
+        let joined = |names: &[ObjectName]| -> Vec<u8> { names.iter().flat_map(|name| name.0).collect() };
         match self {
             Self::Offer(Offer { description, distance, is_keeper, valid_ms }) => {
-                join(0, &[&description.encode(), &[*distance, u8::from(*is_keeper)], &valid_ms.to_be_bytes()])
+                let source = [*distance, u8::from(*is_keeper)];
+                join(0, &[&description.encode(), &source, &valid_ms.to_be_bytes(), &description.encode_lease()])
             }
             Self::Read(name, ranges) => join(1, &[&name.0, &listed(ranges)]),
             Self::Piece { name, index, proof, bytes } => {
@@ -219,7 +254,7 @@ impl ObjectRecord {
             Self::Have(name, ranges) => join(8, &[&name.0, &listed(ranges)]),
             Self::Stripe { name, remainder, readers } => join(9, &[&name.0, &[*remainder, *readers]]),
             Self::Gone(name) => join(10, &[&name.0]),
-            Self::Keep(description) => join(11, &[&description.encode()]),
+            Self::Keep(description) => join(11, &[&description.encode(), &description.encode_lease()]),
             Self::Kept(name) => join(12, &[&name.0]),
             Self::Refuse(name) => join(13, &[&name.0]),
             Self::Release(name) => join(14, &[&name.0]),
@@ -237,21 +272,60 @@ impl ObjectRecord {
                 let (numbers, text) = ([layout.size, *expires_at_ms].map(u64::to_be_bytes), content_type.as_bytes());
                 join(24, &[&layout.name.0, numbers.as_flattened(), &length(text), text, &[flags]])
             }
+            Self::Lease(name, lease) => join(25, &[&name.0, &lease.encode()]),
+            Self::RollCall(id, names) => join(26, &[&id.encode(), &joined(names)]),
+            Self::Present(id, state, names) => join(27, &[&id.encode(), &[*state as u8], &joined(names)]),
         }
     }
 }
 
 impl Description {
-    /// Adds what another `put` of the same object says: the later content type, and the longer lifetime. Returns whether
-    /// anything changed.
+    /// Adds what another `put` of the same object says: the later content type, the longer lifetime and the later claim.
+    /// Returns whether anything changed.
     pub(crate) fn merge(&mut self, other: &Self) -> bool {
-        let before = (self.put_at_ms, self.expires_at_ms);
+        let before = (self.put_at_ms, self.expires_at_ms, self.lease);
+        if self.lease.is_some() || other.lease.is_some() {
+            self.lease = Some(self.lease_or_promise().merged(other.lease_or_promise()));
+        }
         if other.put_at_ms > self.put_at_ms && !other.content_type.is_empty() {
             self.content_type.clone_from(&other.content_type);
         }
         self.put_at_ms = self.put_at_ms.max(other.put_at_ms);
         self.expires_at_ms = self.expires_at_ms.max(other.expires_at_ms);
-        before != (self.put_at_ms, self.expires_at_ms)
+        before != (self.put_at_ms, self.expires_at_ms, self.lease)
+    }
+
+    fn lease_or_promise(&self) -> Lease {
+        self.lease.unwrap_or(Lease::unclaimed(self.expires_at_ms))
+    }
+
+    /// The lease, for a change. The lifetime that the object had without one stays promised.
+    pub(crate) fn lease_mut(&mut self) -> &mut Lease {
+        self.lease.get_or_insert(Lease::unclaimed(self.expires_at_ms))
+    }
+
+    /// The end of the lifetime that never makes way.
+    pub(crate) fn promised_until_ms(&self) -> u64 {
+        self.lease_or_promise().promised_until_ms
+    }
+
+    /// Does what a census about the lifetime asks for.
+    pub(crate) fn lengthen(&mut self, subject: Subject) {
+        match subject {
+            Subject::Extension(until_ms) => {
+                if let Some(lease) = &mut self.lease {
+                    lease.promised_until_ms = lease.promised_until_ms.max(until_ms);
+                }
+            }
+            Subject::Claim(at_ms) => self.lease_mut().claim_again(at_ms, Need::Awaited),
+            Subject::Copy | Subject::Keeper | Subject::NearbyKeeper | Subject::Superseded => {}
+        }
+        self.expires_at_ms = self.expires_at_ms.max(subject.expiry_ms().unwrap_or(0));
+    }
+
+    /// The lease follows everything else in a record or a manifest. Without one, this is empty.
+    pub(crate) fn encode_lease(&self) -> Vec<u8> {
+        self.lease.map(Lease::encode).unwrap_or_default()
     }
 
     pub(crate) fn decode(from: &mut Bytes) -> Option<Self> {
@@ -262,6 +336,7 @@ impl Description {
             content_type: content_type(from)?,
             // A copy, since a slice would keep the whole read buffer alive.
             size_proof: Bytes::copy_from_slice(&counted(from)?),
+            lease: None,
         };
         description.layout.verify_size(&description.size_proof).then_some(description)
     }
@@ -280,6 +355,15 @@ impl Description {
 fn name(from: &mut Bytes) -> Option<ObjectName> {
     let mut name = [0; 32];
     from.try_copy_to_slice(&mut name).ok().map(|()| ObjectName(name))
+}
+
+/// Names to the end of the record.
+fn names(from: &mut Bytes) -> Option<Vec<ObjectName>> {
+    let mut names = Vec::new();
+    while !from.is_empty() && names.len() < MAX_CALLED {
+        names.push(name(from)?);
+    }
+    Some(names)
 }
 
 fn content_type(from: &mut Bytes) -> Option<String> {

@@ -87,7 +87,7 @@ impl Censuses {
         (key, subject): (Key, Subject),
         is_here: bool,
     ) {
-        let ends_here = subject == Subject::NearbyKeeper || is_here && !matches!(subject, Subject::Extension(_));
+        let ends_here = subject == Subject::NearbyKeeper || is_here && subject.expiry_ms().is_none();
         let tally = if self.knows(id) || id.daemon == self.last.daemon {
             Tally { found: 0, state: Counted::All }
         } else if ends_here {

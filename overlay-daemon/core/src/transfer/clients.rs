@@ -7,11 +7,12 @@ use bytes::Bytes;
 use super::context::STOPPING;
 use super::events::{Command, Key, Purpose, StreamId};
 use super::keepers::{self, MAX_ROUNDS};
+use super::leases;
 use super::lookup::{Finding, Lookup, NO_PEER, unavailable};
 use super::parts::Parts;
 use super::receive::{self, ABANDONED_MS};
 use super::role::Keeping;
-use super::upload::{Upload, check_ttl};
+use super::upload::{Lifetime, Upload, check_ttl};
 use crate::identity::TenantId;
 use crate::object::{CensusId, Counted, Description, Holding, ObjectRecord, Offer, Subject, Tally, WINDOW_PIECES};
 use crate::status::{Refusal, Rejection, Status};
@@ -28,6 +29,8 @@ const NOT_FOUND: Rejection = Rejection::new(
     Status::NotFound,
     "no daemon has the object: it has expired, was removed, or was never put in this tenant",
 );
+const OUT_OF_REACH: Rejection =
+    unavailable("the value's content is out of reach: the daemons that keep it are missing or cut off");
 const TOO_MANY: Rejection = unavailable("the daemon serves 256 requests for objects already: send fewer at a time");
 const NO_OTHER_NODE: Rejection = unavailable("no peer on another node is connected that could keep the second copy");
 const NO_KEEPER: Rejection = Rejection::retry_after(
@@ -50,6 +53,8 @@ enum Goal {
     Remove,
     /// It is to live for so many milliseconds more.
     Extend(u64),
+    /// It is to be kept for a value.
+    Claim,
 }
 
 #[derive(Debug)]
@@ -59,7 +64,7 @@ enum Stage {
     Reading(Box<Description>, VecDeque<u32>),
     Uploading(Box<Upload>),
     /// Its object waits for the second keeper.
-    Accepting(Key),
+    Accepting(Key, Lifetime),
     /// It gets this offer once the keepers have confirmed its lifetime.
     Extending(CensusId, Box<Offer>),
 }
@@ -82,7 +87,7 @@ impl Client {
     fn key(&self) -> Option<Key> {
         match &self.stage {
             Stage::Reading(description, _) => Some((self.tenant, description.layout.name)),
-            Stage::Accepting(key) => Some(*key),
+            Stage::Accepting(key, _) => Some(*key),
             Stage::Searching(..) | Stage::Uploading(_) | Stage::Extending(..) => None,
         }
     }
@@ -102,7 +107,7 @@ impl Client {
                 upload.finish(parts, key)?;
                 parts.copies.pin(key);
                 keepers::handle_put(parts, key, was_whole);
-                self.stage = Stage::Accepting(key);
+                self.stage = Stage::Accepting(key, upload.lifetime());
             }
             (Stage::Reading(object, pieces), Some(ObjectRecord::Read(name, ranges))) if name == object.layout.name => {
                 pieces.extend(ranges.into_iter().flatten().take(WINDOW_PIECES as usize + 1));
@@ -119,10 +124,13 @@ impl Client {
         match &mut self.stage {
             Stage::Searching(lookup, goal) => {
                 let (key, waited_ms, goal) = (lookup.key, parts.cx.time.now.since(lookup.began_at), *goal);
-                match lookup.advance(parts, matches!(goal, Goal::Remove | Goal::Extend(_)))? {
+                match lookup.advance(parts, matches!(goal, Goal::Remove | Goal::Extend(_) | Goal::Claim))? {
                     Finding::Pending => Ok(None),
                     Finding::Found(offer) => self.handle_offer(parts, goal, offer),
-                    Finding::Absent => {
+                    Finding::Unseen if parts.cx.names.contains(key) && matches!(goal, Goal::Get | Goal::Has) => {
+                        Err(OUT_OF_REACH.into())
+                    }
+                    Finding::Absent | Finding::Unseen => {
                         if matches!(goal, Goal::Remove) {
                             // Its keepers may be away.
                             parts.remove(None, key, parts.cx.time.unix_ms.saturating_sub(waited_ms));
@@ -131,7 +139,13 @@ impl Client {
                     }
                 }
             }
-            Stage::Accepting(key) => accept(parts, *key),
+            Stage::Accepting(key, lifetime) => {
+                let answer = accept(parts, *key)?;
+                if answer.is_some() && *lifetime == Lifetime::Leased {
+                    leases::confirm_claim(parts, *key);
+                }
+                Ok(answer)
+            }
             Stage::Extending(census, offer) => {
                 let Tally { found, state } = parts.censuses.tally(*census);
                 parts.censuses.end(*census);
@@ -151,7 +165,7 @@ impl Client {
         }
     }
 
-    fn handle_offer(&mut self, parts: &mut Parts, goal: Goal, mut offer: Box<Offer>) -> Step {
+    fn handle_offer(&mut self, parts: &mut Parts, goal: Goal, offer: Box<Offer>) -> Step {
         let key = (self.tenant, offer.description.layout.name);
         match goal {
             Goal::Has => return Ok(Some(ObjectRecord::Offer(*offer))),
@@ -167,14 +181,20 @@ impl Client {
                 parts.cx.links.send(self.id, &ObjectRecord::Offer(*offer));
             }
             Goal::Extend(ttl_ms) => {
-                let expires_at_ms = &mut offer.description.expires_at_ms;
-                *expires_at_ms = (*expires_at_ms).max(parts.cx.time.unix_ms + ttl_ms);
-                let subject = Subject::Extension(*expires_at_ms);
-                let is_here = parts.take_part(key, subject);
-                self.stage = Stage::Extending(parts.censuses.begin(&mut parts.cx, (key, subject), is_here), offer);
+                let until_ms = offer.description.promised_until_ms().max(parts.cx.time.unix_ms + ttl_ms);
+                self.lengthen(parts, Subject::Extension(until_ms), offer);
             }
+            Goal::Claim => self.lengthen(parts, Subject::Claim(parts.cx.time.unix_ms), offer),
         }
         Ok(None)
+    }
+
+    /// Asks all daemons to keep their copies for longer.
+    fn lengthen(&mut self, parts: &mut Parts, subject: Subject, mut offer: Box<Offer>) {
+        let key = (self.tenant, offer.description.layout.name);
+        offer.description.lengthen(subject);
+        let is_here = parts.take_part(key, subject);
+        self.stage = Stage::Extending(parts.censuses.begin(&mut parts.cx, (key, subject), is_here), offer);
     }
 
     /// Sends a reader the pieces that are here, and has those passed through that will not come soon.
@@ -217,7 +237,7 @@ impl Client {
 
 fn answer_client(parts: &mut Parts, id: StreamId, answer: Result<ObjectRecord, Refusal>) {
     parts.cx.links.push(match answer {
-        Ok(record) => Command::Finish(id, record.encode()),
+        Ok(record) => Command::Finish(id, record.encode_without_lease()),
         Err(Refusal(rejection, detail)) => Command::Reject(id, rejection, detail),
     });
 }
@@ -265,6 +285,11 @@ impl Clients {
     pub(super) fn open(&mut self, parts: &mut Parts, id: StreamId, tenant: TenantId, purpose: Purpose) {
         let now = parts.cx.time.now;
         let search = |name, goal| Stage::Searching(Lookup::new((tenant, name), now), goal);
+        let upload = |parts: &mut Parts, put, lifetime| {
+            let upload = Upload::new(parts, tenant, put, lifetime)?;
+            parts.cx.links.send(id, &ObjectRecord::Credit(WINDOW_PIECES));
+            Ok(Stage::Uploading(Box::new(upload)))
+        };
         let stage = match purpose {
             _ if parts.cx.is_draining => Err(STOPPING.into()),
             _ if self.0.len() >= MAX_CLIENTS => Err(TOO_MANY.into()),
@@ -273,10 +298,9 @@ impl Clients {
             Purpose::Has(name) => Ok(search(name, Goal::Has)),
             Purpose::Remove(name) => Ok(search(name, Goal::Remove)),
             Purpose::Extend(name, ttl_ms) => check_ttl(ttl_ms).map(|ttl_ms| search(name, Goal::Extend(ttl_ms))),
-            Purpose::Put(put) => Upload::new(parts, tenant, put).map(|upload| {
-                parts.cx.links.send(id, &ObjectRecord::Credit(WINDOW_PIECES));
-                Stage::Uploading(Box::new(upload))
-            }),
+            Purpose::Claim(name) => Ok(search(name, Goal::Claim)),
+            Purpose::Put(put) => upload(parts, put, Lifetime::Promised),
+            Purpose::Upload(put) => upload(parts, put, Lifetime::Leased),
             Purpose::Capacity | Purpose::List => {
                 if purpose == Purpose::List {
                     list(parts, id, tenant);

@@ -2,9 +2,11 @@
 
 use super::events::{Key, ObjectStats, Warning};
 use super::links::Links;
+use super::names::Names;
 use super::removal::Removals;
 use crate::config::ObjectLimits;
-use crate::object::{Description, TTL_MS};
+use crate::identity::TenantId;
+use crate::object::{Description, Need, TTL_MS};
 use crate::status::{Rejection, Status};
 use crate::time::Time;
 
@@ -21,6 +23,7 @@ pub(super) struct Context {
     pub(super) is_draining: bool,
     pub(super) links: Links,
     pub(super) removals: Removals,
+    pub(super) names: Names,
     pub(super) warnings: Vec<Warning>,
     /// The counters among the statistics.
     pub(super) totals: ObjectStats,
@@ -31,6 +34,17 @@ impl Context {
     pub(super) fn is_alive(&self, key: Key, description: &Description) -> bool {
         let put_times = self.removals.removed_at_ms(key) + 1..self.time.unix_ms + MAX_SKEW_MS;
         put_times.contains(&description.put_at_ms) && self.is_possible_expiry(description.expires_at_ms)
+    }
+
+    /// Whether only values that are gone have kept an object until now. It then makes way for others.
+    pub(super) fn is_spare(&self, key: Key, description: &Description) -> bool {
+        let is_released = description.lease.is_some_and(|lease| lease.claim.need == Need::Released);
+        is_released && description.promised_until_ms() <= self.time.unix_ms && !self.names.contains(key)
+    }
+
+    /// Whether this daemon and its peers can all answer a roll call, and no copy is about to leave with one of them.
+    pub(super) fn is_settled(&self, tenant: TenantId) -> bool {
+        !self.is_draining && self.links.are_settled(tenant)
     }
 
     pub(super) fn is_possible_expiry(&self, at_ms: u64) -> bool {

@@ -28,9 +28,15 @@ pub enum Purpose {
         daemon: Incarnation,
         /// Whether it runs on this daemon's own node.
         shares_node: bool,
+        /// Whether it has version 0.4 or a later one.
+        knows_leases: bool,
     },
     /// A client stores an object.
     Put(crate::control::Put),
+    /// A client stores one that a value is about to name.
+    Upload(crate::control::Put),
+    /// A client has one kept, since a value is about to name it.
+    Claim(ObjectName),
     /// A client reads one.
     Get(ObjectName),
     /// A client asks whether any daemon has all of one.
@@ -52,6 +58,25 @@ pub struct Peers {
     pub count: usize,
     /// Whether a peer on this daemon's own node is not enough for that.
     pub excludes_own_node: bool,
+    /// Whether one of them has no session. The links don't show that, since a former peer's link may still be open.
+    pub is_any_missing: bool,
+}
+
+/// The arrival of a value that names an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Naming {
+    /// The tenant of both.
+    pub tenant: TenantId,
+    /// The object.
+    pub name: ObjectName,
+    /// Tells this arrival from all others at this daemon.
+    pub number: u64,
+}
+
+impl Naming {
+    pub(crate) fn key(self) -> (TenantId, ObjectName) {
+        (self.tenant, self.name)
+    }
 }
 
 /// Something that happened.
@@ -67,8 +92,14 @@ pub enum Event {
     Limits(ObjectLimits),
     /// The peers have changed.
     Peers(Peers),
-    /// Values name these objects, so any copy here is to be kept for so many milliseconds from now.
-    Leases(Vec<(TenantId, ObjectName)>, u64),
+    /// Values that name objects have arrived.
+    Named(Vec<Naming>),
+    /// No value names these objects any more.
+    Unnamed(Vec<(TenantId, ObjectName)>),
+    /// Writes that named these objects have lost against later ones, so no other daemon will see their values.
+    Superseded(Vec<(TenantId, ObjectName)>),
+    /// The daemon has the values of the mesh, for the first time since its start.
+    ValuesLoaded,
     /// The daemon is about to stop.
     Drain,
 }
@@ -109,7 +140,7 @@ pub enum Warning {
 pub struct ObjectStats {
     /// Objects that this daemon keeps for their lifetime.
     pub kept: u64,
-    /// Those of them that were accepted, and are not whole at two keepers.
+    /// Those of them that were accepted, and are not whole at two keepers. Objects that only a former value kept don't count.
     pub unpaired: u64,
     /// Other objects, whole or not.
     pub cached: u64,

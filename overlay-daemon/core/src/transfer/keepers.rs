@@ -1,10 +1,14 @@
 //! Two peers keep each object for its lifetime. One that loses the other finds a new partner, and one that drains
 //! stays until its partner has. The two are on different nodes where that is possible. `role` has the states.
+//!
+//! A spare object (see `leases`) is offered to each peer once, and taken only where nothing has to make way for it.
 
 use std::cmp::Reverse;
 
+use super::context::Context;
 use super::copies::LocalCopy;
 use super::events::{Key, StreamId};
+use super::leases;
 use super::parts::Parts;
 use super::receive;
 use super::role::{Keeping, LISTEN_MS, PartnerSearch};
@@ -53,7 +57,7 @@ pub(super) fn find_partners(parts: &mut Parts) {
     let have_answered = |key: Key| cx.links.staying(key.0).into_iter().all(|link| search.has_heard_from(key, link));
     let is_due = |key, it: &PartnerSearch| it.next_at <= cx.time.now || it.is_looking_up && have_answered(key);
     let mut asked = searches().filter(|(key, _, it)| it.asked.is_some() && !is_due(*key, it)).count();
-    let due = searches().filter(|(key, copy, it)| copy.is_whole() && is_due(*key, it));
+    let due = searches().filter(|(key, copy, it)| copy.is_whole() && is_due(*key, it) && !is_given_up(cx, *key, copy));
     for key in due.map(|(key, ..)| key).collect::<Vec<_>>() {
         if asked < MAX_ASKED {
             asked += usize::from(ask_next(parts, key));
@@ -61,8 +65,15 @@ pub(super) fn find_partners(parts: &mut Parts) {
     }
 }
 
+/// Whether an object is spare, and no peer has wanted it.
+pub(super) fn is_given_up(cx: &Context, key: Key, copy: &LocalCopy) -> bool {
+    let has_failed = copy.keeping.search().is_some_and(|search| search.failed_rounds > 0 && search.asked.is_none());
+    has_failed && cx.is_spare(key, &copy.description)
+}
+
 /// Returns whether there was a peer to ask.
 fn ask_next(parts: &mut Parts, key: Key) -> bool {
+    leases::insist(parts, key);
     let (candidates, now) = (candidates(parts, key), parts.cx.time.now);
     let Some(copy) = parts.copies.get_mut(key) else { return false };
     let Keeping::Alone(search) = &mut copy.keeping else { return false };
@@ -113,7 +124,10 @@ pub(super) fn handle_keep(parts: &mut Parts, link: StreamId, key: Key, descripti
         return parts.cx.links.send(link, &ObjectRecord::Busy(key.1));
     }
     let may_keep = !parts.cx.is_draining && parts.cx.is_alive(key, description);
-    let may_keep = may_keep && receive::start(parts, key, description).is_ok();
+    let is_worth_it = parts.copies.get(key).is_some()
+        || !parts.cx.is_spare(key, description)
+        || parts.copies.has_unused(&parts.cx, description.layout.size);
+    let may_keep = may_keep && is_worth_it && receive::start(parts, key, description).is_ok();
     let Parts { cx, copies, .. } = parts;
     let Some(copy) = copies.get_mut(key).filter(|_| may_keep) else {
         return cx.links.send(link, &ObjectRecord::Refuse(key.1));
@@ -135,6 +149,8 @@ pub(super) fn handle_keep(parts: &mut Parts, link: StreamId, key: Key, descripti
         None => {
             if copy.description.expires_at_ms > description.expires_at_ms && copy.is_whole() {
                 cx.links.send(link, &ObjectRecord::Keep(copy.description.clone()));
+            } else if let Some(lease) = copy.description.lease.filter(|own| Some(*own) != description.lease) {
+                cx.links.send(link, &ObjectRecord::Lease(key.1, lease));
             }
             copy.keeping = Keeping::With(link);
             confirm(parts, key, was_keeper);
@@ -215,6 +231,14 @@ pub(super) fn lose_partner(Parts { cx, copies, search, .. }: &mut Parts, link: S
     copy.keeping.lose(link, listen_ms, cx.time.now);
 }
 
+/// A peer has dropped its copy. If the partner needed the room of a spare object, no other peer is given it.
+pub(super) fn handle_dropped(Parts { cx, copies, .. }: &mut Parts, link: StreamId, key: Key) {
+    let Some(copy) = copies.get_mut(key).filter(|copy| copy.keeping == Keeping::With(link)) else { return };
+    if cx.is_spare(key, &copy.description) {
+        copy.keeping = Keeping::Alone(PartnerSearch { failed_rounds: 1, ..PartnerSearch::default() });
+    }
+}
+
 /// There is a new peer on another node, so keepers that share a node look for partners again. If no other peer has the
 /// capacity, they come back to each other.
 pub(super) fn part_on_own_node(parts: &mut Parts, tenant: TenantId) {
@@ -228,10 +252,11 @@ pub(super) fn part_on_own_node(parts: &mut Parts, tenant: TenantId) {
 
 /// Ends the long pauses of searches that have failed: there is a new peer, or this daemon drains.
 pub(super) fn retry_soon(Parts { cx, copies, .. }: &mut Parts) {
-    for copy in copies.values_mut() {
-        let Keeping::Alone(search @ PartnerSearch { failed_rounds: 1.., .. }) = &mut copy.keeping else { continue };
+    for key in copies.matching(|_, copy| copy.keeping.search().is_some_and(|search| search.failed_rounds > 0)) {
+        let Some(copy) = copies.get_mut(key) else { continue };
+        let Keeping::Alone(search) = &mut copy.keeping else { continue };
         if cx.is_draining {
-            search.failed_rounds = 1;
+            search.failed_rounds = if cx.is_spare(key, &copy.description) { 0 } else { 1 };
         }
         if search.asked.is_none() {
             search.next_at = search.next_at.min(cx.time.now.after(ROUND_MS));
@@ -247,7 +272,7 @@ pub(super) fn handle_leaving(parts: &mut Parts, link: StreamId) {
     }
 }
 
-/// Whether an accepted object may have no other whole copy than this one.
-pub(super) fn is_only_copy(copy: &LocalCopy) -> bool {
-    copy.is_whole() && !copy.is_provisional && copy.keeping.search().is_some()
+/// Whether an accepted object that is not spare may have no other whole copy than this one.
+pub(super) fn is_only_copy(cx: &Context, key: Key, copy: &LocalCopy) -> bool {
+    copy.is_whole() && !copy.is_provisional && copy.keeping.search().is_some() && !cx.is_spare(key, &copy.description)
 }

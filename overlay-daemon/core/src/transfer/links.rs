@@ -1,6 +1,6 @@
 //! The links to peers, and everything that is to be sent.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::events::{Command, Key, Peers, StreamId};
 use crate::config::MAX_PEERS;
@@ -16,6 +16,7 @@ pub(super) struct Link {
     pub(super) tenant: TenantId,
     pub(super) daemon: Incarnation,
     pub(super) shares_node: bool,
+    pub(super) knows_leases: bool,
     /// The peer drains, and takes on nothing new.
     pub(super) is_leaving: bool,
     /// Of how many objects it has the only copy, while it drains.
@@ -25,8 +26,8 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(tenant: TenantId, daemon: Incarnation, shares_node: bool) -> Self {
-        Self { tenant, daemon, shares_node, is_leaving: false, only_copies: 0, told_only_copies: 0 }
+    pub(super) fn new(tenant: TenantId, daemon: Incarnation, shares_node: bool, knows_leases: bool) -> Self {
+        Self { tenant, daemon, shares_node, knows_leases, is_leaving: false, only_copies: 0, told_only_copies: 0 }
     }
 }
 
@@ -66,6 +67,14 @@ impl Links {
 
     pub(super) fn reaches_all_peers(&self, tenant: TenantId) -> bool {
         self.staying(tenant).len() >= self.peers.count
+    }
+
+    /// Whether the links are exactly those to the configured peers, and each of these stays and answers roll calls.
+    pub(super) fn are_settled(&self, tenant: TenantId) -> bool {
+        let links = || self.links.values().filter(|link| link.tenant == tenant);
+        let daemons: BTreeSet<Incarnation> = links().map(|link| link.daemon).collect();
+        let has_all = !self.peers.is_any_missing && daemons.len() == self.peers.count;
+        has_all && links().all(|link| link.knows_leases && !link.is_leaving)
     }
 
     /// False if the daemon has sent a false piece: its records are ignored.
@@ -112,14 +121,18 @@ impl Links {
 
     /// Sends a record to a peer or a client.
     pub(super) fn send(&mut self, id: StreamId, record: &ObjectRecord) {
-        self.commands.push(Command::Send(id, record.encode()));
+        let knows_leases = self.get(id).is_some_and(|link| link.knows_leases);
+        let payload = if knows_leases { record.encode() } else { record.encode_without_lease() };
+        self.commands.push(Command::Send(id, payload));
     }
 
     /// Sends a record to all peers of a tenant.
     pub(super) fn broadcast(&mut self, tenant: TenantId, except: Option<StreamId>, record: &ObjectRecord) {
-        let (links, payload) = (self.matching(|link| link.tenant == tenant), record.encode());
-        let links = links.into_iter().filter(|id| Some(*id) != except);
-        self.commands.extend(links.map(|id| Command::Send(id, payload.clone())));
+        for id in self.matching(|link| link.tenant == tenant) {
+            if Some(id) != except {
+                self.send(id, record);
+            }
+        }
     }
 
     pub(super) fn push(&mut self, command: Command) {

@@ -26,7 +26,10 @@ pub(super) const fn unavailable(message: &'static str) -> Rejection {
 pub(super) enum Finding {
     Pending,
     Found(Box<Offer>),
+    /// No daemon has it.
     Absent,
+    /// No daemon within reach has it, and some daemon is missing.
+    Unseen,
 }
 
 #[derive(Debug)]
@@ -66,6 +69,7 @@ impl Lookup {
             return match (is_cut_off, have_denied && !self.is_counted || !cx.links.has_peers()) {
                 (true, _) => Err(NO_PEER.into()),
                 (false, false) => Err(unavailable("a peer that may have the object doesn't answer").into()),
+                (false, true) if cx.links.has_peers() => Ok(Finding::Unseen),
                 (false, true) => Ok(Finding::Absent),
             };
         }

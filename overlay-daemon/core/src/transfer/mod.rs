@@ -7,16 +7,18 @@
 //!
 //! | Module | Decides |
 //! | --- | --- |
-//! | `links`, `removal`, `context` | which peers there are, and which objects are gone everywhere |
+//! | `links`, `removal`, `names`, `context` | which peers there are, which objects are gone everywhere, and which values name |
 //! | `copies` | whether an object fits, and where its bytes are |
-//! | `search`, `census` | where an object is, and what all daemons say about it |
+//! | `search`, `census`, `roll_call` | where an object is, and what all daemons say about it |
 //! | `swarm`, `receive`, `send`, `passage` | which pieces cross which link |
 //! | `role`, `keepers`, `audit` | which two daemons keep it |
+//! | `leases`, `losses` | when the object of a value may make way, and when it is lost |
 //! | `lookup`, `upload`, `clients` | what a client's stream gets next |
 
 mod events;
 mod links;
 mod removal;
+mod names;
 mod context;
 mod pieces;
 mod swarm;
@@ -24,12 +26,15 @@ mod role;
 mod copies;
 mod search;
 mod census;
+mod roll_call;
 mod passage;
 mod parts;
 mod receive;
 mod send;
+mod leases;
 mod keepers;
 mod audit;
+mod losses;
 mod lookup;
 mod upload;
 mod clients;
@@ -41,6 +46,7 @@ use self::context::Context;
 use self::copies::{Copies, LocalCopy};
 use self::events::Key;
 use self::links::{Link, Links};
+use self::losses::Losses;
 use self::parts::Parts;
 use self::receive::Arrival;
 use self::role::{Keeping, LISTEN_MS, RETURN_MS};
@@ -51,7 +57,7 @@ use crate::object::{ObjectRecord, Subject};
 use crate::time::{Millis, Time};
 
 pub use copies::{Disk, LaterFormat};
-pub use events::{Command, Event, ObjectStats, Peers, Purpose, StreamId, Warning};
+pub use events::{Command, Event, Naming, ObjectStats, Peers, Purpose, StreamId, Warning};
 
 /// How often deadlines are looked at while somebody waits, and otherwise.
 const BUSY_TICK_MS: u64 = 20;
@@ -62,6 +68,9 @@ const IDLE_TICK_MS: u64 = 250;
 pub struct Outcome {
     /// What the node is to do, in this order.
     pub commands: Vec<Command>,
+    /// The objects that no daemon has, each with the last value that had named it when the search began. They are
+    /// reported again for as long as a value names them.
+    pub lost: Vec<Naming>,
     /// What to log.
     pub warnings: Vec<Warning>,
     /// The state afterwards.
@@ -75,6 +84,7 @@ pub struct Engine {
     parts: Parts,
     send_queue: SendQueue,
     audits: Audits,
+    losses: Losses,
     clients: Clients,
     ticked_at: Millis,
     is_scrubbing: bool,
@@ -93,8 +103,9 @@ impl Engine {
             time,
             limits,
             is_draining: false,
-            links: Links::new(Peers { count: peers, excludes_own_node: false }),
+            links: Links::new(Peers { count: peers, ..Peers::default() }),
             removals: removal::Removals::default(),
+            names: names::Names::default(),
             warnings: Vec::new(),
             totals: ObjectStats::default(),
         };
@@ -105,10 +116,12 @@ impl Engine {
                 copies: Copies::new(disk),
                 search: search::Search::default(),
                 censuses: Censuses::new(daemon),
+                roll_calls: roll_call::RollCalls::new(daemon),
                 passages: passage::Passages::default(),
             },
             send_queue: SendQueue::default(),
             audits: Audits::default(),
+            losses: Losses::new(daemon),
             clients: Clients::default(),
             ticked_at: time.now,
         }
@@ -136,19 +149,22 @@ impl Engine {
         keepers::find_partners(parts);
         self.clients.advance(parts);
         parts.passages.advance(&mut parts.cx, &mut parts.search);
+        let lost = self.losses.advance(parts);
         if parts.cx.is_draining {
-            let only_copies = parts.copies.matching(|_, copy| keepers::is_only_copy(copy));
+            let only_copies = parts.copies.matching(|key, copy| keepers::is_only_copy(&parts.cx, key, copy));
             parts.cx.links.tell_only_copies(&only_copies);
         }
         let (commands, warnings) = (parts.cx.links.take_commands(), std::mem::take(&mut parts.cx.warnings));
-        Outcome { commands, warnings, stats: self.stats() }
+        Outcome { commands, lost, warnings, stats: self.stats() }
     }
 
     fn tick(&mut self, now: Millis) {
-        let Parts { cx, copies, search, censuses, passages } = &mut self.parts;
+        leases::renew(&mut self.parts);
+        let Parts { cx, copies, search, censuses, roll_calls, passages } = &mut self.parts;
         self.ticked_at = now;
         search.expire(now);
         censuses.expire(now);
+        roll_calls.expire(now);
         passages.expire(now);
         copies.expire(cx);
         copies.shrink_to_limits(cx);
@@ -158,19 +174,21 @@ impl Engine {
     /// When [`Self::handle`] has something to do next. Never in a daemon that has nothing to do with objects.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
-        let Parts { copies, search, censuses, passages, .. } = &self.parts;
+        let Parts { cx, copies, search, censuses, roll_calls, passages } = &self.parts;
         let is_busy = !self.clients.is_empty() || self.is_scrubbing || copies.iter().any(|(_, copy)| !copy.is_whole());
         let is_empty =
             copies.iter().next().is_none() && search.is_empty() && censuses.is_empty() && passages.is_empty();
-        let tick = (is_busy || !is_empty).then_some(if is_busy { BUSY_TICK_MS } else { IDLE_TICK_MS });
+        let looks_for_losses = cx.names.has_suspects() || !roll_calls.is_empty();
+        let tick =
+            (is_busy || !is_empty || looks_for_losses).then_some(if is_busy { BUSY_TICK_MS } else { IDLE_TICK_MS });
         tick.map(|ms| self.ticked_at.after(ms)).into_iter().chain(self.send_queue.poll_timeout()).min()
     }
 
     fn handle_event(&mut self, event: Event) {
         let parts = &mut self.parts;
         match event {
-            Event::Opened(id, tenant, Purpose::Link { daemon, shares_node }) => {
-                self.handle_link(id, Link::new(tenant, daemon, shares_node));
+            Event::Opened(id, tenant, Purpose::Link { daemon, shares_node, knows_leases }) => {
+                self.handle_link(id, Link::new(tenant, daemon, shares_node, knows_leases));
             }
             Event::Opened(id, tenant, purpose) => self.clients.open(parts, id, tenant, purpose),
             Event::Record(id, payload) => match parts.cx.links.get(id) {
@@ -181,9 +199,17 @@ impl Engine {
             Event::Closed(id) => self.handle_closed(id),
             Event::Limits(limits) => parts.cx.limits = limits,
             Event::Peers(peers) => parts.cx.links.set_peers(peers),
-            Event::Leases(keys, ms) => {
-                let extension = Subject::Extension(parts.cx.time.unix_ms.saturating_add(ms));
-                keys.into_iter().for_each(|key| _ = parts.take_part(key, extension));
+            Event::Named(namings) => {
+                for naming in namings {
+                    leases::handle_named(parts, naming);
+                    self.losses.handle_named(parts, naming.key());
+                }
+            }
+            Event::Unnamed(keys) => keys.into_iter().for_each(|key| leases::handle_unnamed(parts, key)),
+            Event::Superseded(keys) => keys.into_iter().for_each(|key| leases::announce_superseded(parts, key)),
+            Event::ValuesLoaded => {
+                leases::handle_loaded(parts);
+                leases::renew(parts);
             }
             Event::Drain => {
                 parts.cx.is_draining = true;
@@ -218,7 +244,7 @@ impl Engine {
 
     fn handle_record(&mut self, link: StreamId, tenant: TenantId, record: ObjectRecord) {
         let parts = &mut self.parts;
-        let Parts { cx, copies, search, censuses, .. } = parts;
+        let Parts { cx, copies, search, censuses, roll_calls, .. } = parts;
         match record {
             ObjectRecord::Find(name, hops) => search.handle_find(cx, copies, link, ((tenant, name), hops)),
             ObjectRecord::Offer(offer) => {
@@ -226,10 +252,17 @@ impl Engine {
             }
             ObjectRecord::NotHere(name) => search.handle_not_here(link, (tenant, name), cx.time.now),
             ObjectRecord::Census(id, name, subject) => {
-                let is_here = !censuses.knows(id) && parts.take_part((tenant, name), subject);
+                let is_new = !censuses.knows(id);
+                let is_here = is_new && parts.take_part((tenant, name), subject);
+                if is_new && subject == Subject::Superseded {
+                    leases::handle_superseded(parts, (tenant, name));
+                }
                 parts.censuses.handle_census(&mut parts.cx, (link, id), ((tenant, name), subject), is_here);
             }
             ObjectRecord::Tally(id, tally) => censuses.handle_tally(cx, link, id, tally),
+            ObjectRecord::RollCall(id, names) => roll_calls.handle_call(cx, copies, (tenant, link), id, names),
+            ObjectRecord::Present(id, state, names) => roll_calls.handle_answer(cx, (link, id), state, names),
+            ObjectRecord::Lease(name, lease) => leases::handle_lease(parts, link, (tenant, name), lease),
             ObjectRecord::Relay(name) => receive::handle_relay(parts, link, (tenant, name)),
             ObjectRecord::Have(name, ranges) => {
                 if !receive::handle_have(parts, link, (tenant, name), ranges) {
@@ -242,6 +275,7 @@ impl Engine {
             }
             ObjectRecord::Read(name, ranges) => {
                 keepers::handle_read(parts, link, (tenant, name));
+                send::note_passer(parts, link, (tenant, name), &ranges);
                 self.send_queue.push(link, (tenant, name), ranges);
             }
             ObjectRecord::Piece { name, index, .. } => {
@@ -258,7 +292,10 @@ impl Engine {
                 }
                 send::set_reader(parts, link, (tenant, name), false);
             }
-            ObjectRecord::Gone(name) => self.handle_gone(link, (tenant, name), LISTEN_MS),
+            ObjectRecord::Gone(name) => {
+                keepers::handle_dropped(parts, link, (tenant, name));
+                self.handle_gone(link, (tenant, name), LISTEN_MS);
+            }
             ObjectRecord::Keep(object) => keepers::handle_keep(parts, link, (tenant, object.layout.name), &object),
             ObjectRecord::Kept(name) => keepers::handle_kept(parts, link, (tenant, name)),
             ObjectRecord::Refuse(name) => keepers::lose_partner(parts, link, (tenant, name), LISTEN_MS),
@@ -309,6 +346,8 @@ impl Engine {
         self.send_queue.remove_link(id);
         parts.search.remove_link(id);
         parts.censuses.remove_link(&mut parts.cx, id);
+        parts.roll_calls.remove_link(&mut parts.cx, id);
+        parts.cx.names.suspect_all_of(link.tenant);
         parts.passages.remove_source(id, None);
         self.audits.restart(parts);
         parts.copies.matching(|_, _| true).into_iter().for_each(|key| self.handle_gone(id, key, RETURN_MS));
@@ -316,22 +355,23 @@ impl Engine {
 
     fn stats(&self) -> ObjectStats {
         let Parts { cx, copies, .. } = &self.parts;
-        let count = |counts: fn(&LocalCopy) -> bool| copies.iter().filter(|(_, copy)| counts(copy)).count() as u64;
-        let kept = count(|copy| copy.keeping.is_keeper());
-        let unpaired = count(|copy| match copy.keeping {
+        let kept = || copies.iter().filter(|(_, copy)| copy.keeping.is_keeper());
+        let lacks_partner = |copy: &LocalCopy| match copy.keeping {
             Keeping::No | Keeping::Unsure => false,
             Keeping::Alone(_) => !copy.is_provisional,
             Keeping::With(_) => !copy.is_whole(),
-        });
+        };
+        let unpaired = kept().filter(|(key, copy)| lacks_partner(copy) && !cx.is_spare(*key, &copy.description));
+        let has_to_hand_over = kept().any(|(key, copy)| !keepers::is_given_up(cx, key, copy));
         let may_hand_over = !cx.is_draining || !cx.links.matching(|link| !link.is_leaving).is_empty();
         let (memory_bytes, disk_bytes) = copies.used();
         ObjectStats {
-            kept,
-            unpaired: if cx.links.has_peers() { unpaired } else { 0 },
-            cached: count(|_| true) - kept,
+            kept: kept().count() as u64,
+            unpaired: if cx.links.has_peers() { unpaired.count() as u64 } else { 0 },
+            cached: copies.iter().filter(|(_, copy)| !copy.keeping.is_keeper()).count() as u64,
             memory_bytes,
             disk_bytes,
-            delays_drain: !self.clients.is_empty() || kept > 0 && may_hand_over,
+            delays_drain: !self.clients.is_empty() || has_to_hand_over && may_hand_over,
             ..cx.totals
         }
     }

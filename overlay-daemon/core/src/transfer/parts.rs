@@ -5,6 +5,8 @@ use super::context::{Context, MAX_SKEW_MS};
 use super::copies::Copies;
 use super::events::{Key, StreamId};
 use super::passage::Passages;
+use super::role::Keeping;
+use super::roll_call::RollCalls;
 use super::search::Search;
 use crate::object::{ObjectRecord, Offer, Subject};
 
@@ -14,6 +16,7 @@ pub(super) struct Parts {
     pub(super) copies: Copies,
     pub(super) search: Search,
     pub(super) censuses: Censuses,
+    pub(super) roll_calls: RollCalls,
     pub(super) passages: Passages,
 }
 
@@ -41,13 +44,21 @@ impl Parts {
     /// Does what a census asks for. Returns whether it counts this daemon.
     pub(super) fn take_part(&mut self, key: Key, subject: Subject) -> bool {
         let Self { cx, copies, search, .. } = self;
-        if let Subject::Extension(at_ms) = subject {
+        if subject == Subject::Superseded {
+            return false;
+        }
+        if let Some(at_ms) = subject.expiry_ms() {
             if !cx.is_possible_expiry(at_ms) {
                 return false;
             }
-            search.extend(key, at_ms);
-            let description = copies.get_mut(key).map(|copy| &mut copy.description);
-            description.into_iter().for_each(|it| it.expires_at_ms = it.expires_at_ms.max(at_ms));
+            search.lengthen(key, subject);
+            if let Some(copy) = copies.get_mut(key) {
+                // The keepers of a value's former object may have made way, so this cache may have to become one.
+                if copy.keeping == Keeping::No && copy.description.lease.is_some() && !cx.names.contains(key) {
+                    copy.keeping = Keeping::Unsure;
+                }
+                copy.description.lengthen(subject);
+            }
             if !copies.save(cx, key) {
                 return false;
             }

@@ -7,7 +7,7 @@ use super::context::Context;
 use super::copies::Copies;
 use super::events::{Key, StreamId};
 use crate::identity::TenantId;
-use crate::object::{Description, ObjectRecord, Offer};
+use crate::object::{Description, ObjectRecord, Offer, Subject};
 use crate::time::Millis;
 
 /// How far a request goes: half way round a ring of 100 daemons, and a little more. Larger meshes are no rings.
@@ -169,9 +169,9 @@ impl Search {
     }
 
     /// The lifetime of an object was lengthened.
-    pub(super) fn extend(&mut self, key: Key, expires_at_ms: u64) {
+    pub(super) fn lengthen(&mut self, key: Key, subject: Subject) {
         if let Some(description) = self.0.get_mut(&key).and_then(|request| request.description.as_mut()) {
-            description.expires_at_ms = description.expires_at_ms.max(expires_at_ms);
+            description.lengthen(subject);
         }
     }
 

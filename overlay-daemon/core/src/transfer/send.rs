@@ -77,9 +77,20 @@ impl SendQueue {
     }
 }
 
+/// A peer asks for pieces. Without a stripe, it passes them through, and is done once it has asked for the last one.
+pub(super) fn note_passer(parts: &mut Parts, link: StreamId, key: Key, ranges: &[Range<u32>]) {
+    let Some(copy) = parts.copies.get_mut(key).filter(|copy| !copy.readers.contains(&link)) else { return };
+    if ranges.last().is_some_and(|last| last.end >= copy.description.layout.pieces()) {
+        copy.passers.remove(&link);
+    } else {
+        copy.passers.insert(link, parts.cx.time.now);
+    }
+}
+
 /// A peer begins or ends to read a whole copy, so the stripes are dealt anew.
 pub(super) fn set_reader(parts: &mut Parts, link: StreamId, key: Key, reads: bool) {
     let Some(copy) = parts.copies.get_mut(key) else { return };
+    copy.passers.remove(&link);
     let has_changed = if reads { copy.readers.insert(link) } else { copy.readers.remove(&link) };
     let readers = u8::try_from(copy.readers.len()).unwrap_or(u8::MAX);
     for (remainder, reader) in (0..readers).zip(&copy.readers).filter(|_| has_changed) {

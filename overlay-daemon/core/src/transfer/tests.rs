@@ -9,3 +9,6 @@ mod operations;
 mod bounds;
 mod hostile;
 mod crashes;
+mod values;
+mod making_way;
+mod losing;

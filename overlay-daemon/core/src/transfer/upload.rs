@@ -7,14 +7,24 @@ use super::events::Key;
 use super::parts::Parts;
 use crate::control::Put;
 use crate::identity::TenantId;
-use crate::object::{DEFAULT_TTL_MS, Description, TTL_MS, TreeBuilder, is_content_type};
+use crate::object::{DEFAULT_TTL_MS, Description, LEASE_MS, Lease, Need, TTL_MS, TreeBuilder, is_content_type};
 use crate::status::{Refusal, Rejection, Status};
+
+/// Where the lifetime of an upload comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lifetime {
+    /// It is the one that the client names.
+    Promised,
+    /// It is a lease for a value.
+    Leased,
+}
 
 /// An object that a client is sending.
 #[derive(Debug)]
 pub(super) struct Upload {
     tenant: TenantId,
     put: Put,
+    lifetime: Lifetime,
     builder: TreeBuilder,
     /// None if the object does not fit, but may be one that is here already. Its bytes are then only hashed.
     body: Option<Body>,
@@ -29,18 +39,26 @@ pub(super) fn check_ttl(ttl_ms: u64) -> Result<u64, Refusal> {
 }
 
 impl Upload {
-    pub(super) fn new(Parts { cx, copies, .. }: &mut Parts, tenant: TenantId, put: Put) -> Result<Self, Refusal> {
+    pub(super) fn new(parts: &mut Parts, tenant: TenantId, put: Put, lifetime: Lifetime) -> Result<Self, Refusal> {
+        let Parts { cx, copies, .. } = parts;
+        if lifetime == Lifetime::Leased && put.ttl_ms.is_some() {
+            return Err(bad("an upload for a value has no ttl_ms: it lives as long as the value"));
+        }
         put.ttl_ms.map(check_ttl).transpose()?;
         if !is_content_type(&put.content_type) {
             return Err(bad("a content type has at most 255 printable ASCII characters"));
         }
-        let mut upload = Self { tenant, put, builder: TreeBuilder::default(), body: None };
+        let mut upload = Self { tenant, put, lifetime, builder: TreeBuilder::default(), body: None };
         match copies.allocate(cx, upload.put.size.unwrap_or(0)) {
             Ok(body) => upload.body = Some(body),
             Err(refusal) if !upload.may_be_known(copies) => return Err(refusal),
             Err(_) => {}
         }
         Ok(upload)
+    }
+
+    pub(super) fn lifetime(&self) -> Lifetime {
+        self.lifetime
     }
 
     /// Whether a copy that is here has a size that this object may have.
@@ -79,11 +97,21 @@ impl Upload {
         let (tree, size_proof) = finished.ok_or(bad("the object doesn't have the announced size and name"))?;
         // This put is later than everything known of this name, whatever the clocks of other daemons said.
         let known_ms = copies.get(key).map_or(0, |copy| copy.description.put_at_ms).max(cx.removals.removed_at_ms(key));
+        let (ttl_ms, lease) = match self.lifetime {
+            Lifetime::Promised => (self.put.ttl_ms.unwrap_or(DEFAULT_TTL_MS), None),
+            Lifetime::Leased => {
+                let known = copies.get(key).and_then(|copy| copy.description.lease);
+                let mut lease = known.unwrap_or(Lease::unclaimed(0));
+                lease.claim_again(cx.time.unix_ms, Need::Awaited);
+                (LEASE_MS, Some(lease))
+            }
+        };
         let description = Description {
             layout: tree.layout(),
             size_proof,
             put_at_ms: cx.time.unix_ms.max(known_ms + 1),
-            expires_at_ms: cx.time.unix_ms + self.put.ttl_ms.unwrap_or(DEFAULT_TTL_MS),
+            expires_at_ms: cx.time.unix_ms + ttl_ms,
+            lease,
             content_type: std::mem::take(&mut self.put.content_type),
         };
         copies.add_whole(cx, key, (description, tree), self.body.take())

@@ -14,6 +14,7 @@ use super::writer::{Effect, Writer};
 use crate::config::ValueLimits;
 use crate::gossip::{self, LinkId};
 use crate::identity::{Incarnation, TenantId};
+use crate::object::ObjectName;
 use crate::status::{Refusal, Rejection, Status};
 use crate::time::{Millis, Time};
 use crate::transfer::{Command, StreamId};
@@ -245,9 +246,18 @@ impl Engine {
         std::mem::take(&mut self.commands)
     }
 
-    /// The values whose content is an object.
+    /// The values whose content is an object. Those of a tenant are in the order of their arrival.
     pub fn large_values(&self) -> impl Iterator<Item = (TenantId, &Entry)> {
         self.tenants.by_id.iter().flat_map(|(id, tenant)| tenant.replica.table.objects().map(|entry| (*id, entry)))
+    }
+
+    /// The objects that clients' writes have named since the last call, whether those have won or not.
+    pub(super) fn take_written_objects(&mut self) -> Vec<(TenantId, ObjectName)> {
+        let mut written = Vec::new();
+        for (id, tenant) in &mut self.tenants.by_id {
+            written.extend(std::mem::take(&mut tenant.replica.written_objects).into_iter().map(|name| (*id, name)));
+        }
+        written
     }
 
     /// A number that grows whenever [`Self::large_values`] changes.

@@ -20,6 +20,7 @@ use crate::config::ValueLimits;
 use crate::counts::{Cause, Serial};
 use crate::gossip::{LinkId, LinkOutboxes, Situation};
 use crate::identity::{Incarnation, TenantId, TopicFilter};
+use crate::object::ObjectName;
 use crate::outbox::{self, TrafficClass};
 use crate::status::Rejection;
 use crate::time::{Millis, Time};
@@ -87,6 +88,8 @@ pub(super) struct Replica {
     origin: Incarnation,
     pub(super) table: Table,
     pub(super) tally: Tally,
+    /// The objects that clients' writes have named, until `objects` takes them before anything is sent.
+    pub(super) written_objects: Vec<ObjectName>,
     links: BTreeMap<LinkId, Link>,
     situation: Situation,
     clock: MeshClock,
@@ -108,6 +111,7 @@ impl Replica {
             origin,
             table: Table::new(),
             tally: Tally::default(),
+            written_objects: Vec::new(),
             links: BTreeMap::new(),
             situation: Situation::default(),
             clock: MeshClock::default(),

@@ -248,7 +248,10 @@ impl Writer {
                 self.phase = Phase::Receiving { until: now.after(STALL_MS) };
                 return Ok(Effect::Send(Offer { clock, now_ms: rules.now_ms }.encode()));
             }
-            (Decision::Done(clock), _) => Ok(stamping(&self.stage, Clocks::at(clock), rules)),
+            (Decision::Done(clock), _) => {
+                note_objects(&self.stage, replica);
+                Ok(stamping(&self.stage, Clocks::at(clock), rules))
+            }
             (Decision::Store(clocks), None) => store(&self.stage, clocks, replica, rules).map_err(Effect::Lacks),
             (Decision::Claim | Decision::Wait, _) if !replica.can_purge() => {
                 return Err(Refusal(OUTDATED, ": tombstones were purged since, and a daemon is missing".to_owned()));
@@ -388,7 +391,13 @@ fn store(stage: &Stage, clocks: Clocks, replica: &mut Replica, rules: Rules<'_>)
         return Err(lack);
     }
     plan.apply(&mut replica.table, rules);
+    note_objects(stage, replica);
     Ok(stamping)
+}
+
+/// The write is done, so the objects that it names await it no longer.
+fn note_objects(stage: &Stage, replica: &mut Replica) {
+    replica.written_objects.extend(stage.drafts().iter().filter_map(|draft| Some(draft.object()?.0)));
 }
 
 /// Lifetimes begin with the version, so that every attempt stores the same entries. They begin now if that version is from

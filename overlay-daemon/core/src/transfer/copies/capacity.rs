@@ -1,5 +1,5 @@
-//! Finds capacity for an object. Caches make way, the least recently used first. What is kept, fetched or being read
-//! stays, and so does a cache that is being audited.
+//! Finds capacity for an object. Caches and spare objects make way, the least recently used first. What else is kept,
+//! and what is fetched or being read, stays. So does a cache that is being audited.
 
 use bytes::Bytes;
 
@@ -15,6 +15,8 @@ use crate::transfer::role::Keeping;
 const MAX_RETRY_MS: u64 = 30_000;
 /// A cache that a peer has read within this time stays.
 const READ_MS: u64 = 2_000;
+/// A spare object stays for so long after a peer has passed a piece of it through: as long as a client may pause.
+const PASSING_MS: u64 = 60_000;
 /// An object goes to the first of these that has the capacity.
 const MEDIA: [Medium; 2] = [Medium::Disk, Medium::Memory];
 
@@ -37,6 +39,12 @@ impl Copies {
         let staying = self.evictable(cx).into_iter().fold(self.store.used(), |used, (_, freed)| used.minus(freed));
         let free = Capacity::limit(&cx.limits).minus(staying);
         if free.objects == 0 { 0 } else { free.memory.max(free.disk).min(cx.limits.max_object_bytes) }
+    }
+
+    /// Whether [`Self::allocate`] would succeed, and evict nothing.
+    pub(in crate::transfer) fn has_unused(&self, cx: &Context, size: u64) -> bool {
+        let mut choices = MEDIA.into_iter().map(|medium| self.choose_evicted(cx, Capacity::of(medium, size)));
+        choices.find(|(_, lacking)| lacking.is_nothing()).is_some_and(|(evicted, _)| evicted.is_empty())
     }
 
     /// A body for so many bytes.
@@ -105,18 +113,18 @@ impl Copies {
         true
     }
 
-    /// Evicts one cache that is on the disk. Returns whether there was any.
+    /// Evicts one copy that is on the disk. Returns whether there was any.
     pub(super) fn evict_from_disk(&mut self, cx: &mut Context, except: Option<Key>) -> bool {
         let found = self.evictable(cx).into_iter().find(|(key, freed)| freed.disk > 0 && Some(*key) != except);
         found.map(|(key, _)| self.remove(cx, key)).is_some()
     }
 
-    /// Evicts the caches that exceed lowered limits.
+    /// Evicts the copies that exceed lowered limits.
     pub(in crate::transfer) fn shrink_to_limits(&mut self, cx: &mut Context) {
         self.choose_evicted(cx, Capacity::default()).0.into_iter().for_each(|key| self.remove(cx, key));
     }
 
-    /// The caches to evict for more capacity, and what is lacking even then.
+    /// The copies to evict for more capacity, and what is lacking even then.
     fn choose_evicted(&self, cx: &Context, more: Capacity) -> (Vec<Key>, Capacity) {
         let mut lacking = self.store.used().plus(more).minus(Capacity::limit(&cx.limits));
         let mut evicted = Vec::new();
@@ -130,11 +138,10 @@ impl Copies {
     }
 
     fn evictable(&self, cx: &Context) -> Vec<(Key, Capacity)> {
-        let is_read = |copy: &LocalCopy| !copy.readers.is_empty() && cx.time.now.since(copy.used_at) < READ_MS;
-        let mut caches: Vec<_> = self.iter().filter(|(_, copy)| copy.keeping == Keeping::No).collect();
-        caches.retain(|(key, copy)| copy.is_whole() && !self.pinned.contains(key) && !is_read(copy));
-        caches.sort_by_key(|(_, copy)| copy.used_at);
-        caches.into_iter().map(|(key, copy)| (key, copy.body.capacity())).collect()
+        let mut copies: Vec<_> = self.iter().filter(|(key, copy)| makes_way(cx, *key, copy)).collect();
+        copies.retain(|(key, copy)| copy.is_whole() && !self.pinned.contains(key));
+        copies.sort_by_key(|(_, copy)| copy.used_at);
+        copies.into_iter().map(|(key, copy)| (key, copy.body.capacity())).collect()
     }
 
     /// Names the limit because of which an object of at least this size does not fit.
@@ -171,4 +178,15 @@ impl Copies {
             format!(" beside the others in {limits}. Remove some, wait until they expire, or {remedy}"),
         )
     }
+}
+
+/// Whether a copy may be evicted, as far as its role and the peers that read it are concerned.
+fn makes_way(cx: &Context, key: Key, copy: &LocalCopy) -> bool {
+    let now = cx.time.now;
+    if copy.keeping == Keeping::No {
+        return copy.readers.is_empty() || now.since(copy.used_at) >= READ_MS;
+    }
+    // A cache's readers can turn to a keeper. A keeper's readers may have nobody else.
+    let is_read = !copy.readers.is_empty() || copy.passers.values().any(|at| now.since(*at) < PASSING_MS);
+    !is_read && cx.is_spare(key, &copy.description)
 }

@@ -9,6 +9,7 @@
 //! | the tenant, and 1 if this daemon is a keeper | 16, 1 |
 //! | the description, as in a Keep record | |
 //! | the hashes of the tree, in post-order | 64 for each piece but one |
+//! | the lease, if it has one. Versions before 0.4 ignore it, and keep the object for its whole lifetime | 17 |
 //! | the BLAKE3 of everything before. Every version ends with it | 32 |
 
 use std::io;
@@ -17,7 +18,7 @@ use std::ops::Range;
 use bytes::{Buf, Bytes};
 
 use crate::identity::TenantId;
-use crate::object::{Description, Tree};
+use crate::object::{Description, Lease, Tree};
 
 const MAGIC: &[u8] = b"overlay object\n";
 const FORMAT: u16 = 1;
@@ -54,6 +55,7 @@ impl Manifest {
     pub(super) fn encode(tenant: TenantId, is_kept: bool, description: &Description, tree: &Tree) -> Vec<u8> {
         let (format, tenant) = (FORMAT.to_be_bytes(), tenant.0.to_be_bytes());
         let mut out = [MAGIC, &format, &tenant, &[is_kept.into()], &description.encode(), tree.hashes()].concat();
+        out.extend(description.encode_lease());
         out.extend_from_slice(blake3::hash(&out).as_bytes());
         out
     }
@@ -67,7 +69,10 @@ impl Manifest {
             return Some(Err(LaterFormat(format)));
         }
         let (tenant, is_kept) = (TenantId(from.try_get_u128().ok()?), from.try_get_u8().ok()? == 1);
-        let description = Description::decode(&mut from)?;
-        Some(Ok(Self { tenant, is_kept, tree: Tree::with_hashes(description.layout, from.into()), description }))
+        let mut description = Description::decode(&mut from)?;
+        let tree = Tree::with_hashes(description.layout, from.to_vec());
+        from.advance(tree.hashes().len().min(from.len()));
+        description.lease = Lease::decode(&mut from);
+        Some(Ok(Self { tenant, is_kept, description, tree }))
     }
 }

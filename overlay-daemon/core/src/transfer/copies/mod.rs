@@ -14,7 +14,7 @@ use super::context::Context;
 use super::events::{Key, StreamId, Warning};
 use super::role::{Keeping, RETURN_MS};
 use super::swarm::Fetch;
-use crate::object::{Description, ObjectRecord, Tree};
+use crate::object::{Description, Need, ObjectRecord, Tree};
 use crate::time::Millis;
 
 pub use disk::{Disk, LaterFormat};
@@ -36,6 +36,8 @@ pub(super) struct LocalCopy {
     pub(super) is_provisional: bool,
     /// The peers that were each given a stripe of it.
     pub(super) readers: BTreeSet<StreamId>,
+    /// The other peers that read it, and when each last asked for a piece.
+    pub(super) passers: BTreeMap<StreamId, Millis>,
     /// When a keeper of this cache was last seen.
     pub(super) audited_at: Option<Millis>,
     tree: Tree,
@@ -55,6 +57,7 @@ impl LocalCopy {
             fetch: None,
             is_provisional: false,
             readers: BTreeSet::new(),
+            passers: BTreeMap::new(),
             audited_at: None,
             tree,
             body,
@@ -129,12 +132,16 @@ impl Copies {
 
     /// Adds an object that is on the disk at the start. Its files are removed if the manifest is damaged.
     pub(super) fn load(&mut self, file: u64, manifest: &[u8], now: Millis) -> Result<(), LaterFormat> {
-        let Some(Manifest { tenant, is_kept, description, tree }) = Manifest::decode(manifest).transpose()? else {
+        let Some(Manifest { tenant, is_kept, mut description, tree }) = Manifest::decode(manifest).transpose()? else {
             let body = self.store.adopt(file, 0);
             self.store.release(body);
             return Ok(());
         };
         let (layout, saved) = (description.layout, Some((is_kept, description.clone())));
+        if let Some(lease) = &mut description.lease {
+            // A value may name it again by now. The daemon knows that only once it has got the values.
+            lease.claim.need = lease.claim.need.min(Need::Named);
+        }
         let copy = LocalCopy::new(description, tree, self.store.adopt(file, layout.size), now);
         let keeping = if is_kept { Keeping::alone_until(now.after(RETURN_MS)) } else { Keeping::Unsure };
         self.insert((tenant, layout.name), LocalCopy { keeping, saved, unscrubbed: layout.pieces(), ..copy });
@@ -263,6 +270,7 @@ impl Copies {
     pub(super) fn remove(&mut self, cx: &mut Context, key: Key) {
         let Some(copy) = self.copies.remove(&key) else { return };
         self.store.release(copy.body);
+        cx.names.suspect(key);
         cx.links.broadcast(key.0, None, &ObjectRecord::Gone(key.1));
     }
 
@@ -275,7 +283,11 @@ impl Copies {
             let is_cache = copy.keeping == Keeping::No && copy.is_whole();
             let is_unused = is_free && is_cache && now.since(copy.used_at) >= cx.limits.ttl_ms;
             let is_audited = copy.audited_at.is_some_and(|at| now.since(at) < AUDIT_VALID_MS);
-            let has_ended = copy.description.expires_at_ms <= cx.time.unix_ms || copy.is_provisional && is_free;
+            // A lease can't be renewed until the daemon has got the values.
+            let is_named = copy.description.lease.is_some_and(|lease| lease.claim.need == Need::Named);
+            let may_be_renewed = is_named && !cx.names.is_loaded();
+            let has_expired = copy.description.expires_at_ms <= cx.time.unix_ms && !may_be_renewed;
+            let has_ended = has_expired || copy.is_provisional && is_free;
             if has_ended || is_unused && is_audited {
                 over.push(*key);
             } else if is_unused {

@@ -43,6 +43,12 @@ pub(super) struct Mesh {
     pub(super) peers: Vec<BTreeSet<u32>>,
     /// The node of each member, for links that are opened from now on.
     pub(super) nodes: Vec<usize>,
+    /// The members whose links, from now on, are those of version 0.3.
+    pub(super) older: BTreeSet<usize>,
+    /// The members whose processes are stopped. Their events wait.
+    pub(super) paused: BTreeSet<usize>,
+    /// The objects that some member has reported as lost.
+    pub(super) lost: BTreeSet<ObjectName>,
     /// The ends of each link, and its delay.
     links: BTreeMap<StreamId, ([usize; 2], u64)>,
     clients: BTreeMap<StreamId, Client>,
@@ -74,6 +80,9 @@ impl Mesh {
             disks: (0..members).map(|_| MemoryDisk::default()).collect(),
             peers: topology::plan(members, fanout),
             nodes: (0..members as usize).collect(),
+            older: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            lost: BTreeSet::new(),
             links: BTreeMap::new(),
             clients: BTreeMap::new(),
             events: BTreeMap::new(),
@@ -114,7 +123,11 @@ impl Mesh {
 
     fn tell_peers(&mut self, member: usize) {
         let excludes_own_node = self.nodes.iter().collect::<BTreeSet<_>>().len() >= 3;
-        self.tell(member, 1, Event::Peers(Peers { count: self.peers[member].len(), excludes_own_node }));
+        self.tell(
+            member,
+            1,
+            Event::Peers(Peers { count: self.peers[member].len(), excludes_own_node, is_any_missing: false }),
+        );
     }
 
     /// Plans the mesh for fewer members, whose last ones have stopped.
@@ -131,8 +144,10 @@ impl Mesh {
             for tenant in [0, 1].map(TenantId) {
                 let (link, shares_node) = (self.new_stream(), self.nodes[member] == self.nodes[other]);
                 self.links.insert(link, ([member, other], 1 + self.random.below(2)));
-                self.tell(member, 1, Event::Opened(link, tenant, Purpose::Link { daemon: theirs, shares_node }));
-                self.tell(other, 1, Event::Opened(link, tenant, Purpose::Link { daemon: own, shares_node }));
+                let knows_leases = !self.older.contains(&member) && !self.older.contains(&other);
+                for (end, daemon) in [(member, theirs), (other, own)] {
+                    self.tell(end, 1, Event::Opened(link, tenant, Purpose::Link { daemon, shares_node, knows_leases }));
+                }
             }
         }
     }
@@ -181,6 +196,10 @@ impl Mesh {
         self.engines.keys().map(|member| figure(self.stats(*member))).sum()
     }
 
+    pub(super) fn running(&self) -> Vec<usize> {
+        self.engines.keys().copied().collect()
+    }
+
     /// The members that keep a whole copy.
     pub(super) fn keepers(&self, name: ObjectName) -> Vec<usize> {
         let keeps = |member: &usize| {
@@ -194,11 +213,16 @@ impl Mesh {
             self.now = self.now.after(1);
             for member in 0..self.peers.len() {
                 let (time, events) = (self.time(), self.events.remove(&(self.now, member)));
+                if self.paused.contains(&member) {
+                    self.events.entry((self.now.after(1), member)).or_default().splice(..0, events.unwrap_or_default());
+                    continue;
+                }
                 let Some((_, engine)) = self.engines.get_mut(&member) else { continue };
                 if events.is_some() || engine.poll_timeout().is_some_and(|at| at <= time.now) {
                     let outcome = engine.handle(events.unwrap_or_default(), time);
                     assert!(outcome.stats.memory_bytes <= self.limits.memory_bytes);
                     assert!(outcome.stats.disk_bytes <= self.limits.disk_bytes);
+                    self.lost.extend(outcome.lost.iter().map(|naming| naming.name));
                     outcome.commands.into_iter().for_each(|command| self.carry_out(member, command));
                 }
             }
@@ -285,7 +309,11 @@ impl Mesh {
     }
 
     pub(super) fn send_object(&mut self, at: usize, bytes: &Bytes, put: Put) -> StreamId {
-        let id = self.open(at, Purpose::Put(put));
+        self.send_for(at, bytes, Purpose::Put(put))
+    }
+
+    pub(super) fn send_for(&mut self, at: usize, bytes: &Bytes, purpose: Purpose) -> StreamId {
+        let id = self.open(at, purpose);
         let pieces = bytes.chunks(CHUNK_BYTES).map(|piece| ObjectRecord::Data(bytes.slice_ref(piece)));
         for record in pieces.chain([ObjectRecord::Done(ObjectName::of(bytes))]) {
             self.tell(at, 1, Event::Record(id, record.encode()));

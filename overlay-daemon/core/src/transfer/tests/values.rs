@@ -1,0 +1,75 @@
+//! What writers and the engine of values do to a mesh of objects' engines.
+
+use super::mesh::{Answer, Mesh, code, content};
+use crate::control::Put;
+use crate::object::ObjectName;
+use crate::transfer::{Event, Naming, Purpose};
+
+impl Mesh {
+    /// Uploads content for a value. Each size is another object.
+    pub(super) fn try_upload(&mut self, at: usize, size: usize) -> Answer {
+        let put = Put { size: Some(size as u64), ..Put::default() };
+        let id = self.send_for(at, &content(size), Purpose::Upload(put));
+        self.answer(id)
+    }
+
+    #[track_caller]
+    pub(super) fn upload(&mut self, at: usize, size: usize) -> ObjectName {
+        self.try_upload(at, size).unwrap().description.layout.name
+    }
+
+    /// Values that name these objects reach a member.
+    pub(super) fn name_at(&mut self, member: usize, names: &[ObjectName]) {
+        let namings = names.iter().map(|name| Naming { tenant: self.tenant, name: *name, number: self.now.0 });
+        self.tell(member, 1, Event::Named(namings.collect()));
+    }
+
+    pub(super) fn unname_at(&mut self, member: usize, name: ObjectName) {
+        self.tell(member, 1, Event::Unnamed(vec![(self.tenant, name)]));
+    }
+
+    /// A value reaches all members, in place of one that named another object.
+    pub(super) fn set(&mut self, name: ObjectName, replaced: Option<ObjectName>) {
+        for member in self.running() {
+            self.name_at(member, &[name]);
+            replaced.into_iter().for_each(|replaced| self.unname_at(member, replaced));
+        }
+        self.run(1);
+    }
+
+    pub(super) fn delete(&mut self, name: ObjectName) {
+        for member in self.running() {
+            self.unname_at(member, name);
+        }
+        self.run(5);
+    }
+
+    /// Uploads content, and sets a new key to it.
+    #[track_caller]
+    pub(super) fn write(&mut self, at: usize, size: usize) -> ObjectName {
+        let name = self.upload(at, size);
+        self.set(name, None);
+        name
+    }
+
+    /// A member that has started gets the values.
+    pub(super) fn load_values(&mut self, member: usize, names: &[ObjectName]) {
+        self.name_at(member, names);
+        self.tell(member, 1, Event::ValuesLoaded);
+    }
+
+    pub(super) fn is_readable(&mut self, at: usize, name: ObjectName) -> bool {
+        code(self.request(at, Purpose::Get(name))) == 200
+    }
+
+    /// Asks again after 503, as a client does.
+    pub(super) fn repeat(&mut self, at: usize, purpose: &Purpose) -> u16 {
+        for _ in 0..10 {
+            match code(self.request(at, purpose.clone())) {
+                503 => self.run(500),
+                code => return code,
+            }
+        }
+        503
+    }
+}

@@ -1,0 +1,141 @@
+//! The objects of large values: they make way once they are replaced, and the mesh notices when they are lost.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use overlay_client::{Client, ObjectName, SetOptions, ValueSet};
+use overlay_core::config::Profile;
+use overlay_tests::local_mesh::{Daemon, Mesh, kill, one_mesh};
+use overlay_tests::{http, objects, wait};
+use rustix::process::{Signal, kill_process};
+use ureq::http::Request;
+
+use super::agent;
+
+/// Three of these fit into a Micronode.
+const MODEL_BYTES: usize = 10 << 20;
+
+/// A mesh of three Micronodes, and an application that may use the keys under `models/`.
+struct Models {
+    mesh: Mesh,
+    daemons: Vec<Daemon>,
+    url: String,
+    token_file: PathBuf,
+}
+
+impl Models {
+    fn start() -> Result<Self> {
+        let spec = r#"replicas: 3, sidecar: {values: {read: ["models/*"], write: ["models/*"]}}"#;
+        let mesh = Mesh::start(&one_mesh("mesh", Profile::Micronode, spec))?;
+        let daemons = mesh.ready()?;
+        let sidecar = &mesh.event("ready")?["sidecars"][0];
+        let url = sidecar["url"].as_str().context("no sidecar")?.to_owned();
+        let token_file = sidecar["token_file"].as_str().context("no token")?.into();
+        Ok(Self { mesh, daemons, url, token_file })
+    }
+
+    /// The status and the body of the answer.
+    fn send(&self, method: &str, key: &str, body: &[u8]) -> Result<(u16, Vec<u8>)> {
+        let token = format!("Bearer {}", std::fs::read_to_string(&self.token_file)?.trim());
+        let uri = format!("{}/values/models/{key}", self.url);
+        let request = Request::builder().method(method).uri(uri).header("authorization", token);
+        let mut response =
+            if method == "PUT" { agent().run(request.body(body)?)? } else { agent().run(request.body(())?)? };
+        Ok((response.status().as_u16(), response.body_mut().with_config().read_to_vec()?))
+    }
+
+    fn set(&self, key: &str, content: &[u8]) -> Result<()> {
+        let (status, answer) = self.send("PUT", key, content)?;
+        ensure!(status == 200, "{status}: {}", String::from_utf8_lossy(&answer));
+        Ok(())
+    }
+
+    fn expect(&self, key: &str, content: &[u8]) -> Result<()> {
+        let (status, answer) = self.send("GET", key, b"")?;
+        ensure!(status == 200 && answer == content, "{key}: {status} with {} bytes", answer.len());
+        Ok(())
+    }
+
+    /// Waits until `HEAD`, which reads no object, says that the key is unknown. Then setting it again must mend it.
+    fn expect_loss(&self, key: &str, content: &[u8]) -> Result<()> {
+        wait::until_true("the key to be unknown", || Ok(self.send("HEAD", key, b"")?.0 == 503))?;
+        let (status, answer) = self.send("GET", key, b"")?;
+        let answer = String::from_utf8_lossy(&answer);
+        ensure!(status == 503 && answer.contains("lost"), "{status}: {answer}");
+        self.set(key, content)?;
+        self.expect(key, content)
+    }
+}
+
+#[test]
+fn replaced_contents_make_way_and_the_last_one_allows_a_rollback() -> Result<()> {
+    let models = Models::start()?;
+    let model = |version: u8| vec![version; MODEL_BYTES];
+    let other = vec![0; 100_000];
+    models.set("other", &other)?;
+    let promised = objects::put(&models.daemons[0].socket, 100_001)?;
+    for version in 1..=12 {
+        models.set("prod", &model(version)).with_context(|| format!("version {version}"))?;
+    }
+    models.expect("prod", &model(12))?;
+    models.set(&format!("prod?object={}", ObjectName::of(&model(11))), b"")?;
+    models.expect("prod", &model(11))?;
+    models.expect("other", &other)?;
+    objects::get(&models.daemons[1].socket, promised)
+}
+
+#[tokio::test]
+async fn the_content_of_a_write_that_has_lost_makes_way() -> Result<()> {
+    let models = Models::start()?;
+    let values = Client::local(&models.daemons[0].socket).values();
+    let prefix = "models/*".parse()?;
+    let key = "models/prod".parse()?;
+    for version in 1..=5 {
+        let begun = values.begin_replace(&prefix).await?;
+        let mut set = ValueSet::default();
+        values.add(&mut set, &key, "", &vec![version; MODEL_BYTES]).await?;
+        values.set(&key, b"newer", SetOptions::default()).await?;
+        values.replace(&prefix, begun, &set, SetOptions::default()).await?;
+    }
+    models.expect("prod", b"newer")
+}
+
+#[test]
+fn a_value_whose_keepers_have_crashed_becomes_unknown_without_being_read() -> Result<()> {
+    let models = Models::start()?;
+    let content = vec![1; 100_000];
+    models.set("prod", &content)?;
+    let mut keepers = Vec::new();
+    for daemon in &models.daemons {
+        // Each daemon has the value, so that it outlasts the keepers.
+        wait::until_true("the value to arrive", || {
+            let list = objects::output(&mut objects::command(&daemon.socket, &["value", "list", "models/*"])?)?;
+            Ok(list.contains("models/prod"))
+        })?;
+        if http::metric_sum(&daemon.metrics()?, "overlay_objects") > Some(0.0) {
+            keepers.push((daemon, models.mesh.process_of(daemon)?));
+        }
+    }
+    ensure!(keepers.len() == 2);
+    // Neither may hand the object over in the moment between the two crashes.
+    keepers.iter().try_for_each(|(_, process)| kill_process(*process, Signal::STOP))?;
+    keepers.iter().try_for_each(|(_, process)| kill(*process))?;
+    for (daemon, killed) in keepers {
+        wait::until_true("the daemon to be back", || {
+            Ok(models.mesh.process_of(daemon).is_ok_and(|new| new != killed) && daemon.is_ready())
+        })?;
+    }
+    models.expect_loss("prod", &content)
+}
+
+#[test]
+fn a_value_whose_object_is_removed_becomes_unknown_without_being_read() -> Result<()> {
+    let models = Models::start()?;
+    let [content, other] = [1, 2].map(|byte| vec![byte; 100_000]);
+    models.set("prod", &content)?;
+    models.set("other", &other)?;
+    let name = ObjectName::of(&content).to_string();
+    objects::output(&mut objects::command(&models.daemons[0].socket, &["remove", &name])?)?;
+    models.expect_loss("prod", &content)?;
+    models.expect("other", &other)
+}

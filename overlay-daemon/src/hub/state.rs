@@ -225,8 +225,14 @@ impl HubState {
                 let name = self.peers.table.get(peer).map_or("", |peer| &peer.name);
                 self.outages.handle_problem(name, &problem, self.time.now);
             }
-            // Scaling causes that for a moment. If it lasts, the other daemon warns.
-            Output::UnlistedDaemon { name, identity } => tracing::info!(
+            Output::UnlistedDaemon { name, identity, has_lasted: true } => tracing::warn!(
+                name,
+                identity,
+                "a daemon that is not in the peers file has taken this one for its peer for a minute: list each in the \
+                 other's file, or neither"
+            ),
+            // Scaling causes that for a moment.
+            Output::UnlistedDaemon { name, identity, has_lasted: false } => tracing::info!(
                 name,
                 identity,
                 "a daemon that is not in the peers file takes this one for its peer: its messages are rejected"

@@ -83,6 +83,8 @@ pub enum Output {
         name: String,
         /// Its identity.
         identity: String,
+        /// It has done that for longer than scaling takes.
+        has_lasted: bool,
     },
     /// Log that the daemon is current again, or why it is not.
     Current(Option<Cause>),

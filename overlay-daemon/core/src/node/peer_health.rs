@@ -1,20 +1,36 @@
 //! Whether messages can be exchanged with each configured peer, and if not, why. The shell logs each change, and
 //! `overlay-daemon status` shows the current state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::context::Context;
 use super::events::{Output, SessionId};
 use super::peer_problem::PeerProblem;
+use crate::backoff::MAX_DELAY_MS;
 use crate::config::PeerIndex;
 use crate::frame::AppProto;
 use crate::session::State;
 use crate::status::{Reason, Rejection};
+use crate::time::Millis;
 
 /// Different problems with a peer that are reported in one outage, at most.
 const MAX_REPORTED: usize = 8;
 /// Names of unlisted daemons that are remembered, so that each is reported once, at most. Further ones are not reported.
 const MAX_UNLISTED: usize = 64;
+/// Scaling gives two daemons their new peers files within this time.
+const SCALING_MS: u64 = 60_000;
+/// An unlisted daemon that has not tried again for so long has given up.
+const GIVEN_UP_MS: u64 = 2 * MAX_DELAY_MS;
+
+/// The attempts of a daemon that takes this one for its peer.
+#[derive(Debug)]
+struct Unlisted {
+    /// The first attempt after a pause.
+    since: Millis,
+    latest: Millis,
+    /// It was reported that they have outlasted scaling.
+    has_lasted: bool,
+}
 
 /// What is known of one peer.
 #[derive(Debug, Default)]
@@ -31,7 +47,7 @@ struct PeerHealth {
 #[derive(Debug, Default)]
 pub(super) struct PeerHealthTable {
     peers: BTreeMap<PeerIndex, PeerHealth>,
-    unlisted: BTreeSet<String>,
+    unlisted: BTreeMap<String, Unlisted>,
 }
 
 impl PeerHealthTable {
@@ -105,8 +121,7 @@ impl PeerHealthTable {
         }
     }
 
-    /// This daemon rejected a gossip stream of a peer, or ended it. Also reports daemons that take this one for a peer,
-    /// each once.
+    /// This daemon rejected a gossip stream of a peer, or ended it.
     pub(super) fn note_rejected_gossip(
         &mut self,
         cx: &mut Context,
@@ -114,21 +129,39 @@ impl PeerHealthTable {
         app: AppProto,
         rejection: &Rejection,
     ) {
-        if app != AppProto::GOSSIP {
-            return;
+        let Some(peer) = cx.peer_of(id).filter(|_| app == AppProto::GOSSIP) else { return };
+        if rejection.status.reason() == Reason::Auth {
+            self.note_problem(cx, peer, PeerProblem::PeerTokenRejected(rejection.message));
         }
-        if let Some(peer) = cx.peer_of(id) {
-            if rejection.status.reason() == Reason::Auth {
-                self.note_problem(cx, peer, PeerProblem::PeerTokenRejected(rejection.message));
+    }
+
+    /// This daemon rejected the start of a stream. Reports a daemon that takes this one for a peer: when it begins, and
+    /// once more if it goes on for longer than scaling takes.
+    pub(super) fn note_unlisted(&mut self, cx: &mut Context, id: SessionId, app: AppProto, now: Millis) {
+        let Some(state) = cx.sessions.get(id).filter(|_| app == AppProto::GOSSIP) else { return };
+        let Some(daemon) = &state.unknown_daemon else { return };
+        let name = daemon.name.clone();
+        let identity = state.principal.to_string();
+        let has_room = self.unlisted.len() < MAX_UNLISTED;
+        let has_lasted = match self.unlisted.get_mut(&name) {
+            Some(unlisted) => {
+                if now.since(unlisted.latest) > GIVEN_UP_MS {
+                    unlisted.since = now;
+                }
+                unlisted.latest = now;
+                if unlisted.has_lasted || now.since(unlisted.since) < SCALING_MS {
+                    return;
+                }
+                unlisted.has_lasted = true;
+                true
             }
-            return;
-        }
-        let unlisted = cx.sessions.get(id).and_then(|state| Some((state.unknown_daemon.as_ref()?, &state.principal)));
-        let Some((daemon, principal)) = unlisted else { return };
-        let (name, identity) = (daemon.name.clone(), principal.to_string());
-        if self.unlisted.len() < MAX_UNLISTED && self.unlisted.insert(name.clone()) {
-            cx.sessions.output(Output::UnlistedDaemon { name, identity });
-        }
+            None if has_room => {
+                self.unlisted.insert(name.clone(), Unlisted { since: now, latest: now, has_lasted: false });
+                false
+            }
+            None => return,
+        };
+        cx.sessions.output(Output::UnlistedDaemon { name, identity, has_lasted });
     }
 
     /// The connection of a session is gone, for this reason. Call it after the session was removed.

@@ -150,6 +150,7 @@ impl Node {
             Ok(None) => {} // answered already
             Err(rejection) => {
                 self.peering.health.note_rejected_gossip(&mut self.cx, id, start.app, &rejection);
+                self.peering.health.note_unlisted(&mut self.cx, id, start.app, time.now);
                 self.cx.sessions.reject(id, start, &rejection, true);
             }
         }

@@ -125,10 +125,14 @@ fn a_peer_that_only_one_side_lists_is_reported() {
     let everyone: Vec<Peer> = sim.nodes[1].cx.peers.iter().map(|(_, peer)| peer.clone()).collect();
     set_peers(&mut sim, 1, &[]);
     sim.dial(0, 1);
-    sim.run(100_000);
+    sim.run(55_000);
     assert_eq!(ready_peers(&sim), [0, 0]);
     let not_listed = format!("node-1: {}", PeerProblem::NotListed);
     assert_eq!([sim.take_log(0), sim.take_log(1)], [[not_listed], ["node-0 is not listed".to_owned()]]);
+    for expected in [&["node-0 is still not listed"][..], &[]] {
+        sim.run(100_000);
+        assert_eq!(sim.take_log(1), expected);
+    }
     assert_eq!(report(&sim, 1)["sessions"][0]["daemon"], "node-0");
     set_peers(&mut sim, 1, &everyone);
     sim.run(10);

@@ -389,6 +389,9 @@ impl Sim {
                 Output::PeerProblem { peer, problem } => {
                     self.log(node, format!("{}: {problem}", self.peer_name(node, peer)));
                 }
+                Output::UnlistedDaemon { name, has_lasted: true, .. } => {
+                    self.log(node, format!("{name} is still not listed"));
+                }
                 Output::UnlistedDaemon { name, .. } => self.log(node, format!("{name} is not listed")),
             }
         }

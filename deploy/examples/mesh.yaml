@@ -27,7 +27,7 @@ spec:
     inflight: 512
     requestsPerSecond: 500
 
-  # Send a new message to at most 6 peers at once. Others get only its id, and request it if they miss it.
+  # Each daemon has at most 6 peers. In a larger mesh, messages reach the others over several hops.
   gossip:
     fanout: 6
 

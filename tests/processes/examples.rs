@@ -6,10 +6,11 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use overlay_core::config::Profile;
+use overlay_tests::control_plane::free_ports;
 use overlay_tests::local_mesh::{self, Daemon, Mesh, one_mesh};
 use overlay_tests::process::Process;
 use overlay_tests::wait::{self, Poll};
-use overlay_tests::{programs, status};
+use overlay_tests::{objects, programs, status};
 
 /// Messages that are awaited before the daemon is killed, and after it.
 const MESSAGES: usize = 5;
@@ -78,6 +79,52 @@ fn every_replica_runs_a_new_model() -> Result<()> {
         ensure!(replicas.last().is_some_and(|late| late.log().matches("running").count() == 1));
     }
     Ok(())
+}
+
+/// `deploy/examples/revocations`. A key is removed while the replica has no watch, and the mesh has no tombstone for it.
+#[test]
+fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Result<()> {
+    // Debian's Python has httpx.
+    let python = Path::new("/usr/bin/python3");
+    ensure!(Command::new(python).args(["-c", "import httpx"]).status()?.success(), "install python3-httpx");
+    let mesh = Mesh::start(&one_mesh("mesh", Profile::Micronode, r#"replicas: 1, values: {sources: ["revoked/*"]}"#))?;
+    let daemon = mesh.ready()?.remove(0);
+    let address = format!("127.0.0.1:{}", free_ports::<1>()?[0]);
+    let start_sidecar = || {
+        Process::start("sidecar", &programs::built("overlay-daemon")?, &mesh.folder().join("sidecar"), |command| {
+            command.args(["sidecar", "--listen", &address, "--socket"]).arg(&daemon.socket);
+        })
+    };
+    let export = |keys: &str| {
+        std::fs::write(mesh.folder().join("keys.json"), keys)?;
+        let mut fill = objects::command(&daemon.socket, &["value", "fill", "keys.json", "--complete", "revoked/*"])?;
+        objects::output(fill.current_dir(mesh.folder()))
+    };
+    let replica = Process::start("replica", python, &mesh.folder().join("replica"), |command| {
+        command.arg(source("../revocations/replica.py"));
+        command.env("OVERLAY_URL", format!("http://{address}")).env("OVERLAY_TOKEN_FILE", daemon.file("token"));
+    })?;
+    let says = |state: &str| {
+        wait::until(state, || {
+            let log = replica.log();
+            let last = log.lines().last().unwrap_or_default();
+            Ok(if last.starts_with(state) { Poll::Ready(()) } else { Poll::Pending(log) })
+        })
+    };
+
+    let mut sidecar = start_sidecar()?;
+    export(r#"{"revoked/1": true, "revoked/2": true}"#)?;
+    says("trusted 2")?;
+    sidecar.kill()?;
+    says("untrusted 2")?;
+    let old = mesh.process_of(&daemon)?;
+    local_mesh::kill(old)?;
+    wait::until_true("another daemon", || {
+        Ok(mesh.process_of(&daemon).is_ok_and(|new| new != old) && daemon.is_ready())
+    })?;
+    export(r#"{"revoked/3": true}"#)?;
+    let _sidecar = start_sidecar()?;
+    says("trusted 1")
 }
 
 fn is_installed(program: &str, argument: &str) -> bool {

@@ -1,15 +1,80 @@
 """Holds the revoked keys, and knows whether it may trust that list."""
-import json, os, pathlib, time, httpx
 
-revoked: set[str] = set()
-while True:
-    headers = {"Accept": "application/x-ndjson", "Authorization": "Bearer " + pathlib.Path(os.environ["OVERLAY_TOKEN_FILE"]).read_text().strip()}
-    trusted = False
-    try:
-        with httpx.stream("GET", os.environ["OVERLAY_URL"] + "/values?key=revoked/*&watch", headers=headers, timeout=20, trust_env=False) as watch:
-            for event in map(json.loads, watch.iter_lines()):
-                if "key" in event: (revoked.add if event["type"] == "set" else revoked.discard)(event["key"])
-                else: trusted = event.get("type") == "synced"
-                print("trusted" if trusted else "untrusted", len(revoked), event.get("key") or event.get("detail") or event.get("unknown", ""), flush=True)
-    except httpx.HTTPError as error: print("untrusted", len(revoked), error, flush=True)
-    time.sleep(1)
+import json
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+
+URL = os.environ["OVERLAY_URL"] + "/values?key=revoked/*&watch"
+TOKEN_FILE = Path(os.environ["OVERLAY_TOKEN_FILE"])
+# The sidecar sends a sign of life after 15 s without an event.
+SILENCE_SECONDS = 20
+
+
+class RevokedKeys:
+    """What a service looks up for each request. While the list is not trusted, it refuses or asks the source."""
+
+    def __init__(self) -> None:
+        self.keys: set[str] = set()
+        self.is_trusted = False
+
+    def report(self, news: str) -> None:
+        state = "trusted" if self.is_trusted else "untrusted"
+        print(state, len(self.keys), news, flush=True)
+
+
+def watch() -> Iterator[dict[str, Any]]:
+    """Yields the events of one watch."""
+    headers = {
+        "Accept": "application/x-ndjson",
+        # The token is replaced before it expires, so each watch reads it again.
+        "Authorization": "Bearer " + TOKEN_FILE.read_text().strip(),
+    }
+    # With trust_env, a proxy in the environment would get the token.
+    with httpx.stream("GET", URL, headers=headers, timeout=SILENCE_SECONDS, trust_env=False) as response:
+        if response.is_error:
+            yield {"type": "error", "detail": json.loads(response.read())["detail"]}
+            return
+        for line in response.iter_lines():
+            yield json.loads(line)
+
+
+def follow(revoked: RevokedKeys) -> None:
+    """Keeps the list current until the watch ends."""
+    # A new watch begins with all keys, and need not mention those that were removed before it.
+    # So its keys are collected apart, and replace the list once they are complete.
+    keys: set[str] = set()
+    for event in watch():
+        match event["type"]:
+            case "set":
+                keys.add(event["key"])
+            case "delete" | "expire":
+                keys.discard(event["key"])
+            case "synced":
+                # From now on both are the same set, so each change applies at once.
+                revoked.keys = keys
+                revoked.is_trusted = True
+            case "unsynced" | "error":
+                revoked.is_trusted = False
+        revoked.report(event.get("key") or event.get("detail") or event.get("unknown") or "")
+
+
+def main() -> None:
+    revoked = RevokedKeys()
+    while True:
+        try:
+            follow(revoked)
+            reason = "the watch has ended"
+        except (httpx.HTTPError, OSError, ValueError) as error:
+            reason = str(error)
+        revoked.is_trusted = False
+        revoked.report(reason)
+        time.sleep(1)
+
+
+if __name__ == "__main__":
+    main()

@@ -43,7 +43,8 @@ fn open_policy_agent_long_polls_for_its_bundle() -> Result<()> {
     let config =
         page.split("```yaml\n").find(|block| block.starts_with("services:")).and_then(|it| it.split("```").next());
     let config = config.context("the manual has no configuration for OPA")?;
-    let slow = config.replace("polling: {", "polling: {min_delay_seconds: 86400, max_delay_seconds: 86400, ");
+    let slow = config
+        .replace("min_delay_seconds: 1, max_delay_seconds: 2", "min_delay_seconds: 86400, max_delay_seconds: 86400");
     ensure!(slow != config);
     fs::write(folder.join("opa.yaml"), slow)?;
     let (address, variables) = (

@@ -76,7 +76,7 @@ fn the_commands_deal_with_several_objects_and_explain_failures() -> Result<()> {
         ("put b", 1, "no room for the object"),
         ("put huge", 1, "1 MiB of cache.memory"),
         ("put missing empty", 1, "1 of 2 failed"),
-        ("put .", 1, "tar c"),
+        ("put -f .", 1, "tar chf -"),
         ("put a --ttl 31d", 2, "1s to 30d"),
         ("get a", 2, "'b3:'"),
         (&format!("get {a} {empty}"), 2, "--output-dir"),

@@ -169,6 +169,26 @@ fn validate(document: &Value, schema: &str, answer: &Value) -> Result<()> {
     validator.validate(answer).map_err(|error| anyhow::anyhow!("{error}: {answer}"))
 }
 
+/// Each row of the manual's table, such as "`GET`, `HEAD /values/KEY`", has its operations in the document.
+fn has_the_requests_of_the_manual(document: &Value) -> Result<()> {
+    let manual = fs::read_to_string(programs::repository().join("overlay-daemon/docs/http.md"))?;
+    let table = manual.lines().skip_while(|line| *line != "| Request | Does |").take_while(|line| !line.is_empty());
+    let mut methods = Vec::new();
+    let mut checked = 0;
+    for request in table.filter_map(|row| row.split('|').nth(1)).flat_map(|cell| cell.split('`').skip(1).step_by(2)) {
+        let (method, url) = request.split_once(' ').unwrap_or((request, ""));
+        methods.push(method.to_lowercase());
+        let Some(path) = url.split('?').next().filter(|path| !path.is_empty()) else { continue };
+        let path = path.replace("TOPIC", "{topic}").replace("NAME", "{name}").replace("KEY", "{key}");
+        for method in methods.drain(..) {
+            ensure!(document["paths"][&path][&method].is_object(), "openapi.json lacks {method} {path}");
+            checked += 1;
+        }
+    }
+    ensure!(checked >= 18, "only {checked} requests were found in the manual");
+    Ok(())
+}
+
 /// P-4: no request but those for health and documentation works without a token.
 fn every_answer_is_as_documented(profile: Profile) -> Result<()> {
     let target = Target::start(profile)?;
@@ -178,10 +198,13 @@ fn every_answer_is_as_documented(profile: Profile) -> Result<()> {
     // Generators leave out an operation whose body has no schema.
     let bodies = &document["paths"]["/topics/{topic}"]["post"]["requestBody"]["content"];
     ensure!(bodies["application/octet-stream"]["schema"].is_object(), "{bodies}");
+    has_the_requests_of_the_manual(&document)?;
     let large = "x".repeat((1 << 20) + 1);
     for (operation, method, path, body, headers, status) in [
         ("/healthz", "GET", "/healthz", "", &[][..], 200),
         ("/readyz", "GET", "/readyz", "", &[], 200),
+        ("/session", "GET", "/session", "", &[], 401),
+        ("/session", "GET", "/session", "", &[token], 426),
         ("/topics/{topic}", "POST", "/topics/news", "hello", &[token], 200),
         ("/topics/{topic}", "POST", "/topics/a/b%20c", "", &[token], 200),
         ("/topics/{topic}", "POST", "/topics/a*", "hello", &[token], 400),

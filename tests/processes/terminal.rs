@@ -57,3 +57,29 @@ fn names_and_contents_are_escaped() -> Result<()> {
     ensure!(piped == HOSTILE, "a pipe gets the exact bytes: {piped:?}");
     Ok(())
 }
+
+#[test]
+fn values_and_objects_neither_overwrite_nor_reorder_a_line() -> Result<()> {
+    let mesh = Mesh::start(&one_mesh("one", Profile::Micronode, "replicas: 1"))?;
+    let socket = mesh.ready()?.remove(0).socket;
+    let run = |arguments: &[&str]| objects::output(objects::command(&socket, arguments)?.current_dir(mesh.folder()));
+    let (key, content) = ("key\u{202e}", "a\rb\u{202e}c");
+    fs::write(mesh.folder().join("object"), content)?;
+    let name = run(&["put", "object"])?;
+    run(&["value", "set", key, content])?;
+    run(&["value", "set", "other", "\u{9b}2J"])?;
+    for arguments in [
+        &["get", name.trim()][..],
+        &["value", "get", key],
+        &["value", "list"],
+        &["value", "list", "-o", "json"],
+        &["value", "watch", "*", "--until", "synced"],
+    ] {
+        let arguments = [arguments, &["--socket", socket.to_str().unwrap_or_default()]].concat();
+        let shown = on_terminal(mesh.folder(), "overlay-daemon", &arguments)?.replace("\r\n", "");
+        let is_raw = shown.contains(['\r', '\u{9b}', '\u{202e}']);
+        ensure!(shown.contains(r"\u202e") && !is_raw, "{arguments:?}: {shown:?}");
+    }
+    ensure!(run(&["value", "get", key])? == content, "a pipe gets the exact bytes");
+    Ok(())
+}

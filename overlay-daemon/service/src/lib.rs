@@ -1,6 +1,6 @@
 //! What `overlay-daemon` and `overlay-operator` both need as long-running services: an HTTP server
 //! with limits on connections, time and sizes ([`http`]), sockets for IPv4 and IPv6 ([`listen`]), and signal
-//! handling ([`signals`]). Their commands read a [`duration`], format a [`table`], and write with
+//! handling ([`signals`]). Their commands read a [`duration`], format a [`table`], quote an [`excerpt`] of wrong input, and write with
 //! [`stdout`] and [`stderr`], which protect the
 //! [`terminal`], and shells get [`completion`].
 //!
@@ -8,6 +8,7 @@
 
 pub mod completion;
 pub mod duration;
+pub mod excerpt;
 pub mod http;
 pub mod listen;
 pub mod signals;

@@ -5,6 +5,9 @@ use std::{io, process};
 
 use clap::Parser;
 use clap::builder::Styles;
+use clap::error::{ContextKind, ContextValue};
+
+use crate::excerpt::excerpt;
 
 /// Writes control characters, and those that reorder text, in JSON's notation: `\u001b`. So JSON keeps its meaning.
 /// Tabs and line ends stay.
@@ -33,14 +36,24 @@ fn controls_terminal(character: char) -> bool {
 #[must_use]
 pub fn parse_arguments<P: Parser>() -> P {
     P::try_parse().unwrap_or_else(|error| {
+        let error = shorten(error);
         // Without colours, every control character in the message is the user's.
         let plain = P::command().styles(Styles::plain()).try_get_matches().err();
-        let plain = plain.map(|error| error.render().ansi().to_string()).unwrap_or_default();
+        let plain = plain.map(|error| shorten(error).render().ansi().to_string()).unwrap_or_default();
         let Cow::Owned(escaped) = escape(&plain) else { error.exit() };
         let output: &mut dyn io::Write = if error.use_stderr() { &mut io::stderr() } else { &mut io::stdout() };
         let _closed = output.write_all(escaped.as_bytes()).and_then(|()| output.flush());
         process::exit(error.exit_code())
     })
+}
+
+/// clap would repeat a wrong argument whole.
+fn shorten(mut error: clap::Error) -> clap::Error {
+    if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue) {
+        let short = excerpt(value).into_owned();
+        error.insert(ContextKind::InvalidValue, ContextValue::String(short));
+    }
+    error
 }
 
 #[cfg(test)]

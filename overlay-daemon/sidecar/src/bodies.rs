@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use axum::body::{Bytes, HttpBody};
 use axum::extract::{FromRequest, Request};
-use axum::http::StatusCode;
+use axum::http::header::CONTENT_ENCODING;
+use axum::http::{HeaderMap, StatusCode};
+use futures::TryStreamExt;
 use overlay_core::frame::MAX_MESSAGE_BYTES;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
@@ -44,12 +46,38 @@ pub(super) fn max_bytes(request: &Request) -> usize {
     size.unwrap_or(MAX_MESSAGE_BYTES).min(MAX_MESSAGE_BYTES)
 }
 
-/// Reads a body of at most 1 MiB, unless its route has another limit. `too_large` says what that limit means for this request.
+/// Reads a body of at most 1 MiB. `too_large` says what that limit means for this request.
 pub(super) async fn read(request: Request, too_large: &str) -> Result<Bytes, Problem> {
     let body = timeout(BODY_TIMEOUT, Bytes::from_request(request, &())).await;
-    let body = body.map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive within 30 s"))?;
+    let body = body.map_err(|_| late())?;
     body.map_err(|rejection| match rejection.status() {
         status @ StatusCode::PAYLOAD_TOO_LARGE => Problem::new(status, too_large),
         status => Problem::new(status, rejection.body_text()),
     })
+}
+
+/// Reads a body of at most `max_bytes` into one buffer. [`read`] would hold it twice, in parts and as a whole.
+pub(super) async fn read_large(request: Request, max_bytes: usize, too_large: &str) -> Result<Vec<u8>, Problem> {
+    let mut parts = request.into_body().into_data_stream();
+    let mut body = Vec::with_capacity(max_bytes);
+    let reading = async {
+        while let Some(part) = parts.try_next().await.map_err(|error| Problem::bad_request(error.to_string()))? {
+            if body.len() + part.len() > max_bytes {
+                return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, too_large));
+            }
+            body.extend_from_slice(&part);
+        }
+        Ok(())
+    };
+    timeout(BODY_TIMEOUT, reading).await.map_err(|_| late())??;
+    Ok(body)
+}
+
+fn late() -> Problem {
+    Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive within 30 s")
+}
+
+/// Whether the request says that its body is compressed.
+pub(super) fn is_encoded(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_ENCODING).is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"))
 }

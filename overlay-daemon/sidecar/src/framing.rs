@@ -9,13 +9,12 @@ use serde_json::{Value, json};
 use super::event::{self, Notice, POSITION};
 use super::feed::Item;
 use super::problem::Problem;
-use crate::format::content_type::essence;
+use crate::format::content_type::{JSON_LINES, essence};
 use crate::format::doubt::State;
 use crate::format::json_line;
 
-pub(super) const EVENT_STREAM: &str = "text/event-stream";
-pub(super) const JSON_LINES: [&str; 4] =
-    ["application/x-ndjson", "application/ndjson", "application/jsonl", "application/json"];
+const EVENT_STREAM: &str = "text/event-stream";
+const JSON: &str = "application/json";
 /// A larger event is not copied for each of its subscribers.
 const MAX_COPIED_BYTES: usize = 16 * 1_024;
 /// Room for what surrounds an event's JSON, most of which is the position.
@@ -27,7 +26,12 @@ fn names(accept: &str, wanted: &[&str]) -> bool {
 
 /// Lines are for a client whose `Accept` names a kind of JSON, but not server-sent events.
 pub(super) fn wants_lines(accept: &str) -> bool {
-    names(accept, &JSON_LINES) && !names(accept, &[EVENT_STREAM])
+    (names(accept, &JSON_LINES) || names(accept, &[JSON])) && !names(accept, &[EVENT_STREAM])
+}
+
+/// The `Content-Type` of events. Without a charset, libraries such as Python's requests take text for ISO 8859-1.
+pub(super) fn content_type(is_lines: bool) -> &'static str {
+    if is_lines { "application/x-ndjson; charset=utf-8" } else { "text/event-stream; charset=utf-8" }
 }
 
 /// How a client learns its position while there is no message.
@@ -62,7 +66,7 @@ impl Framing {
     }
 
     pub(super) fn content_type(&self) -> &'static str {
-        if self.is_lines { JSON_LINES[0] } else { EVENT_STREAM }
+        content_type(self.is_lines)
     }
 
     /// The beginning: with its position, a client that loses its connection before the first message misses none.

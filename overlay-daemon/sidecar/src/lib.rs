@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::extract::{Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::middleware::Next;
 use axum::response::Response;
@@ -49,9 +49,10 @@ mod digest;
 mod event;
 mod memory_limit;
 mod idempotency;
-mod publish;
 mod feed;
 mod parameters;
+mod warning;
+mod publish;
 mod framing;
 mod subscriptions;
 mod heartbeat;
@@ -114,6 +115,8 @@ struct Sidecar {
     client: Client,
     octet_stream: OctetStream,
     bodies: bodies::Budget,
+    /// The bodies with many values have their own budget, so that a single write never waits for one of them.
+    value_sets: bodies::Budget,
     idempotency: Idempotency,
     feeds: Arc<Feeds>,
     subscriptions: Subscriptions,
@@ -150,6 +153,7 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
         client: client.clone(),
         octet_stream,
         bodies: bodies::Budget::default(),
+        value_sets: bodies::Budget::default(),
         idempotency: Idempotency::new(max_idempotency_keys.unwrap_or_else(|| Idempotency::capacity_in(memory_limit))),
         feeds: Arc::new(Feeds::new(client.clone(), octet_stream)),
         subscriptions: Subscriptions::new(cancel.clone()),
@@ -198,12 +202,16 @@ async fn answer_at_stop(
 }
 
 fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
+    let ignore_query = || middleware::from_fn(warning::ignore_query);
     Router::new()
         .route("/topics/{*topic}", post(publish::publish))
         .route("/objects", post(objects::put).put(objects::put))
-        .route("/objects/{name}", get(objects::get).patch(objects::extend).delete(objects::remove))
-        .route("/values/{*key}", get(values::get).put(values::set).delete(values::delete))
-        .route("/values", post(values::fill).layer(DefaultBodyLimit::max(values::MAX_FILL_BYTES)))
+        .route(
+            "/objects/{name}",
+            get(objects::get).delete(objects::remove).route_layer(ignore_query()).patch(objects::extend),
+        )
+        .route("/values/{*key}", get(values::get).route_layer(ignore_query()).put(values::set).delete(values::delete))
+        .route("/values", post(values::fill))
         // Not for subscriptions: EventSource tries again after a lost connection, but not after an error status.
         .route_layer(middleware::from_fn_with_state(drained, answer_at_stop))
         .route("/messages", get(subscribe::subscribe).post(subscribe::subscribe))

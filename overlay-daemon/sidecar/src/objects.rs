@@ -15,14 +15,15 @@ use futures::TryStreamExt;
 use headers::{ETag, HeaderMapExt, IfMatch, IfNoneMatch, IfRange};
 use http_range_header::{RangeUnsatisfiableError, parse_range_header};
 use overlay_client::{ObjectError, ObjectInfo, ObjectName, Objects, PutOptions};
+use overlay_service::excerpt::excerpt;
 use tokio::time::timeout;
 use tokio_util::io::StreamReader;
 
-use super::Sidecar;
 use super::authorization::BearerToken;
 use super::digest::{self, Mismatch};
 use super::object_turns::{MAX_TURNS, Turn};
 use super::problem::Problem;
+use super::{Sidecar, bodies};
 use crate::format::content_type::Form;
 use crate::format::object_json::ObjectJson;
 use crate::format::time::parse_ttl;
@@ -120,7 +121,7 @@ fn put_options(query: &str, headers: &HeaderMap) -> Result<PutOptions, Problem> 
 
 /// The type of a body that is stored as it is.
 pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
-    if text(headers, header::CONTENT_ENCODING).is_some_and(|coding| !coding.eq_ignore_ascii_case("identity")) {
+    if bodies::is_encoded(headers) {
         let detail = "what is stored has no Content-Encoding: say it in its Content-Type, such as application/gzip";
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
     }
@@ -142,8 +143,10 @@ pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<&str>, Problem>
 
 fn ttl(query: &str) -> Result<Option<Duration>, Problem> {
     form_urlencoded::parse(query.as_bytes()).try_fold(None, |_, (name, value)| match &*name {
-        "ttl" => parse_ttl(&value).map(Some).map_err(|error| Problem::bad_request(format!("ttl={value} {error}"))),
-        other => Err(Problem::bad_request(format!("there is no parameter {other:?}: only ttl is possible"))),
+        "ttl" => parse_ttl(&value)
+            .map(Some)
+            .map_err(|error| Problem::bad_request(format!("ttl={} {error}", excerpt(&value)))),
+        other => Err(Problem::bad_request(format!("there is no parameter {:?}: only ttl is possible", excerpt(other)))),
     })
 }
 

@@ -3,6 +3,7 @@
 use axum::http::HeaderMap;
 use overlay_client::TopicFilter;
 use overlay_core::subscriber::{Position, PositionError, Start};
+use overlay_service::excerpt::excerpt;
 use percent_encoding::percent_decode;
 
 use super::feed::Topics;
@@ -35,11 +36,12 @@ impl Parameters {
             match &*name {
                 "topic" => {
                     let topic = TopicFilter::from_input(&value);
-                    topics.push(topic.map_err(|error| Problem::bad_request(format!("the topic {value:?}: {error}")))?);
+                    let wrong = |error| Problem::bad_request(format!("the topic {:?}: {error}", excerpt(&value)));
+                    topics.push(topic.map_err(wrong)?);
                 }
                 "since" => {
                     let since = parse_duration(&value)
-                        .map_err(|error| Problem::bad_request(format!("since={value} {error}")))?;
+                        .map_err(|error| Problem::bad_request(format!("since={} {error}", excerpt(&value))))?;
                     start = Start::Since(since.as_millis().try_into().unwrap_or(u64::MAX));
                 }
                 "after" => after = position("after", &value)?,
@@ -54,6 +56,7 @@ impl Parameters {
                 }
                 other if IGNORED.contains(&other) => {}
                 other => {
+                    let other = excerpt(other);
                     let detail = format!(
                         "there is no parameter {other:?}: topic, since, after, lastEventId and positions are possible"
                     );

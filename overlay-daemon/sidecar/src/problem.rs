@@ -7,6 +7,7 @@ use axum::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use overlay_client::{ObjectError, PublishError, Rejection, SessionError, SubscribeError, ValueError};
+use overlay_service::excerpt::excerpt;
 use serde::Serialize;
 
 const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
@@ -154,8 +155,8 @@ impl IntoResponse for Problem {
 
 pub(super) async fn not_found(uri: Uri) -> Problem {
     let detail = format!(
-        "there is no {}: publish with POST /topics/TOPIC, subscribe with GET /messages?topic=TOPIC, store with PUT /objects, set with PUT /values/KEY",
-        uri.path()
+        "there is no {}: publish with POST /topics/TOPIC, subscribe with GET /messages?topic=TOPIC, store with PUT /objects, set with PUT /values/KEY, list with GET /values?key=PREFIX*",
+        excerpt(uri.path())
     );
     Problem::new(StatusCode::NOT_FOUND, detail)
 }
@@ -172,7 +173,7 @@ pub(super) async fn method_not_allowed(uri: Uri) -> Problem {
         "/values" => "GET or POST",
         _ => "GET",
     };
-    Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("use {method} for {}", uri.path()))
+    Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("use {method} for {}", excerpt(uri.path())))
 }
 
 /// Gives errors of the framework, such as a topic that is not UTF-8, the same form as all others.

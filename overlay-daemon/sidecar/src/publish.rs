@@ -8,6 +8,7 @@ use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use overlay_client::{Client, PublishError, Reservation};
 use overlay_core::identity::Topic;
+use overlay_service::excerpt::excerpt;
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
@@ -15,7 +16,7 @@ use super::authorization::BearerToken;
 use super::event::{MAX_HEADERS_BYTES, MAX_NAMED_HEADERS_BYTES, OctetStream, Publication};
 use super::idempotency::KeyedRequest;
 use super::problem::Problem;
-use super::{Sidecar, bodies, digest};
+use super::{Sidecar, bodies, digest, warning};
 
 /// How long a request waits for its message to be accepted: long enough to try another daemon if one has failed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,7 +44,9 @@ pub(super) async fn publish(
     headers: HeaderMap,
     request: Request,
 ) -> Result<Json<Accepted>, Problem> {
-    let topic: Topic = topic.parse().map_err(|error| Problem::bad_request(format!("the topic {topic:?}: {error}")))?;
+    let topic: Topic =
+        topic.parse().map_err(|error| Problem::bad_request(format!("the topic {:?}: {error}", excerpt(&topic))))?;
+    let ignored_query = warning::about_query(request.uri());
     let key = idempotency_key(&headers)?;
     let client = sidecar.client.with_token(token.token()).with_publish_timeout(ANSWER_TIMEOUT);
     // The body is read only once there is capacity for it, and a burst beyond the quota is refused before that. A repeated request
@@ -67,6 +70,7 @@ pub(super) async fn publish(
     }?;
     // Released versions publish such a message, and its subscribers get the digest too.
     accepted.warnings.extend(digest::check(&headers, &payload).err().map(|mismatch| mismatch.to_string()));
+    accepted.warnings.extend(ignored_query.map(str::to_owned));
     Ok(Json(accepted))
 }
 

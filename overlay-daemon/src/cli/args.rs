@@ -43,7 +43,7 @@ Output formats:
         {\"gap\":N,\"topic\":\"...\"} means that at least N messages were lost, or that this client
         read too slowly. N is 0 if nobody knows how many, as after a restart of the whole mesh.
         A message with headers, such as content-type and sender, has them in headers. With a
-        binary content type it always has payload_base64.
+        binary content type, or a charset that had to be converted, it always has payload_base64.
         With --state, {\"current\":false,\"reason\":...} and {\"current\":true} say whether the
         subscription is current.
         Every object has the member format, which is 1.
@@ -99,8 +99,8 @@ pub struct PublishArgs {
     /// The message. Without it, or with '-', the message is read from standard input
     #[arg(conflicts_with = "file", allow_negative_numbers = true)]
     pub message: Option<String>,
-    /// Publish the content of this file
-    #[arg(long, short = 'f', value_name = "PATH")]
+    /// Publish the content of this file. '-' stands for standard input
+    #[arg(long, short = 'f', value_name = "FILE")]
     pub file: Option<PathBuf>,
     /// Publish each line of the input as a message, without its newline
     #[arg(long, short = 'l')]

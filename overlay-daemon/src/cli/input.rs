@@ -89,11 +89,11 @@ impl Input {
     pub(super) async fn file(path: &Path, split: Split) -> Result<Self, CliError> {
         let name = path.display().to_string();
         let failed = |source| CliError::Input { name: name.clone(), source };
-        let file = tokio::fs::File::open(path).await.map_err(failed)?;
         if split == Split::Lines {
+            let file = tokio::fs::File::open(path).await.map_err(failed)?;
             return Ok(Self::new(name, BufReader::with_capacity(CHUNK_BYTES, file), split));
         }
-        let file = StableFile::new(file.into_std().await).await.map_err(failed)?;
+        let file = StableFile::open(path).await.map_err(failed)?;
         Ok(Self::new(name, BufReader::with_capacity(CHUNK_BYTES, file), split))
     }
 

@@ -20,9 +20,13 @@ mod stable_file;
 mod input;
 mod publish;
 
+mod stdout;
 mod output;
 mod subscribe;
 
+mod progress;
+mod output_file;
+mod destination;
 mod objects;
 mod values;
 
@@ -54,8 +58,10 @@ const ABSENT: u8 = 3;
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Publish a message on a topic
+    #[command(alias = "publish")]
     Pub(Box<PublishArgs>),
     /// Receive the messages of one or more topics
+    #[command(alias = "subscribe")]
     Sub(Box<SubscribeArgs>),
     /// Set, get and watch the current value of keys
     #[command(subcommand, alias = "values")]
@@ -73,7 +79,7 @@ pub enum Command {
     #[command(alias = "ls")]
     List(Box<ListArgs>),
     /// Remove objects from all daemons
-    #[command(aliases = ["rm", "delete"])]
+    #[command(aliases = ["rm", "delete", "del"])]
     Remove(Box<RemoveArgs>),
     /// Show a daemon's readiness conditions and sessions
     Status(Box<StatusArgs>),

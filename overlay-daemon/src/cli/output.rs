@@ -1,5 +1,6 @@
 //! Formats received messages: the payload alone, or one JSON object per line.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use base64::Engine;
@@ -16,6 +17,7 @@ use overlay_client::{ApplicationName, Headers, ReceivedMessage};
 use overlay_sidecar::format::content_type::Form;
 use overlay_sidecar::format::doubt::State;
 use overlay_sidecar::format::json_line;
+use overlay_sidecar::format::readable::Readable;
 use overlay_sidecar::format::time::rfc3339;
 
 /// How a message is written to standard output.
@@ -113,7 +115,7 @@ struct Message<'a> {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     headers: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    payload: Option<&'a str>,
+    payload: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_base64: Option<String>,
 }
@@ -121,9 +123,14 @@ struct Message<'a> {
 impl<'a> Message<'a> {
     fn new(tenant: TenantId, node: Option<&'a SpiffeId>, message: &'a ReceivedMessage) -> Self {
         let ReceivedMessage { origin, envelope, payload } = message;
-        let text = std::str::from_utf8(payload).ok();
         let headers = Headers::decode(&envelope.headers);
-        let is_binary = text.is_none() || headers.get("content-type").and_then(Form::of) == Some(Form::Binary);
+        let form = headers.get("content-type").and_then(Form::of);
+        let utf8 = std::str::from_utf8(payload).ok();
+        let is_binary = utf8.is_none() || form == Some(Form::Binary);
+        let text = utf8.map(Cow::Borrowed).or_else(|| match Readable::of(payload, form?)? {
+            Readable::Text(converted) => Some(converted),
+            Readable::Json(_) => None,
+        });
         Self {
             topic: envelope.topic.as_str(),
             tenant,
@@ -198,6 +205,16 @@ mod tests {
         assert_eq!(text, want);
         let (_, binary) = of(b"\xff\x00");
         assert_eq!((&binary["payload_base64"], binary.get("payload")), (&"/wA=".into(), None));
+    }
+
+    #[test]
+    fn text_in_another_charset_is_text_and_keeps_its_bytes() {
+        let mut message = received(1, b"gr\xfc\xdfe");
+        std::sync::Arc::make_mut(&mut message.envelope).headers =
+            r#"{"content-type":"text/plain;charset=latin1"}"#.into();
+        let line = Format::Json.message(TenantId(0), None, message);
+        let value: serde_json::Value = serde_json::from_slice(&line).unwrap();
+        assert!(value["payload"] == "grüße" && value["payload_base64"] == "Z3L832U=", "{value}");
     }
 
     #[test]

@@ -38,6 +38,7 @@ async fn open_input(message: Option<String>, file: Option<&Path>, lines: bool) -
     let usage = |text: &str| Err(CliError::Usage(text.to_owned()));
     let split = if lines { Split::Lines } else { Split::None };
     match (message.as_deref(), file) {
+        (_, Some(path)) if path.as_os_str() == "-" => Input::stdin(split).await,
         (_, Some(path)) => Input::file(path, split).await,
         (Some("-"), None) => Input::stdin(split).await,
         (Some(_), None) if lines => usage("--lines reads standard input or --file PATH, not an argument"),

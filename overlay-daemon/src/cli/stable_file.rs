@@ -4,6 +4,7 @@ use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -13,6 +14,9 @@ use tokio::io::{AsyncRead, ReadBuf};
 /// For so many seconds after a change, the next one may leave a file's times as they are: they are coarse, a long write
 /// sets them when it begins, and a mapped page only after its writeback.
 const UNSETTLED_SECONDS: u64 = 60;
+
+/// With `h`, tar stores what links lead to. A Hugging Face snapshot and a ConfigMap volume have only links.
+const FOLDER: &str = "it is a folder. Pass an archive of it on standard input: tar chf - FOLDER | overlay-daemon …";
 
 /// A file whose reads fail once it has changed. Its size and times are compared at each read. A file that has changed
 /// recently is also read twice, and both readings must be equal.
@@ -27,9 +31,21 @@ pub(super) struct StableFile {
 
 impl StableFile {
     /// Reads from the file's current position. Pipes and devices are read without a check.
-    pub(super) async fn new(file: File) -> io::Result<Self> {
+    async fn new(file: File) -> io::Result<Self> {
         let unix_seconds = Clock::start().unix_ms() / 1_000;
         tokio::task::spawn_blocking(move || Self::at(file, unix_seconds)).await?
+    }
+
+    /// Opens the file that a command line names. `-` stands for standard input.
+    pub(super) async fn open(path: &Path) -> io::Result<Self> {
+        if path.as_os_str() == "-" {
+            return Self::stdin().await;
+        }
+        let file = Self::new(tokio::fs::File::open(path).await?.into_std().await).await?;
+        if file.opened.is_dir() {
+            return Err(io::Error::other(FOLDER));
+        }
+        Ok(file)
     }
 
     /// Standard input, which a shell may have connected to a file.
@@ -96,7 +112,6 @@ impl AsyncRead for StableFile {
 mod tests {
     use std::fs;
     use std::os::unix::fs::{FileExt, PermissionsExt};
-    use std::path::Path;
     use std::time::SystemTime;
 
     use tokio::io::AsyncReadExt;

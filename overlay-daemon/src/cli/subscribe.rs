@@ -9,8 +9,6 @@ use overlay_core::control::MAX_TOPICS;
 use overlay_core::counts::Cause;
 use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
 use overlay_core::subscriber::Doubt;
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::io::Errno;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -18,6 +16,7 @@ use super::args::SubscribeArgs;
 use super::connect::connect;
 use super::error::CliError;
 use super::output::{self, Format};
+use super::stdout;
 use crate::stderr;
 use overlay_sidecar::format::doubt::describe;
 
@@ -45,12 +44,7 @@ pub(super) async fn run(args: SubscribeArgs) -> Result<(), CliError> {
     let mut printer =
         Printer { output, format, tenant, origin, count, received: 0, state: StateReport::new(args.state) };
     let mut updates = pin!(updates(subscription));
-    let printing = async {
-        tokio::select! {
-            result = printer.print(&mut updates) => result,
-            () = output_closed() => Err(CliError::OutputClosed),
-        }
-    };
+    let printing = stdout::while_read(printer.print(&mut updates));
     match args.timeout {
         None => printing.await,
         Some(limit) => match timeout(limit, printing).await {
@@ -105,20 +99,6 @@ impl StateReport {
             None => {}
         }
         self.is_output
-    }
-}
-
-/// Waits until nobody can read standard output any more. `head` closes it, for example.
-async fn output_closed() {
-    // This thread waits until the process ends. `poll` always reports errors, whatever else it is asked for.
-    let closed = tokio::task::spawn_blocking(|| {
-        let stdout = std::io::stdout();
-        let mut output = [PollFd::new(&stdout, PollFlags::empty())];
-        while poll(&mut output, None) == Err(Errno::INTR) {}
-        output[0].revents().contains(PollFlags::ERR)
-    });
-    if !closed.await.unwrap_or(false) {
-        std::future::pending().await
     }
 }
 

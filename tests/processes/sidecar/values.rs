@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use overlay_core::config::Profile;
@@ -14,12 +14,17 @@ use ureq::http::{Request, Response};
 
 use super::{agent, validate};
 
+mod commands;
+mod refusals;
+mod text;
+
 const RIGHTS: &str =
     r#"values: {read: ["flags/*", "revoked/*", "models/*"], write: ["flags/*", "revoked/*", "models/*"]}"#;
 
 fn manifest(values: &str) -> String {
-    let spec =
-        format!(r#"replicas: 3, values: {{sources: ["revoked/*"], {values}}}, sidecar: {{publish: [news], {RIGHTS}}}"#);
+    let spec = format!(
+        r#"replicas: 3, values: {{sources: ["revoked/*"], {values}}}, sidecar: {{publish: [news], subscribe: [other], {RIGHTS}}}"#
+    );
     one_mesh("mesh", Profile::Micronode, &spec)
 }
 
@@ -72,13 +77,14 @@ impl Application {
 
     /// Runs a client command where it finds no daemon's socket, as in an application's pod.
     fn command(&self, arguments: &str) -> Result<Output> {
+        Ok(self.prepare(arguments)?.output()?)
+    }
+
+    fn prepare(&self, arguments: &str) -> Result<Command> {
         let mut command = Command::new(programs::built("overlay-daemon")?);
-        command
-            .args(arguments.split(' '))
-            .env_clear()
-            .env("OVERLAY_URL", &self.url)
-            .env("OVERLAY_TOKEN_FILE", &self.token_file);
-        Ok(command.output()?)
+        command.args(arguments.split(' ')).current_dir(self.mesh.folder()).stdin(Stdio::null());
+        command.env_clear().env("OVERLAY_URL", &self.url).env("OVERLAY_TOKEN_FILE", &self.token_file);
+        Ok(command)
     }
 }
 
@@ -205,6 +211,17 @@ fn plain_clients_get_tags_and_wait_for_changes() -> Result<()> {
         ensure!(waiting.join().ok().context("it panicked")??.body_mut().read_to_string()? == "new");
         Ok(())
     })?;
+    wait::until_true("the second request to end", || Ok(watchers()? == Some(0.0)))?;
+    std::thread::scope(|scope| {
+        // So asks Open Policy Agent for its first bundle.
+        let without_tag = [("if-none-match", ""), ("prefer", "wait=600")];
+        let app = &app;
+        let waiting = scope.spawn(move || app.send("GET", "/values/flags/first", b"", &without_tag));
+        wait::until_true("the request to wait", || Ok(waiting.is_finished() || watchers()? == Some(1.0)))?;
+        app.expect("PUT", "/values/flags/first", "1", (200, ""))?;
+        ensure!(waiting.join().ok().context("it panicked")??.status() == 200);
+        Ok(())
+    })?;
     put("old", "2")?;
     app.expect("GET", "/values/flags/a", "", (200, "new"))
 }
@@ -218,6 +235,7 @@ fn a_large_value_is_an_object_without_any_right_for_objects() -> Result<()> {
     let get = |headers| anyhow::Ok(app.send("GET", "/values/models/prod", b"", headers)?.body_mut().read_to_vec()?);
     let first = put("/values/models/prod", &models[0])?["object"].as_str().context("no object")?.to_owned();
     put("/values/models/prod", &models[1])?;
+    ensure!(header(&app.send("HEAD", "/values/models/prod", b"", &[])?, "accept-ranges") == "bytes");
     ensure!(get(&[])? == models[1] && get(&[("range", "bytes=-3")])? == [2; 3]);
     app.expect("GET", &format!("/objects/{first}"), "", (403, ""))?;
     app.expect("DELETE", &format!("/objects/{first}"), "", (403, ""))?;

@@ -2,13 +2,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use encoding_rs::UTF_8;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::attributes::Attributes;
 use crate::format::content_type::{Form, essence};
-use crate::format::portable_json;
+use crate::format::readable::Readable;
 
 pub(super) const CONTENT_TYPE: &str = "datacontenttype";
 
@@ -42,22 +41,20 @@ impl Data {
             redeclare(attributes, "text/plain; charset=utf-8");
             return Self::Text(text.to_owned());
         };
-        let data = match Form::of(declared) {
-            Some(Form::Json) => portable_json::parse(payload).map(Self::Json),
-            Some(Form::Binary) => Some(Self::base64(payload)),
-            Some(Form::Text(encoding)) if encoding == UTF_8 => {
-                str::from_utf8(payload).ok().map(|text| Self::Text(text.to_owned()))
-            }
-            Some(Form::Text(encoding)) => {
-                let (text, _, has_errors) = encoding.decode(payload);
-                if !has_errors && text.as_bytes() != payload {
+        let form = Form::of(declared);
+        if form == Some(Form::Binary) {
+            return Self::base64(payload);
+        }
+        match form.and_then(|form| Readable::of(payload, form)) {
+            Some(Readable::Json(json)) => Self::Json(json.to_owned()),
+            Some(Readable::Text(text)) => {
+                if text.as_bytes() != payload {
                     redeclare(attributes, &format!("{}; charset=utf-8", essence(declared)));
                 }
-                (!has_errors).then(|| Self::Text(text.into_owned()))
+                Self::Text(text.into_owned())
             }
-            None => None,
-        };
-        data.unwrap_or_else(|| Self::opaque(payload, attributes))
+            None => Self::opaque(payload, attributes),
+        }
     }
 
     /// A payload as [`OctetStream::Text`] has it: the bytes decide, and the content type only tells JSON from text.

@@ -10,6 +10,7 @@ use super::structured;
 use crate::format::content_type::{Form, essence};
 use crate::format::json_line;
 use crate::format::portable_json;
+use crate::format::readable::without_bom;
 use crate::format::time::rfc3339;
 
 /// An event that was received and published again has these attributes from its earlier way.
@@ -125,7 +126,7 @@ fn published(headers: &Headers, payload: &[u8]) -> (Attributes, Option<Data>) {
         None
     } else if is_event
         && declared.is_none()
-        && let Some(json) = portable_json::parse(payload)
+        && let Some(json) = portable_json::parse(without_bom(payload))
     {
         // The Python SDK sends JSON without a content type.
         Some(Data::Json(json))

@@ -10,11 +10,12 @@ use super::attributes::{self, Attributes, InvalidEvent};
 use super::data::{Data, content_type};
 use crate::format::content_type::Form;
 use crate::format::portable_json;
+use crate::format::readable::without_bom;
 
 pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";
 
 pub(super) fn parse(payload: &[u8]) -> Result<(Attributes, Option<Data>), InvalidEvent> {
-    let mut members: BTreeMap<String, &RawValue> = serde_json::from_slice(payload)?;
+    let mut members: BTreeMap<String, &RawValue> = serde_json::from_slice(without_bom(payload))?;
     let data = members.remove("data");
     members.retain(|_, value| value.get() != "null");
     let base64 = members.remove("data_base64");

@@ -65,6 +65,7 @@ fn the_content_type_decides_on_the_form_of_the_data() {
         ("application/cloud+json ; charset=utf-8;", b"[1]", json!({"data": [1]})),
         ("text/plain", b"[1]", json!({"data": "[1]", "datacontenttype": "text/plain"})),
         ("Text/JSON ; a=b", b"[1]", json!({"data": [1], "datacontenttype": "text/json; a=b"})),
+        ("application/json", b"\xef\xbb\xbf[1]", json!({"data": [1], "datacontenttype": "application/json"})),
         ("image/svg+xml", b"<a/>", json!({"data": "<a/>"})),
         ("text/csv; charset=ISO-8859-1", b"\xe9", json!({"data": "é", "datacontenttype": "text/csv; charset=utf-8"})),
         (
@@ -80,6 +81,12 @@ fn the_content_type_decides_on_the_form_of_the_data() {
         assert_has(&event, &want);
         assert_ne!(event.get("data").is_some(), event.get("data_base64").is_some(), "{event}");
     }
+}
+
+#[test]
+fn a_structured_event_may_have_a_byte_order_mark() {
+    let payload = [&b"\xef\xbb\xbf"[..], &structured(&json!({"data": [1]}))].concat();
+    assert_has(&event(&[STRUCTURED], &payload), &json!({"source": "/shop", "data": [1], "warnings": ""}));
 }
 
 #[test]

@@ -21,6 +21,9 @@ const TEXT: [&str; 12] = [
     "x-www-form-urlencoded",
 ];
 
+/// The media types of JSON with one value on each line.
+pub(crate) const JSON_LINES: [&str; 3] = ["application/x-ndjson", "application/ndjson", "application/jsonl"];
+
 /// The form of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {

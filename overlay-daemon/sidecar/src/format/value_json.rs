@@ -6,11 +6,13 @@ use base64::engine::general_purpose::STANDARD;
 use base64::write::EncoderWriter;
 use encoding_rs::UTF_8;
 use overlay_core::values::{Change, Entry, Kind, NEVER, State};
+use overlay_service::excerpt::excerpt;
 use serde_json::{Value, json};
 
 use super::content_type::Form;
+use super::readable::{Readable, without_bom};
 use super::time::rfc3339;
-use super::{doubt, json_line, portable_json};
+use super::{doubt, json_line};
 
 /// Writes objects that are one line each. It remembers what many values in a row have in common.
 #[derive(Debug, Default)]
@@ -90,15 +92,21 @@ impl Encoder {
         self.form.take_if(|(known, _)| known != content_type);
         let form = || if content_type.is_empty() { Some(Form::Text(UTF_8)) } else { Form::of(content_type) };
         let (_, form) = self.form.get_or_insert_with(|| (content_type.to_owned(), form()));
-        if *form == Some(Form::Json)
-            && let Some(json) = portable_json::check(content)
-        {
+        let readable = form.and_then(|form| Readable::of(content, form));
+        // Content that had to be converted also comes as it was set.
+        let is_exact = match &readable {
+            Some(Readable::Json(_)) => without_bom(content).len() == content.len(),
+            Some(Readable::Text(_)) => *form == Some(Form::Text(UTF_8)),
+            None => false,
+        };
+        if let Some(readable) = readable {
             to.extend_from_slice(br#","data":"#);
-            to.extend_from_slice(json_line::of_json(json.get().into()).as_bytes());
-        } else if let (true, Ok(text)) = (*form == Some(Form::Text(UTF_8)), str::from_utf8(content)) {
-            to.extend_from_slice(br#","data":"#);
-            string(to, text);
-        } else {
+            match readable {
+                Readable::Json(json) => to.extend_from_slice(json_line::of_json(json.get().into()).as_bytes()),
+                Readable::Text(text) => string(to, &text),
+            }
+        }
+        if !is_exact {
             to.extend_from_slice(br#","data_base64":""#);
             let _ = EncoderWriter::new(&mut *to, &STANDARD).write_all(content);
             to.push(b'"');
@@ -120,26 +128,13 @@ pub fn state(state: &State) -> Value {
     members
 }
 
-/// The keys of a JSON object, each with its value as it was written.
-///
-/// # Errors
-/// Says what is wrong with the text, or with which key.
-pub fn members(text: &[u8]) -> Result<Vec<(overlay_client::Topic, &str)>, String> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    let members: std::collections::BTreeMap<String, &serde_json::value::RawValue> = serde_json::from_slice(text)
-        .map_err(|error| {
-            format!(r#"expected a JSON object with a member for each key, such as {{"flags/a": true}}: {error}"#)
-        })?;
-    members.into_iter().map(|(name, value)| Ok((key(&name)?, value.get()))).collect()
-}
-
 /// Parses a key.
 ///
 /// # Errors
 /// Says what a key looks like.
 pub fn key(text: &str) -> Result<overlay_client::Topic, String> {
-    text.parse()
-        .map_err(|_| format!("the key {text:.80?} must have 1 to 255 bytes, without control characters and '*'"))
+    let rule = "must have 1 to 255 bytes, without control characters and '*'";
+    text.parse().map_err(|_| format!("the key {:?} {rule}", excerpt(text)))
 }
 
 /// Parses a key or a prefix.
@@ -148,5 +143,12 @@ pub fn key(text: &str) -> Result<overlay_client::Topic, String> {
 /// Says what these look like.
 pub fn keys(text: &str) -> Result<overlay_client::TopicFilter, String> {
     let advice = "must be a key, or the beginning of keys followed by '*', such as flags/*";
-    overlay_client::TopicFilter::from_input(text).map_err(|_| format!("{text:.80?} {advice}"))
+    overlay_client::TopicFilter::from_input(text).map_err(|_| format!("{:?} {advice}", excerpt(text)))
+}
+
+/// Advice for a key that looks as if all keys below it were meant. It quotes nothing, so it may be a header.
+#[must_use]
+pub fn folder_hint(key: &str) -> Option<&'static str> {
+    let hint = "a key that ends with '/' is one key. All keys that begin with it are a prefix, such as flags/*";
+    key.ends_with('/').then_some(hint)
 }

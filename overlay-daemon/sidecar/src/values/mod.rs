@@ -3,11 +3,14 @@
 //! | Request | Module |
 //! | --- | --- |
 //! | `GET` and `HEAD /values/KEY` | `read` |
-//! | `PUT` and `DELETE /values/KEY`, `POST /values` | `write` |
+//! | `PUT` and `DELETE /values/KEY` | `write` |
+//! | `POST /values` | `bulk` |
 //! | `GET /values?key=KEYS`, with `watch` or without | `watch` |
 
 mod read;
+mod parameters;
 mod write;
+mod bulk;
 mod watch;
 
 use std::time::Duration;
@@ -20,9 +23,10 @@ use super::Sidecar;
 use super::authorization::BearerToken;
 use crate::format::time::rfc3339;
 
+pub(super) use bulk::fill;
 pub(super) use read::get;
 pub(super) use watch::list_or_watch;
-pub(super) use write::{MAX_FILL_BYTES, delete, fill, set};
+pub(super) use write::{delete, set};
 
 /// How long a read waits for a mesh that is away. httpx gives up after 5 s.
 const READ_TIMEOUT: Duration = Duration::from_secs(4);

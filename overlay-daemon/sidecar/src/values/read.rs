@@ -58,13 +58,17 @@ pub(crate) async fn get(
     insert(&mut described, "preference-applied", wait.map(|wait| format!("wait={}", wait.as_secs())));
     let Some(value) = value else {
         let since = state.state().remembers_since_ms.and_then(rfc3339).unwrap_or_default();
-        let detail = format!("the key has no value. The mesh remembers what was set since {since}");
+        let hint = value_json::folder_hint(key.as_str()).map(|hint| format!(" ({hint}: GET /values?key=flags/*)"));
+        let hint = hint.unwrap_or_default();
+        let detail = format!("the key has no value{hint}. The mesh remembers what was set since {since}");
         return Ok((described, Problem::new(StatusCode::NOT_FOUND, detail)).into_response());
     };
     let conditions = Conditions::of(&headers, &etag(value.entry()))?;
     let mut response = match value.object() {
         _ if conditions.is_known => StatusCode::NOT_MODIFIED.into_response(),
-        Some(_) if method == Method::HEAD => [(header::CONTENT_LENGTH, value.size())].into_response(),
+        Some(_) if method == Method::HEAD => {
+            ([(header::CONTENT_LENGTH, value.size())], [(header::ACCEPT_RANGES, "bytes")]).into_response()
+        }
         Some(name) => objects::download(&sidecar, &token, name, conditions.range(&headers)).await.map_err(lost)?,
         None => value.bytes().unwrap_or_default().into_response(),
     };
@@ -110,7 +114,8 @@ fn wait(headers: &HeaderMap) -> Option<Duration> {
 fn is_worth_waiting(lookup: &Lookup, headers: &HeaderMap, is_news: impl Fn(&Value) -> bool) -> bool {
     match lookup {
         Ok((Some(value), _)) => !is_news(value),
-        Ok((None, _)) => !headers.contains_key(header::IF_NONE_MATCH),
+        // Open Policy Agent sends the header without a tag until it has a bundle.
+        Ok((None, _)) => headers.get(header::IF_NONE_MATCH).is_none_or(|tags| tags.is_empty()),
         Err(error) => matches!(error, ValueError::Unknown(_)),
     }
 }

@@ -11,21 +11,22 @@ use axum::response::{IntoResponse, Response};
 use futures::stream;
 use overlay_client::{TopicFilter, Value, ValueState, Watch};
 use overlay_core::values::Change;
+use overlay_service::excerpt::excerpt;
 use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
 
 use super::{READ_TIMEOUT, state_headers, values};
-use crate::Sidecar;
 use crate::authorization::BearerToken;
 use crate::format::json_line;
 use crate::format::value_json::{self, Encoder};
-use crate::framing::{EVENT_STREAM, JSON_LINES, wants_lines};
+use crate::framing::{self, wants_lines};
 use crate::heartbeat::{Heartbeat, Waited};
 use crate::parameters::IGNORED;
 use crate::problem::Problem;
 use crate::readiness::Member;
+use crate::{Sidecar, warning};
 
 /// About so many bytes of a response are made at a time.
 const PART_BYTES: usize = 64 << 10;
@@ -52,7 +53,8 @@ fn parse(query: &str) -> Result<(Vec<TopicFilter>, Option<Until>), Problem> {
             (other, _) if IGNORED.contains(&other) => {}
             (other, _) => {
                 return Err(Problem::bad_request(format!(
-                    "there is no parameter {other:.80?}: key, watch and until are possible"
+                    "there is no parameter {:?}: key, watch and until are possible",
+                    excerpt(other)
                 )));
             }
         }
@@ -70,11 +72,14 @@ pub(crate) async fn list_or_watch(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let (keys, until) = parse(&query.unwrap_or_default())?;
-    let (permit, values) =
-        (sidecar.subscriptions.admit(keys.len())?, values(&sidecar, &token).with_timeout(READ_TIMEOUT));
+    let hint = keys.iter().find_map(|key| value_json::folder_hint(key.as_str()));
+    let permit = sidecar.subscriptions.admit(keys.len())?;
+    let values = values(&sidecar, &token).with_timeout(READ_TIMEOUT);
     let Some(until) = until else {
         let (values, state) = values.list(keys).await?;
-        return Ok(list(values, &state, permit));
+        let mut response = list(values, &state, hint, permit);
+        warning::add(&mut response, hint);
+        return Ok(response);
     };
     let is_lines = wants_lines(headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default());
     let watch = values.watch(keys).await?;
@@ -93,15 +98,21 @@ pub(crate) async fn list_or_watch(
         _permit: permit,
     };
     let headers = [
-        ("content-type", if is_lines { JSON_LINES[0] } else { EVENT_STREAM }),
+        ("content-type", framing::content_type(is_lines)),
         ("cache-control", "no-store, no-transform"),
         ("x-accel-buffering", "no"),
     ];
-    Ok((headers, Body::from_stream(stream::unfold(Box::new(events), Events::next))).into_response())
+    let mut response = (headers, Body::from_stream(stream::unfold(Box::new(events), Events::next))).into_response();
+    warning::add(&mut response, hint);
+    Ok(response)
 }
 
-fn list(values: Vec<Value>, state: &ValueState, permit: OwnedSemaphorePermit) -> Response {
-    let members = json_line::to_string(&value_json::state(state.state()));
+fn list(values: Vec<Value>, state: &ValueState, warning: Option<&str>, permit: OwnedSemaphorePermit) -> Response {
+    let mut members = value_json::state(state.state());
+    if let Some(warning) = warning {
+        members["warnings"] = json!([warning]);
+    }
+    let members = json_line::to_string(&members);
     let mut head = Some(format!(r#"{},"values":["#, members.trim_end_matches('}')).into_bytes());
     let (mut values, mut encoder, mut permit) = (values.into_iter().peekable(), Encoder::default(), Some(permit));
     let parts = std::iter::from_fn(move || {

@@ -20,7 +20,7 @@ It may pause for a minute at most.
 Examples:
   overlay-daemon put model.bin
   overlay-daemon put rules/*.json --content-type application/json --ttl 7d
-  tar c assets | overlay-daemon put -
+  tar chf - assets | overlay-daemon put -
   name=$(overlay-daemon put model.bin) && overlay-daemon pub models $name
 
 Exit code: 0 all objects are kept; 1 one is not, or there is no connection; 2 wrong usage.";
@@ -75,8 +75,11 @@ Exit code: 0 all objects were removed; 1 one did not exist, or there is no conne
 #[command(after_long_help = PUT_HELP)]
 pub struct PutArgs {
     /// The files. '-' stands for standard input
-    #[arg(required = true, value_name = "FILE")]
+    #[arg(required_unless_present = "file", value_name = "FILE")]
     pub files: Vec<PathBuf>,
+    /// The same for one file
+    #[arg(long, short = 'f', value_name = "FILE", conflicts_with = "files")]
+    pub file: Option<PathBuf>,
     /// How long the objects are kept, 1s to 30d [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
     pub ttl: Option<Duration>,

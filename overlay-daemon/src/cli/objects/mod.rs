@@ -1,9 +1,7 @@
 //! The commands for objects.
 
 mod args;
-mod progress;
 mod put;
-mod output_file;
 mod get;
 mod list;
 
@@ -17,9 +15,9 @@ use overlay_service::stdout::write_text;
 use super::args::StatusFormat;
 use super::connect::connect;
 use super::error::CliError;
+use super::progress::Progress;
 use crate::stderr;
 use overlay_sidecar::format::object_json::ObjectJson;
-use progress::Progress;
 
 pub(super) use args::HAS_HELP;
 pub use args::{ExtendArgs, GetArgs, HasArgs, ListArgs, ObjectArgs, PutArgs, RemoveArgs};

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::{fmt, io};
 
 use overlay_client::{ObjectError, ObjectName, PutOptions, printable};
-use tokio::fs::File;
 use tokio::io::BufReader;
 use tokio::time::Instant;
 use tokio_util::io::InspectReader;
@@ -30,11 +29,8 @@ impl Source<'_> {
     /// Also returns the size of a file that can be read again.
     async fn open(&self) -> io::Result<(StableFile, Option<u64>)> {
         let Some(path) = self.0 else { return Ok((StableFile::stdin().await?, None)) };
-        let file = StableFile::new(File::open(path).await?.into_std().await).await?;
+        let file = StableFile::open(path).await?;
         let metadata = file.metadata();
-        if metadata.is_dir() {
-            return Err(io::Error::other("it is a folder. Put an archive of it: tar c FOLDER | overlay-daemon put -"));
-        }
         // Files of /proc say that they are empty.
         let size = Some(metadata.len()).filter(|size| metadata.is_file() && *size > 0);
         Ok((file, size))
@@ -42,7 +38,8 @@ impl Source<'_> {
 }
 
 pub(in crate::cli) async fn put(args: PutArgs) -> Result<(), CliError> {
-    let sources: Vec<_> = args.files.iter().map(|path| Source((path.as_os_str() != "-").then_some(path))).collect();
+    let paths = args.files.iter().chain(&args.file);
+    let sources: Vec<_> = paths.map(|path| Source((path.as_os_str() != "-").then_some(path))).collect();
     if sources.iter().filter(|source| source.0.is_none()).count() > 1 {
         return Err(CliError::Usage("standard input ('-') can be put only once".to_owned()));
     }

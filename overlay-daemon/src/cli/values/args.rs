@@ -10,24 +10,30 @@ use overlay_sidecar::format::value_json::{key, keys};
 
 use crate::cli::args::{StatusFormat, TargetArgs, content_type};
 
-const SET_USAGE: &str = "overlay-daemon value set [OPTIONS] <KEY> <CONTENT|--file <FILE>|--object <NAME>>";
+const SET_USAGE: &str = "overlay-daemon value set [OPTIONS] <KEY> [CONTENT|--file <FILE>|--object <NAME>]";
 
 const SET_HELP: &str = "\
 Ends once two daemons have the value. Content above 64 KiB becomes an object, whose name is printed.
-With that name, --object sets a key without an upload, for 15 minutes after the last key had it.
+With that name, --object sets a key without an upload, for as long as the mesh has the object.
 
 Examples:
   overlay-daemon value set flags/checkout on
   overlay-daemon value set flags/beta false --content-type application/json
+  render-config | overlay-daemon value set config -
   overlay-daemon value set models/prod --file model.bin
   overlay-daemon value set models/prod --object b3:…
 
 Exit code: 0 the value is set; 1 it is not, or may not be; 2 wrong usage.";
 
 const GET_HELP: &str = "\
-Prints the content as it was set. A warning says if the daemon is not current.
+Prints the content as it was set. A warning says if the daemon is not current. The file of --output
+changes only once the content is whole, and keeps its owner and permissions.
 
-Exit code: 0 the content was printed; 3 the key is absent; 1 it is unknown whether the key has a
+Examples:
+  overlay-daemon value get flags/checkout
+  overlay-daemon value get models/prod -o model.bin
+
+Exit code: 0 the content was written; 3 the key is absent; 1 it is unknown whether the key has a
 value, or there is no connection; 2 wrong usage.";
 
 const WATCH_HELP: &str = "\
@@ -41,8 +47,8 @@ Examples:
           export-revoked-keys | overlay-daemon value fill --complete 'revoked/*'
   done
 
-Exit code: 0 the state of --until is reached, or the reader of the output is gone; 1 the watch was
-refused or has ended; 2 wrong usage.";
+Exit code: 0 the state of --until or the --count is reached, or the reader of the output is gone;
+1 the watch was refused or has ended; 2 wrong usage.";
 
 const FILL_HELP: &str = "\
 Reads one JSON object, and sets a key to the JSON of each member. Readers get them one by one.
@@ -60,7 +66,7 @@ pub enum ValueCommand {
     Set(SetArgs),
     /// Print the value of a key
     #[command(after_long_help = GET_HELP)]
-    Get(KeyArgs),
+    Get(GetArgs),
     /// List keys with their size, end of lifetime and content type
     #[command(alias = "ls")]
     List(ListArgs),
@@ -69,7 +75,7 @@ pub enum ValueCommand {
     Watch(WatchArgs),
     /// Delete a key, whether it has a value or not
     #[command(aliases = ["rm", "remove", "del"])]
-    Delete(KeyArgs),
+    Delete(DeleteArgs),
     /// Set many keys at once, and mark a prefix as complete
     #[command(after_long_help = FILL_HELP)]
     Fill(FillArgs),
@@ -78,7 +84,7 @@ pub enum ValueCommand {
 /// What all commands for values take.
 #[derive(Debug, Args)]
 pub(super) struct CommonArgs {
-    /// The tenant
+    /// The tenant: 0, a UUID, a ULID or 32 hexadecimal digits
     #[arg(long, default_value = "0", value_name = "TENANT")]
     pub(super) tenant: TenantId,
     /// How long to try while no daemon can answer
@@ -88,9 +94,25 @@ pub(super) struct CommonArgs {
     pub(super) target: TargetArgs,
 }
 
-/// Arguments of `overlay-daemon value get` and `delete`.
+/// Arguments of `overlay-daemon value get`.
 #[derive(Debug, Args)]
-pub struct KeyArgs {
+pub struct GetArgs {
+    /// The key, such as flags/checkout
+    #[arg(id = "name", value_name = "KEY", value_parser = key)]
+    pub(super) key: Topic,
+    /// Write to this file instead of standard output. It appears, or is replaced, only once it is whole
+    #[arg(long, short = 'o', value_name = "FILE")]
+    pub(super) output: Option<PathBuf>,
+    /// Show no progress
+    #[arg(long, short = 'q')]
+    pub(super) quiet: bool,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// Arguments of `overlay-daemon value delete`.
+#[derive(Debug, Args)]
+pub struct DeleteArgs {
     /// The key, such as flags/checkout
     #[arg(id = "name", value_name = "KEY", value_parser = key)]
     pub(super) key: Topic,
@@ -100,12 +122,13 @@ pub struct KeyArgs {
 
 /// Arguments of `overlay-daemon value set`.
 #[derive(Debug, Args)]
-#[command(group(clap::ArgGroup::new("source").required(true).args(["content", "file", "object"])))]
+#[command(group(clap::ArgGroup::new("source").args(["content", "file", "object"])))]
 pub struct SetArgs {
     /// The key, such as flags/checkout
     #[arg(id = "name", value_name = "KEY", value_parser = key)]
     pub(super) key: Topic,
-    /// The content
+    /// The content. Without it, or with '-', the content is read from standard input
+    #[arg(allow_negative_numbers = true)]
     pub(super) content: Option<std::ffi::OsString>,
     /// Take the content from this file. '-' stands for standard input
     #[arg(long, short = 'f', value_name = "FILE")]
@@ -119,6 +142,9 @@ pub struct SetArgs {
     /// The value's lifetime [default: the mesh's values.maxLifetime, which is 30d with amnesia]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(super) ttl: Option<Duration>,
+    /// Show no progress
+    #[arg(long, short = 'q')]
+    pub(super) quiet: bool,
     #[command(flatten)]
     pub(super) common: CommonArgs,
 }
@@ -154,6 +180,12 @@ pub struct WatchArgs {
     /// End at this state
     #[arg(long, value_enum, value_name = "STATE")]
     pub(super) until: Option<Until>,
+    /// Exit after this many lines about keys
+    #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) count: Option<u64>,
+    /// The output format, of which there is only one
+    #[arg(long, short = 'o', value_name = "FORMAT", value_parser = ["json"], default_value = "json")]
+    output: String,
     #[command(flatten)]
     pub(super) common: CommonArgs,
 }
@@ -161,9 +193,12 @@ pub struct WatchArgs {
 /// Arguments of `overlay-daemon value fill`.
 #[derive(Debug, Args)]
 pub struct FillArgs {
-    /// The file with the JSON object. '-' stands for standard input
+    /// The file with the values. '-' stands for standard input
     #[arg(default_value = "-", value_name = "FILE")]
-    pub(super) file: PathBuf,
+    pub(super) input: PathBuf,
+    /// The same
+    #[arg(long, short = 'f', value_name = "FILE", conflicts_with = "input")]
+    pub(super) file: Option<PathBuf>,
     /// These are all keys of this prefix, which is one of the mesh's values.sources
     #[arg(long, value_name = "PREFIX", value_parser = keys)]
     pub(super) complete: Option<TopicFilter>,

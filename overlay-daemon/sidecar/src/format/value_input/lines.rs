@@ -1,0 +1,106 @@
+//! Reads a JSON object for each key, in the form in which a list has them.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use encoding_rs::UTF_8;
+use overlay_service::excerpt::excerpt;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use super::member::{Content, JSON, Member};
+use crate::format::content_type::Form;
+use crate::format::value_json;
+
+const EXPECTED: &str = r#"expected an object such as {"key": "flags/a", "data": true} on each line"#;
+
+/// Unknown members are refused, since a misspelt `content_type` would change the value.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object")]
+struct Line<'a> {
+    key: String,
+    content_type: Option<String>,
+    #[serde(borrow, default, deserialize_with = "present")]
+    data: Option<&'a RawValue>,
+    data_base64: Option<String>,
+    object: Option<String>,
+    /// A list has these three. They describe the write that it has seen, and not the new one.
+    #[serde(rename = "version")]
+    _version: Option<IgnoredAny>,
+    #[serde(rename = "expires")]
+    _expires: Option<IgnoredAny>,
+    #[serde(rename = "size")]
+    _size: Option<IgnoredAny>,
+}
+
+/// `"data": null` is a value too.
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
+    Deserialize::deserialize(deserializer).map(Some)
+}
+
+pub(super) fn members(text: &str) -> impl Iterator<Item = Result<Member<'_>, String>> {
+    serde_json::Deserializer::from_str(text).into_iter::<Line>().map(|line| match line {
+        Ok(line) => line.into_member(),
+        Err(error) => Err(explain(&error)),
+    })
+}
+
+/// Whether the text begins like a line, and not like an object with a member for each key.
+pub(super) fn has_key(text: &str) -> bool {
+    let first = text.trim_ascii_start().lines().next().unwrap_or_default();
+    let names = serde_json::from_str::<BTreeMap<String, IgnoredAny>>(first);
+    names.is_ok_and(|names| names.contains_key("key"))
+}
+
+/// The parser quotes a wrong name or string whole.
+fn explain(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    let cause = message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause);
+    format!("{EXPECTED}, but line {} has: {}", error.line(), excerpt(cause))
+}
+
+impl<'a> Line<'a> {
+    fn into_member(self) -> Result<Member<'a>, String> {
+        let key = value_json::key(&self.key)?;
+        let wrong = |rule: &str| format!("the value of {:?} {rule}", key.as_str());
+        let is_json = self.data_base64.is_none() && self.data.is_some_and(|data| !data.get().starts_with('"'));
+        let content_type = match self.content_type {
+            Some(content_type) => Cow::Owned(content_type),
+            None if is_json => JSON.into(),
+            None => "".into(),
+        };
+        let form = if content_type.is_empty() { Some(Form::Text(UTF_8)) } else { Form::of(&content_type) };
+        let content = match (self.object, self.data_base64, self.data) {
+            (Some(name), None, None) => {
+                Content::Object(name.parse().map_err(|error| wrong(&format!("has an object whose name {error}")))?)
+            }
+            (None, Some(base64), _) => {
+                let bytes = STANDARD.decode(base64).map_err(|_| wrong("has data_base64 that is not base64"))?;
+                Content::Bytes(bytes.into())
+            }
+            (None, None, Some(data)) => Content::Bytes(content_of(data, form).map_err(wrong)?),
+            _ => return Err(wrong("must have one of data, data_base64 and object")),
+        };
+        Ok(Member { key, content_type, content })
+    }
+}
+
+/// The content that a list would show as this `data`.
+fn content_of(data: &RawValue, form: Option<Form>) -> Result<Cow<'_, [u8]>, &'static str> {
+    let form = form.ok_or("must have a media type as its content_type, such as text/plain")?;
+    if form == Form::Json {
+        return Ok(data.get().as_bytes().into());
+    }
+    let text: String =
+        serde_json::from_str(data.get()).map_err(|_| "must have a string as its data, or a content_type of JSON")?;
+    if let Form::Text(encoding) = form
+        && encoding != UTF_8
+        && !(text.is_ascii() && encoding.is_ascii_compatible())
+    {
+        return Err("has another charset than UTF-8: give its bytes as data_base64");
+    }
+    Ok(text.into_bytes().into())
+}

@@ -1,0 +1,24 @@
+//! One key of the input, with its content.
+
+use std::borrow::Cow;
+
+use overlay_client::{ObjectName, Topic};
+
+/// The content type of a value that is given as JSON, without a type of its own.
+pub(super) const JSON: &str = "application/json";
+
+/// A key and its value. It borrows from the input where it can.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Member<'a> {
+    pub(super) key: Topic,
+    /// It is empty if the value has none.
+    pub(super) content_type: Cow<'a, str>,
+    pub(super) content: Content<'a>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Content<'a> {
+    Bytes(Cow<'a, [u8]>),
+    /// An object that the mesh has.
+    Object(ObjectName),
+}

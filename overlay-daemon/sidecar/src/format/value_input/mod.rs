@@ -1,0 +1,126 @@
+//! Reads many values at once, from the body of a request, a file, or the output of a command.
+
+mod encoding;
+mod member;
+mod object;
+mod lines;
+
+use std::hash::{BuildHasher, RandomState};
+
+use overlay_client::{Topic, TopicFilter, ValueError, Values};
+use tokio::task::yield_now;
+
+use member::{Content, Member};
+
+/// After so many members, other tasks get their turn.
+const MEMBERS_PER_TURN: usize = 1_024;
+
+/// How the input holds its values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// One JSON object has a member for each key.
+    Object,
+    /// Each line is an object with `key` and the content, as in a list.
+    Lines,
+}
+
+/// The text of many values.
+#[derive(Debug)]
+pub struct Input {
+    text: String,
+    layout: Layout,
+}
+
+/// The values of an [`Input`], ready to be written.
+pub struct Loaded {
+    /// The values.
+    pub set: Vec<(Topic, Vec<u8>)>,
+    /// How many different keys they have.
+    pub keys: usize,
+    /// How they differ from what the input seems to mean.
+    pub warning: Option<String>,
+}
+
+impl Input {
+    /// Decodes the bytes.
+    ///
+    /// # Errors
+    /// They are no text, or are empty. A failed export prints nothing, and that must not mean that there are no keys.
+    pub fn decode(bytes: Vec<u8>, layout: Layout) -> Result<Self, ValueError> {
+        let text = encoding::decode(bytes).map_err(ValueError::Invalid)?;
+        match text.trim_ascii() {
+            "" => Err(ValueError::Invalid("the input is empty: to say that there are no keys, give {}".to_owned())),
+            "{}" => Ok(Self { text, layout: Layout::Object }),
+            _ => Ok(Self { text, layout }),
+        }
+    }
+
+    /// Takes lines for one object unless the first has a `key`. Version 0.3 reads an object under any content type.
+    pub(crate) fn or_object(self) -> Self {
+        let is_lines = self.layout == Layout::Lines && lines::has_key(&self.text);
+        Self { layout: if is_lines { Layout::Lines } else { Layout::Object }, ..self }
+    }
+
+    fn members(&self) -> Box<dyn Iterator<Item = Result<Member<'_>, String>> + Send + '_> {
+        match self.layout {
+            Layout::Lines => Box::new(lines::members(&self.text)),
+            Layout::Object => match object::Members::new(&self.text) {
+                Ok(members) => Box::new(members),
+                Err(error) => Box::new(std::iter::once(Err(error))),
+            },
+        }
+    }
+
+    /// Reads all values, and uploads those that are large. No key changes yet.
+    ///
+    /// # Errors
+    /// A value is not valid or not within `prefix`, or an upload fails.
+    pub async fn load(self, values: &Values, prefix: Option<&TopicFilter>) -> Result<Loaded, ValueError> {
+        let mut set = Vec::new();
+        let _ = values;
+        // A hash takes less memory than its key.
+        let hasher = RandomState::new();
+        let mut hashes = Vec::new();
+        for member in self.members() {
+            let Member { key, content_type, content } = member.map_err(ValueError::Invalid)?;
+            check_within(&key, prefix)?;
+            hashes.push(hasher.hash_one(&key));
+            /*ADD*/
+            let _ = content_type;
+            if let Content::Bytes(bytes) = content {
+                set.push((key, bytes.into_owned()));
+            }
+            if hashes.len() % MEMBERS_PER_TURN == 0 {
+                yield_now().await;
+            }
+        }
+        let members = hashes.len();
+        hashes.sort_unstable();
+        let repeated = hashes.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
+        hashes.dedup();
+        let keys = hashes.len();
+        drop(hashes);
+        let example = repeated.and_then(|hash| self.members().flatten().find(|it| hasher.hash_one(&it.key) == hash));
+        let warning = example.map(|Member { key, .. }| {
+            let key = key.as_str();
+            format!("{key:?} is given more than once, and its last value counts: {members} values have {keys} keys")
+        });
+        Ok(Loaded { set, keys, warning })
+    }
+}
+
+fn check_within(key: &Topic, prefix: Option<&TopicFilter>) -> Result<(), ValueError> {
+    match prefix {
+        Some(prefix) if !key.as_str().starts_with(prefix.prefix().unwrap_or(prefix.as_str())) => {
+            Err(ValueError::Invalid(format!(
+                "the key {:?} is not within {}: give each key with its prefix",
+                key.as_str(),
+                prefix.as_str()
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

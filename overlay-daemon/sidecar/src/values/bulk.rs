@@ -1,0 +1,96 @@
+//! Requests that write many keys.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::HttpBody;
+use axum::extract::{Request, State};
+use axum::http::{StatusCode, header};
+use overlay_client::{TopicFilter, Values};
+use serde::Serialize;
+use tokio::sync::SemaphorePermit;
+
+use super::parameters::Parameters;
+use super::values;
+use crate::authorization::BearerToken;
+use crate::format::content_type::{JSON_LINES, essence};
+use crate::format::value_input::{Input, Layout, Loaded};
+use crate::problem::Problem;
+use crate::{Sidecar, bodies, digest};
+
+/// The most bytes of a body. One of that size has the whole budget.
+const MAX_BYTES: usize = bodies::BUDGET_BYTES;
+/// A smaller body counts as much, since its request may upload large values. So at most 16 do that at a time.
+const MIN_RESERVED_BYTES: usize = MAX_BYTES / 16;
+const TOO_LARGE: &str = "one request sets at most 16 MiB of values";
+const ENCODED: &str = "the sidecar unpacks no Content-Encoding: send the JSON itself";
+
+/// The answer to a request that has set its keys.
+#[derive(Serialize)]
+pub(crate) struct Written {
+    set: usize,
+    /// How the result differs from what the request seems to mean.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+/// The body of a request.
+struct Body {
+    input: Input,
+    /// The request has a `Content-Encoding`. Version 0.3 ignores that if the body is JSON all the same.
+    is_encoded: bool,
+    unchecked_digest: Option<&'static str>,
+}
+
+impl Body {
+    /// Waits for room in the sidecar's memory. Hold the permit for as long as the values.
+    async fn read(sidecar: &Sidecar, request: Request) -> Result<(Self, SemaphorePermit<'_>), Problem> {
+        let size = request.body().size_hint().upper().and_then(|size| usize::try_from(size).ok()).unwrap_or(MAX_BYTES);
+        if size > MAX_BYTES {
+            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, TOO_LARGE));
+        }
+        let headers = request.headers();
+        let content_type = headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok()).unwrap_or_default();
+        let layout = if JSON_LINES.contains(&&*essence(content_type)) { Layout::Lines } else { Layout::Object };
+        let is_encoded = bodies::is_encoded(headers);
+        let unchecked_digest = digest::warning(headers);
+        let permit = sidecar.value_sets.reserve(size.max(MIN_RESERVED_BYTES)).await?;
+        let bytes = bodies::read_large(digest::verified(request), size, TOO_LARGE).await?;
+        let input = match Input::decode(bytes, layout) {
+            Ok(input) => input,
+            Err(_) if is_encoded => return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, ENCODED)),
+            Err(error) => return Err(error.into()),
+        };
+        Ok((Self { input, is_encoded, unchecked_digest }, permit))
+    }
+
+    /// Returns the values, and the answer for when they are written.
+    async fn load(
+        self,
+        values: &Values,
+        prefix: Option<&TopicFilter>,
+    ) -> Result<(Vec<(overlay_client::Topic, Vec<u8>)>, Written), Problem> {
+        let Loaded { set, keys, warning } = self.input.load(values, prefix).await?;
+        let mut warnings = Vec::from_iter(warning);
+        warnings.extend(self.unchecked_digest.map(str::to_owned));
+        if self.is_encoded {
+            warnings.push("the body is plain JSON, so its Content-Encoding was ignored".to_owned());
+        }
+        Ok((set, Written { set: keys, warnings }))
+    }
+}
+
+/// `POST /values` sets keys, and leaves the others alone.
+pub(crate) async fn fill(
+    State(sidecar): State<Arc<Sidecar>>,
+    token: BearerToken,
+    request: Request,
+) -> Result<Json<Written>, Problem> {
+    let Parameters { options, complete, .. } = Parameters::of(&request, &["ttl", "complete"])?;
+    let values = values(&sidecar, &token);
+    let (body, _permit) = Body::read(&sidecar, request).await?;
+    let body = Body { input: body.input.or_object(), ..body };
+    let (set, written) = body.load(&values, complete.as_ref()).await?;
+    values.fill(set, complete, options.with_content_type("application/json")).await?;
+    Ok(Json(written))
+}

@@ -1,0 +1,58 @@
+//! `overlay-daemon value set` and `delete`.
+
+use std::io::{self, IsTerminal};
+use std::path::Path;
+
+use overlay_client::{SetOptions, Value, Values};
+use overlay_core::values::MAX_CONTENT_BYTES;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio_util::io::InspectReader;
+
+use super::args::{DeleteArgs, SetArgs};
+use super::{cannot_read, note_folder};
+use crate::cli::error::CliError;
+use crate::cli::progress::Progress;
+use crate::cli::stable_file::StableFile;
+use crate::cli::stdout;
+
+/// Bytes that are read at a time. Each read costs a turn of another thread.
+const READ_BYTES: usize = 1 << 20;
+
+pub(super) async fn set(values: &Values, args: SetArgs) -> Result<(), CliError> {
+    let options = SetOptions::default().with_content_type(args.content_type.clone().unwrap_or_default());
+    let options = args.ttl.into_iter().fold(options, SetOptions::with_ttl);
+    let value = match (args.object, &args.content) {
+        (Some(name), _) => values.set_object(&args.key, name, options).await?,
+        (None, Some(content)) if content != "-" => values.set(&args.key, content.as_encoded_bytes(), options).await?,
+        (None, None) if args.file.is_none() && io::stdin().is_terminal() => {
+            let usage = "nothing to set: pass the content as an argument, --file FILE, or '-' to type it";
+            return Err(CliError::Usage(usage.to_owned()));
+        }
+        (None, _) => set_from_file(values, &args, options).await?,
+    };
+    value.object().map_or(Ok(()), |name| stdout::print(format!("{name}\n").as_bytes()))
+}
+
+/// Takes the content from `--file`, or else from standard input.
+async fn set_from_file(values: &Values, args: &SetArgs, options: SetOptions) -> Result<Value, CliError> {
+    let path = args.file.as_deref().unwrap_or(Path::new("-"));
+    let file = StableFile::open(path).await.map_err(cannot_read(path))?;
+    // Files of /proc say that they are empty, and a part of standard input may have been read already.
+    let has_size = file.metadata().is_file() && file.metadata().len() > 0 && path.as_os_str() != "-";
+    let size = has_size.then(|| file.metadata().len());
+    let mut content = BufReader::with_capacity(READ_BYTES, file);
+    // A command that fails before a pipe prints nothing, and that must not replace the value.
+    if args.file.is_none() && content.fill_buf().await.map_err(cannot_read(path))?.is_empty() {
+        let advice = "it is empty. To set an empty value, pass '' as an argument";
+        return Err(cannot_read(path)(io::Error::new(io::ErrorKind::UnexpectedEof, advice)));
+    }
+    let is_large = size.is_some_and(|size| size > MAX_CONTENT_BYTES as u64);
+    let bar = Progress::new(args.quiet || !is_large).bar(args.key.to_string(), size);
+    let content = InspectReader::new(content, |read| bar.inc(read.len() as u64));
+    Ok(values.set_from(&args.key, content, options.with_size(size)).await?)
+}
+
+pub(super) async fn delete(values: &Values, args: DeleteArgs) -> Result<(), CliError> {
+    note_folder(args.key.as_str());
+    Ok(values.delete(&args.key, SetOptions::default()).await?)
+}

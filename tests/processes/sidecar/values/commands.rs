@@ -1,0 +1,64 @@
+//! The commands for values take their input and give their output as those for messages and objects do.
+
+use std::fs::{self, File};
+
+use overlay_tests::process::Process;
+
+use super::*;
+
+impl Application {
+    /// Runs a command with this standard input. Returns its exit code, and all that it has printed.
+    pub(super) fn pipe(&self, arguments: &str, input: &[u8]) -> Result<(Option<i32>, String)> {
+        let file = self.mesh.folder().join("input");
+        fs::write(&file, input)?;
+        let Output { status, stdout, stderr } = self.prepare(arguments)?.stdin(File::open(file)?).output()?;
+        Ok((status.code(), String::from_utf8([stdout, stderr].concat())?))
+    }
+}
+
+#[test]
+fn content_comes_from_standard_input_and_goes_to_a_file() -> Result<()> {
+    let app = Application::start("")?;
+    let utf16: Vec<u8> = "\u{feff}{\"flags/a\": 7}\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (arguments, input, code, printed, stored) in [
+        ("value set flags/a -", &b"level: debug\n"[..], 0, "", "level: debug\n"),
+        ("value set flags/a", b"piped", 0, "", "piped"),
+        ("value set flags/a -", b"", 1, "it is empty", "piped"),
+        ("value set flags/a -f .", b"", 1, "tar chf -", "piped"),
+        ("value set flags/a -f -", b"", 0, "", ""),
+        ("value set flags/a -5 -q", b"", 0, "", "-5"),
+        ("value fill -f -", &utf16, 0, "", "7"),
+        ("value fill", br#"{"flags/a": 1, "flags/a": 2}"#, 0, "more than once", "2"),
+        ("value get flags/", b"", 3, "'flags/*'", "2"),
+        ("value watch flags/* -n 1 -o json", b"", 0, r#""data":2}"#, "2"),
+        ("pub news -f -", b"hello", 0, "", "2"),
+        ("pub news -f .", b"", 1, "tar chf -", "2"),
+    ] {
+        let (status, text) = app.pipe(arguments, input)?;
+        ensure!(status == Some(code) && text.contains(printed), "{arguments}: {status:?}: {text}");
+        // The command has a session of its own, so the sidecar's daemon may get the write a moment later.
+        wait::until_true(arguments, || Ok(app.answer("GET", "/values/flags/a", "")? == (200, stored.to_owned())))?;
+    }
+    let model = vec![7; 100_000];
+    app.send("PUT", "/values/models/prod", &model, &[])?;
+    let saved = || fs::read(app.mesh.folder().join("saved"));
+    wait::until_true("the value", || Ok(app.command("value get models/prod -o saved")?.status.success()))?;
+    ensure!(saved()? == model);
+    ensure!(app.command("value get models/none -o saved")?.status.code() == Some(3) && saved()? == model);
+    Ok(())
+}
+
+#[test]
+fn a_watch_ends_when_its_reader_has_left() -> Result<()> {
+    let app = Application::start("")?;
+    let (reader, writer) = std::io::pipe()?;
+    let log = app.mesh.folder().join("watch");
+    let mut watch = Process::start("value watch", &programs::built("overlay-daemon")?, &log, |command| {
+        command.args(["value", "watch", "flags/*", "--socket"]).arg(&app.daemons[0].socket).stdout(writer);
+    })?;
+    // As `grep -m1 synced` does. No further line follows, so no write fails.
+    BufReader::new(reader).lines().map_while(Result::ok).find(|line| line.contains("\"synced\"")).context("no line")?;
+    let status = watch.wait()?;
+    ensure!(status.success(), "{status}: {}", watch.log());
+    Ok(())
+}

@@ -1,0 +1,65 @@
+//! A wrong request is told its cause in a few lines, and a doubtful one gets a warning.
+
+use super::*;
+
+#[test]
+fn a_refusal_names_its_cause_and_does_not_repeat_the_request() -> Result<()> {
+    let app = Application::start("")?;
+    let long = "k".repeat(20_000);
+    for (method, path, body, status, cause) in [
+        ("POST", "/values".to_owned(), json!(json!({ &long: 1 }).to_string()).to_string(), 400, "encoded twice"),
+        ("POST", "/values".to_owned(), json!({ &long: 1 }).to_string(), 400, "1 to 255 bytes"),
+        ("POST", "/values".to_owned(), String::new(), 400, "empty"),
+        ("PUT", format!("/values/{long}"), String::new(), 400, "1 to 255 bytes"),
+        ("PUT", format!("/values/flags/a?{long}"), String::new(), 400, "no parameter"),
+        ("PUT", format!("/values/flags/a?ttl={long}"), String::new(), 400, "such as 60s"),
+        ("GET", format!("/values?key={long}"), String::new(), 400, "must be a key"),
+        ("GET", format!("/values?{long}"), String::new(), 400, "no parameter"),
+        ("POST", format!("/topics/{long}"), String::new(), 400, "1 to 255 bytes"),
+        ("GET", format!("/topics/{long}"), String::new(), 405, "use POST"),
+        ("GET", format!("/messages?topic={long}"), String::new(), 400, "the topic"),
+        ("GET", format!("/messages?since={long}"), String::new(), 400, "since="),
+        ("GET", format!("/messages?{long}"), String::new(), 400, "no parameter"),
+        ("PUT", format!("/objects?ttl={long}"), String::new(), 400, "1s to 30d"),
+        ("PUT", format!("/objects?{long}"), String::new(), 400, "no parameter"),
+        ("GET", format!("/{long}"), String::new(), 404, "there is no"),
+        ("GET", "/values/flags/".to_owned(), String::new(), 404, "?key=flags/*"),
+    ] {
+        let (code, text) = app.answer(method, &path.replace(&long, &long[..2_000]), &body)?;
+        ensure!(code == status && text.contains(cause) && text.len() < 500, "{method} {path:.50}: {code} {text:.600}");
+    }
+    let mut packed = app.send("POST", "/values", b"\x1f\x8b\x08\x00", &[("content-encoding", "gzip")])?;
+    ensure!(packed.status() == 415 && packed.body_mut().read_to_string()?.contains("Content-Encoding"));
+    let refused = app.command(&format!("value get {long}"))?;
+    ensure!(refused.status.code() == Some(2) && refused.stderr.len() < 500, "{} bytes", refused.stderr.len());
+    Ok(())
+}
+
+#[test]
+fn a_doubtful_request_is_served_with_a_warning() -> Result<()> {
+    let app = Application::start("")?;
+    let twice = r#"{"flags/a": 1, "flags/b": 1, "flags/\u0061": 2}"#;
+    let written: Value = app.send("POST", "/values", twice.as_bytes(), &[])?.body_mut().read_json()?;
+    let warning = written["warnings"][0].as_str().unwrap_or_default();
+    ensure!(written["set"] == 2 && warning.contains("\"flags/a\" is given more than once"), "{written}");
+    app.expect("GET", "/values/flags/a", "", (200, "2"))?;
+    ensure!(app.answer("POST", "/values", r#"{"flags/b": 1}"#)? == (200, r#"{"set":1}"#.to_owned()));
+    app.expect("POST", "/topics/news?ttl=1h", "hello", (200, "were ignored"))?;
+    app.expect("GET", "/values?key=flags/", "", (200, "such as flags/*"))?;
+    for (method, path, status, warning) in [
+        ("GET", "/values/flags/a?revision=7", 200, Some("were ignored")),
+        ("HEAD", "/values/flags/a?revision=7", 200, Some("were ignored")),
+        ("GET", "/values/flags/a?_=17", 200, None),
+        ("PUT", "/values/flags/a?ttl=1h", 200, None),
+        ("GET", &format!("/objects/b3:{}?download", "0".repeat(64)), 403, Some("were ignored")),
+        ("GET", "/values?key=flags/&watch", 200, Some("such as flags/*")),
+        ("GET", "/values?key=flags/*&watch", 200, None),
+        ("DELETE", "/values/flags/", 204, Some("such as flags/*")),
+    ] {
+        let response = app.send(method, path, b"", &[])?;
+        let text = header(&response, "overlay-warning");
+        let is_expected = warning.map_or(text.is_empty(), |warning| text.contains(warning));
+        ensure!(response.status() == status && is_expected, "{method} {path}: {response:?}");
+    }
+    Ok(())
+}

@@ -4591,9 +4591,9 @@ spec:
               stopRegardless:
                 description: >-
                   If true, restarts and scaling go on although the mesh is not whole without the
-                  next daemon, or that daemon has the only copy of an object, and evictions don't
-                  wait for objects. Publishing may then pause, and objects may be lost. Set it while
-                  the status says WaitingForMesh, and remove it afterwards.
+                  next daemon, or that daemon has the only copy of an object or of values, and
+                  evictions wait for neither. Publishing may then pause, and objects and values may be
+                  lost. Set it while the status says WaitingForMesh, and remove it afterwards.
                 type: boolean
               storage:
                 description: "Room for objects on a disk. Needs profile Macronode and amnesia: false. A change restarts the pods."
@@ -4995,8 +4995,8 @@ spec:
               conditions:
                 default: []
                 description: >-
-                  The conditions Ready, Reconciling, Stalled, Degraded and TrustReady. The reason
-                  and message of Ready say what is wrong; kubectl get shows them.
+                  The conditions Ready, Reconciling, Stalled, Degraded, TrustReady and
+                  ValuesReady. The reason and message of Ready say what is wrong; kubectl get shows them.
                 items:
                   properties:
                     lastTransitionTime:
@@ -5343,6 +5343,12 @@ spec:
               upgrade:
                 description: Present until the mesh runs the operator's new default image.
                 properties:
+                  heldSince:
+                    description: >-
+                      Since when its restart waits for something that the image has not caused. Other
+                      meshes then go ahead.
+                    format: date-time
+                    type: string
                   image:
                     description: The new image.
                     type: string
@@ -5352,6 +5358,26 @@ spec:
                 required:
                 - image
                 - phase
+                type: object
+              values:
+                description: >-
+                  What the daemons last said about their values. The condition ValuesReady says
+                  what is wrong with them.
+                properties:
+                  hasKeysWithoutSource:
+                    default: false
+                    description: >-
+                      Whether the mesh has values that no source brings back. With daemons of version
+                      0.3, every value counts.
+                    type: boolean
+                  lostAt:
+                    description: When the mesh last lost writes while it had values without a source.
+                    format: date-time
+                    type: string
+                  remembersSince:
+                    description: Since when the mesh has lost no write. Daemons of version 0.3 don't say that.
+                    format: date-time
+                    type: string
                 type: object
               versions:
                 description: Which versions may run together.

@@ -21,6 +21,8 @@ pub mod manifest;
 pub mod trust;
 pub mod build;
 mod admin_client;
+mod daemon_metrics;
+mod values;
 mod cluster;
 mod key_secrets;
 mod namespace;

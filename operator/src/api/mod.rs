@@ -48,7 +48,7 @@ pub use size::Size;
 pub use spec::{MAX_SMALL_MESH, OverlayNode, OverlayNodeSpec, Profile};
 pub use status::{
     ApplicationSidecar, ApplicationStatus, Effective, EffectiveLimits, OverlayNodeStatus, Release, SidecarStatus,
-    TlsSource, TlsStatus, Upgrade, UpgradePhase, Versions,
+    TlsSource, TlsStatus, Upgrade, UpgradePhase, ValuesStatus, Versions,
 };
 pub use transports::{Quic, Tcp, Tor, TorTimeouts, Transports};
 pub use trust::{KeyStatus, RotationPhase, TrustStatus};

@@ -150,8 +150,8 @@ pub struct OverlayNodeSpec {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
     /// If true, restarts and scaling go on although the mesh is not whole without the next daemon, or that daemon has
-    /// the only copy of an object, and evictions don't wait for objects. Publishing may then pause, and objects may be
-    /// lost. Set it while the status says WaitingForMesh, and remove it afterwards.
+    /// the only copy of an object or of values, and evictions wait for neither. Publishing may then pause, and objects
+    /// and values may be lost. Set it while the status says WaitingForMesh, and remove it afterwards.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stop_regardless: bool,
     /// The daemon's image. What is left out comes from the operator's own setting (the chart's value

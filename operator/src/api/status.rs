@@ -34,8 +34,8 @@ pub struct OverlayNodeStatus {
     /// run the latest change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub running_hash: Option<String>,
-    /// The conditions Ready, Reconciling, Stalled, Degraded and TrustReady. The reason and message of Ready
-    /// say what is wrong; kubectl get shows them.
+    /// The conditions Ready, Reconciling, Stalled, Degraded, TrustReady and ValuesReady. The reason and message of
+    /// Ready say what is wrong; kubectl get shows them.
     #[schemars(schema_with = "conditions")]
     pub conditions: Vec<Condition>,
     /// The oldest release among the daemons that run. The operator writes their files and tokens for it.
@@ -66,6 +66,25 @@ pub struct OverlayNodeStatus {
     /// The sidecar of applications, with spec.sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sidecar: Option<SidecarStatus>,
+    /// What the daemons last said about their values. The condition ValuesReady says what is wrong with them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub values: Option<ValuesStatus>,
+}
+
+/// The values of a mesh.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ValuesStatus {
+    /// Whether the mesh has values that no source brings back. With daemons of version 0.3, every value counts.
+    pub has_keys_without_source: bool,
+    /// Since when the mesh has lost no write. Daemons of version 0.3 don't say that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "time")]
+    pub remembers_since: Option<Time>,
+    /// When the mesh last lost writes while it had values without a source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "time")]
+    pub lost_at: Option<Time>,
 }
 
 /// Which versions may run together.
@@ -88,13 +107,18 @@ impl Versions {
 }
 
 /// The change of a mesh to a new default image.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct Upgrade {
     /// Waiting: other meshes go first. Rolling: it is this one's turn, until all its daemons are ready with the image.
     #[schemars(with = "String")]
     pub phase: UpgradePhase,
     /// The new image.
     pub image: String,
+    /// Since when its restart waits for something that the image has not caused. Other meshes then go ahead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "time")]
+    pub held_since: Option<Time>,
 }
 
 /// How far an [`Upgrade`] is.

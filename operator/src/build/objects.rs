@@ -239,7 +239,7 @@ fn disruption_budget(node: &OverlayNode) -> PodDisruptionBudget {
         spec: Some(PodDisruptionBudgetSpec {
             max_unavailable: Some(IntOrString::Int(1)),
             selector: Some(LabelSelector { match_labels: Some(labels::selector(name)), ..Default::default() }),
-            // Otherwise a daemon that never becomes ready blocks every drain.
+            // Otherwise daemons that never become ready block every drain. The gate changes it while they hold something.
             unhealthy_pod_eviction_policy: Some("AlwaysAllow".to_owned()),
             ..Default::default()
         }),

@@ -20,7 +20,8 @@ const OVERHEAD_BYTES: u64 = 32 * MIB;
 pub fn warnings(node: &OverlayNode) -> Vec<String> {
     let max_hops =
         node.spec.gossip.max_hops.map(|_| "spec.gossip.maxHops has no effect any more: remove it".to_owned());
-    let regardless = "spec.stopRegardless lets restarts and scaling lose objects: remove it once they are done";
+    let regardless =
+        "spec.stopRegardless lets restarts and scaling lose objects and values: remove it once they are done";
     let regardless = node.spec.stop_regardless.then(|| regardless.to_owned());
     max_hops.into_iter().chain(regardless).chain(memory(node)).chain(disk(node)).chain(shut_out(node)).collect()
 }

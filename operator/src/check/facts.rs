@@ -10,6 +10,8 @@ use serde_json::Value;
 use super::request::Known;
 use crate::api::OverlayNode;
 use crate::build::{labels, names};
+use crate::daemon_metrics::DaemonMetrics;
+use crate::values::ValueReport;
 
 pub(super) struct Facts {
     pub now: Timestamp,
@@ -160,24 +162,26 @@ impl Member {
     /// Daemons of version 0.2 go on counting removed peers as configured. But they have `overlay_inflight` only for each
     /// real one, and once for all other sessions.
     pub(super) fn lacks_peers(&self) -> bool {
-        let lines = self.metrics.iter().flat_map(|text| text.lines());
-        let listed = lines.filter(|line| line.starts_with("overlay_inflight{")).count().checked_sub(1);
-        self.gauge("overlay_peers_connected").is_some_and(|connected| {
-            Some(connected) < self.gauge("overlay_peers_configured")
-                && listed.is_none_or(|listed| usize::try_from(connected).is_ok_and(|connected| connected < listed))
-        })
+        let Some(connected) = self.gauge("overlay_peers_connected") else { return false };
+        let listed = self.read_metrics().series("overlay_inflight").checked_sub(1);
+        Some(connected) < self.gauge("overlay_peers_configured")
+            && listed.is_none_or(|listed| usize::try_from(connected).is_ok_and(|connected| connected < listed))
     }
 
     pub(super) fn gauge(&self, name: &str) -> Option<i64> {
-        self.series(name)?.rsplit(' ').next()?.parse::<f64>().ok().map(|value| value as i64)
+        self.read_metrics().value(name)?.try_into().ok()
     }
 
     pub(super) fn version(&self) -> Option<&str> {
-        self.series("overlay_build_info")?.split_once("version=\"")?.1.split('"').next()
+        self.read_metrics().version()
     }
 
-    fn series(&self, name: &str) -> Option<&str> {
-        self.metrics.as_ref()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(['{', ' ']))
+    pub(super) fn values(&self) -> Option<ValueReport> {
+        ValueReport::parse(self.read_metrics())
+    }
+
+    fn read_metrics(&self) -> DaemonMetrics<'_> {
+        DaemonMetrics(self.metrics.as_deref().unwrap_or_default())
     }
 }
 

@@ -9,6 +9,7 @@ use super::report::{Report, some_of};
 use crate::api::{OverlayNode, OverlayNodeStatus, RotationPhase, UpgradePhase, Versions, equal_quantities};
 use crate::build::{client_secret_names, labels, memory_advice, names};
 use crate::trust::LEAF_LIFETIME;
+use crate::values::{self, ValueReport};
 
 /// Credentials are renewed after a third of their lifetime. In the last third, that is overdue.
 const OVERDUE_SECONDS: i64 = LEAF_LIFETIME.as_secs() as i64 / 3;
@@ -69,7 +70,7 @@ pub(super) fn expiry(facts: &Facts, workloads: &Workloads, report: &mut Report) 
     let unknown = running.iter().filter(|pod| pod.metrics.is_none()).count();
     if unknown > 0 {
         report.skipped(format!(
-            "expiry, version and peers of {unknown} daemons: that needs `get pods/proxy` or, behind a NetworkPolicy, `get` and `create` on pods/portforward; and --namespace if they are hundreds"
+            "expiry, version, peers and values of {unknown} daemons: that needs `get pods/proxy` or, behind a NetworkPolicy, `get` and `create` on pods/portforward; and --namespace if they are hundreds"
         ));
     }
 }
@@ -160,8 +161,11 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<Member>>, report
         return report.error(format!("no operator has seen the latest spec of {id}"), remedy);
     };
     conditions(node, status, facts.now, report);
-    let Some(daemons) = daemons else { return };
-    let own: Vec<&Member> = daemons.iter().filter(|pod| pod.belongs_to(node)).collect();
+    let own: Vec<&Member> = daemons.into_iter().flatten().filter(|pod| pod.belongs_to(node)).collect();
+    value_troubles(node, status, &own, facts.now, report);
+    if daemons.is_none() {
+        return;
+    }
     memory(node, status, &own, report);
     if !status.is("Ready") {
         return;
@@ -177,6 +181,26 @@ fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<Member>>, report
             format!("{id} may be in parts: {name} has no session with some of its peers"),
             format!("`kubectl exec -n {namespace} {name} -- overlay-daemon status` names them; check DNS and network policies"),
         );
+    }
+}
+
+/// Daemons that answer know better than the status, but only the status remembers a loss.
+fn value_troubles(
+    node: &OverlayNode,
+    status: &OverlayNodeStatus,
+    pods: &[&Member],
+    now: Timestamp,
+    report: &mut Report,
+) {
+    let reports: Vec<ValueReport> = pods.iter().filter_map(|pod| pod.values()).collect();
+    if reports.iter().any(ValueReport::has_loaded) {
+        let lost_at = status.values.as_ref().and_then(|values| Some(values.lost_at.as_ref()?.0));
+        for trouble in values::troubles(node, &reports, lost_at, now) {
+            report.warning(format!("{}: {}: {}", id(node), trouble.reason(), trouble.effect()), trouble.remedy());
+        }
+    } else if let Some(condition) = status.condition(values::CONDITION).filter(|condition| condition.status != "True") {
+        let message = format!("{}: {}: {}", id(node), condition.reason, condition.message);
+        report.warning(message, remedy(node, &condition.reason));
     }
 }
 
@@ -247,7 +271,8 @@ fn remedy(node: &OverlayNode, reason: &str) -> String {
             "uncordon or add nodes, or ask for less in spec.resources, nodeSelector and affinity".to_owned()
         }
         "WaitingForMesh" => {
-            "for objects add a replica or capacity, or remove some; for sessions check the network".to_owned()
+            "for objects add a replica or capacity, or remove some; for values do what the message says; for sessions check the network"
+                .to_owned()
         }
         "CrashLooping" => format!("`kubectl logs {pods} --previous` shows the error"),
         "NotReady" => format!("`kubectl logs {pods}` names the failed condition"),

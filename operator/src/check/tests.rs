@@ -89,6 +89,24 @@ fn serve(facts: &mut Facts, metrics: &str) {
     daemon(facts).metrics = Some(metrics.to_owned());
 }
 
+/// The daemon has a value, and these metrics besides.
+fn serve_values(facts: &mut Facts, metrics: &str) {
+    let healthy =
+        "overlay_values 1\noverlay_value_keys_limit 9\noverlay_value_bytes_limit 1048576\noverlay_values_current 1";
+    serve(facts, &format!("{healthy}\n{metrics}"));
+}
+
+fn lose_values(facts: &mut Facts) {
+    serve_values(facts, "");
+    node(facts).status.as_mut().unwrap().values = from_value(json!({ "lostAt": day(1).to_string() })).unwrap();
+}
+
+/// Only the status tells, as for somebody who may not ask the daemons.
+fn report_full(facts: &mut Facts) {
+    let full = json!({ "type": "ValuesReady", "status": "False", "reason": "ValuesFull", "lastTransitionTime": day(1).to_string() });
+    node(facts).status.as_mut().unwrap().conditions.push(from_value(full).unwrap());
+}
+
 fn progress_since(facts: &mut Facts, time: Timestamp) {
     let ready = &mut node(facts).status.as_mut().unwrap().conditions[0];
     (ready.status, ready.reason, ready.last_transition_time.0) = ("False".into(), "Progressing".into(), time);
@@ -134,6 +152,11 @@ fn each_fault_is_one_finding() {
         (|f| serve(f, "overlay_build_info{version=\"99.0.0\"} 1"), Warning, "newer than the operator"),
         (|f| serve(f, "overlay_peers_configured 2\noverlay_peers_connected 1"), Warning, "in parts"),
         (|f| f.workloads.as_mut().unwrap().secrets = Ok(Vec::new()), Warning, "mesh-sidecar, mesh-token"),
+        (|f| serve_values(f, "overlay_value_bytes 1048000"), Warning, "shop/mesh: ValuesFull"),
+        (|f| serve_values(f, "overlay_value_unknown_sources 1"), Warning, "spec.values.sources is unknown"),
+        (|f| serve_values(f, "overlay_values_lost_contents 1"), Warning, "large value is lost"),
+        (lose_values, Warning, "before 1970-01-02T00:00:00Z may be lost"),
+        (report_full, Warning, "shop/mesh: ValuesFull"),
         (|f| daemon(f).metrics = None, Skipped, "pods/proxy"),
         (|f| daemon(f).is_ready = false, Error, "although its status says 1"),
         (|f| node(f).metadata.generation = Some(2), Error, "latest spec of shop/mesh"),

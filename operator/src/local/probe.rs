@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::lifecycle::{FailedCondition, ProbeResult};
 use crate::admin_client::get;
+use crate::daemon_metrics::DaemonMetrics;
 
 /// Time between two probes while a daemon is not ready.
 const STARTING_INTERVAL: Duration = Duration::from_millis(200);
@@ -77,7 +78,7 @@ async fn probe(target: Probe, counts_sessions: bool) -> Option<ProbeResult> {
     let (status, readyz) = get(admin, "/readyz", MAX_RESPONSE).await?;
     let metrics = if counts_sessions { get(admin, "/metrics", MAX_RESPONSE).await } else { None };
     let metrics = metrics.filter(|(status, _)| *status == StatusCode::OK);
-    let sessions = metrics.and_then(|(_, text)| sessions(&text));
+    let sessions = metrics.and_then(|(_, text)| DaemonMetrics(&text).sum(SESSIONS));
     Some(match status {
         StatusCode::OK => ProbeResult::Ready { sessions },
         _ => ProbeResult::NotReady { failed: failed_conditions(&readyz), sessions },
@@ -105,15 +106,6 @@ fn failed_conditions(readyz: &str) -> Vec<FailedCondition> {
     failed.map(|condition| FailedCondition { name: condition.name, reason: condition.reason }).collect()
 }
 
-/// The number of open sessions, summed over all labels.
-fn sessions(metrics: &str) -> Option<u64> {
-    let samples = metrics
-        .lines()
-        .filter_map(|line| line.strip_prefix(SESSIONS).filter(|rest| rest.starts_with('{') || rest.starts_with(' ')));
-    let values: Option<Vec<u64>> = samples.map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
-    values.filter(|values| !values.is_empty()).map(|values| values.iter().sum())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,22 +130,6 @@ mod tests {
         ];
         for (body, want) in table {
             assert_eq!(failed_conditions(body), want, "{body}");
-        }
-    }
-
-    #[test]
-    fn open_sessions_are_summed() {
-        let gauge = "# TYPE overlay_sessions_active gauge\noverlay_sessions_active{group=\"hybrid\"} 2\n";
-        let local = "overlay_sessions_active{group=\"local\"} 1\n";
-        let table = [
-            (format!("{gauge}{local}session_open_total 9\n"), Some(3)),
-            (gauge.to_owned(), Some(2)),
-            ("overlay_sessions_active_other 3\n".to_owned(), None),
-            ("overlay_sessions_active NaN\n".to_owned(), None),
-            (String::new(), None),
-        ];
-        for (metrics, want) in table {
-            assert_eq!(sessions(&metrics), want, "{metrics}");
         }
     }
 

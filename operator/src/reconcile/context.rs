@@ -9,6 +9,7 @@ use super::diagnose::Diagnoses;
 use super::rolling::rollout::RolloutChecks;
 use super::server::metrics::Metrics;
 use super::trust::installation::Installation;
+use super::values::ValuePolls;
 use crate::api::PullPolicy;
 
 /// The installation's settings, its clients and its caches.
@@ -35,6 +36,8 @@ pub(super) struct Context {
     pub diagnoses: Diagnoses,
     /// Which daemons run their target configuration.
     pub rollouts: RolloutChecks,
+    /// What daemons say about their values.
+    pub values: ValuePolls,
     /// The operator's metrics.
     pub metrics: Arc<Metrics>,
 }

@@ -29,6 +29,7 @@ use super::shutdown::stopped_before_sync;
 use super::steps::{self, Outcome};
 use super::trust::installation::Installation;
 use super::trust::signer::Signer;
+use super::values::ValuePolls;
 use super::watch::{self, Watches};
 use crate::api::{KIND, OverlayNode};
 use crate::build::{labels, names};
@@ -82,6 +83,7 @@ pub(super) async fn run(
         capabilities: CapabilityCache::new(client),
         diagnoses: Diagnoses::default(),
         rollouts: RolloutChecks::new(),
+        values: ValuePolls::default(),
         metrics,
     };
     futures::join!(reconcile_all(watches, context, stop.clone()), signer.run(stop));

@@ -313,7 +313,7 @@ fn trim_pod(mut pod: Pod) -> Pod {
     pod.spec = None;
     pod.metadata.managed_fields = None;
     if let Some(annotations) = &mut pod.metadata.annotations {
-        annotations.retain(|key, _| key == labels::CONFIG_HASH);
+        annotations.retain(|key, _| key == labels::CONFIG_HASH || key == labels::RESTART_HASH);
     }
     pod
 }

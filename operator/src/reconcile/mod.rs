@@ -17,6 +17,7 @@ mod trust;
 mod capabilities;
 mod validate;
 mod rolling;
+mod values;
 mod diff;
 mod foreign_fields;
 mod apply;

@@ -1,5 +1,7 @@
 //! Problems of an OverlayNode, and the reasons that its conditions report.
 
+use crate::values::Trouble;
+
 /// The reasons of an OverlayNode's conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
@@ -63,6 +65,10 @@ pub(super) enum Reason {
     UpToDate,
     /// Nothing has to be changed by a person.
     NotStalled,
+    /// Nothing is wrong with the values.
+    Available,
+    /// Something is wrong with the values.
+    Values(Trouble),
 }
 
 impl Reason {
@@ -100,6 +106,8 @@ impl Reason {
             Self::Issued => "Issued",
             Self::UpToDate => "UpToDate",
             Self::NotStalled => "NotStalled",
+            Self::Available => "Available",
+            Self::Values(trouble) => trouble.reason(),
         }
     }
 
@@ -133,6 +141,7 @@ impl Reason {
                 | Self::Issued
                 | Self::UpToDate
                 | Self::NotStalled
+                | Self::Available
         )
     }
 

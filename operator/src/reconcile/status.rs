@@ -11,7 +11,9 @@ use super::dereference::PodCounts;
 use super::problem::{Problem, Reason, truncate};
 use super::rolling::rollout::Rollout;
 use super::trust::distributed::Distributed;
+use super::values::ValueState;
 use crate::api::{Effective, OverlayNodeStatus, SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase, Versions};
+use crate::values::{self, Trouble};
 
 /// Longest message of a condition, in bytes. Errors of the API server can be much longer.
 const MAX_MESSAGE: usize = 1_024;
@@ -78,6 +80,8 @@ pub(super) struct Facts<'a> {
     pub waiting: Option<String>,
     /// Which daemons run their target configuration. None if the previous status confirms all.
     pub rollout: Option<Rollout>,
+    /// None if no daemon can tell, so that the status goes on saying the same about values.
+    pub values: Option<ValueState>,
     /// The current time.
     pub now: Timestamp,
 }
@@ -94,7 +98,10 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
         ("Degraded", degraded(facts)),
     ];
     let conditions = assessments.into_iter().map(|(kind, assessment)| condition(facts, kind, assessment));
-    status.conditions = conditions.chain(trust_ready(facts)).collect();
+    status.conditions = conditions.chain(trust_ready(facts)).chain(values_ready(facts)).collect();
+    if let Some(values) = &facts.values {
+        status.values = Some(values.status.clone());
+    }
     status.observed_generation = facts.generation;
     status.oldest_daemon = facts.rollout.as_ref().and_then(|rollout| rollout.oldest).or(status.oldest_daemon);
     status.warnings.clone_from(&facts.warnings);
@@ -140,6 +147,14 @@ pub(super) fn transition(facts: &Facts<'_>) -> Option<(Reason, String)> {
         None => !reason.is_warning(),
     };
     (!is_same).then_some((reason, message))
+}
+
+/// The troubles of values that the previous status doesn't have.
+#[must_use]
+pub(super) fn new_troubles(facts: &Facts<'_>) -> Vec<Trouble> {
+    let said = find(facts.previous, values::CONDITION).map_or("", |condition| &condition.message);
+    let troubles = facts.values.iter().flat_map(|values| &values.troubles);
+    troubles.filter(|trouble| !said.contains(&trouble.effect())).copied().collect()
 }
 
 /// The new state of a condition.
@@ -195,7 +210,7 @@ fn ready(facts: &Facts<'_>) -> Assessment {
         match pending_rollout(facts) {
             _ if facts.replicas == 0 => Assessment::yes(Reason::ScaledToZero, "spec.replicas is 0"),
             Some((reason, message)) => Assessment::no(reason, message),
-            None => Assessment::yes(Reason::AllReady, ready_count(facts) + &upgrade_note(facts)),
+            None => Assessment::yes(Reason::AllReady, ready_count(facts) + &values_note(facts) + &upgrade_note(facts)),
         }
     } else if has_lost_daemons(facts) {
         let (reason, message) = with_cause(facts, Reason::DaemonsNotReady, ready_count(facts));
@@ -269,6 +284,25 @@ fn trust_ready(facts: &Facts<'_>) -> Option<Condition> {
         }
     };
     Some(condition(facts, KIND, assessment))
+}
+
+/// Values don't affect `Ready`: a source may wait for that before it fills its prefix.
+fn values_ready(facts: &Facts<'_>) -> Option<Condition> {
+    let Some(ValueState { troubles, .. }) = &facts.values else {
+        return find(facts.previous, values::CONDITION).cloned();
+    };
+    let texts: Vec<String> = troubles.iter().map(Trouble::to_string).collect();
+    let assessment = match troubles.first() {
+        Some(first) => Assessment::no(Reason::Values(*first), texts.join("; ")),
+        None => Assessment::yes(Reason::Available, ""),
+    };
+    Some(condition(facts, values::CONDITION, assessment))
+}
+
+/// `kubectl get` shows only the message of `Ready`.
+fn values_note(facts: &Facts<'_>) -> String {
+    let failed = values_ready(facts).filter(|condition| condition.status != "True");
+    failed.map(|failed| format!(", but {} is false ({})", failed.type_, failed.reason)).unwrap_or_default()
 }
 
 /// Whether exactly the desired pods exist, up to date and ready.

@@ -22,13 +22,14 @@ use super::rolling::rollout::TargetConfig;
 use super::rolling::{Notes, earlier_daemons, loss, restart, scale, upgrade};
 use super::scope;
 use super::sidecars::{count_pods, handed_out};
-use super::status::{Built, Facts, Held, status, transition};
+use super::status::{Built, Facts, Held, new_troubles, status, transition, whole_seconds};
 use super::trust::credentials::{Subject, ValidCredentials};
 use super::trust::distributed::Distributed;
 use super::trust::distribution::distribute;
 use super::trust::renewal::{credentials_for, renew};
 use super::trust::tls_source::{self, CertificateMode, uses_pod_identities};
 use super::validate::validate;
+use super::values::{self, Answers};
 use crate::api::{OverlayNode, SidecarStatus, TlsSource, TlsStatus, Upgrade};
 use crate::build::{self, BuildError, Inputs, Layout, Objects, labels, names};
 
@@ -52,6 +53,7 @@ struct Progress {
     target: Option<TargetConfig>,
     renew_after: Option<Duration>,
     gate: Notes,
+    values: Answers,
     warnings: Vec<String>,
 }
 
@@ -96,6 +98,7 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         distributed.as_ref().and_then(Distributed::retry_after),
         progress.renew_after,
         progress.gate.next,
+        progress.values.next,
         progress.next_upgrade_step,
         diagnosis.next,
         next_check.flatten(),
@@ -103,7 +106,12 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
     .into_iter()
     .flatten()
     .min();
+    let now = Timestamp::now();
+    if let Some(upgrade) = &mut progress.upgrade {
+        upgrade.held_since = upgrade::held_since(node, &progress.gate, progress.pods, whole_seconds(now));
+    }
     let facts = Facts {
+        values: None,
         previous: node.status.as_ref(),
         generation: node.metadata.generation,
         replicas,
@@ -119,14 +127,15 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         cause: diagnosis.cause,
         waiting: progress.gate.waiting,
         rollout,
-        now: Timestamp::now(),
+        now,
     };
-    update_status(context, node, facts).await?;
+    update_status(context, node, facts, &progress.values).await?;
     Ok(Outcome { problem: problem.or(renewal.err()), requeue_after })
 }
 
 async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progress) -> Result<(), Problem> {
     // Dereference.
+    progress.values = context.values.answers(&context.reader, node, progress.pods).await?;
     let existing = context.reader.existing(node).await?;
     let stateful_set = existing.stateful_set.as_deref();
     if node.spec.paused {
@@ -214,7 +223,7 @@ fn choose_image(
 ) -> (String, bool) {
     let all = || context.reader.caches.nodes.state();
     let upgrade::Decision { image, upgrade, wait } =
-        upgrade::decide(node, set, &context.daemon_image, context.max_concurrent_upgrades, all);
+        upgrade::decide(node, set, &context.daemon_image, context.max_concurrent_upgrades, Timestamp::now(), all);
     (progress.upgrade, progress.next_upgrade_step) = (upgrade, wait);
     let is_applied = node.status.as_ref().is_some_and(|status| status.last_applied() == node.metadata.generation);
     let restarts =
@@ -231,7 +240,8 @@ async fn apply_objects(
     (mut objects, renewal): (Objects, Option<(&str, Timestamp)>),
     progress: &mut Progress,
 ) -> Result<(), Problem> {
-    let step = restart::pace(reader, node, existing.stateful_set.as_deref(), renewal, &mut objects).await?;
+    let step =
+        restart::pace(reader, node, existing.stateful_set.as_deref(), renewal, &progress.values, &mut objects).await?;
     let mut desired = DesiredObject::all(&objects)?;
     let pod_labels = objects.stateful_set.spec.and_then(|spec| spec.template.metadata?.labels).unwrap_or_default();
     if let Some(other) = reader.foreign_budget(node, &pod_labels).await? {
@@ -250,9 +260,7 @@ async fn apply_objects(
     }
     progress.gate = std::mem::take(&mut progress.gate).and(step.notes);
     progress.warnings.extend(progress.gate.held.take());
-    if let Some(note) = &progress.gate.loss {
-        loss::record(context, node, note).await;
-    }
+    loss::record(context, node, &progress.gate).await;
     Ok(())
 }
 
@@ -352,9 +360,20 @@ fn build_problem(error: &BuildError) -> Problem {
     Problem { reason, message: error.to_string() }
 }
 
-/// Writes the status if it differs from the stored one, and publishes events for new warnings and if the condition
-/// `Ready` has changed.
-async fn update_status(context: &Context, node: &OverlayNode, mut facts: Facts<'_>) -> Result<(), kube::Error> {
+/// Writes the status if it differs from the stored one, and publishes events for new warnings, for new troubles of values,
+/// and if the condition `Ready` has changed.
+async fn update_status(
+    context: &Context,
+    node: &OverlayNode,
+    mut facts: Facts<'_>,
+    answers: &Answers,
+) -> Result<(), kube::Error> {
+    let now = facts.now;
+    let value_state = |stored: &OverlayNode| {
+        let previous = stored.status.as_ref().and_then(|status| status.values.as_ref());
+        values::state(node, previous, &answers.reports, now)
+    };
+    facts.values = value_state(node);
     if node.status.as_ref() == Some(&status(&facts)) {
         return Ok(());
     }
@@ -366,6 +385,7 @@ async fn update_status(context: &Context, node: &OverlayNode, mut facts: Facts<'
         return Ok(());
     }
     facts.previous = live.status.as_ref();
+    facts.values = value_state(&live);
     let status = status(&facts);
     if live.status.as_ref() == Some(&status) {
         return Ok(());
@@ -373,6 +393,11 @@ async fn update_status(context: &Context, node: &OverlayNode, mut facts: Facts<'
     context.writer.apply_status(node, &status).await?;
     for note in status.warnings.iter().filter(|note| facts.previous.is_none_or(|old| !old.warnings.contains(note))) {
         let notice = Notice { type_: EventType::Warning, action: "Reconcile", reason: "DoubtfulSpec", note };
+        context.writer.events.publish(&node.object_ref(&()), notice).await;
+    }
+    for trouble in new_troubles(&facts) {
+        let note = &trouble.to_string();
+        let notice = Notice { type_: EventType::Warning, action: "Reconcile", reason: trouble.reason(), note };
         context.writer.events.publish(&node.object_ref(&()), notice).await;
     }
     if let Some((reason, message)) = transition(&facts) {

@@ -98,6 +98,13 @@ pub fn token_version(token: &str) -> u16 {
     claims.map_or(TOKEN_VERSION, |claims| claims.version)
 }
 
+/// Whether a stored token allows to get objects, whoever signed it.
+#[must_use]
+pub fn allows_objects(token: &str) -> bool {
+    let claims = jsonwebtoken::dangerous::insecure_decode_claims::<VersionedClaims>(token.trim());
+    claims.is_ok_and(|read| read.claims.objects.get)
+}
+
 /// The claims of a daemon's token in version 1. All topics that it lists are for all its actions.
 fn version1(claims: &Claims) -> Version1Claims {
     let Claims { aud, sub, tenants, publish, subscribe, objects, values, admin, nbf, exp } = claims.clone();

@@ -8,7 +8,7 @@ use crate::api::{MAX_SMALL_MESH, OverlayNode, Release};
 use crate::build::names;
 use crate::reconcile::dereference::Existing;
 use crate::reconcile::problem::{Problem, Reason};
-use crate::reconcile::trust::credentials::stored_token_version;
+use crate::reconcile::trust::credentials::{stored_token_allows_objects, stored_token_version};
 
 /// The oldest release that runs. Until a daemon has answered, what an earlier operator left behind decides.
 #[must_use]
@@ -16,10 +16,13 @@ pub(in crate::reconcile) fn oldest(node: &OverlayNode, existing: &Existing) -> R
     let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
     // Pinned daemons of the first release do that on the file that the second one's operator wrote.
     let is_crashing = conditions.any(|condition| condition.reason == Reason::CrashLooping.as_str());
+    // Later operators write a list of clients too, but the second release's knows no rights for objects.
+    let is_of_second =
+        existing.stored_setting::<Vec<String>>("clients").is_some() && !stored_token_allows_objects(&existing.secrets);
     match node.status.as_ref().and_then(|status| status.oldest_daemon) {
         Some(release) => release,
         None if stored_token_version(&existing.secrets) == Some(1) => Release::First,
-        None if existing.stored_setting::<Vec<String>>("clients").is_some() && !is_crashing => Release::Second,
+        None if is_of_second && !is_crashing => Release::Second,
         None => Release::Later,
     }
 }
@@ -30,8 +33,8 @@ pub(in crate::reconcile) fn oldest(node: &OverlayNode, existing: &Existing) -> R
 /// # Errors
 /// The mesh is large, and such daemons run.
 pub(in crate::reconcile) fn check_size(oldest: Release, node: &OverlayNode, pods: u32) -> Result<(), Problem> {
-    // Until a daemon has answered, a new mesh with clients looks like one of the second release. A real one of that
-    // release already has 1 to 100 pods.
+    // Until a daemon has answered, a mesh with clients that has lost its tokens looks like one of the second release. A
+    // real one of that release already has 1 to 100 pods.
     let has_answered = node.status.as_ref().is_some_and(|status| status.oldest_daemon.is_some());
     let is_earlier =
         oldest == Release::First || oldest == Release::Second && (has_answered || (1..=MAX_SMALL_MESH).contains(&pods));

@@ -1,5 +1,5 @@
 //! The one gate that decides whether daemons may be stopped: only if the mesh is whole without them, and none of them
-//! has the only copy of an object. Performs no I/O.
+//! has the only copy of an object. `keepers` has its rules for values. Performs no I/O.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use overlay_core::topology;
 
+use super::keepers::Risk;
 use super::survey::{Member, Report};
 
 /// How often a closed gate is looked at. Sessions and objects change without any event in Kubernetes.
@@ -23,6 +24,8 @@ pub(super) enum Wait {
     Sessions { name: String, sessions: usize, peers: usize },
     #[error("{name} has the only copy of {count} objects, and no other daemon has copied them yet")]
     Objects { name: String, count: usize },
+    #[error(transparent)]
+    Values(Risk),
 }
 
 /// What the status and the events say about the gate.
@@ -30,8 +33,12 @@ pub(super) enum Wait {
 pub(in crate::reconcile) struct Notes {
     /// Why the next daemon is not stopped yet, unless it only waits for a pod that is being replaced.
     pub waiting: Option<String>,
+    /// Whether that is because of objects or values that would be lost.
+    pub waits_for_copies: bool,
     /// Objects that are lost, because daemons are stopped regardless.
     pub loss: Option<String>,
+    /// The same for values.
+    pub value_loss: Option<String>,
     /// Why no daemon can be evicted, if that is not because of a pod that is being replaced.
     pub held: Option<String>,
     /// When to look again.
@@ -40,8 +47,9 @@ pub(in crate::reconcile) struct Notes {
 
 impl Notes {
     pub(super) fn waiting(stopping: &Member, wait: &Wait) -> Self {
-        let text = || format!("{} is not stopped yet: {wait}. To go on anyway, set spec.stopRegardless", stopping.name);
-        Self { waiting: Some(text()), next: Some(INTERVAL), ..Self::default() }
+        let text = format!("{} is not stopped yet: {wait}. To go on anyway, set spec.stopRegardless", stopping.name);
+        let waits_for_copies = matches!(wait, Wait::Objects { .. } | Wait::Values(_));
+        Self { waiting: Some(text), waits_for_copies, next: Some(INTERVAL), ..Self::default() }
     }
 
     /// The notes of two steps. The first one says what is waited for, if both do.
@@ -50,7 +58,9 @@ impl Notes {
         let next = self.next.into_iter().chain(other.next).min();
         Self {
             waiting: self.waiting.or(other.waiting),
+            waits_for_copies: self.waits_for_copies || other.waits_for_copies,
             loss: self.loss.or(other.loss),
+            value_loss: self.value_loss.or(other.value_loss),
             held: self.held.or(other.held),
             next,
         }
@@ -115,11 +125,11 @@ impl<'a> Gate<'a> {
     }
 
     fn sessions(&self, ordinal: usize) -> Option<usize> {
-        self.members.get(ordinal)?.report?.sessions
+        self.members.get(ordinal)?.sessions()
     }
 }
 
-/// Says what is at risk if these daemons are stopped at once, without asking the gate.
+/// Says which objects are at risk if these daemons are stopped at once, without asking the gate.
 pub(super) fn loss(stopping: &[Member]) -> Option<String> {
     let reports = || stopping.iter().filter_map(|member| Some((&member.name, member.report?)));
     // Both keepers of an object may be among them.
@@ -129,6 +139,13 @@ pub(super) fn loss(stopping: &[Member]) -> Option<String> {
     Some(format!(
         "objects may be lost: {name} is stopped, although {count} of those that it keeps may have no other copy"
     ))
+}
+
+/// Says that daemons are stopped in spite of a risk to values.
+pub(super) fn value_loss(risk: &Risk) -> String {
+    let text = risk.to_string();
+    let cause = text.split_once(": ").map_or(text.as_str(), |(cause, _remedy)| cause);
+    format!("values may be lost: daemons are stopped, although {cause}")
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 //!
 //! Restarts, upgrades, rotations and scaling all ask `gate` before they stop a daemon.
 
-mod survey;
+pub(super) mod survey;
+mod keepers;
 mod gate;
 pub(super) mod loss;
 pub(super) mod scale;

@@ -20,6 +20,7 @@ use serde_json::json;
 
 use self::order::Restart;
 use super::gate::Notes;
+use super::keepers::Capacity;
 use super::survey;
 use crate::api::OverlayNode;
 use crate::build::{Objects, labels, names};
@@ -28,6 +29,7 @@ use crate::reconcile::diff::digest;
 use crate::reconcile::foreign_fields;
 use crate::reconcile::kind::ObjectKind;
 use crate::reconcile::problem::Problem;
+use crate::reconcile::values::Answers;
 
 mod order;
 
@@ -58,6 +60,7 @@ pub(in crate::reconcile) async fn pace(
     node: &OverlayNode,
     cached: Option<&StatefulSet>,
     renewal: Option<(&str, Timestamp)>,
+    values: &Answers,
     Objects { stateful_set: desired, disruption_budget, .. }: &mut Objects,
 ) -> Result<Step, Problem> {
     let template = serde_json::to_value(desired.spec.as_ref().map(|spec| &spec.template));
@@ -68,8 +71,10 @@ pub(in crate::reconcile) async fn pace(
     let mut holds_evictions = budget.is_some_and(|budget| budget["spec"]["maxUnavailable"] == 0);
 
     let (mut partition, mut step) = (0, Step::default());
+    let capacity = &Capacity::of(node);
+    let needs_gate = |set| is_changed(set) || is_unsettled(set) || may_lose_values(set, desired, values, capacity);
     // The cache may lack the last step.
-    if cached.is_some_and(|set| is_changed(set) || is_unsettled(set) || renewal.is_some() || holds_evictions)
+    if cached.is_some_and(|set| needs_gate(set) || renewal.is_some() || holds_evictions)
         && let Some(set) =
             reader.get(namespace, name).await.map_err(|e| Problem::request_failed("StatefulSet", name, &e))?
     {
@@ -93,6 +98,7 @@ pub(in crate::reconcile) async fn pace(
                 held_evictions,
                 has_storage,
                 fanout,
+                capacity,
                 regardless,
             }
             .turn();
@@ -113,10 +119,16 @@ pub(in crate::reconcile) async fn pace(
         let partition = i32::try_from(partition).ok();
         strategy.rolling_update = Some(RollingUpdateStatefulSetStrategy { partition, max_unavailable: None });
     }
-    if let Some(budget) = disruption_budget.spec.as_mut().filter(|_| holds_evictions) {
-        budget.max_unavailable = Some(IntOrString::Int(0));
-        // A daemon that is not ready may have only copies too.
-        budget.unhealthy_pod_eviction_policy = Some("IfHealthyBudget".to_owned());
+    if let Some(budget) = disruption_budget.spec.as_mut() {
+        if holds_evictions {
+            budget.max_unavailable = Some(IntOrString::Int(0));
+        }
+        // A daemon that is not ready may have only copies too. Overload makes all of them unready at once, so values
+        // need this beforehand.
+        let may_have_values = values.has_values_without_source() || values.has_silent_daemon;
+        if holds_evictions || may_have_values && !node.spec.stop_regardless {
+            budget.unhealthy_pod_eviction_policy = Some("IfHealthyBudget".to_owned());
+        }
     }
     Ok(step)
 }
@@ -149,6 +161,14 @@ fn is_unsettled(set: &StatefulSet) -> bool {
         || lacks_some
         || is_single(set)
         || set.annotations().contains_key(FOREIGN_RESTART)
+}
+
+/// Whether the mesh has values without a source, and it is not plain that any one daemon can be replaced.
+fn may_lose_values(set: &StatefulSet, desired: &StatefulSet, values: &Answers, capacity: &Capacity) -> bool {
+    let is_redundant = replicas(desired) > 1 && PodCounts::of(set).ready > 1;
+    let are_all_well =
+        values.reports.iter().all(|report| report.is_complete() && capacity.check_room(report).is_none());
+    values.has_values_without_source() && !(is_redundant && are_all_well)
 }
 
 /// The revision of the pod template, once Kubernetes has seen the latest spec.

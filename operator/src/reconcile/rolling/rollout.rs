@@ -195,7 +195,8 @@ async fn update_pods(reader: &Reader, writer: &Writer, node: &OverlayNode, targe
 
 /// Queries the daemons of all running pods.
 async fn query(pods: &[Pod], target: &TargetConfig) -> BTreeMap<String, DaemonState> {
-    let answers = survey::query(pods, "/readyz", MAX_RESPONSE, |name, _, body| target.state_of(name, body)).await;
+    let pods: Vec<&Pod> = pods.iter().collect();
+    let answers = survey::query(&pods, "/readyz", MAX_RESPONSE, |name, _, body| target.state_of(name, body)).await;
     answers.into_iter().map(|(name, state)| (name, state.unwrap_or(DaemonState::Unreachable))).collect()
 }
 

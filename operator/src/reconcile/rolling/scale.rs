@@ -1,9 +1,10 @@
 //! Scales a mesh down in steps that pass the gate. Each step stops at most one daemon that keeps objects, so that the
-//! other keeper of each stays.
+//! other keeper of each stays. Scaling to 0 waits only for values.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
 use super::gate::{self, Gate, Notes, Wait};
+use super::keepers::{Capacity, Keepers};
 use super::restart::replicas;
 use super::survey::{self, Member};
 use crate::api::OverlayNode;
@@ -28,18 +29,40 @@ pub(in crate::reconcile) async fn step(
     let set = reader.get(namespace, name).await.map_err(|e| Problem::request_failed("StatefulSet", name, &e))?;
     let current = set.as_ref().map_or(0, replicas).max(target);
     let members = survey::members(reader, namespace, name, current).await?;
-    let (count, notes) = if target == 0 || node.spec.stop_regardless {
-        (target, Notes { loss: members.get(target..current).and_then(gate::loss), ..Notes::default() })
+    let keepers = Keepers { members: &members, replicas: current, capacity: &Capacity::of(node) };
+    let (count, notes) = if node.spec.stop_regardless {
+        (target, losses(&keepers, target))
+    } else if target == 0 {
+        decide_for_all(&keepers)
     } else {
-        decide(&members, current, target, node.spec.gossip.fanout)
+        decide(&keepers, target, node.spec.gossip.fanout)
     };
     let mut interim = node.clone();
     interim.spec.replicas = i32::try_from(count).unwrap_or(i32::MAX);
     Ok(((count > target).then_some(interim), notes))
 }
 
-/// How many of `current` daemons stay for now.
-fn decide(members: &[Member], current: usize, target: usize, fanout: u32) -> (usize, Notes) {
+/// What is at risk if the mesh shrinks to `target` daemons at once.
+fn losses(keepers: &Keepers<'_>, target: usize) -> Notes {
+    let stopping = target..keepers.replicas;
+    let value_loss = keepers.check_stop(&stopping).as_ref().map(gate::value_loss);
+    Notes { loss: keepers.members.get(stopping).and_then(gate::loss), value_loss, ..Notes::default() }
+}
+
+/// How many daemons stay for now, if none is to stay.
+fn decide_for_all(keepers: &Keepers<'_>) -> (usize, Notes) {
+    let mut alive = keepers.members.iter().take(keepers.replicas).filter(|member| member.is_alive());
+    let silent = alive.clone().find(|member| member.report.is_none()).map(|member| Wait::Answer(member.name.clone()));
+    let wait = keepers.check_stop(&(0..keepers.replicas)).map(Wait::Values).or(silent);
+    match alive.next_back().zip(wait) {
+        Some((highest, wait)) => (keepers.replicas, Notes::waiting(highest, &wait)),
+        None => (0, losses(keepers, 0)),
+    }
+}
+
+/// How many daemons stay for now.
+fn decide(keepers: &Keepers<'_>, target: usize, fanout: u32) -> (usize, Notes) {
+    let Keepers { members, replicas: current, .. } = *keepers;
     let keeps = |ordinal: &usize| members.get(*ordinal).and_then(|it| it.report).is_some_and(|it| it.kept > 0);
     let first = (target..current).rev().filter(keeps).nth(1).map_or(target, |second| second + 1);
     let (Some(mesh), Some(stopping)) = (members.get(..current), members.get(first..current)) else {
@@ -57,7 +80,8 @@ fn decide(members: &[Member], current: usize, target: usize, fanout: u32) -> (us
     // Two daemons are needed to accept anything. Beyond those, one that is down may be waiting for the room that these free.
     let is_too_small = staying().filter(|member| member.is_alive()).count() < first.min(2);
     let down = staying().find(|member| is_too_small && !member.is_alive()).map(|it| Wait::Pod(it.name.clone()));
-    match down.or_else(|| Gate::new(mesh, fanout).check(&(first..current))) {
+    let wait = down.or_else(|| Gate::new(mesh, fanout).check(&(first..current)));
+    match wait.or_else(|| keepers.check_stop(&(first..current)).map(Wait::Values)) {
         Some(wait) => (current, Notes::waiting(highest, &wait)),
         None => (first, going_on),
     }
@@ -65,6 +89,7 @@ fn decide(members: &[Member], current: usize, target: usize, fanout: u32) -> (us
 
 #[cfg(test)]
 mod tests {
+    use super::super::keepers::tests::capacity;
     use super::super::survey::tests::mesh;
     use super::*;
 
@@ -80,10 +105,28 @@ mod tests {
             ("r1 d r1", 3, 3, true, "only one would run"),
             ("d d d d", 4, 2, false, "none runs"),
             ("r1 r1 l d", 4, 2, false, "those that go are lost"),
+            ("r3:values r3:loading r3:values r3:values", 4, 2, false, "one that stays has the values"),
+            ("r2:dropped r2:loading r2:values", 3, 3, true, "none that stays has them all"),
         ] {
-            let (count, notes) = decide(&mesh(words), current, 2, 6);
+            let keepers = Keepers { members: &mesh(words), replicas: current, capacity: &capacity() };
+            let (count, notes) = decide(&keepers, 2, 6);
             assert_eq!((count, notes.waiting.is_some()), (stay, waits), "{case}");
             assert_eq!(notes.next.is_some(), stay > 2, "{case}");
+        }
+    }
+
+    #[test]
+    fn scaling_to_zero_waits_for_values_without_a_source() {
+        for (words, stay, loses_values, case) in [
+            ("r1:values r1:values", 2, true, "they have such values"),
+            ("r1:sourced m", 2, false, "one may have some"),
+            ("r11:sourced r11:sourced", 0, false, "sources and objects hold nothing up"),
+            ("d l", 0, false, "none runs"),
+        ] {
+            let keepers = Keepers { members: &mesh(words), replicas: 2, capacity: &capacity() };
+            let (count, notes) = decide_for_all(&keepers);
+            assert_eq!((count, notes.waiting.is_some()), (stay, stay > 0), "{case}");
+            assert_eq!(losses(&keepers, 0).value_loss.is_some(), loses_values, "{case}");
         }
     }
 }

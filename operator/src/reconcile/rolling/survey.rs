@@ -1,4 +1,4 @@
-//! What the pods of a mesh are doing, and what their daemons say about sessions and objects.
+//! What the pods of a mesh are doing, and what their daemons say about sessions, objects and values.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,9 +12,11 @@ use kube::ResourceExt;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::admin_client;
-use crate::build::{ADMIN_PORT, names};
+use crate::build::{ADMIN_PORT, labels, names};
+use crate::daemon_metrics::DaemonMetrics;
 use crate::reconcile::dereference::Reader;
 use crate::reconcile::problem::Problem;
+use crate::values::ValueReport;
 
 /// How many daemons are queried at the same time.
 const CONCURRENCY: usize = 32;
@@ -31,7 +33,7 @@ const START_TIME: SignedDuration = SignedDuration::from_secs(60);
 
 /// What a daemon's metrics say. Unlike its other answers, they have had the same names since version 0.2.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Report {
+pub(in crate::reconcile) struct Report {
     /// With how many peers it has a session. Daemons of version 0.1 don't say that.
     pub sessions: Option<usize>,
     /// How many peers it is configured with.
@@ -40,21 +42,24 @@ pub(super) struct Report {
     pub kept: usize,
     /// How many of these have no other keeper.
     pub only_copies: usize,
+    /// None if its version has no values.
+    pub values: Option<ValueReport>,
 }
 
 impl Report {
-    fn parse(metrics: &str) -> Self {
-        // All series have the label `amnesia`, and labels come in any order.
-        let value_with = |name: &str, label: &str| {
-            let series = metrics.lines().filter_map(|line| line.strip_prefix(name)?.rsplit_once(' '));
-            let mut own = series.filter(|(labels, _)| labels.is_empty() || labels.starts_with('{'));
-            own.find(|(labels, _)| labels.contains(label))?.1.parse().ok()
-        };
-        let value = |name| value_with(name, "");
-        let kept = value_with("overlay_objects", r#"role="kept""#).unwrap_or(0);
-        let peers = value("overlay_peers_configured");
-        let only_copies = if peers == Some(0) { kept } else { value("overlay_objects_unpaired").unwrap_or(0) };
-        Self { sessions: value("overlay_peers_connected"), peers: peers.unwrap_or(0), kept, only_copies }
+    fn parse(text: &str) -> Self {
+        let metrics = DaemonMetrics(text);
+        let count = |value: Option<u64>| usize::try_from(value?).ok();
+        let kept = count(metrics.value_with("overlay_objects", r#"role="kept""#)).unwrap_or(0);
+        let unpaired = count(metrics.value("overlay_objects_unpaired")).unwrap_or(0);
+        let peers = count(metrics.value("overlay_peers_configured"));
+        Self {
+            sessions: count(metrics.value("overlay_peers_connected")),
+            peers: peers.unwrap_or(0),
+            kept,
+            only_copies: if peers == Some(0) { kept } else { unpaired },
+            values: ValueReport::parse(metrics),
+        }
     }
 }
 
@@ -110,6 +115,19 @@ impl Member {
     pub(super) fn is_alive(&self) -> bool {
         self.is_running && (!self.is_lost || self.report.is_some())
     }
+
+    pub(super) fn sessions(&self) -> Option<usize> {
+        self.report?.sessions
+    }
+
+    pub(super) fn values(&self) -> Option<ValueReport> {
+        self.report?.values
+    }
+
+    /// Identifies the settings with which its daemon has started, and which it cannot change.
+    pub(super) fn restart_hash(&self) -> Option<&String> {
+        self.pod.as_ref()?.annotations().get(labels::RESTART_HASH)
+    }
 }
 
 /// The members of the StatefulSet `name` by ordinal: `count` of them, and those beyond that still have a pod.
@@ -123,10 +141,10 @@ pub(super) async fn members(
     count: usize,
 ) -> Result<Vec<Member>, Problem> {
     let pods = reader.pods(namespace, name).await.map_err(|e| Problem::request_failed("StatefulSet", name, &e))?;
-    let mut reports = query(&pods, "/metrics", MAX_METRICS, |_, status, body| {
-        (status == StatusCode::OK).then(|| Report::parse(body))
-    })
-    .await;
+    // One that is stopping is asked only if it is the last.
+    let asked: Vec<_> =
+        pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none() || pods.len() == 1).collect();
+    let mut reports = reports(&asked).await;
     let ordinal = |pod: &Pod| pod.name_any().strip_prefix(name)?.strip_prefix('-')?.parse::<u16>().ok();
     let mut pods: BTreeMap<usize, Pod> =
         pods.into_iter().filter_map(|pod| Some((ordinal(&pod)?.into(), pod))).collect();
@@ -138,16 +156,21 @@ pub(super) async fn members(
     Ok((0..end).map(member).collect())
 }
 
+/// The reports of the daemons of all started pods, by their names. A daemon that does not answer has None.
+pub(in crate::reconcile) async fn reports(pods: &[&Pod]) -> BTreeMap<String, Option<Report>> {
+    query(pods, "/metrics", MAX_METRICS, |_, status, body| (status == StatusCode::OK).then(|| Report::parse(body)))
+        .await
+}
+
 /// Gets `path` from the daemons of all started pods, by their names. `read` keeps what matters of a response, since a pod
-/// may run any image. A daemon without a usable response has None. One that is stopping is asked only if it is the last.
+/// may run any image. A daemon without a usable response has None.
 pub(super) async fn query<T>(
-    pods: &[Pod],
+    pods: &[&Pod],
     path: &str,
     max_bytes: usize,
     read: impl Fn(&str, StatusCode, &str) -> Option<T>,
 ) -> BTreeMap<String, Option<T>> {
-    let asked = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none() || pods.len() == 1);
-    let running: Vec<_> = asked.filter_map(|pod| Some((pod.name_any(), admin_address(pod)?))).collect();
+    let running: Vec<_> = pods.iter().filter_map(|pod| Some((pod.name_any(), admin_address(pod)?))).collect();
     let mut answers: BTreeMap<_, _> = running.iter().map(|(name, _)| (name.clone(), None)).collect();
     let queries = futures::stream::iter(running).map(|(name, admin)| async move {
         (name, timeout(DAEMON_TIMEOUT, admin_client::get(admin, path, max_bytes)).await.ok().flatten())
@@ -167,7 +190,7 @@ fn container(pod: &Pod) -> Option<&ContainerStatus> {
 }
 
 /// The address of the daemon's admin server, once its container has started.
-fn admin_address(pod: &Pod) -> Option<SocketAddr> {
+pub(in crate::reconcile) fn admin_address(pod: &Pod) -> Option<SocketAddr> {
     let has_started = container(pod)?.started == Some(true);
     let ip: IpAddr = pod.status.as_ref()?.pod_ip.as_ref().filter(|_| has_started)?.parse().ok()?;
     Some(SocketAddr::new(ip, ADMIN_PORT))
@@ -179,8 +202,13 @@ pub(super) mod tests {
 
     /// A word for each member. Its letter says that it is ready, unready, starting, down, crashed, terminating, lost with its node,
     /// mute, or both unready and mute. Digits may follow for its sessions, its objects, and how many of these are only copies.
+    /// What follows a colon describes its values.
     pub(in crate::reconcile::rolling) fn mesh(words: &str) -> Vec<Member> {
         let member = |(ordinal, word): (usize, &str)| {
+            let (word, traits) = word.split_once(':').unwrap_or((word, ""));
+            let (kind, restart_hash) = traits.split_once('+').unwrap_or((traits, ""));
+            let mut pod = Pod::default();
+            pod.annotations_mut().insert(labels::RESTART_HASH.to_owned(), restart_hash.to_owned());
             let is = |letters: &str| letters.contains(word.to_ascii_lowercase().chars().next().unwrap());
             let digit = |at| word.chars().nth(at).and_then(|it| it.to_digit(10)).map(|it| it as usize);
             let report = Report {
@@ -188,10 +216,11 @@ pub(super) mod tests {
                 peers: 0,
                 kept: digit(2).unwrap_or(0),
                 only_copies: digit(3).unwrap_or(0),
+                values: values(kind),
             };
             Member {
                 name: format!("m-{ordinal}"),
-                pod: (!is("t")).then(Pod::default),
+                pod: (!is("t")).then_some(pod),
                 is_running: !is("cdt"),
                 is_ready: is("rm"),
                 is_changing: is("st"),
@@ -203,6 +232,24 @@ pub(super) mod tests {
             }
         };
         words.split_whitespace().enumerate().map(member).collect()
+    }
+
+    fn values(kind: &str) -> Option<ValueReport> {
+        let healthy = ValueReport::healthy();
+        let empty = ValueReport { values: 0, without_source: Some(0), ..healthy };
+        Some(match kind {
+            "" => return None,
+            "values" => healthy,
+            "old" => healthy.of_version_0_3(),
+            "fewer" => ValueReport { values: 9, without_source: Some(9), ..healthy },
+            "excess" => ValueReport { bytes: 4 * healthy.max_bytes, ..healthy },
+            "sourced" => ValueReport { without_source: Some(0), ..healthy },
+            "empty" => empty,
+            "loading" => ValueReport { remembers_since: Some(0), is_current: false, ..empty },
+            "stale" => ValueReport { is_current: false, ..healthy },
+            "dropped" => ValueReport { has_dropped: true, ..healthy },
+            other => panic!("{other}"),
+        })
     }
 
     #[test]
@@ -217,7 +264,10 @@ overlay_peers_configured{amnesia="on"} PEERS
 overlay_peers_connected{amnesia="on"} PEERS"#
                 .replace("PEERS", &peers.to_string())
         };
-        assert_eq!(Report::parse(&metrics(2)), Report { sessions: Some(2), peers: 2, kept: 5, only_copies: 1 });
+        assert_eq!(
+            Report::parse(&metrics(2)),
+            Report { sessions: Some(2), peers: 2, kept: 5, only_copies: 1, values: None }
+        );
         assert_eq!(Report::parse(&metrics(0)).only_copies, 5);
         assert_eq!(Report::parse("overlay_peers_connected_other 3\n"), Report::default());
     }

@@ -3,18 +3,25 @@
 //! The queue is `status.upgrade` of all OverlayNodes, so it survives the operator. A mesh first claims its turn there,
 //! and gets the image in a later reconciliation. The cache then shows its claim and so all earlier ones: if there are
 //! too many, it withdraws.
+//!
+//! A mesh whose restart is held keeps the new image, but no longer counts, unless the image may be the cause.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
+use super::gate::Notes;
 use crate::api::{OverlayNode, Upgrade, UpgradePhase};
 use crate::build::{self, names};
 use crate::reconcile::dereference::PodCounts;
 
 /// How often the first meshes in the queue look for their turn. Later ones look less often.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// How long a mesh keeps its turn while it is held in the middle of its restart. Ordinary copying ends sooner.
+const HELD_TURN: SignedDuration = SignedDuration::from_secs(60);
 
 /// The image of a mesh for now.
 #[derive(Debug, PartialEq)]
@@ -35,10 +42,11 @@ pub(in crate::reconcile) fn decide(
     set: Option<&StatefulSet>,
     default: &str,
     limit: usize,
+    now: Timestamp,
     all: impl FnOnce() -> Vec<Arc<OverlayNode>>,
 ) -> Decision {
     let wanted = build::image(node, default);
-    let upgrade = |phase| Upgrade { phase, image: wanted.clone() };
+    let upgrade = |phase| Upgrade { phase, image: wanted.clone(), held_since: None };
     let proceed = |is_rolling: bool| Decision {
         image: wanted.clone(),
         upgrade: is_rolling.then(|| upgrade(UpgradePhase::Rolling)),
@@ -55,7 +63,7 @@ pub(in crate::reconcile) fn decide(
     let all = all();
     let is_active = |other: &OverlayNode| !other.spec.paused && other.metadata.deletion_timestamp.is_none();
     let others = || all.iter().filter(|other| key(other) != key(node) && is_active(other));
-    let rolling = others().filter(|other| is_rolling(other)).count();
+    let rolling = others().filter(|other| is_rolling(other) && !lets_others_pass(other, now)).count();
     if is_rolling(node) && rolling < limit {
         return proceed(true);
     }
@@ -69,6 +77,22 @@ pub(in crate::reconcile) fn decide(
         upgrade: Some(upgrade(phase)),
         wait: Some(INTERVAL.saturating_mul(rounds.max(1))),
     }
+}
+
+/// `status.upgrade.heldSince` of a mesh whose gate says this.
+#[must_use]
+pub(in crate::reconcile) fn held_since(node: &OverlayNode, gate: &Notes, pods: PodCounts, now: Time) -> Option<Time> {
+    // Missing sessions or a pod that doesn't start may be the fault of the image, once a pod has been replaced.
+    let is_untouched = pods.updated == 0 && pods.existing >= node.spec.replicas;
+    let is_held = is_rolling(node) && gate.waiting.is_some() && (gate.waits_for_copies || is_untouched);
+    let previous = node.status.as_ref().and_then(|status| status.upgrade.as_ref()?.held_since.clone());
+    is_held.then(|| previous.unwrap_or(now))
+}
+
+fn lets_others_pass(node: &OverlayNode, now: Timestamp) -> bool {
+    let Some(status) = &node.status else { return false };
+    let held_since = status.upgrade.as_ref().and_then(|upgrade| upgrade.held_since.as_ref());
+    held_since.is_some_and(|since| status.updated_replicas == 0 || now.duration_since(since.0) >= HELD_TURN)
 }
 
 /// The image that `node` keeps until its turn. None if it needs no turn: its own spec has changed the image, or none of
@@ -88,8 +112,11 @@ fn outdated_image<'a>(node: &'a OverlayNode, wanted: &str) -> Option<&'a str> {
 #[must_use]
 pub(in crate::reconcile) fn while_paused(node: &OverlayNode, default: &str) -> Option<Upgrade> {
     let image = build::image(node, default);
-    (!is_pinned(node) && outdated_image(node, &image).is_some())
-        .then_some(Upgrade { phase: UpgradePhase::Waiting, image })
+    (!is_pinned(node) && outdated_image(node, &image).is_some()).then_some(Upgrade {
+        phase: UpgradePhase::Waiting,
+        image,
+        held_since: None,
+    })
 }
 
 fn is_pinned(node: &OverlayNode) -> bool {
@@ -124,6 +151,8 @@ mod tests {
 
     use super::*;
 
+    const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
+
     /// A ready mesh with the old image, unless `traits` says otherwise.
     fn mesh(index: usize, traits: &str) -> Arc<OverlayNode> {
         let has = |word| traits.split('+').any(|found| found == word);
@@ -136,10 +165,12 @@ mod tests {
         };
         let phase = ["Rolling", "Waiting"].into_iter().find(|phase| has(phase));
         let mut node = OverlayNode::new(&format!("mesh{index}"), Default::default());
+        let held_since = has("held").then_some(if has("long") { NOW - HELD_TURN } else { NOW }).map(Time);
         let status = json!({
+            "updatedReplicas": i32::from(has("begun")),
             "observedGeneration": 1, "readyReplicas": if has("down") { 0 } else { 3 },
             "effective": build::effective(&node, Some("old".to_owned())),
-            "upgrade": phase.map(|phase| json!({ "phase": phase, "image": "new" })),
+            "upgrade": phase.map(|phase| json!({ "phase": phase, "image": "new", "heldSince": held_since })),
             "conditions": [{ "type": condition, "status": "True", "lastTransitionTime": "2027-01-01T00:00:00Z" }],
         });
         node.status = serde_json::from_value(status).unwrap();
@@ -157,12 +188,15 @@ mod tests {
             (1, "unready ready", "waits claims"),
             (1, "stalled unready", "waits claims"),
             (1, "Rolling+paused ready", "claims"),
+            (1, "Rolling+held ready ready", "rolls claims waits"),
+            (1, "Rolling+held+begun ready", "rolls waits"),
+            (1, "Rolling+held+begun+long ready", "rolls claims"),
             (1, "Rolling+down down Waiting+down", "rolls skips waits"),
             (1, "Rolling edited Waiting+edited", "rolls skips waits"),
         ] {
             let all: Vec<_> = meshes.split(' ').enumerate().map(|(index, traits)| mesh(index, traits)).collect();
             let found = all.iter().filter(|node| !node.spec.paused).map(|node| {
-                let decision = decide(node, Some(&StatefulSet::default()), "new", limit, || all.clone());
+                let decision = decide(node, Some(&StatefulSet::default()), "new", limit, NOW, || all.clone());
                 match (decision.image.as_str(), decision.upgrade.map(|upgrade| upgrade.phase)) {
                     ("old", Some(UpgradePhase::Waiting)) => "waits",
                     ("old", Some(UpgradePhase::Rolling)) => "claims",
@@ -176,11 +210,24 @@ mod tests {
     }
 
     #[test]
+    fn a_mesh_is_held_unless_the_new_image_may_be_the_cause() {
+        let node = mesh(0, "Rolling+held+long");
+        for (waits_for_copies, existing, updated, is_held) in
+            [(true, 3, 2, true), (false, 3, 0, true), (false, 3, 1, false), (false, 2, 0, false)]
+        {
+            let gate = Notes { waiting: Some(String::new()), waits_for_copies, ..Notes::default() };
+            let pods = PodCounts { existing, updated, ..PodCounts::default() };
+            assert_eq!(held_since(&node, &gate, pods, Time(NOW)), is_held.then(|| Time(NOW - HELD_TURN)));
+        }
+        assert_eq!(held_since(&node, &Notes::default(), PodCounts::default(), Time(NOW)), None);
+    }
+
+    #[test]
     fn a_mesh_that_is_being_deleted_gives_up_its_turn() {
         let mut all = vec![mesh(0, "Rolling"), mesh(1, "Waiting")];
         Arc::make_mut(&mut all[0]).metadata.deletion_timestamp =
             serde_json::from_value(json!("2027-01-01T00:00:00Z")).unwrap();
-        let decision = decide(&all[1], Some(&StatefulSet::default()), "new", 1, || all.clone());
+        let decision = decide(&all[1], Some(&StatefulSet::default()), "new", 1, NOW, || all.clone());
         assert_eq!(decision.upgrade.unwrap().phase, UpgradePhase::Rolling);
     }
 
@@ -189,7 +236,7 @@ mod tests {
         let mut node = Arc::unwrap_or_clone(mesh(1, "Waiting+edited"));
         node.spec.image = serde_json::from_value(json!({ "tag": "2" })).unwrap();
         node.status.as_mut().unwrap().upgrade.as_mut().unwrap().image = "new:2".into();
-        let decision = decide(&node, Some(&StatefulSet::default()), "new:2", 1, || vec![mesh(0, "Rolling")]);
+        let decision = decide(&node, Some(&StatefulSet::default()), "new:2", 1, NOW, || vec![mesh(0, "Rolling")]);
         assert_eq!(decision, Decision { image: "new:2".into(), upgrade: None, wait: None });
     }
 }

@@ -8,32 +8,38 @@ use crate::api::{OverlayNode, OverlayNodeStatus, UpgradePhase};
 use crate::build::names;
 
 /// The end of a metric's name, its help, and its value. A mesh without a value has no series.
-type Gauge = (&'static str, &'static str, fn(&OverlayNodeStatus) -> Option<i32>);
+type Gauge = (&'static str, &'static str, fn(&OverlayNodeStatus) -> Option<i64>);
 
-const GAUGES: [Gauge; 10] = [
+const GAUGES: [Gauge; 11] = [
     ("ready", "1 if the condition Ready of an OverlayNode is true, else 0.", |status| Some(status.is("Ready").into())),
     ("trust_ready", "1 if the condition TrustReady of an OverlayNode is true, else 0.", |status| {
         Some(status.is("TrustReady").into())
     }),
     ("paused", "1 while spec.paused is true, else 0.", |status| Some(is_paused(status).into())),
-    ("ready_replicas", "Daemons that are ready.", |status| Some(status.ready_replicas)),
-    ("sidecars", "Running pods with the sidecar.", |status| Some(status.sidecar.as_ref()?.pods)),
-    ("sidecars_outdated", "Running pods with an older sidecar.", |status| Some(status.sidecar.as_ref()?.outdated_pods)),
+    ("ready_replicas", "Daemons that are ready.", |status| Some(status.ready_replicas.into())),
+    ("sidecars", "Running pods with the sidecar.", |status| Some(status.sidecar.as_ref()?.pods.into())),
+    ("sidecars_outdated", "Running pods with an older sidecar.", |status| {
+        Some(status.sidecar.as_ref()?.outdated_pods.into())
+    }),
     ("sidecars_missing", "Running pods with the label but no sidecar.", |status| {
-        Some(status.sidecar.as_ref()?.missing_pods)
+        Some(status.sidecar.as_ref()?.missing_pods.into())
     }),
     ("upgrade_waiting", "1 while it waits for a new default image.", |status| in_phase(status, UpgradePhase::Waiting)),
     ("upgrade_queued", "1 while it waits for a new default image, and is neither paused nor stalled.", |status| {
         if is_paused(status) || status.is("Stalled") { Some(0) } else { in_phase(status, UpgradePhase::Waiting) }
     }),
     ("upgrade_rolling", "1 while it changes to a new default image.", |status| in_phase(status, UpgradePhase::Rolling)),
+    ("values_lost_timestamp_seconds", "When it last lost values without a source; 0 if it never has.", |status| {
+        let lost_at = status.values.as_ref().and_then(|values| values.lost_at.as_ref());
+        Some(lost_at.map_or(0, |time| time.0.as_second()))
+    }),
 ];
 
 fn is_paused(status: &OverlayNodeStatus) -> bool {
     status.condition("Reconciling").is_some_and(|condition| condition.reason == "Paused")
 }
 
-fn in_phase(status: &OverlayNodeStatus, phase: UpgradePhase) -> Option<i32> {
+fn in_phase(status: &OverlayNodeStatus, phase: UpgradePhase) -> Option<i64> {
     Some(status.upgrade.as_ref().is_some_and(|upgrade| upgrade.phase == phase).into())
 }
 
@@ -45,7 +51,7 @@ pub(super) fn gauges(nodes: &[Arc<OverlayNode>]) -> Result<Registry, prometheus:
         let gauges = IntGaugeVec::new(options, &["namespace", "name"])?;
         for node in nodes {
             if let Some(value) = value(node.status.as_ref().unwrap_or(&unobserved)) {
-                gauges.with_label_values(&[names::namespace(node), names::name(node)]).set(value.into());
+                gauges.with_label_values(&[names::namespace(node), names::name(node)]).set(value);
             }
         }
         registry.register(Box::new(gauges))?;

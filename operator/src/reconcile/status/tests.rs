@@ -45,6 +45,7 @@ fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) ->
         cause: None,
         waiting: None,
         rollout: None,
+        values: None,
         now: at(seconds),
     }
 }
@@ -256,4 +257,23 @@ fn a_failure_keeps_the_applied_generation() {
         assert_eq!(fail(&previous, 1).last_applied(), Some(1));
         assert_eq!(fail(&fail(&previous, 2), 2).last_applied(), Some(1));
     }
+}
+
+#[test]
+fn a_trouble_of_values_is_announced_once_and_stays_while_no_daemon_can_tell() {
+    let with = |previous, troubles: &[Trouble], seconds| Facts {
+        values: Some(ValueState { status: Default::default(), troubles: troubles.to_vec() }),
+        ..facts(previous, pods(3, 3, 3, true), seconds)
+    };
+    let unknown = status(&with(None, &[Trouble::SourceUnknown], 0));
+    assert!(unknown.is("Ready") && !unknown.is("ValuesReady"));
+    assert!(unknown.condition("Ready").unwrap().message.ends_with("ValuesReady is false (SourceUnknown)"));
+    assert_eq!(status(&with(Some(&unknown), &[Trouble::SourceUnknown], 9)), unknown);
+    assert_eq!(status(&facts(Some(&unknown), pods(3, 3, 3, true), 9)), unknown);
+    assert_eq!(new_troubles(&with(Some(&unknown), &[Trouble::Full, Trouble::SourceUnknown], 9)), [Trouble::Full]);
+    assert!(status(&with(Some(&unknown), &[], 9)).is("ValuesReady"));
+
+    let all = [Trouble::Full, Trouble::WrongClock, Trouble::SourceUnknown, Trouble::ContentLost, Trouble::Lost(at(0))];
+    let worst = status(&with(None, &all, 0));
+    assert_eq!(new_troubles(&with(Some(&worst), &all, 9)), [], "the message has room for all");
 }

@@ -22,7 +22,7 @@ use super::tls_source::CertificateMode;
 use crate::build::{self, Credentials, TlsSecret};
 use crate::key_secrets::InstallationKeys;
 use crate::reconcile::dereference::ExistingSecrets;
-use crate::trust::{TokenPair, TrustError, token_version};
+use crate::trust::{TokenPair, TrustError, allows_objects, token_version};
 
 /// Valid credentials. No `Debug`: they contain private keys.
 pub(in crate::reconcile) struct ValidCredentials {
@@ -100,6 +100,12 @@ pub(in crate::reconcile) fn reuse_or_issue(
 #[must_use]
 pub(in crate::reconcile) fn stored_token_version(existing: &ExistingSecrets) -> Option<u16> {
     text(existing.token.as_ref()?, build::PEER_TOKEN).map(token_version)
+}
+
+/// Whether the stored token for the daemons' sockets has rights for objects, which version 0.1 doesn't know.
+#[must_use]
+pub(in crate::reconcile) fn stored_token_allows_objects(existing: &ExistingSecrets) -> bool {
+    existing.token.as_ref().and_then(|secret| text(secret, build::LOCAL_TOKEN)).is_some_and(allows_objects)
 }
 
 /// Whether the Secret NAME-tls holds a private key and belongs to the OverlayNode `uid`.

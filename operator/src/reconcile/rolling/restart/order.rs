@@ -1,6 +1,7 @@
 //! Whose turn it is in a rolling restart, and which partition keeps Kubernetes from stopping anybody else. Performs no I/O.
 
 use crate::reconcile::rolling::gate::{self, Gate, Notes, Wait};
+use crate::reconcile::rolling::keepers::{Capacity, Keepers, Risk};
 use crate::reconcile::rolling::survey::Member;
 
 /// A StatefulSet whose template Kubernetes has seen.
@@ -17,6 +18,7 @@ pub(super) struct Restart<'a> {
     /// The pods have disks, whose objects outlast a daemon that is down.
     pub has_storage: bool,
     pub fanout: u32,
+    pub capacity: &'a Capacity,
     /// `spec.stopRegardless`
     pub regardless: bool,
 }
@@ -30,7 +32,7 @@ pub(super) struct Turn {
     pub is_foreign: bool,
     /// No pod is outdated.
     pub is_done: bool,
-    /// Some daemon has the only copy of an object.
+    /// An eviction could lose objects or values.
     pub holds_evictions: bool,
     pub notes: Notes,
 }
@@ -40,11 +42,16 @@ impl Restart<'_> {
         let count = self.updated.len();
         let only_keeper = self.members.iter().find(|member| member.report.is_some_and(|it| it.only_copies > 0));
         let is_unknown = self.held_evictions && self.members.iter().any(|it| it.is_alive() && it.report.is_none());
-        let holds_evictions = !self.regardless && count > 0 && (only_keeper.is_some() || is_unknown);
+        let is_guarded = !self.regardless && count > 0;
+        let holds_objects = is_guarded && (only_keeper.is_some() || is_unknown);
+        let risk = self.keepers().check_evictions().filter(|_| is_guarded);
+        let holds_evictions = holds_objects || risk.is_some();
         let is_calm = self.outdated().next().is_none() && !self.members.iter().any(|member| member.is_changing);
-        let held = only_keeper.filter(|_| holds_evictions && is_calm).map(|Member { name, .. }| {
+        let held_for_objects = only_keeper.map(|Member { name, .. }| {
             format!("no drain can evict a daemon until another one has copied the objects that only {name} has")
         });
+        let held_for_values = risk.as_ref().map(|risk| format!("no drain can evict a daemon, because {risk}"));
+        let held = held_for_objects.or(held_for_values).filter(|_| holds_evictions && is_calm);
         // A single daemon has nobody to hand its objects to, and nobody else could report their loss.
         let is_single = self.members.len() == 1;
         let loss = gate::loss(self.members).filter(|_| is_single && self.members.iter().all(|it| it.pod.is_none()));
@@ -58,8 +65,12 @@ impl Restart<'_> {
             return Turn { partition, is_foreign, is_done: true, ..turn };
         };
         let turn = Turn { is_foreign: self.is_foreign || self.partition == 0, ..turn };
-        let lowered =
-            |due: &[usize]| if turn.is_foreign { 0 } else { due.iter().copied().fold(self.partition, usize::min) };
+        let lowered = |due: &[usize]| match due.iter().min() {
+            // Kubernetes would go on with the other pods, or replace all unready ones at once.
+            Some(first) if turn.is_foreign && risk.is_some() => self.raised(*first),
+            Some(first) if !turn.is_foreign => self.partition.min(*first),
+            _ => 0,
+        };
         let down = self.down();
         if !down.is_empty() {
             let crashed = down.iter().filter(|it| self.members.get(**it).is_some_and(|it| it.has_crashed)).count();
@@ -68,11 +79,14 @@ impl Restart<'_> {
             return Turn { partition: lowered(&down), due: down, notes: Notes { loss, ..turn.notes.clone() }, ..turn };
         }
         let Some(wait) = self.wait(next, member) else {
-            let notes = Notes { loss: gate::loss(std::slice::from_ref(member)), ..turn.notes.clone() };
+            let value_loss = self.keepers().check_replacement(next).as_ref().map(gate::value_loss);
+            let notes = Notes { loss: gate::loss(std::slice::from_ref(member)), value_loss, ..turn.notes.clone() };
             return Turn { partition: lowered(&[next]), due: vec![next], notes, ..turn };
         };
         let is_starting = self.members.iter().take(count).skip(next + 1).any(|member| member.is_starting);
-        let is_left_to_kubernetes = turn.is_foreign && is_starting && !holds_evictions;
+        // Kubernetes spares the last old pod until the new ones are ready, which includes that they have its values.
+        let is_covered = matches!(risk, Some(Risk::NoKeeper(_))) && next == 0 && member.is_ready;
+        let is_left_to_kubernetes = turn.is_foreign && is_starting && !holds_objects && (risk.is_none() || is_covered);
         let is_ordinary =
             matches!(wait, Wait::Pod(_)) && self.members.iter().any(|it| it.is_changing && !it.is_overdue);
         let notes = Notes::waiting(member, &wait);
@@ -81,6 +95,10 @@ impl Restart<'_> {
             notes: Notes { waiting: notes.waiting.filter(|_| !is_ordinary), ..notes },
             ..turn
         }
+    }
+
+    fn keepers(&self) -> Keepers<'_> {
+        Keepers { members: self.members, replicas: self.updated.len(), capacity: self.capacity }
     }
 
     fn outdated(&self) -> impl DoubleEndedIterator<Item = (usize, &Member)> {
@@ -99,10 +117,14 @@ impl Restart<'_> {
     fn down(&self) -> Vec<usize> {
         // The partition then includes the pods above it. Kubernetes spares those only if they are ready, and without
         // its feature MaxUnavailableStatefulSet it stops the highest one in any case.
-        let may_stop = |member: &Member| self.regardless || member.report.is_some_and(|it| it.only_copies == 0);
+        let may_stop = |ordinal: usize, member: &Member| {
+            let has_no_only_copy = member.report.is_some_and(|it| it.only_copies == 0);
+            self.regardless || has_no_only_copy && self.keepers().check_replacement(ordinal).is_none()
+        };
         let may_go_first = |(ordinal, member): &(usize, &Member)| {
             let mut above = self.outdated().filter(|(other, above)| other > ordinal && above.is_running);
-            !member.is_running && above.all(|(_, above)| above.is_ready && !member.is_changing && may_stop(above))
+            !member.is_running
+                && above.all(|(other, above)| above.is_ready && !member.is_changing && may_stop(other, above))
         };
         self.outdated().filter(may_go_first).map(|(ordinal, _)| ordinal).collect()
     }
@@ -119,14 +141,19 @@ impl Restart<'_> {
             }
         };
         let pod = self.members.iter().enumerate().find(holds_up).map(|(_, other)| Wait::Pod(other.name.clone()));
-        let mesh = self.members.get(..self.updated.len()).filter(|_| !self.regardless);
-        pod.or_else(|| Gate::new(mesh?, self.fanout).check(&(next..next + 1)))
+        if pod.is_some() || self.regardless {
+            return pod;
+        }
+        let mesh = self.members.get(..self.updated.len())?;
+        let wait = Gate::new(mesh, self.fanout).check(&(next..next + 1));
+        wait.or_else(|| self.keepers().check_replacement(next).map(Wait::Values))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::reconcile::rolling::keepers::tests::capacity;
     use crate::reconcile::rolling::survey::tests::mesh;
 
     /// Members whose letter is a capital are updated.
@@ -141,6 +168,7 @@ mod tests {
             held_evictions: false,
             has_storage: false,
             fanout: 6,
+            capacity: &capacity(),
             regardless: false,
         };
         change(&mut restart);
@@ -162,6 +190,9 @@ mod tests {
             ("r r U", None, "the new template doesn't become ready"),
             ("r2 R1 R1", None, "the new daemons reach each other only through the last old one"),
             ("r2 r211 R2", None, "the next one has an only copy"),
+            ("r1:values R1:values", Some(0), "the new daemon has the values"),
+            ("r1:values R1:stale", None, "it is not current"),
+            ("r2:excess r2:excess r2:excess", None, "the limits were lowered"),
         ] {
             assert_eq!(turn(pods, 3, |_| ()).due, expected.as_slice(), "{case}");
         }
@@ -176,6 +207,8 @@ mod tests {
             ("u u U", &[1]),
             ("d r", &[0]),
             ("d r1 r111", &[]),
+            ("d r0:values", &[]),
+            ("d r1:values r1:values", &[0]),
             ("R r", &[1]),
             ("d u u", &[2]),
             ("", &[]),
@@ -196,6 +229,11 @@ mod tests {
             ("T R111 R1", 0, 0, "the last pod is being replaced"),
             ("R2 R211 R2", 0, 3, "the next restart must not begin"),
             ("R2 R21 R2", 3, 0, "now it may"),
+            ("r0:values T", 0, 0, "the new pod is ready only with the values"),
+            ("u1:values u1:values T", 0, 2, "Kubernetes would replace both unready daemons"),
+            ("u2:values u2:values U2:values", 2, 1, "so they go one at a time"),
+            ("r1:excess r1:excess T", 0, 2, "the new pod will be ready without all values"),
+            ("U2:values U2:values U2:values", 0, 3, "the next restart would replace all at once"),
         ] {
             assert_eq!(turn(pods, before, |restart| restart.is_foreign = true).partition, after, "{case}");
         }
@@ -218,6 +256,18 @@ mod tests {
         assert!(keeping.partition == 1 && keeping.holds_evictions && keeping.notes.loss.is_none());
         assert!(turn("r011", 1, |_| ()).due.is_empty());
         assert!(turn("T011", 0, |_| ()).notes.loss.is_some() && turn("T0", 0, |_| ()).notes.loss.is_none());
+    }
+
+    #[test]
+    fn a_single_daemon_is_held_while_it_has_values_without_a_source() {
+        let held = turn("R0:values", 0, |_| ());
+        assert!(held.partition == 1 && held.holds_evictions && held.notes.held.unwrap().contains("spec.replicas"));
+        let waiting = turn("r0:values", 1, |_| ());
+        assert!(waiting.due.is_empty() && waiting.notes.waits_for_copies);
+        let forced = turn("r0:values", 1, |restart| restart.regardless = true);
+        assert!(forced.due == [0] && !forced.holds_evictions && forced.notes.value_loss.unwrap().contains("m-0"));
+        let sourced = turn("r0:sourced", 1, |_| ());
+        assert!(sourced.due == [0] && !sourced.holds_evictions && sourced.notes.value_loss.is_none());
     }
 
     #[test]

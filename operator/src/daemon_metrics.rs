@@ -1,0 +1,70 @@
+//! Reads the text that a daemon serves at `/metrics`.
+
+/// The metrics of one daemon. A pod may run any image, so the text may be anything.
+#[derive(Clone, Copy)]
+pub(crate) struct DaemonMetrics<'a>(pub &'a str);
+
+/// One line of the text.
+struct Sample<'a> {
+    /// With their braces. Empty if there are none.
+    labels: &'a str,
+    /// None unless it is a number that is not negative.
+    value: Option<u64>,
+}
+
+impl<'a> DaemonMetrics<'a> {
+    /// The value of the first series of a metric.
+    pub(crate) fn value(self, name: &str) -> Option<u64> {
+        self.samples(name).next()?.value
+    }
+
+    /// The value of the series that has `label`, such as `role="kept"`.
+    pub(crate) fn value_with(self, name: &str, label: &str) -> Option<u64> {
+        self.samples(name).find(|sample| sample.labels.contains(label))?.value
+    }
+
+    /// The sum of all series of a metric. None if it has none.
+    pub(crate) fn sum(self, name: &str) -> Option<u64> {
+        let values: Option<Vec<u64>> = self.samples(name).map(|sample| sample.value).collect();
+        values?.into_iter().reduce(u64::saturating_add)
+    }
+
+    /// How many series a metric has.
+    pub(crate) fn series(self, name: &str) -> usize {
+        self.samples(name).count()
+    }
+
+    /// The daemon's version.
+    pub(crate) fn version(self) -> Option<&'a str> {
+        let labels = self.samples("overlay_build_info").next()?.labels;
+        labels.split_once("version=\"")?.1.split('"').next()
+    }
+
+    fn samples(self, name: &str) -> impl Iterator<Item = Sample<'a>> {
+        self.0.lines().filter_map(move |line| {
+            let (labels, number) = line.strip_prefix(name)?.rsplit_once(' ')?;
+            let has_longer_name = !labels.is_empty() && !labels.starts_with('{');
+            let number = number.parse::<f64>().ok().filter(|number| *number >= 0.0);
+            (!has_longer_name).then_some(Sample { labels, value: number.map(|number| number as u64) })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn series_are_found_by_their_whole_name() {
+        let metrics = DaemonMetrics(
+            "# TYPE sessions gauge\nsessions_total 9\nsessions{group=\"a b\"} 2\nsessions{group=\"c\"} 1\nodd NaN\nend 1.8e9",
+        );
+        assert_eq!(metrics.value("sessions"), Some(2));
+        assert_eq!(metrics.value_with("sessions", "group=\"c\""), Some(1));
+        assert_eq!((metrics.sum("sessions"), metrics.series("sessions")), (Some(3), 2));
+        assert_eq!(metrics.value("end"), Some(1_800_000_000));
+        for name in ["session", "odd", "absent"] {
+            assert_eq!((metrics.value(name), metrics.sum(name)), (None, None), "{name}");
+        }
+    }
+}

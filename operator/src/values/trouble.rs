@@ -1,0 +1,118 @@
+//! What can be wrong with the values of a mesh, and what to do about it.
+
+use std::fmt;
+
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+
+use super::report::ValueReport;
+use crate::api::OverlayNode;
+
+/// The type of the condition that reports troubles.
+pub(crate) const CONDITION: &str = "ValuesReady";
+/// How long a loss is reported. Nothing shows whether the values were set again.
+const LOSS_REPORTED_FOR: SignedDuration = SignedDuration::from_hours(24);
+
+/// One thing that is wrong. Its text has no counts, so it stays the same while the trouble lasts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trouble {
+    /// Writes are refused for lack of room.
+    Full,
+    /// A daemon refuses writes because of its clock.
+    WrongClock,
+    /// A prefix waits for its source.
+    SourceUnknown,
+    /// A key names an object that no daemon has.
+    ContentLost,
+    /// The mesh has forgotten values at this time.
+    Lost(Timestamp),
+}
+
+/// The troubles that the `reports` of the daemons of `node` show, and the loss at `lost_at` if that is recent.
+pub(crate) fn troubles(
+    node: &OverlayNode,
+    reports: &[ValueReport],
+    lost_at: Option<Timestamp>,
+    now: Timestamp,
+) -> Vec<Trouble> {
+    let sources = node.spec.values.as_ref().map_or(0, |values| values.sources.len()) as u64;
+    let loaded = || reports.iter().filter(|report| report.has_loaded());
+    let recent_loss = lost_at.filter(|at| now.duration_since(*at) < LOSS_REPORTED_FOR);
+    let found = [
+        loaded().any(|report| report.is_full(sources)).then_some(Trouble::Full),
+        loaded().any(|report| report.has_wrong_clock).then_some(Trouble::WrongClock),
+        loaded().any(|report| report.unknown_sources > 0).then_some(Trouble::SourceUnknown),
+        loaded().any(|report| report.lost_contents > 0).then_some(Trouble::ContentLost),
+        recent_loss.map(Trouble::Lost),
+    ];
+    found.into_iter().flatten().collect()
+}
+
+impl Trouble {
+    /// The reason of the condition and of the event.
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            Self::Full => "ValuesFull",
+            Self::WrongClock => "WrongClock",
+            Self::SourceUnknown => "SourceUnknown",
+            Self::ContentLost => "ContentLost",
+            Self::Lost(_) => "ValuesLost",
+        }
+    }
+
+    /// What applications notice.
+    pub(crate) fn effect(self) -> String {
+        match self {
+            Self::Full => "the room for values is full, so writes are refused".to_owned(),
+            Self::WrongClock => "a daemon refuses values, because its clock is far from its peers' clocks".to_owned(),
+            Self::SourceUnknown => "a prefix of spec.values.sources is unknown, so its readers get 503".to_owned(),
+            Self::ContentLost => "the content of a large value is lost, so its readers get 503".to_owned(),
+            Self::Lost(at) => format!("values that were written before {at} may be lost"),
+        }
+    }
+
+    pub(crate) fn remedy(self) -> &'static str {
+        match self {
+            Self::Full => "raise spec.values.memory or spec.values.maxKeys, or delete values",
+            Self::WrongClock => "set the clocks of the nodes",
+            Self::SourceUnknown => "let its source fill it (`overlay-daemon status` in a daemon's pod names it)",
+            Self::ContentLost => "set that value again, or delete it",
+            Self::Lost(_) => "set those again that have no source",
+        }
+    }
+}
+
+impl fmt::Display for Trouble {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.effect(), self.remedy())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_trouble_is_found_and_nothing_else() {
+        let node = OverlayNode::new("mesh", serde_json::from_str(r#"{"values": {"sources": ["a/*"]}}"#).unwrap());
+        let healthy = ValueReport::healthy();
+        let of_tombstones =
+            ValueReport { tombstones: 100_000, bytes: 8 << 20, tombstone_bytes: Some((8 << 20) - 2_000), ..healthy };
+        let loading = ValueReport { unknown_sources: 1, remembers_since: Some(0), is_current: false, ..healthy };
+        for (report, expected, case) in [
+            (healthy, None, "all is well"),
+            (ValueReport { bytes: (8 << 20) - 50_000, ..healthy }, Some(Trouble::Full), "only small values fit"),
+            (ValueReport { values: 99_999, ..healthy }, Some(Trouble::Full), "the source takes the last key"),
+            (ValueReport { values: 99_998, ..healthy }, None, "one key is left"),
+            (ValueReport { has_dropped: true, ..healthy }, Some(Trouble::Full), "it has dropped values"),
+            (of_tombstones, None, "tombstones make way"),
+            (of_tombstones.of_version_0_3(), Some(Trouble::Full), "they don't in version 0.3"),
+            (ValueReport { has_wrong_clock: true, ..healthy }, Some(Trouble::WrongClock), "its clock is wrong"),
+            (ValueReport { unknown_sources: 1, ..healthy }, Some(Trouble::SourceUnknown), "no fill yet"),
+            (loading, None, "it has not got the fill from its peers yet"),
+            (loading.of_version_0_3(), None, "the same in version 0.3"),
+            (ValueReport { lost_contents: 1, ..healthy }, Some(Trouble::ContentLost), "an object is gone"),
+        ] {
+            assert_eq!(troubles(&node, &[healthy, report], None, Timestamp::UNIX_EPOCH), expected.as_slice(), "{case}");
+        }
+    }
+}

@@ -247,6 +247,69 @@ tests:
         exp_samples: [] # well
       - { expr: *ValuesRefused, eval_time: 25m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *ValuesRefused, eval_time: 40m, exp_samples: [] } # gone
+  - name: OverlayValuesRefused counts no tombstones
+    interval: 1m
+    input_series:
+      - series: overlay_value_bytes{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 95+0x40 stale
+      - series: overlay_value_bytes_limit{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 100+0x40 stale
+      - series: overlay_value_tombstone_bytes{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 50+0x20 0+0x19 stale
+    promql_expr_test:
+      - expr: &Tombstones count(ALERTS{alertname="OverlayValuesRefused",alertstate="firing",namespace!=""})
+        eval_time: 15m
+        exp_samples: [] # well
+      - { expr: *Tombstones, eval_time: 35m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *Tombstones, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayValuesRefused counts the tombstones of version 0.3
+    interval: 1m
+    input_series:
+      - series: overlay_values{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 5+0x40 stale
+      - series: overlay_value_keys_limit{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 100+0x40 stale
+      - series: overlay_value_tombstones{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x20 90+0x19 stale
+    promql_expr_test:
+      - expr: &OldTombstones count(ALERTS{alertname="OverlayValuesRefused",alertstate="firing",namespace!=""})
+        eval_time: 15m
+        exp_samples: [] # well
+      - { expr: *OldTombstones, eval_time: 35m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *OldTombstones, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayValuesRefused when writes keep finding no room
+    interval: 1m
+    input_series:
+      - series: overlay_value_capacity_refusals_total{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0 1+0x19 2+1x19 stale
+    promql_expr_test:
+      - expr: &NoRoom count(ALERTS{alertname="OverlayValuesRefused",alertstate="firing",namespace!=""})
+        eval_time: 15m
+        exp_samples: [] # well
+      - { expr: *NoRoom, eval_time: 35m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *NoRoom, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayValueContentLost
+    interval: 1m
+    input_series:
+      - series: overlay_values_lost_contents{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x20 1+0x19 stale
+    promql_expr_test:
+      - expr: &ContentLost count(ALERTS{alertname="OverlayValueContentLost",alertstate="firing",namespace!=""})
+        eval_time: 15m
+        exp_samples: [] # well
+      - { expr: *ContentLost, eval_time: 35m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *ContentLost, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayValuesLost
+    interval: 1m
+    input_series:
+      - series: overlay_operator_overlaynode_values_lost_timestamp_seconds{namespace="shop",name="mesh"}
+        values: 0+0x20 1200+0x80
+    promql_expr_test:
+      - expr: &ValuesLost count(ALERTS{alertname="OverlayValuesLost",alertstate="firing",namespace!=""})
+        eval_time: 15m
+        exp_samples: [] # well
+      - { expr: *ValuesLost, eval_time: 35m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *ValuesLost, eval_time: 85m, exp_samples: [] } # over an hour ago
   - name: OverlayObjectsAtRisk
     interval: 1m
     input_series:

@@ -166,18 +166,38 @@ groups:
         annotations:
           summary: A prefix of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} waits for its source.
           description: Readers can't tell which keys exist, and get 503.
+      - alert: OverlayValuesLost
+        expr: |
+          time() - max by (namespace, exported_namespace, name) (
+            max_over_time(overlay_operator_overlaynode_values_lost_timestamp_seconds[2m]) > 0
+          ) < 3600
+        labels: { severity: warning }
+        annotations:
+          summary: Mesh {{ or $labels.exported_namespace $labels.namespace }}/{{ $labels.name }} has lost values within the last hour.
+          description: Keys without a source may be absent or out of date. Set them again.
+      - alert: OverlayValueContentLost
+        expr: max by (namespace, overlay_rustyonions_io_name) (overlay_values_lost_contents) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The content of a large value of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} is lost.
+          description: Its readers get 503. Set the value again, or delete it.
+      # Tombstones make way for values, except in daemons of version 0.3, which don't say how much they take.
       - alert: OverlayValuesRefused
         expr: |
           max by (namespace, overlay_rustyonions_io_name) (
-            overlay_value_bytes / overlay_value_bytes_limit > 0.9
-            or (overlay_values + overlay_value_tombstones) / overlay_value_keys_limit > 0.9
+            (overlay_value_bytes - overlay_value_tombstone_bytes) / overlay_value_bytes_limit > 0.9
+            or overlay_values / overlay_value_keys_limit > 0.9
+            or (overlay_value_bytes / overlay_value_bytes_limit > 0.9 unless overlay_value_tombstone_bytes)
+            or ((overlay_values + overlay_value_tombstones) / overlay_value_keys_limit > 0.9 unless overlay_value_tombstone_bytes)
+            or increase(overlay_value_capacity_refusals_total[5m]) > 0
             or overlay_values_wrong_clock > 0
           )
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: Mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} refuses values, or is about to.
-          description: Its values take over 90 % of a limit, or a daemon's clock is wrong.
+          description: Its values take over 90 % of a limit, writes keep finding no room, or a daemon's clock is wrong.
       - alert: OverlayObjectsAtRisk
         expr: sum by (namespace, overlay_rustyonions_io_name) (overlay_objects_unpaired) > 0
         for: 10m

@@ -40,6 +40,7 @@ const CASES: &[Case<World>] = &[
         objects::an_object_outlasts_restarts_and_a_full_budget_is_explained,
     ),
     ("values_outlast_a_rolling_restart_and_scaling", values::outlast_a_rolling_restart_and_scaling_from_seven_to_two),
+    ("values_hold_a_single_daemon", values::hold_a_single_daemon_until_it_is_stopped_regardless),
     ("a_gossip_setting_changes_in_running_daemons", path::a_gossip_setting_changes_in_running_daemons),
     ("a_deleted_pod_rejoins_under_traffic", path::a_deleted_pod_rejoins_under_traffic),
     ("another_operator_takes_over", path::another_operator_takes_over),

@@ -61,3 +61,33 @@ pub(crate) fn outlast_a_rolling_restart_and_scaling_from_seven_to_two(world: &Wo
     ensure!(watched.matches(r#""key":"models/prod""#).count() == 1, "{watched}");
     world.kubectl(&format!("delete -n {NAMESPACE} overlaynode/mesh pod/early pod/late")).map(drop)
 }
+
+/// A script sets a value as soon as its new mesh is ready. Nothing that is planned then stops the only daemon.
+pub(crate) fn hold_a_single_daemon_until_it_is_stopped_regardless(world: &World) -> Result<()> {
+    const SINGLE: &str = "single";
+    let apply = |more: &str| {
+        world.apply_node(SINGLE, "mesh", &format!(r#"{{drain: {{delay: 1s}}, sidecar: {{publish: [news]}}, {more}}}"#))
+    };
+    let wait_until_held = |message| {
+        world.wait_for_message(SINGLE, "mesh", "Ready", message)?;
+        world.wait_for_message(SINGLE, "mesh", "Ready", "mesh-0 has the only copy of values")?;
+        ensure!(output(&mut world.exec(SINGLE, "mesh-0", &["value", "get", "flag"]))? == "on");
+        Ok(())
+    };
+    world.restricted_namespace(SINGLE)?;
+    apply("replicas: 1")?;
+    world.wait_ready(SINGLE, "mesh")?;
+    output(&mut world.exec(SINGLE, "mesh-0", &["value", "set", "flag", "on"]))?;
+    wait::until_true("its metrics to show it", || Ok(world.metric(SINGLE, "mesh-0", "overlay_values")? > 0.0))?;
+
+    apply("replicas: 0")?;
+    wait_until_held("stopping 1 more")?;
+    let restart = "replicas: 1, podMetadata: {annotations: {restart: '1'}}";
+    apply(restart)?;
+    wait_until_held("0 of 1 are updated")?;
+
+    apply(&format!("{restart}, stopRegardless: true"))?;
+    world.admin().event(SINGLE, "OverlayNode", "mesh", "ValuesLost")?;
+    world.wait_for_message(SINGLE, "mesh", "ValuesReady", "may be lost")?;
+    world.kubectl(&format!("delete -n {SINGLE} overlaynode/mesh")).map(drop)
+}

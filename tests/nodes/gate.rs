@@ -23,12 +23,12 @@ fn has_all(world: &World, names: &[String]) -> Result<()> {
     output(world.exec(APPS, "mesh-0", &["has"]).args(names)).map(drop)
 }
 
-fn patch(world: &World, spec: &str) -> Result<()> {
+pub(crate) fn patch(world: &World, spec: &str) -> Result<()> {
     world.kubectl(&format!(r#"patch -n {APPS} overlaynode mesh --type=merge -p {{"spec":{spec}}}"#)).map(drop)
 }
 
 /// Waits until `change` has replaced every pod.
-fn replaces_all(world: &World, change: impl FnOnce() -> Result<()>) -> Result<()> {
+pub(crate) fn replaces_all(world: &World, change: impl FnOnce() -> Result<()>) -> Result<()> {
     let old = world.pods(APPS, "mesh")?;
     change()?;
     for replaced in 1..=old.len() {

@@ -4,6 +4,7 @@
 mod scheduling;
 mod check;
 mod gate;
+mod values;
 mod load;
 mod losses;
 
@@ -23,6 +24,10 @@ const CASES: &[Case<World>] = &[
     ("gate_restarts_and_rotations_wait_for_slow_copies", gate::restarts_and_rotations_wait_for_slow_copies),
     ("gate_a_single_daemon_with_objects_stays", gate::a_single_daemon_with_objects_is_neither_restarted_nor_evicted),
     ("gate_scaling_down_waits_for_room_or_tells_of_the_loss", gate::scaling_down_waits_for_room_or_tells_of_the_loss),
+    ("values_troubles_are_reported", values::troubles_are_reported_once_and_while_they_last),
+    ("values_a_restart_waits_for_room", values::a_restart_waits_until_new_daemons_have_room),
+    ("values_overloaded_daemons_stay", values::overloaded_daemons_are_neither_evicted_nor_restarted_together),
+    ("values_a_tenant_with_values_is_not_removed", values::a_tenant_with_values_is_not_removed),
     ("three_micronodes_hide_every_fault_of_one_node", |world| losses::three_daemons(world, Micronode)),
     ("three_macronodes_hide_every_fault_of_one_node", |world| losses::three_daemons(world, Macronode)),
     ("five_micronodes_lose_nothing_with_any_node", |world| losses::five_daemons(world, Micronode)),

@@ -2,6 +2,7 @@
 //! first two releases have the same image tag.
 
 mod traffic;
+mod values;
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -17,6 +18,9 @@ use overlay_tests::wait::{self, Poll};
 
 const RELEASE: &str = "overlay-operator";
 const TODAY: &str = env!("CARGO_PKG_VERSION");
+/// The writers of values with the release's sidecar, and with today's.
+const OLD_WRITER: &str = "old-writer";
+const NEW_WRITER: &str = "new-writer";
 
 /// A released commit.
 struct Release {
@@ -25,6 +29,7 @@ struct Release {
     has_sidecars: bool,
     promises_order: bool,
     has_objects: bool,
+    has_values: bool,
     /// A daemon of d5d25a3 that has just started reports gaps that aren't there.
     has_false_gaps: bool,
 }
@@ -43,16 +48,21 @@ const THIRD: Release = Release {
     has_sidecars: true,
     promises_order: true,
     has_objects: true,
+    has_values: false,
     has_false_gaps: false,
 };
+const FOURTH: Release = Release { commit: "f94c602", tag: "0.3.0", has_values: true, ..THIRD };
 
 const CASES: &[Case<()>] = &[
     ("upgrade_and_rollback_6432908", |()| upgrade_and_rollback_lose_nothing(&FIRST)),
     ("upgrade_and_rollback_d5d25a3", |()| upgrade_and_rollback_lose_nothing(&SECOND)),
     ("upgrade_and_rollback_f467aff", |()| upgrade_and_rollback_lose_nothing(&THIRD)),
+    ("upgrade_and_rollback_f94c602", |()| upgrade_and_rollback_lose_nothing(&FOURTH)),
+    ("a_held_mesh_delays_no_other_f94c602", |()| a_held_mesh_delays_no_other(&FOURTH)),
     ("pinned_daemons_6432908", |()| pinned_daemons_work(&FIRST)),
     ("pinned_daemons_d5d25a3", |()| pinned_daemons_work(&SECOND)),
     ("pinned_daemons_f467aff", |()| pinned_daemons_work(&THIRD)),
+    ("pinned_daemons_f94c602", |()| pinned_daemons_work(&FOURTH)),
 ];
 
 fn main() -> ExitCode {
@@ -74,6 +84,10 @@ fn start(release: &Release) -> Result<(World, String)> {
 
 fn helm(world: &World, arguments: &[&str]) -> Result<()> {
     world.cluster.helm(&[arguments, &["--namespace", SYSTEM, "--wait"]].concat()).map(drop)
+}
+
+fn upgrade(world: &World) -> Result<()> {
+    helm(world, &["upgrade", RELEASE, &World::file("charts/overlay-operator"), "--reuse-values"])
 }
 
 /// Waits until all three daemons have the image with this tag, and the mesh is ready.
@@ -169,10 +183,20 @@ fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
         })?;
     }
     let object = release.has_objects.then(|| put_object(world)).transpose()?;
+    if release.has_values {
+        values::load_image(world)?;
+        values::start_writer(world, OLD_WRITER)?;
+    }
     traffic::during(world, release.unordered_tag(), || {
-        let chart = World::file("charts/overlay-operator");
-        check_values_wait_for(world, || helm(world, &["upgrade", RELEASE, &chart, "--reuse-values"]))?;
-        wait_for_version(world, TODAY)?;
+        if release.has_values {
+            upgrade(world)?;
+            wait_for_version(world, TODAY)?;
+            values::check(world, OLD_WRITER)?;
+            values::start_writer(world, NEW_WRITER)?;
+        } else {
+            check_values_wait_for(world, || upgrade(world))?;
+            wait_for_version(world, TODAY)?;
+        }
         object.map(|name| check_object(world, name)).transpose()?;
         if release.has_sidecars {
             applications::check_gaps(world)?;
@@ -182,11 +206,36 @@ fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
         wait_for_version(world, release.tag)
     })?;
     object.map(|name| check_object(world, name)).transpose()?;
+    if release.has_values {
+        values::check(world, OLD_WRITER)?;
+        values::check(world, NEW_WRITER)?;
+    }
     if !release.has_false_gaps {
         applications::check_gaps(world)?;
         check_client(world)?;
     }
     if release.has_sidecars { applications::check_messages(world) } else { Ok(()) }
+}
+
+/// The first mesh in the queue is one daemon with a value. It follows when it gets a second daemon.
+fn a_held_mesh_delays_no_other(release: &Release) -> Result<()> {
+    let (world, source) = &start(release)?;
+    helm(world, &["install", RELEASE, &format!("{source}/charts/overlay-operator")])?;
+    world.apply_node(APPS, "alone", "{replicas: 1}")?;
+    world.apply_node(APPS, "mesh", "{replicas: 3}")?;
+    world.wait_ready(APPS, "alone")?;
+    wait_for_version(world, release.tag)?;
+    objects::output(&mut world.exec(APPS, "alone-0", &["value", "set", "flag", "on"]))?;
+
+    upgrade(world)?;
+    wait_for_version(world, TODAY)?;
+    world.wait_for_message(APPS, "alone", "Ready", "alone-0 has the only copy of values")?;
+    world.kubectl(&format!("scale -n {APPS} overlaynode/alone --replicas=2"))?;
+    wait::until_true("two new daemons", || {
+        Ok(world.pods(APPS, "alone")?.iter().filter(|pod| pod.ready && pod.image.ends_with(TODAY)).count() == 2)
+    })?;
+    ensure!(objects::output(&mut world.exec(APPS, "alone-0", &["value", "get", "flag"]))? == "on");
+    Ok(())
 }
 
 /// Today's operator creates the mesh, so nothing but its daemons tells which release they are.

@@ -95,6 +95,15 @@ impl World {
         Ok([text("status"), text("reason"), text("message")])
     }
 
+    /// Waits until the message of a condition of an OverlayNode contains `part`.
+    pub fn wait_for_message(&self, namespace: &str, name: &str, kind: &str, part: &str) -> Result<()> {
+        let found = wait::until(&format!("the condition {kind} to say {part:?}"), || {
+            let [_, _, message] = self.condition(namespace, name, kind)?;
+            Ok(if message.contains(part) { Poll::Ready(()) } else { Poll::Pending(message) })
+        });
+        found.map_err(|error| anyhow!("{error:#}\n{}", self.state(namespace)))
+    }
+
     /// The pods of an OverlayNode, sorted by name.
     pub fn pods(&self, namespace: &str, name: &str) -> Result<Vec<Pod>> {
         let label = format!("overlay.rustyonions.io/name={name}");

@@ -2,6 +2,8 @@
 
 mod events;
 mod object_files;
+mod value_frames;
+mod value_answers;
 
 use std::fs;
 use std::os::unix::net::UnixStream;
@@ -13,7 +15,7 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{Bytes, BytesMut};
-use overlay_client::Position;
+use overlay_client::{Checkpoint, Position};
 use overlay_core::codec;
 use overlay_core::config::{KeyExchange, Profile, Tls, Token};
 use overlay_core::frame::{Flags, Frame};
@@ -216,7 +218,10 @@ fn saved_positions_are_read() -> Result<()> {
     for file in recorded("position")? {
         let text = fs::read_to_string(&file)?;
         let position: Position = text.trim().parse().with_context(|| file.display().to_string())?;
-        ensure!(position.to_string() == text.trim(), "{text}: {position}");
+        let checkpoint: Checkpoint = text.trim().parse().with_context(|| file.display().to_string())?;
+        ensure!(checkpoint.to_string() == text.trim(), "{text}: {checkpoint}");
+        // A `Position` keeps only the time of a text with counts.
+        ensure!(text.starts_with("v2.") || position.to_string() == text.trim(), "{text}: {position}");
     }
     Ok(())
 }

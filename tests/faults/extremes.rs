@@ -5,7 +5,8 @@ use overlay_tests::{operator, programs};
 use serde_json::{Value, json};
 
 use crate::proxy::State;
-use crate::world::{World, is_soak, object};
+use crate::soak::{Share, is_soak};
+use crate::world::{World, object};
 
 pub(crate) fn settings(world: &World) -> Result<()> {
     are_refused_or_reported(world, |field| !is_of_pod(field), 7)
@@ -27,8 +28,11 @@ fn are_refused_or_reported(world: &World, is_chosen: fn(&str) -> bool, stride: u
     let mut specs = extremes(schema);
     specs.retain(|(field, _)| is_chosen(field));
     // The sidecar's resources are copied to the status, and so can keep it from being written.
+    let share = Share::chosen()?;
     let is_due = |index: usize, field: &str| {
-        is_soak() || index.is_multiple_of(stride) || field.starts_with(".sidecar.resources.limits =")
+        is_soak() && share.has_index(index)
+            || index.is_multiple_of(stride)
+            || field.starts_with(".sidecar.resources.limits =")
     };
     let specs: Vec<_> =
         (0..).zip(specs).filter(|(index, (field, _))| is_due(*index, field)).map(|(_, spec)| spec).collect();

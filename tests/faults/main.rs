@@ -1,6 +1,8 @@
 //! The operator behind a proxy that injects faults, with a real API server. Whatever fails, a mesh reaches the same
 //! state, and the operator then writes only Leases and Events. With `OVERLAY_SOAK=1`, every fault strikes at every point.
+//! A case fails if its faults have not struck.
 
+mod soak;
 mod api;
 mod proxy;
 mod snapshot;
@@ -17,7 +19,8 @@ use serde_json::json;
 
 use proxy::{Fault, Point, State};
 use scenario::{Retry, Scenario};
-use world::{NAMESPACE, is_soak, object};
+use soak::{Share, is_soak};
+use world::{NAMESPACE, object};
 
 /// The faults of calls that take no time.
 const ERRORS: [Fault; 9] = [
@@ -70,14 +73,25 @@ fn strike<'a>(
     let plan: BTreeMap<_, _> = points.cloned().zip(faults.iter().copied().cycle()).collect();
     let planned = plan.len();
     let struck = scenario.run(plan, retry).with_context(|| format!("{faults:?}"))?;
-    println!("       {struck} of {planned} struck: {faults:?}");
-    ensure!(struck > planned / 4, "too few faults struck");
+    println!("       {} of {planned} struck: {faults:?}", struck.len());
+    ensure!(struck.len() > planned / 4, "too few faults struck");
+    for fault in faults {
+        ensure!(struck.contains(fault), "{fault:?} has never struck");
+    }
     Ok(())
 }
 
 fn every_call_fails_once(scenario: &Scenario) -> Result<()> {
-    let mut runs = ERRORS.chunks(if is_soak() { 1 } else { ERRORS.len() });
-    runs.try_for_each(|faults| strike(scenario, &scenario.points, faults, Retry::Nudged))
+    if !is_soak() {
+        return strike(scenario, &scenario.points, &ERRORS, Retry::Nudged);
+    }
+    let share = Share::chosen()?;
+    for (index, fault) in ERRORS.into_iter().enumerate() {
+        if share.has_index(index) {
+            strike(scenario, &scenario.points, &[fault], Retry::Nudged)?;
+        }
+    }
+    Ok(())
 }
 
 fn the_operator_ends_after_every_write(scenario: &Scenario) -> Result<()> {
@@ -98,15 +112,25 @@ fn single_faults_are_retried_unaided(scenario: &Scenario) -> Result<()> {
             scenario.points.iter().filter(|point| point.verb == "DELETE" && point.path.contains("/secrets/"));
         return strike(scenario, lists.chain(deletion), &[STALLS[0], STALLS[1], Fault::Refuse(409)], Retry::Unaided);
     }
+    let share = Share::chosen()?;
+    let mut planned = 0;
+    let mut struck = 0;
     for fault in [&ERRORS[..], &DROPS, &[Fault::Crash], &STALLS].concat() {
         // A real conflict comes with a change, and so with an event.
         let retry = if fault == Fault::Refuse(409) { Retry::Nudged } else { Retry::Unaided };
         for point in scenario.points.iter().filter(|point| fits(fault, point)) {
             let name = format!("{fault:?} at {point:?}");
-            let struck = scenario.run([(point.clone(), fault)].into(), retry).context(name.clone())?;
-            println!("       {struck} struck: {name}");
+            if !share.has_name(&name) {
+                continue;
+            }
+            let has_struck = !scenario.run([(point.clone(), fault)].into(), retry).context(name.clone())?.is_empty();
+            println!("       {}: {name}", if has_struck { "struck" } else { "missed" });
+            planned += 1;
+            struck += usize::from(has_struck);
         }
     }
+    // Some points depend on timing, and are not in every run.
+    ensure!(struck > planned / 2, "only {struck} of {planned} faults struck");
     Ok(())
 }
 
@@ -115,10 +139,14 @@ fn a_start_on_an_older_view_undoes_nothing(scenario: &Scenario) -> Result<()> {
     let world = &scenario.world;
     // The API server forgets old versions after minutes, so each pass has a history of its own.
     const PASSES: usize = 12;
-    for pass in 0..if is_soak() { PASSES } else { 1 } {
+    let share = Share::chosen()?;
+    let passes = if is_soak() { PASSES } else { 1 };
+    for pass in (0..passes).filter(|pass| share.has_index(*pass)) {
         let first = world.version()?;
         scenario.run(BTreeMap::new(), Retry::Unaided)?;
-        for view in (first..=world.version()?).skip(pass).step_by(PASSES) {
+        let views: Vec<u64> = (first..=world.version()?).skip(pass).step_by(PASSES).collect();
+        ensure!(views.len() > 1, "the history has too few versions");
+        for view in views {
             world.restart(|state| *state = State { view: Some(view), ..State::default() })?;
             world.until("the old view to be reconciled", || {
                 let operator = world.operator.borrow();
@@ -126,6 +154,7 @@ fn a_start_on_an_older_view_undoes_nothing(scenario: &Scenario) -> Result<()> {
                     && world.reconciliations() >= operator.metric("overlay_operator_overlaynodes")?;
                 Ok((!is_done).then(|| format!("version {view}")))
             })?;
+            ensure!(world.proxy.state.borrow().old_lists > 0, "the operator has not got the view of version {view}");
             world.proxy.state.send_modify(|state| state.view = None);
             scenario.ends_at_rest()?;
             let writes = world.writes();
@@ -163,6 +192,8 @@ fn foreign_objects_are_not_adopted(scenario: &Scenario) -> Result<()> {
             let conditions = world.api.get(&object("overlaynodes", "mesh"))?["status"]["conditions"].to_string();
             Ok((!conditions.contains("NameConflict")).then_some(conditions))
         })?;
+        let left = world.proxy.state.borrow().plan.clone();
+        ensure!(left.is_empty(), "these faults have not struck: {left:?}");
         assert_eq!(world.snapshot()?.remove(&format!("{resource}/{name}")), before);
     }
     Ok(())

@@ -65,6 +65,8 @@ pub(crate) struct State {
     pub step: usize,
     /// Faults that are still to come.
     pub plan: BTreeMap<Point, Fault>,
+    /// Faults that have struck.
+    pub struck: Vec<Fault>,
     pub seen: Vec<Point>,
     /// Calls for which the operator waits in vain.
     pub stalls: usize,
@@ -72,6 +74,8 @@ pub(crate) struct State {
     pub is_crashed: bool,
     /// While it is set, caches get the cluster as it was at this resource version, and no events.
     pub view: Option<u64>,
+    /// How many lists were answered from that view.
+    pub old_lists: usize,
 }
 
 pub(crate) struct Proxy {
@@ -135,6 +139,7 @@ impl Call {
 
         let fills_cache = !is_watch && !path.contains("/namespaces/") && query.contains("limit=");
         let view = self.state.borrow().view.filter(|_| fills_cache);
+        self.state.send_modify(|state| state.old_lists += usize::from(view.is_some()));
         let view = view.map(|at| format!("&resourceVersion={at}&resourceVersionMatch=Exact")).unwrap_or_default();
         let mut server = BufReader::new(TcpStream::connect(upstream).await?);
         server.write_all(&[format!("{line}{view} HTTP/1.0\r\n{headers}").as_bytes(), &body].concat()).await?;
@@ -184,10 +189,11 @@ impl Call {
     /// Records a point, and takes its fault from the plan.
     fn pass(&self, verb: &str, path: &str) -> Option<Fault> {
         let mut fault = None;
-        self.state.send_modify(|State { step, plan, seen, .. }| {
+        self.state.send_modify(|State { step, plan, struck, seen, .. }| {
             let repetition = seen.iter().filter(|p| p.step == *step && p.verb == verb && p.path == path).count();
             let point = Point { step: *step, verb: verb.to_owned(), path: path.to_owned(), repetition };
             fault = plan.remove(&point);
+            struck.extend(fault);
             seen.push(point);
         });
         fault

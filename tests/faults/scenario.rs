@@ -73,18 +73,18 @@ impl Scenario {
         Ok(Self { world, points, expected })
     }
 
-    /// Runs all steps, and returns how many faults of `plan` struck: some points depend on timing.
-    pub(crate) fn run(&self, plan: BTreeMap<Point, Fault>, retry: Retry) -> Result<usize> {
-        let (world, planned) = (&self.world, plan.len());
+    /// Runs all steps, and returns the faults of `plan` that struck: some points depend on timing.
+    pub(crate) fn run(&self, plan: BTreeMap<Point, Fault>, retry: Retry) -> Result<Vec<Fault>> {
+        let world = &self.world;
         world.reset(State { plan, ..State::default() })?;
         for (index, step) in STEPS.into_iter().enumerate() {
             world.proxy.state.send_modify(|state| state.step = index);
             step(world)?;
             self.reach(index, retry).with_context(|| format!("step {index}"))?;
         }
-        let left = world.proxy.state.borrow().plan.len();
         world.proxy.state.send_modify(|state| state.plan.clear());
-        self.ends_at_rest().map(|()| planned - left)
+        self.ends_at_rest()?;
+        Ok(world.proxy.state.borrow().struck.clone())
     }
 
     /// Checks that the state of the last step is reached, and that the operator writes nothing from then on.

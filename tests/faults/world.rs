@@ -15,11 +15,6 @@ use crate::snapshot::{self, RESOURCES, Snapshot};
 /// The namespace of the OverlayNode `mesh`.
 pub(crate) const NAMESPACE: &str = "faults";
 
-/// Whether `tests/run soak` asks for every combination.
-pub(crate) fn is_soak() -> bool {
-    std::env::var_os("OVERLAY_SOAK").is_some()
-}
-
 /// The path of an object in [`NAMESPACE`].
 pub(crate) fn object(resource: &str, name: &str) -> String {
     format!("{}/{name}", path(NAMESPACE, resource))

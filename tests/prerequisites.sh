@@ -2,7 +2,10 @@
 # Finds, installs or builds the programs that the tiers of tests/run need. Each function reports a failure of the current
 # tier if it can't.
 
-# need COMMAND[:PACKAGE]...: installs the Debian package of each missing command.
+# The Python that Debian's packages are for. The python3 in the PATH may be another one, such as pyenv's.
+system_python=/usr/bin/python3
+
+# need COMMAND[:PACKAGE]...: installs the Debian package of each missing command. python3-NAME stands for a module.
 need() {
     local each command package status=0
     for each in "$@"; do
@@ -22,7 +25,12 @@ need() {
     return "$status"
 }
 
-is_installed() { PATH=$PATH:/usr/lib/cni command -v "$1" >/dev/null; }
+is_installed() {
+    case $1 in
+    python3-*) "$system_python" -c "import ${1#python3-}" 2>/dev/null ;;
+    *) PATH=$PATH:/usr/lib/cni command -v "$1" >/dev/null ;;
+    esac
+}
 
 # Debian's packages start no service while policy-rc.d forbids it.
 without_services() {
@@ -41,6 +49,24 @@ need_rust() {
         return 1
     fi
     need "cc:gcc libc6-dev" make
+}
+
+# need_rust_version VERSION: sets `oldest_cargo` to a command that runs this version's cargo. It comes from rustup, or
+# else from conda-forge.
+# shellcheck disable=SC2034 # The caller uses it.
+need_rust_version() {
+    local folder=$cache/rust-$1 conda
+    if [ ! -x "$folder/bin/cargo" ]; then
+        oldest_cargo=(rustup run "$1" cargo)
+        "${oldest_cargo[@]}" --version >/dev/null 2>&1 && return 0
+        rustup toolchain install "$1" --profile minimal --no-self-update && return 0
+        conda=$(type -P micromamba mamba conda | head -n 1)
+        [ -z "$conda" ] || "$conda" create --quiet --yes --prefix "$folder" --override-channels --channel conda-forge "rust=$1"
+    fi
+    oldest_cargo=(env "PATH=$folder/bin:$PATH" "$folder/bin/cargo")
+    [ -x "$folder/bin/cargo" ] && return 0
+    fail "$tier: Rust $1 is missing: rustup toolchain install $1"
+    return 1
 }
 
 # Each version of Rust has new lints, and lints are errors here. So they run with the version in .rust-version, which

@@ -1,9 +1,14 @@
 # A mesh for development, beside your application: see operator/docs/local.md.
 #
 #   docker compose -f deploy/compose.yaml up
+#
+# It builds the image from this checkout, which takes long only at first and after a change.
 services:
   mesh:
     image: ghcr.io/rustyonions/overlay-operator:0.4.0
+    build: { context: .., dockerfile: deploy/Dockerfile, target: overlay-operator }
+    # Compose would first ask the registry, which may lack this version or have another commit.
+    pull_policy: build
     # To run a manifest of your own, mount its folder and add the path.
     command: [local, --listen, "0.0.0.0:9700", --token-file, /run/overlay/token]
     volumes: ["token:/run/overlay"]
@@ -12,6 +17,9 @@ services:
     healthcheck:
       test: [CMD, overlay-daemon, sidecar, --probe, --listen, "127.0.0.1:9700"]
       interval: 2s
+      # Failures count only after this time, or after the first success.
+      start_period: 5m
+      retries: 15
 
   # Replace this with your application.
   app:

@@ -20,7 +20,7 @@ on_both_profiles!(
 
 /// A daemon without peers, which listens for QUIC too.
 fn start(profile: Profile, authority: &Arc<Authority>, name: &str) -> Result<Daemon> {
-    let peers = PeersConfig { format: FORMAT, name: name.to_owned(), peers: Vec::new() };
+    let peers = PeersConfig { format: FORMAT, name: name.to_owned(), newcomers: Vec::new(), peers: Vec::new() };
     Daemon::start_in_mesh(profile, Arc::clone(authority), peers, |config| {
         config.overlay.listen_quic = Some(([127, 0, 0, 1], 0).into());
         // An attempt whose answer is lost must end, so that another one follows.
@@ -34,7 +34,12 @@ fn add_peers(daemon: &Daemon, name: &str, peers: &[(&str, &Daemon, Transport)]) 
         let address = other.listener(*transport)?.to_string();
         Ok(Peer { name: (*name).to_owned(), address, identity: NODE.parse()?, transport: *transport })
     });
-    let peers = PeersConfig { format: FORMAT, name: name.to_owned(), peers: peers.collect::<Result<_>>()? };
+    let peers = PeersConfig {
+        format: FORMAT,
+        name: name.to_owned(),
+        newcomers: Vec::new(),
+        peers: peers.collect::<Result<_>>()?,
+    };
     replace(&daemon.folder().join("peers.toml"), peers.to_toml()?)
 }
 

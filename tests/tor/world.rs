@@ -68,7 +68,7 @@ impl World {
         peers: Vec<Peer>,
         change: impl FnOnce(&mut DaemonConfig),
     ) -> Result<Daemon> {
-        let peers = PeersConfig { format: FORMAT, name: name.to_owned(), peers };
+        let peers = PeersConfig { format: FORMAT, name: name.to_owned(), newcomers: Vec::new(), peers };
         let daemon = Daemon::start_in_mesh(profile, Arc::clone(&self.authority), peers, change)?;
         fs::write(token_file(&daemon), daemon.local_token()?)?;
         Ok(daemon)

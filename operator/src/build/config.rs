@@ -180,6 +180,7 @@ pub fn peers_configs(
     let file = |(ordinal, peers): (u32, BTreeSet<u32>)| PeersConfig {
         format: FORMAT,
         name: names::daemon(node, ordinal),
+        newcomers: Vec::new(),
         peers: peers.into_iter().map(replica).chain(static_peers.clone()).collect(),
     };
     (0..).zip(topology::plan(names::replicas(node), node.spec.gossip.fanout)).map(file).collect()

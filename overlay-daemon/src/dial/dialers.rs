@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use overlay_core::config::{Peer, PeerIndex, PeerTable};
+use overlay_core::config::{Peer, PeerIndex, PeerTable, PeersConfig};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -55,9 +55,10 @@ impl Dialers {
     }
 
     /// Replaces the configured peers. Sessions with removed peers go on until the hub closes them.
-    pub fn update(&mut self, peers: &[Peer]) {
+    pub fn update(&mut self, file: &PeersConfig) {
+        self.table.newcomers.clone_from(&file.newcomers);
         let old_table = self.table.clone();
-        for index in self.table.update(peers) {
+        for index in self.table.update(&file.peers) {
             let old_handle = self.handles.remove(&index);
             if let Some(handle) = &old_handle {
                 handle.retired.cancel();

@@ -237,7 +237,7 @@ impl ConfigReloader {
             }
         }
         if self.peers != *old_peers {
-            self.dialers.update(&self.peers.peers);
+            self.dialers.update(&self.peers);
             if subscribers.hub.send(Input::Peers(self.dialers.peers())).await.is_err() {
                 return;
             }

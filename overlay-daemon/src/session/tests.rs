@@ -51,7 +51,7 @@ impl Daemon {
         let any = "127.0.0.1:1".parse().unwrap();
         let mut config = DaemonConfig::with_defaults(Profile::Micronode, any, any, tls, token, "s".into());
         change(&mut config);
-        let peers = PeersConfig { format: FORMAT, name: "mesh-0".into(), peers: Vec::new() };
+        let peers = PeersConfig { format: FORMAT, name: "mesh-0".into(), newcomers: Vec::new(), peers: Vec::new() };
         let identity = keys.current().identity().clone();
         let node = Node::new(config.clone(), &peers, identity, Incarnation(7), clock.now());
         let metrics = Arc::new(Metrics::new(true, "").unwrap());

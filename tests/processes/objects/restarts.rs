@@ -37,7 +37,7 @@ fn peak_mib(mesh: &Mesh, daemon: &Daemon) -> Result<u64> {
     Ok(kib.context("no VmHWM")?.parse::<u64>()? / 1_024)
 }
 
-/// `tests/run soak` runs it with 12 daemons and 1 GiB. The last two daemons carry the messages, and aren't killed.
+/// `tests/run soak-objects` runs it with 12 daemons and 1 GiB. The last two daemons carry the messages, and aren't killed.
 #[test]
 fn an_object_beyond_memory_reaches_all_while_one_after_another_is_killed() -> Result<()> {
     let is_soak = std::env::var_os("OVERLAY_SOAK").is_some();
@@ -96,7 +96,7 @@ fn peers_that_reach_each_other_one_way_go_on_after_a_token_expires() -> Result<(
             identity: NODE.parse()?,
             transport: Default::default(),
         };
-        let peers = PeersConfig { format: FORMAT, name: name.into(), peers: vec![peer] };
+        let peers = PeersConfig { format: FORMAT, name: name.into(), newcomers: Vec::new(), peers: vec![peer] };
         let daemon = daemon::Daemon::start_in_mesh(Profile::Micronode, Arc::clone(&authority), peers, |_| {})?;
         std::fs::write(daemon.folder().join("token"), daemon.local_token()?)?;
         anyhow::Ok(daemon)

@@ -279,6 +279,10 @@ pub struct PeersConfig {
     pub format: u32,
     /// The daemon's own name: in a cluster, that of its pod. 1 to 63 of `[a-z0-9.-]`.
     pub name: String,
+    /// Those of this daemon and its peers that are being added to a running mesh. They accept nothing until the mesh has
+    /// met them, so their absence is no cause for doubt. Daemons before version 0.4 reject this field.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub newcomers: Vec<String>,
     /// The peers; at most [`MAX_PEERS`], with distinct names.
     #[serde(rename = "peer", skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<Peer>,

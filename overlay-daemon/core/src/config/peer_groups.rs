@@ -26,6 +26,8 @@ pub(super) const PLACEHOLDER: &str = "{name}";
 struct File<'a> {
     format: u32,
     name: &'a str,
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    newcomers: &'a [String],
     peer: Vec<Group<'a>>,
 }
 
@@ -81,6 +83,6 @@ impl PeersConfig {
                 _ => groups.push(group),
             }
         }
-        toml::to_string(&File { format: GROUPS_FORMAT, name: &self.name, peer: groups })
+        toml::to_string(&File { format: GROUPS_FORMAT, name: &self.name, newcomers: &self.newcomers, peer: groups })
     }
 }

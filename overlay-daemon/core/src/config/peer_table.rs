@@ -11,13 +11,15 @@ pub struct PeerIndex(pub usize);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerTable {
     slots: Vec<Option<Peer>>,
+    /// See [`super::PeersConfig::newcomers`].
+    pub newcomers: Vec<String>,
 }
 
 impl PeerTable {
     /// Creates a table in which each peer has its position in the file as its index.
     #[must_use]
     pub fn new(peers: &[Peer]) -> Self {
-        Self { slots: peers.iter().cloned().map(Some).collect() }
+        Self { slots: peers.iter().cloned().map(Some).collect(), newcomers: Vec::new() }
     }
 
     /// Replaces the list of peers and returns the indexes whose peer changed. Peers are matched by

@@ -107,8 +107,9 @@ pub fn parse_peers_for(text: &str, daemon: Option<&DaemonConfig>) -> Result<Peer
     let mut root = Table::root(&entries);
     let name = root.parsed("name", NAME, None, e).map(|Name(name)| name);
     let peers = peers::parse(&mut root, name.as_deref(), may_use_quic, e);
+    let newcomers = peers::newcomers(&mut root, name.as_deref(), &peers, e);
     root.finish(e);
-    errors.finish(name.map(|name| PeersConfig { format: FORMAT, name, peers }))
+    errors.finish(name.map(|name| PeersConfig { format: FORMAT, name, newcomers, peers }))
 }
 
 /// Parses `[overlay]`.

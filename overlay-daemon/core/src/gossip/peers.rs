@@ -1,10 +1,11 @@
 //! Links come and go, and fall silent. This is what a ledger learns of that, and how a daemon leaves the mesh.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::compat::version::PeerVersion;
 use super::exchange::{Exchange, SyncState};
-use super::ledger::Surroundings;
+use super::ledger::{REMOVED, Surroundings};
 use super::link_id::LinkId;
 use super::links::{Link, Remote, exchange_mut, exchanges, free_id};
 use super::{ANNOUNCE_MS, CONTROL, Engine, LinkOutboxes, PeerKind};
@@ -18,6 +19,15 @@ impl Engine {
     pub fn handle_peers(&mut self, peers: Vec<Name>, now: Millis) {
         self.tenants.values_mut().for_each(|tenant| tenant.kinds.retain(|name, _| peers.contains(name)));
         self.peers = peers;
+        self.timers.review.by(now);
+    }
+
+    /// Sets the names of the daemons that are being added to the mesh. This daemon's own counts only at its start.
+    pub fn handle_newcomers(&mut self, names: &[String], now: Millis) {
+        let names: BTreeSet<Name> = names.iter().map(|name| name.as_str().into()).collect();
+        for tenant in self.tenants.values_mut() {
+            tenant.ledger.set_newcomers(names.clone());
+        }
         self.timers.review.by(now);
     }
 
@@ -184,7 +194,9 @@ impl Engine {
                 Some(SyncState::Live) => Contact::Live(link.remote.daemon),
                 Some(SyncState::Down | SyncState::Syncing(_)) => Contact::Open(link.remote.daemon),
             };
-            (link.remote.name, contact)
+            let is_stopping = tenant.ledger.stage_of(link.remote.daemon).is_some_and(|stage| stage != Stage::Running);
+            let is_removed = is_stopping && !self.peers.contains(&link.remote.name);
+            (if is_removed { REMOVED } else { link.remote.name }, contact)
         });
         let unlinked = self.peers.iter().filter(|name| self.links.values().all(|link| link.remote.name != **name));
         let unlinked = unlinked.map(|name| (*name, kind(name).map_or(Contact::None, |_| Contact::Older)));
@@ -194,6 +206,7 @@ impl Engine {
         let offers = tenant.lagging.origins().map(|origin| (origin, self.offered(id, origin)));
         Surroundings {
             peers,
+            has_outsider: !tenant.kinds.is_empty(),
             reads_older: self.reads_older(),
             is_connected: self.links.iter().any(|(link, it)| !it.is_silent && out.is_exchanging(*link, id)),
             offers: offers.filter(|(origin, offered)| *offered > tenant.ledger.have(*origin)).collect(),

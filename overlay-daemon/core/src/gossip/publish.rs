@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::assembly::{Arrival, Route};
 use super::exchange::SyncState;
+use super::ledger::Ledger;
 use super::link_id::LinkId;
 use super::links::{Link, exchanges};
 use super::{CONTROL, Engine, LinkOutboxes};
@@ -17,6 +18,8 @@ use crate::time::{Millis, Time};
 
 const STALE: Rejection =
     Rejection::new(Status::BadRequest, "later messages of this publisher were delivered before this one");
+const NEWCOMER: Rejection =
+    Rejection::retry_after(Status::Unavailable, "this daemon is new, and has not reached the running mesh yet", 500);
 const LOG_FULL: Rejection = Rejection::retry_after(
     Status::Unavailable,
     "more was published within two seconds than the daemon keeps: raise gossip.store_bytes (up to half of \
@@ -35,8 +38,9 @@ impl Engine {
     /// id, and the message is delivered once.
     ///
     /// # Errors
-    /// 403 for a tenant that isn't carried here. 503 if no peer is connected that could confirm the
-    /// message, if the log is full of messages that are too young to be evicted, or if too many wait for others.
+    /// 403 for a tenant that isn't carried here. 503 if the mesh has not met this newcomer, if no peer is connected that
+    /// could confirm the message, if the log is full of messages that are too young to be evicted, or if too many wait
+    /// for others.
     pub fn publish(
         &mut self,
         tenant: TenantId,
@@ -47,6 +51,9 @@ impl Engine {
     ) -> Result<(MessageId, bool), Rejection> {
         if !self.tenants.contains_key(&tenant) {
             return Err(Rejection::new(Status::Forbidden, "this daemon does not carry the tenant"));
+        }
+        if self.ledger(tenant).is_some_and(Ledger::awaits_introduction) {
+            return Err(NEWCOMER);
         }
         let has_peers = !self.peers.is_empty();
         let may_confirm =

@@ -40,8 +40,10 @@ impl Context {
     ) -> Self {
         let own = (incarnation, peers.name.as_str().into());
         let names = peers.peers.iter().map(|peer| peer.name.as_str().into()).collect();
+        let mut engine = Engine::new(own, config.gossip.clone(), &config.overlay.tenants, names, now);
+        engine.handle_newcomers(&peers.newcomers, now);
         Self {
-            engine: Engine::new(own, config.gossip.clone(), &config.overlay.tenants, names, now),
+            engine,
             values: values::Engine::new(own.0, config.value_limits(), &config.overlay.tenants),
             peers: PeerTable::new(&peers.peers),
             identity,

@@ -23,7 +23,7 @@
 //! # let tls = Tls { certificate: "".into(), key: "".into(), ca: "".into(), key_exchange: KeyExchange::RequireHybrid };
 //! # let token = Token { keys: "".into(), file: "".into() };
 //! # let config = DaemonConfig::with_defaults(Profile::Micronode, listen, listen, tls, token, "".into());
-//! let peers = PeersConfig { format: FORMAT, name: "mesh-0".into(), peers: vec![] };
+//! let peers = PeersConfig { format: FORMAT, name: "mesh-0".into(), newcomers: Vec::new(), peers: vec![] };
 //! let identity = "spiffe://example.org/ns/default/overlaynode/mesh".parse()?;
 //! let time = Time { now: Millis(0), unix_ms: 1_700_000_000_000 };
 //! let mut node = Node::new(config, &peers, identity, Incarnation(1), time.now);

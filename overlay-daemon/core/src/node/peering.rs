@@ -292,6 +292,7 @@ impl Peering {
         let added = cx.peers.iter().filter(|(_, peer)| !is_known(peer)).map(|(index, _)| index);
         self.awaited = added.chain(self.awaited.iter().copied().filter(|index| is_same(*index))).collect();
         cx.engine.handle_peers(self.names(&cx.peers), time.now);
+        cx.engine.handle_newcomers(&cx.peers.newcomers, time.now);
         self.update_placement(cx, time.now);
         let mut replaced = Vec::new();
         for (id, state) in cx.sessions.iter_mut() {

@@ -1,5 +1,8 @@
 //! An application that subscribes. Between two subscriptions it remembers nothing but the text of a position.
 
+use std::collections::BTreeSet;
+
+use super::clock::{Drift, Jump};
 use super::ledger::{Ledger, Serial};
 use super::network::Network;
 use super::witness::Witness;
@@ -19,18 +22,36 @@ pub(super) enum Source {
     Buffer(usize, Box<Reader>),
 }
 
+/// The text of a position.
+#[derive(Clone)]
+struct Saved {
+    text: String,
+    at: u64,
+    /// When the subscription began that gave it.
+    subscribed_at: u64,
+}
+
+impl Saved {
+    fn has_counts(&self) -> bool {
+        self.text.starts_with("v2.")
+    }
+}
+
 pub(super) struct Application {
     pub(super) witness: Witness,
     pub(super) source: Source,
     pub(super) subscribed_at: u64,
     pub(super) doubt: Option<Doubt>,
+    /// The causes of all doubts that it was told.
+    pub(super) causes: BTreeSet<Cause>,
     /// It leaves after so many more events, for so many milliseconds.
     pub(super) leaves_after: Option<(u64, u64)>,
     /// Whether its next subscription begins at its first position.
     pub(super) rewinds: bool,
-    pub(super) has_clock_jumped: bool,
-    first_position: Option<String>,
-    last_position: Option<String>,
+    /// The jumps of its wall clock.
+    pub(super) jumps: Vec<Jump>,
+    first_position: Option<Saved>,
+    last_position: Option<Saved>,
 }
 
 impl Application {
@@ -40,9 +61,10 @@ impl Application {
             source: Source::Away(0),
             subscribed_at: 0,
             doubt: None,
+            causes: BTreeSet::new(),
             leaves_after: None,
             rewinds: false,
-            has_clock_jumped: false,
+            jumps: Vec::new(),
             first_position: None,
             last_position: None,
         }
@@ -62,14 +84,18 @@ impl Application {
     /// It has its first position, from a feed that was last up to date at `connected_at`.
     pub(super) fn begin(&mut self, position: &Position, connected_at: u64, network: &Network, ledger: &mut Ledger) {
         trace!(network, "{} begins at {position:?}", self.witness.name);
-        self.first_position = Some(text(position));
+        self.first_position = Some(self.save(position, network));
         self.witness.handle_first_position(connected_at, network.now, ledger);
         self.handle_position(position, ledger);
     }
 
+    fn save(&self, position: &Position, network: &Network) -> Saved {
+        Saved { text: text(position), at: network.now, subscribed_at: self.subscribed_at }
+    }
+
     pub(super) fn handle_position(&mut self, position: &Position, ledger: &Ledger) {
         if self.has_begun() && position.counts.is_some() {
-            let began_by_time = self.first_position.as_ref().is_some_and(|text| !text.starts_with("v2."));
+            let began_by_time = self.first_position.as_ref().is_some_and(|first| !first.has_counts());
             let is_isolated = self.doubt.is_some_and(|doubt| doubt.cause == Cause::Isolated);
             self.witness.handle_counts(began_by_time && is_isolated, ledger);
         }
@@ -80,15 +106,13 @@ impl Application {
         self.subscribed_at = network.now;
         if std::mem::take(&mut self.rewinds) {
             self.last_position.clone_from(&self.first_position);
-            self.witness.rewind(self.first_position.as_ref().is_some_and(|text| text.starts_with("v2.")));
+            self.witness.rewind(self.first_position.as_ref().is_some_and(Saved::has_counts));
         }
-        let position: Position = self.last_position.as_ref()?.parse().unwrap();
+        let saved = self.last_position.as_ref()?;
+        let position: Position = saved.text.parse().unwrap();
         // A limit of the promise: until a daemon that has finished its start gives it counts, a position is only a time.
-        if position.counts.is_none() && self.has_clock_jumped {
-            ledger.tally.lost_by_clock += 1;
-            (self.first_position, self.last_position) = (None, None);
-            self.witness = Witness::new(self.witness.name.clone(), self.witness.topics);
-            return None;
+        if !saved.has_counts() {
+            self.witness.handle_drift(Drift::of(&self.jumps, saved.subscribed_at), saved.at, network.now);
         }
         trace!(network, "{} resumes at {position:?}", self.witness.name);
         ledger.tally.resumptions += 1;
@@ -99,7 +123,7 @@ impl Application {
 
     pub(super) fn leave(&mut self, position: &Position, for_ms: u64, network: &Network, ledger: &mut Ledger) {
         trace!(network, "{} leaves", self.witness.name);
-        self.last_position = self.has_begun().then(|| text(position));
+        self.last_position = self.has_begun().then(|| self.save(position, network));
         self.witness.handle_end(network.now, ledger);
         (self.source, self.leaves_after) = (Source::Away(network.now.saturating_add(for_ms)), None);
     }
@@ -128,6 +152,7 @@ impl Application {
             trace!(network, "{} has the doubt {cause:?}", self.witness.name);
         }
         self.doubt = doubt;
+        self.causes.extend(cause);
         self.witness.handle_state(doubt.is_none(), network.now, ledger);
     }
 }

@@ -85,7 +85,7 @@ impl World {
         let mut hidden: Vec<Host> = self.daemons.keys().copied().filter(|other| *other != host).collect();
         let mut reached = vec![host];
         while let Some(to) = reached.pop() {
-            let lists = |one: Host, other: Host| self.daemons[&one].peers().any(|peer| peer == other);
+            let lists = |one: Host, other: Host| self.daemons[&one].is_linked_with(other);
             let is_frozen = |from: Host| self.network.is_paused(from) || self.network.is_paused(to);
             let is_linked = |from: Host| (lists(from, to) || lists(to, from)) && self.network.reaches(from, to);
             reached.extend(hidden.extract_if(.., |from| is_linked(*from) && !is_frozen(*from)));

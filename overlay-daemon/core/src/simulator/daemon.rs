@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock::Clock;
 use super::dialer::{Dialer, HANDSHAKE_TIMEOUT_MS};
+use super::excuses::Retention;
 use super::ledger::Ledger;
 use super::network::{Heard, Host, Input, MAX_DAEMONS, Network, Socket};
 use crate::config::{
@@ -60,6 +61,17 @@ fn grant(holder: Host) -> Grant {
     Grant::new(claims, SignedBy { key: TokenKey([7; 32]), generation: 1 }, &mesh, &principal(holder), 0).unwrap()
 }
 
+/// The peers file of a daemon. `newcomers` are those of the whole mesh.
+pub(super) fn peers_file(host: Host, peers: &BTreeSet<Host>, newcomers: &BTreeSet<Host>) -> PeersConfig {
+    let own_newcomers = newcomers.iter().filter(|other| **other == host || peers.contains(other));
+    PeersConfig {
+        format: FORMAT,
+        name: name(host),
+        newcomers: own_newcomers.map(|other| name(*other)).collect(),
+        peers: peers.iter().map(peer).collect(),
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Running,
@@ -100,15 +112,19 @@ impl Daemon {
     pub(super) fn start(
         host: Host,
         config: DaemonConfig,
-        peers: &BTreeSet<Host>,
+        peers: &PeersConfig,
         network: &mut Network,
         ledger: &mut Ledger,
     ) -> Self {
         let (clock, drain) = (Clock::new(&mut network.random), config.drain.clone());
+        let retention = Retention {
+            ms: config.gossip.dedupe_window_ms,
+            messages: config.gossip.dedupe_entries as usize,
+            bytes: config.gossip.store_bytes,
+        };
         let incarnation = Incarnation(network.random.within(1..u64::MAX));
-        trace!(network, "daemon {host} starts as {incarnation:?} ({:x}) with the peers {peers:?}", incarnation.0);
-        let peers = PeersConfig { format: FORMAT, name: name(host), peers: peers.iter().map(peer).collect() };
-        let mut node = Node::new(config, &peers, identity(host), incarnation, clock.at(network.now).now);
+        trace!(network, "daemon {host} starts as {incarnation:?} ({:x})", incarnation.0);
+        let mut node = Node::new(config, peers, identity(host), incarnation, clock.at(network.now).now);
         node.handle_readiness(ReadinessReport { ready: true, has_joined: false, conditions: Vec::new() }, false);
         network.listen(host, true);
         let table = PeerTable::new(&peers.peers);
@@ -116,7 +132,7 @@ impl Daemon {
             node,
             clock,
             stage: Stage::Running,
-            heard: ledger.handle_start(host),
+            heard: ledger.handle_start(host, retention),
             traffic: Traffic::default(),
             host,
             drain,
@@ -131,12 +147,18 @@ impl Daemon {
         self.dialers.values().map(|dialer| dialer.peer)
     }
 
+    /// Whether it dials a daemon, or still has a session with it.
+    pub(super) fn is_linked_with(&self, other: Host) -> bool {
+        self.peers().chain(self.sockets.values().copied()).any(|peer| peer == other)
+    }
+
     pub(super) fn has_all_sessions(&self) -> bool {
         self.node.ready_peers() as usize == self.dialers.len()
     }
 
-    pub(super) fn set_peers(&mut self, peers: &BTreeSet<Host>, now: u64) {
-        for index in self.table.update(&peers.iter().map(peer).collect::<Vec<_>>()) {
+    pub(super) fn set_peers(&mut self, file: &PeersConfig, now: u64) {
+        self.table.newcomers.clone_from(&file.newcomers);
+        for index in self.table.update(&file.peers) {
             self.dialers.remove(&index);
             self.dialers.extend(self.table.get(index).map(|peer| (index, Dialer::new(peer.address.parse().unwrap()))));
         }

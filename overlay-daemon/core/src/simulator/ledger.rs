@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::excuses::Retention;
 use super::network::{Heard, Host, MAX_DAEMONS};
 use crate::message::MessageId;
 
@@ -19,8 +20,11 @@ pub(super) type Serial = usize;
 pub(super) struct Message {
     pub(super) topic: &'static str,
     pub(super) publisher: u64,
+    pub(super) size: usize,
     /// When it first left its publisher.
     pub(super) sent_at: Option<u64>,
+    /// When the disturbance began during which it was sent.
+    pub(super) disturbed_since: Option<u64>,
     pub(super) accepted_at: Option<u64>,
     /// The process that accepted it, and the one that confirmed it.
     pub(super) holders: Heard,
@@ -32,6 +36,7 @@ pub(super) struct Tally {
     /// Pairs of an application and a message that it had to have.
     pub(super) delivered: u64,
     pub(super) reported: u64,
+    /// Those that it lacks silently, each with an [`super::excuses::Exemption`].
     pub(super) exempt: u64,
     pub(super) gaps: u64,
     /// Gaps that say how many messages were lost.
@@ -45,8 +50,6 @@ pub(super) struct Tally {
     /// Positions in a settled mesh of five.
     pub(super) short_positions: u64,
     pub(super) idle_pings: u64,
-    /// Resumptions that only a wall clock decides, after that has jumped.
-    pub(super) lost_by_clock: u64,
 }
 
 impl std::ops::AddAssign for Tally {
@@ -62,7 +65,6 @@ impl std::ops::AddAssign for Tally {
         self.not_current += other.not_current;
         self.short_positions += other.short_positions;
         self.idle_pings += other.idle_pings;
-        self.lost_by_clock += other.lost_by_clock;
     }
 }
 
@@ -76,6 +78,7 @@ pub(super) enum Gaps {
 }
 
 struct Move {
+    publisher: u64,
     topic: &'static str,
     from: Host,
     to: Host,
@@ -88,6 +91,9 @@ pub(super) struct Ledger {
     pub(super) accepted: Vec<Serial>,
     pub(super) gaps: Gaps,
     pub(super) tally: Tally,
+    pub(super) retention: Retention,
+    /// The processes that run.
+    pub(super) living: Heard,
     /// What the living daemons have heard of, themselves included.
     pub(super) heard_by_survivors: Heard,
     /// When the cuts and pauses began from which the mesh may not have recovered yet.
@@ -113,6 +119,8 @@ impl Ledger {
             accepted: Vec::new(),
             gaps,
             tally: Tally::default(),
+            retention: Retention::UNLIMITED,
+            living: 0,
             heard_by_survivors: 0,
             disturbed_since: None,
             hidden_at: Default::default(),
@@ -127,24 +135,40 @@ impl Ledger {
     }
 
     /// Returns the bit of a new process. Bits are used again in long runs, which only exempts fewer messages.
-    pub(super) fn handle_start(&mut self, daemon: Host) -> Heard {
+    pub(super) fn handle_start(&mut self, daemon: Host, retention: Retention) -> Heard {
+        self.retention = self.retention.min(retention);
         let before = std::mem::replace(&mut self.processes[daemon], 1 << (self.starts % Heard::BITS));
         self.after_drain |= self.processes[daemon] * Heard::from(before & self.drained != 0);
         self.starts += 1;
+        self.living |= self.processes[daemon];
         self.processes[daemon]
+    }
+
+    pub(super) fn handle_end(&mut self, daemon: Host) {
+        self.living &= !self.processes[daemon];
     }
 
     pub(super) fn handle_drained(&mut self, daemon: Host) {
         self.drained |= self.processes[daemon];
     }
 
-    pub(super) fn add(&mut self, topic: &'static str, publisher: u64) -> Serial {
-        self.messages.push(Message { topic, publisher, sent_at: None, accepted_at: None, holders: 0 });
+    pub(super) fn add(&mut self, topic: &'static str, publisher: u64, size: usize) -> Serial {
+        self.messages.push(Message {
+            topic,
+            publisher,
+            size,
+            sent_at: None,
+            disturbed_since: None,
+            accepted_at: None,
+            holders: 0,
+        });
         self.messages.len() - 1
     }
 
     pub(super) fn handle_sent(&mut self, serial: Serial, now: u64) {
-        self.messages[serial].sent_at.get_or_insert(now);
+        let message = &mut self.messages[serial];
+        message.sent_at.get_or_insert(now);
+        message.disturbed_since = message.disturbed_since.or(self.disturbed_since);
     }
 
     pub(super) fn handle_holders(&mut self, id: MessageId, origin: Host, peer: Option<Host>) {
@@ -157,8 +181,13 @@ impl Ledger {
         self.accepted.push(serial);
     }
 
-    pub(super) fn handle_move(&mut self, topic: &'static str, from: Host, to: Host, at: u64) {
-        self.moves.push(Move { topic, from, to, at });
+    pub(super) fn handle_move(&mut self, publisher: u64, topic: &'static str, from: Host, to: Host, at: u64) {
+        self.moves.push(Move { publisher, topic, from, to, at });
+    }
+
+    /// Whether a publisher has gone on at another process since that time.
+    pub(super) fn has_moved_since(&self, publisher: u64, since: u64) -> bool {
+        self.moves.iter().any(|moved| moved.publisher == publisher && moved.at >= since)
     }
 
     /// A cut, a pause or a silent crash begins.

@@ -21,6 +21,7 @@ mod random;
 mod network;
 mod clock;
 mod ledger;
+mod excuses;
 mod witness;
 
 mod dialer;
@@ -36,6 +37,7 @@ mod audit;
 mod modes;
 mod cases;
 mod nodes;
+mod scaling;
 mod values;
 
 use std::sync::LazyLock;

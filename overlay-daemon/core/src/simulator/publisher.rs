@@ -65,7 +65,7 @@ impl Publisher {
     }
 
     pub(super) fn publish(&mut self, size: usize, network: &Network, ledger: &mut Ledger) -> Serial {
-        let serial = ledger.add(self.topic, self.nonce);
+        let serial = ledger.add(self.topic, self.nonce, size);
         self.queue.push_back((serial, size, network.now + GIVE_UP_MS));
         serial
     }
@@ -139,7 +139,7 @@ impl Publisher {
         while let Some((serial, size, _)) = self.queue.get(self.in_flight).copied().filter(|_| self.in_flight < WINDOW)
         {
             if let Some(from) = self.last_daemon.replace(daemon).filter(|from| *from != daemon) {
-                ledger.handle_move(self.topic, from, daemon, network.now);
+                ledger.handle_move(self.nonce, self.topic, from, daemon, network.now);
             }
             if self.in_flight == 0 {
                 self.waiting_since = network.now;

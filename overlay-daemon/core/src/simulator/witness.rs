@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::clock::Drift;
+use super::excuses::Exemption;
 use super::ledger::{DELAY_MS, Gaps, Ledger, Message, Serial};
 use super::network::Heard;
 
@@ -39,6 +41,8 @@ struct Subscription {
     last: BTreeMap<u64, Serial>,
     /// The index of its first gap.
     first_gap: usize,
+    /// Its clock was set ahead before it resumed, so it may ask for more than the mesh has ever had.
+    asks_too_early: bool,
 }
 
 pub(super) struct Witness {
@@ -47,6 +51,10 @@ pub(super) struct Witness {
     pub(super) is_current: bool,
     pub(super) delivered: BTreeSet<Serial>,
     pub(super) gaps: Vec<Gap>,
+    /// The messages that these gaps stand for.
+    reported: BTreeSet<Serial>,
+    /// Messages that were sent before this time may be skipped, since its clock was set back before it resumed.
+    skips_until: u64,
     /// The topics on which it got messages without a number.
     pub(super) overtaking: BTreeSet<&'static str>,
     /// The same when it last resumed, unless its position was exact. It cannot tell these messages from lost ones.
@@ -69,6 +77,8 @@ impl Witness {
             is_current: false,
             delivered: BTreeSet::new(),
             gaps: Vec::new(),
+            reported: BTreeSet::new(),
+            skips_until: 0,
             overtaking: BTreeSet::new(),
             uncovered: BTreeSet::new(),
             heard: 0,
@@ -89,6 +99,17 @@ impl Witness {
         self.beginning = Some(Beginning { at: now, horizon, heard: Heard::MAX });
         let is_avoided = |message: &&Message| self.topics.contains(&message.topic) && self.is_history(message);
         ledger.tally.history += ledger.messages.iter().filter(is_avoided).count() as u64;
+    }
+
+    /// It resumes at a position without counts, which it saved at `saved_at`. That is off by the drift of its clock.
+    pub(super) fn handle_drift(&mut self, drift: Drift, saved_at: u64, now: u64) {
+        if drift.back_ms > 0 {
+            self.skips_until = self.skips_until.max(now.min(saved_at + drift.back_ms));
+        }
+        if let Some(beginning) = &mut self.beginning {
+            beginning.horizon = beginning.horizon.saturating_sub(drift.ahead_ms);
+        }
+        self.subscription.asks_too_early = drift.ahead_ms > 0;
     }
 
     fn is_history(&self, message: &Message) -> bool {
@@ -114,10 +135,17 @@ impl Witness {
         // A limit of the promise: after a cut, such a message can come again behind its successors.
         let is_uncovered = missed == 0 && gap.topic.as_deref().is_some_and(|topic| self.uncovered.contains(topic));
         let is_explained = is_explained || is_uncovered && ledger.gaps == Gaps::AfterMoves;
+        let is_explained = is_explained || missed == 0 && self.subscription.asks_too_early;
         assert!(is_explained, "{now}: {} gets a gap without a cause: {gap:?}", self.name);
         assert!(self.topics.iter().any(|topic| gap.concerns(topic)), "{now}: {} gets a foreign {gap:?}", self.name);
         ledger.tally.gaps += 1;
         ledger.tally.counted_gaps += u64::from(missed > 0);
+        for (serial, message) in ledger.messages.iter().enumerate() {
+            let is_lacking = gap.concerns(message.topic) && !self.delivered.contains(&serial);
+            if is_lacking && ledger.loss(serial, now).is_some() {
+                self.reported.insert(serial);
+            }
+        }
         self.gaps.push(gap);
     }
 
@@ -160,14 +188,19 @@ impl Witness {
             }
             if self.delivered.contains(&serial) {
                 ledger.tally.delivered += 1;
-            } else if self.gaps.iter().any(|gap| gap.at >= sent_at && gap.concerns(message.topic)) {
+            } else if self.reported.contains(&serial) {
                 ledger.tally.reported += 1;
             } else {
-                // The limits of the promise: no survivor has heard of either holder, or none has heard of one whose
-                // predecessor drained. To the survivors, that looks like a restart and a single crash.
-                let unheard = message.holders & !(ledger.heard_by_survivors | self.heard);
-                let is_exempt = unheard == message.holders || unheard & ledger.after_drain != 0;
-                assert!(is_exempt, "{now}: {} is current, and silently lacks {serial} {message:?}", self.name);
+                let skipped = (sent_at <= self.skips_until).then_some(Exemption::ClockSetBack);
+                let Some(exemption) = ledger.exemption(serial, self.heard).or(skipped) else {
+                    panic!(
+                        "{now}: {} is current, and lacks {serial} {message:?}. Its gaps: {:?}",
+                        self.name, self.gaps
+                    );
+                };
+                if super::trace_level() > 0 {
+                    eprintln!("{now:>7} {} may lack message {serial}: {exemption:?}", self.name);
+                }
                 ledger.tally.exempt += 1;
             }
         }
@@ -198,6 +231,7 @@ impl Witness {
     pub(super) fn rewind(&mut self, has_counts: bool) {
         self.heard *= Heard::from(has_counts);
         (self.delivered, self.gaps, self.judged) = (BTreeSet::new(), Vec::new(), 0);
+        (self.reported, self.skips_until) = (BTreeSet::new(), 0);
         (self.subscription, self.has_counts) = (Subscription::default(), false);
     }
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::application::{Application, Source};
 use super::audit::Audit;
+use super::clock::Jump;
 use super::connection::{Connection, Settings};
-use super::daemon::{Daemon, Stage, default_config};
+use super::daemon::{Daemon, Stage, default_config, peers_file};
 use super::ledger::{Gaps, Ledger, Serial};
 use super::network::{Host, Input, MAX_DAEMONS, MAX_HOSTS, Network};
 use super::publisher::{Habit, Publisher};
@@ -48,6 +49,8 @@ pub(super) struct World {
     pub(super) clock_errors: Vec<i64>,
     /// The peers of each member of the mesh.
     pub(super) plan: Vec<BTreeSet<Host>>,
+    /// The members that peers files name as newcomers.
+    pub(super) newcomers: BTreeSet<Host>,
     /// The configuration with which each daemon starts.
     pub(super) configs: Vec<DaemonConfig>,
     /// The node of each daemon, as far as they have one.
@@ -74,6 +77,7 @@ impl World {
             value_clients: BTreeMap::new(),
             clock_errors: Vec::new(),
             plan: Vec::new(),
+            newcomers: BTreeSet::new(),
             configs: vec![default_config(); MAX_DAEMONS],
             nodes: Vec::new(),
             tenant: TenantId(0),
@@ -177,7 +181,9 @@ impl World {
     /// Whether a daemon lets another one confirm its messages, even after it has met all its peers.
     pub(super) fn may_confirm(&self, origin: Host, peer: Host) -> bool {
         let shares_node = self.nodes.get(origin).is_some_and(|node| self.nodes.get(peer) == Some(node));
-        !shares_node || self.nodes.iter().max() < Some(&2)
+        // Two newcomers may do so only after an introduction. The witnesses judge what they accept.
+        let are_newcomers = self.newcomers.contains(&origin) && self.newcomers.contains(&peer);
+        !are_newcomers && (!shares_node || self.nodes.iter().max() < Some(&2))
     }
 
     pub(super) fn members(&self) -> Vec<Host> {
@@ -193,7 +199,8 @@ impl World {
 
     pub(super) fn reload_peers(&mut self, host: Host) {
         trace!(self.network, "daemon {host} gets the peers {:?}", self.plan[host]);
-        self.daemons.get_mut(&host).unwrap().set_peers(&self.plan[host], self.network.now);
+        let file = peers_file(host, &self.plan[host], &self.newcomers);
+        self.daemons.get_mut(&host).unwrap().set_peers(&file, self.network.now);
         self.wake(host);
         self.survey();
     }
@@ -202,7 +209,9 @@ impl World {
     pub(super) fn start(&mut self, host: Host) {
         if !self.daemons.contains_key(&host) {
             let config = self.configs[host].clone();
-            let mut daemon = Daemon::start(host, config, &self.plan[host], &mut self.network, &mut self.ledger);
+            let file = peers_file(host, &self.plan[host], &self.newcomers);
+            trace!(self.network, "daemon {host} has the peers {:?}", self.plan[host]);
+            let mut daemon = Daemon::start(host, config, &file, &mut self.network, &mut self.ledger);
             if let Some(node) = self.nodes.get(host) {
                 daemon.node.set_node(format!("node-{node}"));
             }
@@ -253,6 +262,7 @@ impl World {
         self.check_lost();
         if self.daemons.remove(&host).is_some() {
             trace!(self.network, "daemon {host} is gone");
+            self.ledger.handle_end(host);
             self.paused.remove(&host);
             self.network.kill(host, is_silent);
             self.survey();
@@ -394,12 +404,14 @@ impl World {
     /// Sets the wall clock of a daemon or subscriber.
     pub(super) fn jump_clock(&mut self, host: Host) {
         trace!(self.network, "the clock of host {host} jumps");
-        let daemon = self.daemons.get_mut(&host).map(|daemon| &mut daemon.clock);
-        if let Some(clock) = daemon.or(self.subscribers.get_mut(&host).map(|subscriber| &mut subscriber.clock)) {
-            clock.jump(&mut self.network.random);
+        if let Some(daemon) = self.daemons.get_mut(&host) {
+            daemon.clock.jump(&mut self.network.random);
         }
-        for application in self.subscribers.get_mut(&host).into_iter().flat_map(|it| &mut it.applications) {
-            application.has_clock_jumped = true;
+        if let Some(subscriber) = self.subscribers.get_mut(&host) {
+            let jump = Jump { at: self.network.now, by_ms: subscriber.clock.jump(&mut self.network.random) };
+            for application in &mut subscriber.applications {
+                application.jumps.push(jump);
+            }
         }
     }
 }

@@ -45,6 +45,24 @@ pub(super) fn parse(root: &mut Table<'_, '_>, own: Option<&str>, may_use_quic: b
     list
 }
 
+/// Parses `newcomers`. Each is the daemon `own` or one of its `peers`.
+pub(super) fn newcomers(
+    root: &mut Table<'_, '_>,
+    own: Option<&str>,
+    peers: &[Peer],
+    e: &mut Errors<'_>,
+) -> Vec<String> {
+    let names = root.list("newcomers", 0..=MAX_PEERS + 1, Vec::new(), |value| table::parse::<String>(value, NAME), e);
+    let names = names.unwrap_or_default();
+    for name in &names {
+        let is_known = own == Some(name) || peers.iter().any(|peer| peer.name == *name);
+        if !is_known {
+            root.error("newcomers", format!("must name only this daemon and its peers, but names {name:?}"), e);
+        }
+    }
+    names
+}
+
 /// The peers of one entry: one, or one for each of its `ordinals`, up to the first that is invalid.
 fn fields(t: &mut Table<'_, '_>, format: Option<u32>, e: &mut Errors<'_>) -> Vec<Fields> {
     let ordinals = t.optional_list("ordinals", 1..=MAX_PEERS, |value| table::integer(value, &(0..=u32::MAX)), e);

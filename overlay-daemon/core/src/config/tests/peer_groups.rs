@@ -45,3 +45,14 @@ fn each_peer_of_a_group_is_validated() {
         assert_eq!(report(parse_peers(&GROUP.replacen(from, to, 1))), [want]);
     }
 }
+
+#[test]
+fn newcomers_are_the_daemon_itself_or_its_peers_in_both_forms() {
+    let with = |names: &str| parse_peers(&GROUP.replacen("\n\n", &format!("\nnewcomers = {names}\n\n"), 1));
+    let read = with(r#"["mesh-0", "mesh-402"]"#).unwrap();
+    assert_eq!(read.newcomers, ["mesh-0", "mesh-402"]);
+    assert_eq!(parse_peers(&read.to_compact_toml().unwrap()).unwrap(), read);
+    assert_eq!(parse_peers(&read.to_toml().unwrap()).unwrap(), read);
+    let refusal = r#"line 3: newcomers: must name only this daemon and its peers, but names "mesh-4""#;
+    assert_eq!(report(with(r#"["mesh-4"]"#)), [refusal]);
+}

@@ -10,6 +10,9 @@ use crate::record::{Contact, Name, Row, Stage};
 /// Pairs of peers that are looked at, at most. With more, the mesh counts as split.
 const MAX_PAIRS: usize = 65_536;
 
+/// The name under which a row has a session with a daemon that is stopping, and is not in the peers file any more.
+pub(in crate::gossip) const REMOVED: Name = Name(u64::MAX - 1);
+
 /// The latest row of each origin that is not retired.
 pub(super) type Rows = BTreeMap<Incarnation, Row>;
 
@@ -172,6 +175,21 @@ fn has_dependant(rows: &Rows, own: &Row, running: impl Iterator<Item = Incarnati
     live_peers(rows, own).any(|peer| distances.get(&peer.origin) > distances.get(&own.origin))
 }
 
+/// The origins within reach that are not being removed: they run, or are in the peers file of a member. If none runs,
+/// that can't be told, and all count.
+fn members(near: &[&Row]) -> BTreeSet<Incarnation> {
+    let (mut next, mut stopping): (Vec<&Row>, Vec<&Row>) = near.iter().partition(|row| row.stage == Stage::Running);
+    if next.is_empty() {
+        next.append(&mut stopping);
+    }
+    let mut members = BTreeSet::new();
+    while let Some(member) = next.pop() {
+        members.insert(member.origin);
+        next.extend(stopping.extract_if(.., |row| member.peers.iter().any(|(name, _)| *name == row.name)));
+    }
+    members
+}
+
 /// The names that belong to the mesh although no origin within reach has them, and whether two of them may confirm
 /// each other. A process may have started under such a name without anybody here having heard of it.
 fn absent_names(near: &[&Row], far: &BTreeMap<Name, Vec<&Row>>) -> (BTreeSet<Name>, bool) {
@@ -180,7 +198,15 @@ fn absent_names(near: &[&Row], far: &BTreeMap<Name, Vec<&Row>>) -> (BTreeSet<Nam
         let counting = row.peers.iter().filter(|(_, contact)| *contact != Contact::Older);
         counting.map(|(name, _)| *name).filter(|name| *name != row.name && !present.contains(name)).collect()
     };
-    let mut next: Vec<Name> = near.iter().flat_map(|row| absent_peers(row)).collect();
+    let has_drained = |name: &Name| far.get(name).is_some_and(|rows| rows.iter().all(|row| row.stage == Stage::Done));
+    let members = members(near);
+    let mut next = Vec::new();
+    for row in near {
+        let mut peers = absent_peers(row);
+        // A removed daemon has an outdated peers file, which still names those that were removed with it.
+        peers.retain(|name| *name != REMOVED && (members.contains(&row.origin) || !has_drained(name)));
+        next.extend(peers);
+    }
     let (mut absent, mut are_peers) = (BTreeSet::new(), false);
     while let Some(name) = next.pop() {
         if absent.insert(name) {

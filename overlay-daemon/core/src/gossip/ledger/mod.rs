@@ -6,12 +6,14 @@ mod members;
 mod retirements;
 mod currency;
 mod table;
+mod newcomers;
 mod review;
 mod position;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::members::{Rows, View};
+use self::newcomers::Newcomers;
 use self::retirements::Retirements;
 use super::message::Message;
 use super::summary::Mark;
@@ -23,6 +25,7 @@ use crate::time::Millis;
 pub use currency::Doubt;
 pub(super) use currency::MAX_LAG_MS;
 pub(crate) use currency::Pursuit;
+pub(super) use members::REMOVED;
 pub(super) use review::Surroundings;
 pub(super) use sequence::{Sequence, Slot, Stored};
 pub(super) use table::Changes;
@@ -58,6 +61,7 @@ pub(super) struct Ledger {
     shared: u64,
     retirements: Retirements,
     membership: Membership,
+    newcomers: Newcomers,
     state: State,
     history: History,
     /// What peers have not been told yet.
@@ -116,6 +120,7 @@ impl Ledger {
             shared: 0,
             retirements: Retirements::default(),
             membership: Membership::default(),
+            newcomers: Newcomers::default(),
             state: State {
                 starting: Some(review::Start::new(now)),
                 mixed_at: None,

@@ -40,6 +40,8 @@ pub(in crate::gossip) struct Surroundings {
     pub(in crate::gossip) peers: Vec<(Name, Contact)>,
     /// Whether any peer answers.
     pub(in crate::gossip) is_connected: bool,
+    /// Whether a peer is of a version that does not count, or does not carry the tenant.
+    pub(in crate::gossip) has_outsider: bool,
     /// Whether the messages from before the start come from a peer that does not count.
     pub(in crate::gossip) reads_older: bool,
     /// The highest count of any peer, for the origins of which this daemon has less.
@@ -49,11 +51,10 @@ pub(in crate::gossip) struct Surroundings {
 impl Ledger {
     /// Draws the conclusions from everything that has changed.
     pub(in crate::gossip) fn review(&mut self, around: &Surroundings, now: Millis) {
-        self.change_own_row(|row| row.peers.clone_from(&around.peers));
+        self.review_own_peers(around, now);
         if around.peers.is_empty() {
             self.shared = self.have(self.own);
         }
-        self.update_view();
         self.write_off_numbers(around, now);
         self.retire(now);
         self.update_view();
@@ -69,7 +70,7 @@ impl Ledger {
         self.shorten_list();
     }
 
-    fn update_view(&mut self) {
+    pub(super) fn update_view(&mut self) {
         if std::mem::take(&mut self.membership.is_stale) {
             self.membership.view = View::new(&self.membership.rows, self.own, |origin| self.is_retired(origin));
         }
@@ -167,6 +168,9 @@ impl Ledger {
     }
 
     fn review_start(&mut self, around: &Surroundings, now: Millis) {
+        if self.awaits_introduction() {
+            return;
+        }
         let Some(start) = &mut self.state.starting else { return };
         start.connected_at = start.connected_at.or(around.is_connected.then_some(now));
         let is_overdue = start.connected_at.is_some_and(|at| now.since(at) >= MAX_START_MS);
@@ -191,9 +195,11 @@ impl Ledger {
         }
     }
 
-    /// Whether the daemon has just started, and either has a peer or has not waited long for one.
+    /// Whether the daemon has just started, and either has a peer or has not waited long for one. A newcomer waits
+    /// for its introduction, however long that takes.
     pub(in crate::gossip) fn delays_readiness(&self, now: Millis) -> bool {
-        self.state.starting.is_some_and(|start| start.connected_at.is_some() || now.since(start.at) < SPREAD_MS)
+        let is_waiting = |start: Start| start.connected_at.is_some() || now.since(start.at) < SPREAD_MS;
+        self.awaits_introduction() || self.state.starting.is_some_and(is_waiting)
     }
 
     fn review_doubt(&mut self, around: &Surroundings, now: Millis) {

@@ -84,7 +84,7 @@ impl Sim {
                     transport: Transport::Tcp,
                 })
                 .collect();
-            let peers = PeersConfig { format: FORMAT, name: format!("node-{n}"), peers };
+            let peers = PeersConfig { format: FORMAT, name: format!("node-{n}"), newcomers: Vec::new(), peers };
             Node::new(config, &peers, identity(n), Incarnation(n as u64 + 1), START)
         });
         Self {

@@ -5,6 +5,7 @@ mod path;
 mod check;
 mod applications;
 mod compose;
+mod growth;
 mod certificates;
 mod rejected_pods;
 mod restarts;
@@ -51,6 +52,7 @@ const CASES: &[Case<World>] = &[
     ("an_exceeded_quota_is_reported", rejected_pods::an_exceeded_quota_is_reported),
     ("a_denied_admission_is_reported", rejected_pods::a_denied_admission_is_reported),
     ("the_mesh_scales_to_five", path::the_mesh_scales_to_five),
+    ("pending_pods_make_no_daemon_doubt", growth::pending_pods_make_no_daemon_doubt),
     ("a_rolling_restart_loses_and_repeats_nothing", restarts::a_rolling_restart_loses_and_repeats_nothing),
     ("prometheus_scrapes_daemons_and_operators", prometheus::scrapes_daemons_and_operators),
     ("prometheus_answers_dashboard_and_alerts", prometheus::answers_dashboard_and_alerts),

@@ -19,7 +19,7 @@ use super::events::Notice;
 use super::kind::ObjectKind;
 use super::problem::{Problem, Reason, describe};
 use super::rolling::rollout::TargetConfig;
-use super::rolling::{Notes, earlier_daemons, loss, restart, scale, upgrade};
+use super::rolling::{Notes, earlier_daemons, growth, loss, restart, scale, upgrade};
 use super::scope;
 use super::sidecars::{count_pods, handed_out};
 use super::status::{Built, Facts, Held, new_troubles, status, transition, whole_seconds};
@@ -157,6 +157,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     let (interim, notes) = scale::step(&context.reader, node, stateful_set).await?;
     let node = interim.as_ref().unwrap_or(node);
     progress.gate = notes;
+    let first_newcomer = growth::first_newcomer(&context.reader, node, stateful_set, &image).await?;
 
     // Validate.
     let mode = CertificateMode::new(source, stateful_set);
@@ -165,9 +166,10 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     let pods = stateful_set.and_then(|set| set.spec.as_ref()?.replicas).map_or(0, i32::unsigned_abs);
     earlier_daemons::check_size(oldest, node, pods)?;
     let connected = earlier_daemons::fully_connected(oldest, node);
-    let valid = validate(connected.as_ref().unwrap_or(node), &context.trust_domain, source, pod_identities)?;
+    let mut valid = validate(connected.as_ref().unwrap_or(node), &context.trust_domain, source, pod_identities)?;
 
     // Build.
+    growth::name_newcomers(&mut valid.peers, first_newcomer);
     let uid = node.uid().unwrap_or_default();
     let clients = build::clients(node, &valid.identity).map_err(|error| Problem::invalid_spec(&error))?;
     let tenants = &valid.config.overlay.tenants;
@@ -191,7 +193,8 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     let built = built(node, inputs.image, source, &credentials, &target);
     progress.built = Some(built.clone());
     progress.target = Some(target);
-    let objects = build::objects(&inputs).map_err(|error| build_problem(&error))?;
+    let mut objects = build::objects(&inputs).map_err(|error| build_problem(&error))?;
+    growth::annotate(&mut objects.stateful_set, first_newcomer);
 
     // Diff and apply.
     let renewal = keys.renewal().filter(|_| mode != CertificateMode::Shared);

@@ -7,6 +7,7 @@ mod keepers;
 mod gate;
 pub(super) mod loss;
 pub(super) mod scale;
+pub(super) mod growth;
 pub(super) mod restart;
 pub(super) mod upgrade;
 pub(super) mod earlier_daemons;

@@ -95,8 +95,7 @@ impl Member {
         if let Some(due) = &pod.metadata.deletion_timestamp {
             return Self { is_changing: true, is_overdue: !is_recent(due.0), ..absent };
         }
-        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let is_ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
+        let is_ready = is_ready(&pod);
         let running = container(&pod).and_then(|daemon| daemon.state.as_ref()?.running.as_ref());
         Self {
             is_running: is_ready || running.is_some(),
@@ -183,6 +182,11 @@ pub(super) async fn query<T>(
         answers.insert(name, answer);
     }
     answers
+}
+
+pub(super) fn is_ready(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 fn container(pod: &Pod) -> Option<&ContainerStatus> {

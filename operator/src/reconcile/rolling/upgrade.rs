@@ -140,7 +140,7 @@ fn key(node: &OverlayNode) -> (&str, &str) {
     (names::namespace(node), names::name(node))
 }
 
-fn image_of(set: &StatefulSet) -> Option<&String> {
+pub(super) fn image_of(set: &StatefulSet) -> Option<&String> {
     let containers = &set.spec.as_ref()?.template.spec.as_ref()?.containers;
     containers.iter().find(|container| container.name == names::CONTAINER)?.image.as_ref()
 }

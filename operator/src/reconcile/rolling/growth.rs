@@ -43,7 +43,8 @@ pub(in crate::reconcile) async fn first_newcomer(
     }
     let pods = reader.pods(namespace, name).await.map_err(|e| Problem::request_failed("StatefulSet", name, &e))?;
     let Some(first) = stored else {
-        let answers = survey::query(&pods, "/readyz", MAX_RESPONSE, |_, _, body| Some(knows_newcomers(body))).await;
+        let asked: Vec<_> = pods.iter().collect();
+        let answers = survey::query(&asked, "/readyz", MAX_RESPONSE, |_, _, body| Some(knows_newcomers(body))).await;
         let answers: Vec<bool> = answers.into_values().flatten().collect();
         let is_rolled_out = set.status.as_ref().is_some_and(|it| it.current_revision == it.update_revision);
         // Without a daemon that runs, there is no reader to spare, and nobody to meet the newcomers.

@@ -96,9 +96,8 @@ fn a_replica_of_the_revocations_drops_what_was_removed_in_its_absence() -> Resul
         })
     };
     let export = |keys: &str| {
-        std::fs::write(mesh.folder().join("keys.json"), keys)?;
-        let mut fill = objects::command(&daemon.socket, &["value", "fill", "keys.json", "--complete", "revoked/*"])?;
-        objects::output(fill.current_dir(mesh.folder()))
+        let mut replace = objects::command(&daemon.socket, &["value", "replace", "revoked/*"])?;
+        objects::output(replace.args(["--", "echo", keys]))
     };
     let replica = Process::start("replica", python, &mesh.folder().join("replica"), |command| {
         command.arg(source("../revocations/replica.py"));

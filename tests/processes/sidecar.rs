@@ -185,7 +185,7 @@ fn has_the_requests_of_the_manual(document: &Value) -> Result<()> {
             checked += 1;
         }
     }
-    ensure!(checked >= 18, "only {checked} requests were found in the manual");
+    ensure!(checked >= 21, "only {checked} requests were found in the manual");
     Ok(())
 }
 

@@ -12,7 +12,7 @@
 //! | `POST /topics/TOPIC` | `publish` |
 //! | `GET /messages?topic=TOPIC`, `POST /messages` | `subscribe` |
 //! | `PUT /objects`; `GET`, `HEAD`, `PATCH` and `DELETE /objects/NAME` | `objects` |
-//! | `/values` and `/values/KEY` | `values` |
+//! | `/values`, `/values/KEY` and `/versions` | `values` |
 //! | `GET /session` | `session` |
 //! | `GET /readyz` | `readiness` |
 //! | `GET /healthz`, `GET /openapi.json` | here |
@@ -211,7 +211,8 @@ fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
             get(objects::get).delete(objects::remove).route_layer(ignore_query()).patch(objects::extend),
         )
         .route("/values/{*key}", get(values::get).route_layer(ignore_query()).put(values::set).delete(values::delete))
-        .route("/values", post(values::fill))
+        .route("/values", post(values::fill).put(values::replace).delete(values::delete_prefix))
+        .route("/versions", post(values::begin_replace))
         // Not for subscriptions: EventSource tries again after a lost connection, but not after an error status.
         .route_layer(middleware::from_fn_with_state(drained, answer_at_stop))
         .route("/messages", get(subscribe::subscribe).post(subscribe::subscribe))

@@ -18,8 +18,13 @@ use prometheus::{
 use super::feed::Item;
 
 /// The beginning of a path, and its label `route`. Other requests are not counted.
-const ROUTES: [(&str, &str); 4] =
-    [("/topics/", "publish"), ("/messages", "subscribe"), ("/objects", "objects"), ("/values", "values")];
+const ROUTES: [(&str, &str); 5] = [
+    ("/topics/", "publish"),
+    ("/messages", "subscribe"),
+    ("/objects", "objects"),
+    ("/values", "values"),
+    ("/versions", "values"),
+];
 /// The values of the label `result`.
 const RESULTS: [&str; 5] = ["ok", "invalid", "denied", "throttled", "unavailable"];
 

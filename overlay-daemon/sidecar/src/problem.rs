@@ -130,6 +130,7 @@ impl From<ValueError> for Problem {
         match error {
             ValueError::Rejected(rejection) => rejection.into(),
             ValueError::Invalid(detail) => Self::bad_request(detail),
+            ValueError::Outdated(detail) => Self::new(StatusCode::CONFLICT, detail),
             ValueError::Unconfirmed(_) => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()).or_repeat(),
             error => Self::unavailable(error.to_string()),
         }
@@ -170,7 +171,8 @@ pub(super) async fn method_not_allowed(uri: Uri) -> Problem {
     let method = match uri.path() {
         path if path.starts_with("/topics/") => "POST",
         path if path.starts_with("/values/") => "GET, HEAD, PUT or DELETE",
-        "/values" => "GET or POST",
+        "/values" => "GET, POST, PUT or DELETE",
+        "/versions" => "POST",
         _ => "GET",
     };
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, format!("use {method} for {}", excerpt(uri.path())))

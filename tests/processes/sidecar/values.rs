@@ -16,6 +16,7 @@ use super::{agent, validate};
 
 mod commands;
 mod refusals;
+mod replace;
 mod text;
 
 const RIGHTS: &str =
@@ -120,6 +121,11 @@ fn every_answer_about_values_is_as_documented() -> Result<()> {
         (many, "GET", "/values?key=*&watch", "", 403, "Problem"),
         (many, "GET", "/values?key=flags/*&until=unknown", "", 400, "Problem"),
         (many, "GET", "/values", "", 400, "Problem"),
+        ("/versions", "POST", "/versions?prefix=flags/*", "", 200, "Version"),
+        ("/versions", "POST", "/versions?prefix=flags/", "", 400, "Problem"),
+        ("/versions", "POST", "/versions?prefix=other/*", "", 403, "Problem"),
+        (many, "PUT", "/values?prefix=flags/*", "{}", 400, "Problem"),
+        (many, "DELETE", "/values?prefix=other/*", "", 403, "Problem"),
         (many, "POST", "/values", r#"{"flags/c": 1, "flags/d": 1, "flags/e": 1}"#, 429, "Problem"),
     ] {
         let (code, text) = app.answer(method, path, body)?;
@@ -132,6 +138,8 @@ fn every_answer_about_values_is_as_documented() -> Result<()> {
         "a condition was ignored"
     );
 
+    // The fill that did not fit has left its room free.
+    app.expect("POST", "/values", r#"{"flags/c": 1, "flags/d": 1}"#, (200, ""))?;
     app.expect("PUT", "/values/flags/e", "1", (429, "raise values.maxKeys"))?;
     app.mesh.edit(&manifest("maxKeys: 7"))?;
     wait::until_true("the limit to be raised", || Ok(app.answer("PUT", "/values/flags/e", "1")?.0 == 200))?;

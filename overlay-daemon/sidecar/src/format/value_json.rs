@@ -152,3 +152,12 @@ pub fn folder_hint(key: &str) -> Option<&'static str> {
     let hint = "a key that ends with '/' is one key. All keys that begin with it are a prefix, such as flags/*";
     key.ends_with('/').then_some(hint)
 }
+
+/// Parses a prefix.
+///
+/// # Errors
+/// Says what a prefix looks like.
+pub fn prefix(text: &str) -> Result<overlay_client::TopicFilter, String> {
+    let prefix = keys(text).ok().filter(|keys| keys.prefix().is_some());
+    prefix.ok_or_else(|| format!("{:?} must be the beginning of keys followed by '*', such as flags/*", excerpt(text)))
+}

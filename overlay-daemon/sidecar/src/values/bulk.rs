@@ -6,8 +6,10 @@ use axum::Json;
 use axum::body::HttpBody;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
-use overlay_client::{TopicFilter, Values};
+use axum::response::IntoResponse;
+use overlay_client::{TopicFilter, ValueSet, Values};
 use serde::Serialize;
+use serde_json::json;
 use tokio::sync::SemaphorePermit;
 
 use super::parameters::Parameters;
@@ -24,6 +26,8 @@ const MAX_BYTES: usize = bodies::BUDGET_BYTES;
 const MIN_RESERVED_BYTES: usize = MAX_BYTES / 16;
 const TOO_LARGE: &str = "one request sets at most 16 MiB of values";
 const ENCODED: &str = "the sidecar unpacks no Content-Encoding: send the JSON itself";
+const NO_VERSION: &str = "a replace needs version=, which POST /versions?prefix=PREFIX gives you before you read the \
+                          original. To set keys and leave the others, use POST /values";
 
 /// The answer to a request that has set its keys.
 #[derive(Serialize)]
@@ -65,11 +69,7 @@ impl Body {
     }
 
     /// Returns the values, and the answer for when they are written.
-    async fn load(
-        self,
-        values: &Values,
-        prefix: Option<&TopicFilter>,
-    ) -> Result<(Vec<(overlay_client::Topic, Vec<u8>)>, Written), Problem> {
+    async fn load(self, values: &Values, prefix: Option<&TopicFilter>) -> Result<(ValueSet, Written), Problem> {
         let Loaded { set, keys, warning } = self.input.load(values, prefix).await?;
         let mut warnings = Vec::from_iter(warning);
         warnings.extend(self.unchecked_digest.map(str::to_owned));
@@ -91,6 +91,45 @@ pub(crate) async fn fill(
     let (body, _permit) = Body::read(&sidecar, request).await?;
     let body = Body { input: body.input.or_object(), ..body };
     let (set, written) = body.load(&values, complete.as_ref()).await?;
-    values.fill(set, complete, options.with_content_type("application/json")).await?;
+    values.set_all(&set, complete, options).await?;
     Ok(Json(written))
+}
+
+/// `POST /versions` begins a replace. The source reads its original after this.
+pub(crate) async fn begin_replace(
+    State(sidecar): State<Arc<Sidecar>>,
+    token: BearerToken,
+    request: Request,
+) -> Result<impl IntoResponse, Problem> {
+    let parameters = Parameters::of(&request, &["prefix"])?;
+    let version = values(&sidecar, &token).begin_replace(parameters.prefix()?).await?.to_string();
+    let answer = Json(json!({ "version": version }));
+    Ok(([("overlay-version", version)], answer))
+}
+
+/// `PUT /values` gives a prefix exactly these keys, and those that others have written since the version.
+pub(crate) async fn replace(
+    State(sidecar): State<Arc<Sidecar>>,
+    token: BearerToken,
+    request: Request,
+) -> Result<Json<Written>, Problem> {
+    let parameters = Parameters::of(&request, &["prefix", "version", "ttl", "all"])?;
+    let prefix = parameters.prefix_to_clear()?;
+    let version = parameters.version.ok_or_else(|| Problem::bad_request(NO_VERSION))?;
+    let values = values(&sidecar, &token);
+    let (body, _permit) = Body::read(&sidecar, request).await?;
+    let (set, written) = body.load(&values, Some(prefix)).await?;
+    values.replace(prefix, version, &set, parameters.options.clone()).await?;
+    Ok(Json(written))
+}
+
+/// `DELETE /values` deletes all keys of a prefix.
+pub(crate) async fn delete_prefix(
+    State(sidecar): State<Arc<Sidecar>>,
+    token: BearerToken,
+    request: Request,
+) -> Result<StatusCode, Problem> {
+    let parameters = Parameters::of(&request, &["prefix", "all"])?;
+    values(&sidecar, &token).delete_prefix(parameters.prefix_to_clear()?, parameters.options.clone()).await?;
+    Ok(StatusCode::NO_CONTENT)
 }

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `GET` and `HEAD /values/KEY` | `read` |
 //! | `PUT` and `DELETE /values/KEY` | `write` |
-//! | `POST /values` | `bulk` |
+//! | `POST`, `PUT` and `DELETE /values`, `POST /versions` | `bulk` |
 //! | `GET /values?key=KEYS`, with `watch` or without | `watch` |
 
 mod read;
@@ -23,7 +23,7 @@ use super::Sidecar;
 use super::authorization::BearerToken;
 use crate::format::time::rfc3339;
 
-pub(super) use bulk::fill;
+pub(super) use bulk::{begin_replace, delete_prefix, fill, replace};
 pub(super) use read::get;
 pub(super) use watch::list_or_watch;
 pub(super) use write::{delete, set};

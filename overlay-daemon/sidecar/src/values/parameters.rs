@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use axum::extract::Request;
 use axum::http::header;
-use overlay_client::{ObjectName, SetOptions, TopicFilter};
+use overlay_client::{ObjectName, SetOptions, TopicFilter, Version};
 use overlay_service::excerpt::excerpt;
 
 use crate::format::time::parse_duration;
@@ -17,6 +17,10 @@ pub(super) struct Parameters {
     pub(super) options: SetOptions,
     pub(super) object: Option<ObjectName>,
     pub(super) complete: Option<TopicFilter>,
+    pub(super) version: Option<Version>,
+    prefix: Option<TopicFilter>,
+    /// The prefix `*` is meant.
+    is_all: bool,
 }
 
 impl Parameters {
@@ -41,10 +45,34 @@ impl Parameters {
                 }
                 Some("object") => own.object = Some(value.parse().map_err(|error| wrong(&error))?),
                 Some("complete") => own.complete = Some(value_json::keys(&value).map_err(Problem::bad_request)?),
+                Some("version") => {
+                    own.version = Some(value.parse().map_err(|_| wrong(&"must be the version from POST /versions"))?);
+                }
+                Some("prefix") if own.prefix.is_some() => return Err(wrong(&"is a second prefix: a request has one")),
+                Some("prefix") => own.prefix = Some(value_json::prefix(&value).map_err(Problem::bad_request)?),
+                Some("all") => {
+                    own.is_all = value.to_ascii_lowercase().parse().map_err(|_| wrong(&"is true or false"))?
+                }
                 _ => return Err(unknown(&name, possible)),
             }
         }
         Ok(own)
+    }
+
+    /// The prefix that the request must name.
+    pub(super) fn prefix(&self) -> Result<&TopicFilter, Problem> {
+        self.prefix.as_ref().ok_or_else(|| {
+            Problem::bad_request("name a prefix, such as ?prefix=flags/*. For one key, the path is /values/KEY")
+        })
+    }
+
+    /// The prefix whose keys the request removes. An unset variable before a `*` must not remove all keys.
+    pub(super) fn prefix_to_clear(&self) -> Result<&TopicFilter, Problem> {
+        let prefix = self.prefix()?;
+        if *prefix == TopicFilter::all() && !self.is_all {
+            return Err(Problem::bad_request("prefix=* covers every key of the mesh: if you mean that, add &all=true"));
+        }
+        Ok(prefix)
     }
 }
 

@@ -1,12 +1,13 @@
 //! Arguments of `overlay-daemon value`, with their help texts.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use overlay_client::{ObjectName, TenantId, Topic, TopicFilter};
 use overlay_sidecar::format::time::parse_duration;
-use overlay_sidecar::format::value_json::{key, keys};
+use overlay_sidecar::format::value_json::{key, keys, prefix};
 
 use crate::cli::args::{StatusFormat, TargetArgs, content_type};
 
@@ -44,19 +45,47 @@ Examples:
   overlay-daemon value watch 'flags/*'
   while sleep 1; do
       overlay-daemon value watch 'revoked/*' --until unknown > /dev/null &&
-          export-revoked-keys | overlay-daemon value fill --complete 'revoked/*'
+          overlay-daemon value replace 'revoked/*' -- export-revoked-keys
   done
 
 Exit code: 0 the state of --until or the --count is reached, or the reader of the output is gone;
 1 the watch was refused or has ended; 2 wrong usage.";
 
-const FILL_HELP: &str = "\
-Reads one JSON object, and sets a key to the JSON of each member. Readers get them one by one.
+const DELETE_HELP: &str = "\
+Quote a prefix, so that the shell leaves its '*' alone. Deleting a prefix does not make its source
+complete: 'value replace' does.
 
-Example:
-  echo '{\"revoked/7\": true}' | overlay-daemon value fill --complete 'revoked/*'
+Examples:
+  overlay-daemon value delete flags/checkout
+  overlay-daemon value delete 'flags/*'
+
+Exit code: 0 the keys are deleted; 1 they are not, or may not be; 2 wrong usage.";
+
+const FILL_HELP: &str = "\
+Reads one JSON object, and sets a key to the JSON of each member. Readers get them one by one. If
+they don't fit, nothing changes. To remove the other keys of a prefix too, use 'value replace'.
+
+Examples:
+  echo '{\"flags/a\": true, \"flags/b\": 7}' | overlay-daemon value fill
+  overlay-daemon value fill --lines saved.ndjson
 
 Exit code: 0 all keys are set; 1 some may not be; 2 wrong usage.";
+
+const REPLACE_HELP: &str = "\
+Runs the command, which prints one JSON object with a member for each key. Afterwards the prefix has
+exactly these keys, and what others have written since the command began. A source within the prefix
+is then complete.
+
+Nothing changes if the command fails or prints nothing, or if the keys don't fit. To say that there
+are no keys, it prints {}. It gets no standard input. If the mesh forgets something meanwhile, the
+command is run again, up to 5 times in all.
+
+Examples:
+  overlay-daemon value replace 'revoked/*' -- export-revoked-keys --json
+  overlay-daemon value list 'flags/*' -o json > saved.ndjson
+  overlay-daemon value replace 'flags/*' --lines -- cat saved.ndjson
+
+Exit code: 0 the prefix is replaced; 1 it is not, or may not be; 2 wrong usage.";
 
 /// The commands of `overlay-daemon value`.
 #[derive(Debug, Subcommand)]
@@ -73,12 +102,15 @@ pub enum ValueCommand {
     /// Print all values of some keys, and then their changes
     #[command(after_long_help = WATCH_HELP)]
     Watch(WatchArgs),
-    /// Delete a key, whether it has a value or not
-    #[command(aliases = ["rm", "remove", "del"])]
+    /// Delete a key, or all keys of a prefix
+    #[command(aliases = ["rm", "remove", "del"], after_long_help = DELETE_HELP)]
     Delete(DeleteArgs),
-    /// Set many keys at once, and mark a prefix as complete
+    /// Set many keys at once
     #[command(after_long_help = FILL_HELP)]
     Fill(FillArgs),
+    /// Replace all keys of a prefix with those that a command prints
+    #[command(after_long_help = REPLACE_HELP)]
+    Replace(ReplaceArgs),
 }
 
 /// What all commands for values take.
@@ -113,9 +145,12 @@ pub struct GetArgs {
 /// Arguments of `overlay-daemon value delete`.
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
-    /// The key, such as flags/checkout
-    #[arg(id = "name", value_name = "KEY", value_parser = key)]
-    pub(super) key: Topic,
+    /// The key, or a prefix such as 'flags/*'
+    #[arg(value_name = "KEYS", value_parser = key_or_prefix)]
+    pub(super) keys: TopicFilter,
+    /// Allow the prefix '*', which covers every key of the mesh
+    #[arg(long)]
+    pub(super) all: bool,
     #[command(flatten)]
     pub(super) common: CommonArgs,
 }
@@ -129,7 +164,7 @@ pub struct SetArgs {
     pub(super) key: Topic,
     /// The content. Without it, or with '-', the content is read from standard input
     #[arg(allow_negative_numbers = true)]
-    pub(super) content: Option<std::ffi::OsString>,
+    pub(super) content: Option<OsString>,
     /// Take the content from this file. '-' stands for standard input
     #[arg(long, short = 'f', value_name = "FILE")]
     pub(super) file: Option<PathBuf>,
@@ -202,9 +237,43 @@ pub struct FillArgs {
     /// These are all keys of this prefix, which is one of the mesh's values.sources
     #[arg(long, value_name = "PREFIX", value_parser = keys)]
     pub(super) complete: Option<TopicFilter>,
+    #[command(flatten)]
+    pub(super) values: ManyValuesArgs,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// Arguments of `overlay-daemon value replace`.
+#[derive(Debug, Args)]
+pub struct ReplaceArgs {
+    /// The prefix, such as 'revoked/*'
+    #[arg(value_name = "PREFIX", value_parser = prefix)]
+    pub(super) prefix: TopicFilter,
+    /// The program that prints the values, and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(super) command: Vec<OsString>,
+    /// Allow the prefix '*', which covers every key of the mesh
+    #[arg(long)]
+    pub(super) all: bool,
+    #[command(flatten)]
+    pub(super) values: ManyValuesArgs,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// What `fill` and `replace` take.
+#[derive(Debug, Args)]
+pub(super) struct ManyValuesArgs {
+    /// Read a value from each line, as 'value list -o json' prints them: with key, content_type, and one of data,
+    /// data_base64 and object
+    #[arg(long, short = 'l')]
+    pub(super) lines: bool,
     /// The values' lifetime [default: the mesh's values.maxLifetime, which is 30d with amnesia]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(super) ttl: Option<Duration>,
-    #[command(flatten)]
-    pub(super) common: CommonArgs,
+}
+
+/// Any key can be deleted, also one that looks like a wildcard of another system.
+fn key_or_prefix(text: &str) -> Result<TopicFilter, String> {
+    if text.ends_with('*') { prefix(text) } else { key(text).map(|key| TopicFilter::from(&key)) }
 }

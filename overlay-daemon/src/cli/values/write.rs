@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_util::io::InspectReader;
 
 use super::args::{DeleteArgs, SetArgs};
-use super::{cannot_read, note_folder};
+use super::{cannot_read, confirm_all, note_folder};
 use crate::cli::error::CliError;
 use crate::cli::progress::Progress;
 use crate::cli::stable_file::StableFile;
@@ -53,6 +53,15 @@ async fn set_from_file(values: &Values, args: &SetArgs, options: SetOptions) -> 
 }
 
 pub(super) async fn delete(values: &Values, args: DeleteArgs) -> Result<(), CliError> {
-    note_folder(args.key.as_str());
-    Ok(values.delete(&args.key, SetOptions::default()).await?)
+    match args.keys.topic() {
+        Some(key) => {
+            note_folder(key.as_str());
+            values.delete(&key, SetOptions::default()).await?;
+        }
+        None => {
+            confirm_all(&args.keys, args.all)?;
+            values.delete_prefix(&args.keys, SetOptions::default()).await?;
+        }
+    }
+    Ok(())
 }

@@ -63,3 +63,17 @@ fn a_doubtful_request_is_served_with_a_warning() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_list_takes_the_most_and_longest_keys_and_says_why_a_prefix_is_unknown() -> Result<()> {
+    let app = Application::start("maxLifetime: 10s")?;
+    let keys: Vec<String> = (0..64).map(|number| format!("key=flags/{number:0249}")).collect();
+    app.expect("GET", &format!("/values?{}", keys.join("&")), "", (200, r#""values":[]"#))?;
+    for path in ["/values/revoked/1", "/values?key=revoked/*"] {
+        app.expect("GET", path, "", (503, "the source is new"))?;
+    }
+    app.expect("POST", "/values?complete=revoked/*", "{}", (200, ""))?;
+    wait::until_true("the fill to reach its lifetime", || {
+        Ok(app.answer("GET", "/values/revoked/1", "")?.1.contains("has reached values.maxLifetime"))
+    })
+}

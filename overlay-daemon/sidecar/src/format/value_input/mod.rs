@@ -7,7 +7,7 @@ mod lines;
 
 use std::hash::{BuildHasher, RandomState};
 
-use overlay_client::{Topic, TopicFilter, ValueError, Values};
+use overlay_client::{Topic, TopicFilter, ValueError, ValueSet, Values};
 use tokio::task::yield_now;
 
 use member::{Content, Member};
@@ -34,7 +34,7 @@ pub struct Input {
 /// The values of an [`Input`], ready to be written.
 pub struct Loaded {
     /// The values.
-    pub set: Vec<(Topic, Vec<u8>)>,
+    pub set: ValueSet,
     /// How many different keys they have.
     pub keys: usize,
     /// How they differ from what the input seems to mean.
@@ -76,8 +76,7 @@ impl Input {
     /// # Errors
     /// A value is not valid or not within `prefix`, or an upload fails.
     pub async fn load(self, values: &Values, prefix: Option<&TopicFilter>) -> Result<Loaded, ValueError> {
-        let mut set = Vec::new();
-        let _ = values;
+        let mut set = ValueSet::default();
         // A hash takes less memory than its key.
         let hasher = RandomState::new();
         let mut hashes = Vec::new();
@@ -85,10 +84,9 @@ impl Input {
             let Member { key, content_type, content } = member.map_err(ValueError::Invalid)?;
             check_within(&key, prefix)?;
             hashes.push(hasher.hash_one(&key));
-            /*ADD*/
-            let _ = content_type;
-            if let Content::Bytes(bytes) = content {
-                set.push((key, bytes.into_owned()));
+            match content {
+                Content::Bytes(bytes) => values.add(&mut set, &key, &content_type, &bytes).await?,
+                Content::Object(name) => values.add_object(&mut set, &key, &content_type, name).await?,
             }
             if hashes.len() % MEMBERS_PER_TURN == 0 {
                 yield_now().await;

@@ -68,7 +68,11 @@ fn a_doubtful_request_is_served_with_a_warning() -> Result<()> {
 fn a_list_takes_the_most_and_longest_keys_and_says_why_a_prefix_is_unknown() -> Result<()> {
     let app = Application::start("maxLifetime: 10s")?;
     let keys: Vec<String> = (0..64).map(|number| format!("key=flags/{number:0249}")).collect();
-    app.expect("GET", &format!("/values?{}", keys.join("&")), "", (200, r#""values":[]"#))?;
+    // This URL is too long for the buffer of the other requests' client.
+    let address = app.url.trim_start_matches("http://").parse()?;
+    let token = std::fs::read_to_string(&app.token_file)?;
+    let list = http::get_with(address, &format!("/values?{}", keys.join("&")), token.trim())?;
+    ensure!(list.status == 200 && list.body.contains(r#""values":[]"#), "{}", list.body);
     for path in ["/values/revoked/1", "/values?key=revoked/*"] {
         app.expect("GET", path, "", (503, "the source is new"))?;
     }

@@ -3,6 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt;
 use overlay_core::control::json;
 use overlay_core::frame::{AppProto, Frame};
 use overlay_core::values::Request;
@@ -41,7 +42,13 @@ impl Pool {
     fn take(&self) -> Option<AnySession> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|(_, since)| since.elapsed() < MAX_IDLE);
-        idle.pop().map(|(session, _)| session)
+        while let Some((mut session, _)) = idle.pop() {
+            // Its daemon may have ended it meanwhile. A write would then be unconfirmed, although it has reached nobody.
+            if session.next().now_or_never().is_none() {
+                return Some(session);
+            }
+        }
+        None
     }
 
     fn put_back(&self, session: AnySession) {

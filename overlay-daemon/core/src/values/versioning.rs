@@ -81,7 +81,7 @@ impl Versioning<'_> {
         })
     }
 
-    /// See [`Accepted::is_overtaken`](super::write_record::Accepted::is_overtaken).
+    /// Whether a replace or a purge has passed the clock of a write.
     pub(super) fn is_overtaken(self, stage: &Stage, decision: Decision) -> bool {
         let is_cut_off = |clock: u64| stage.drafts().iter().any(|it| clock < self.table.notes().cutoff(it.key_bytes()));
         match decision {

@@ -212,8 +212,8 @@ impl<D: Borrow<Drafts>> Write<D> {
                     stamping.first.clock = self.clock.unwrap_or(stamping.first.clock);
                 }
                 let mut entries = drafts.map(|(index, draft)| stamping.entry(index, &draft));
-                if accepted.is_overtaken {
-                    return Ok(Written { first: entries.next(), changed: Vec::new() });
+                if let Some(winners) = accepted.winners {
+                    return Ok(Written { first: entries.next(), ..view.learn_write(winners.into_iter(), None) });
                 }
                 let cutoff = match &self.scope {
                     Scope::Keys | Scope::Complete(_) => None,

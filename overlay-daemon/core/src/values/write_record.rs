@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::entry::{Entry, STAMP_BYTES, Version};
-use super::wire::{pack, unpack};
+use super::wire::{Batch, pack, unpack};
 
 /// What a client wants to happen with the entries that it has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,22 +77,26 @@ impl Stamping {
 }
 
 /// The last answer to a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Accepted {
     pub(super) stamping: Stamping,
     /// The time of the mesh.
     pub(super) now_ms: u64,
-    /// A replace or a purge has passed the write's clock. Some of its entries may have lost without leaving a trace, so its
-    /// client must not show them to its readers.
-    pub(super) is_overtaken: bool,
+    /// Not None if a replace or a purge has passed the write's clock. Its entries may then have lost without leaving a trace,
+    /// so its client shows these to its readers instead: what the daemon has for the write's keys, as far as one batch goes.
+    pub(super) winners: Option<Vec<Entry>>,
 }
 
 impl Accepted {
     pub(super) fn encode(self) -> Bytes {
         let Stamping { first, start_ms, max_ttl_ms } = self.stamping;
         let mut bytes = [first.clock, first.tag, start_ms, max_ttl_ms, self.now_ms].map(u64::to_be_bytes).concat();
-        bytes.put_u8(pack([self.is_overtaken]));
-        bytes.into()
+        bytes.put_u8(pack([self.winners.is_some()]));
+        let mut batch = Batch::default();
+        for winner in self.winners.iter().flatten() {
+            batch.push(winner);
+        }
+        batch.encode(&bytes)
     }
 
     pub(super) fn decode(mut payload: &[u8]) -> Option<Self> {
@@ -101,7 +105,8 @@ impl Accepted {
         let stamping = Stamping { first, start_ms: number()?, max_ttl_ms: number()? };
         let now_ms = number()?;
         let [is_overtaken] = unpack(&mut payload)?;
-        Some(Self { stamping, now_ms, is_overtaken })
+        let winners = if is_overtaken { Some(Batch::decode(payload)?) } else { None };
+        Some(Self { stamping, now_ms, winners })
     }
 }
 

@@ -271,7 +271,8 @@ impl Writer {
         match stored {
             Ok(stamping) => {
                 let keys = self.stage.drafts().len() as u64;
-                self.accepted = Some(Accepted { stamping, now_ms: rules.now_ms, is_overtaken });
+                let winners = is_overtaken.then(|| self.winners(stamping, replica, rules));
+                self.accepted = Some(Accepted { stamping, now_ms: rules.now_ms, winners });
                 self.await_confirmation(replica, now);
                 Ok(Effect::Stored { keys, stamps: None })
             }
@@ -280,6 +281,29 @@ impl Writer {
                 Ok(meanwhile)
             }
         }
+    }
+
+    /// What the keys of an overtaken write have now, as far as the client may read that and one batch takes it.
+    fn winners(&self, stamping: Stamping, replica: &Replica, rules: Rules<'_>) -> Vec<Entry> {
+        let may_read = |key: TopicFilter| self.grant.permit(Action::Read(&key), self.tenant).is_ok();
+        let mut batch = Batch::default();
+        let mut winners = Vec::new();
+        for (index, draft) in self.stage.drafts().iter().enumerate() {
+            let own = stamping.entry(index, draft);
+            let winner = match replica.table.store().get(draft.key_bytes()) {
+                Some(held) if !held.is_tombstone() || !own.supersedes(held) => held.clone(),
+                // Its tombstone was purged, or a replace has deleted it without one.
+                _ => own.ended(Kind::Deleted, rules.now_ms),
+            };
+            if !draft.key().parse().is_ok_and(may_read) {
+                continue;
+            }
+            if !batch.push(&winner) {
+                break;
+            }
+            winners.push(winner);
+        }
+        winners
     }
 
     fn claim(&self, clock: u64, replica: &mut Replica, rules: Rules<'_>) {
@@ -365,7 +389,7 @@ impl Writer {
         if !replica.is_confirmed(position) {
             return (now >= until).then_some(Err(UNCONFIRMED));
         }
-        let answer = match self.accepted {
+        let answer = match self.accepted.take() {
             Some(accepted) => Accepted { now_ms: replica.clock().mesh_ms(now), ..accepted }.encode(),
             None => std::mem::take(&mut self.stamps).into(),
         };

@@ -53,6 +53,11 @@ impl Excuses {
         }
     }
 
+    /// A daemon is about to be killed, even if it has begun to drain.
+    pub(super) fn handle_crash(&mut self, host: Host) {
+        self.processes.entry(host).and_modify(|process| process.is_draining = false);
+    }
+
     /// Looks at the world. Call it before and after time passes.
     pub(super) fn observe(&mut self, world: &World) {
         let now = world.now();

@@ -4,6 +4,7 @@ use super::job::{Job, Outcome};
 use super::scene::{REVOKED, Scene, deletion, draft, drafts};
 use crate::config::Values;
 use crate::simulator::network::Host;
+use crate::simulator::world::At;
 use crate::values::{Entry, Kind, Unfilled, Unknown};
 
 fn mesh(members: usize) -> Scene {
@@ -105,6 +106,22 @@ fn a_client_sees_its_own_replace_at_a_daemon_that_lacks_it() {
     scene.move_to(client, 3, true);
     scene.pass(3_000);
     assert_eq!(keys(&scene, client), ["flags/0"]);
+}
+
+#[test]
+fn a_client_sees_what_has_beaten_its_write_at_a_daemon_that_lacks_both() {
+    let mut scene = mesh(4);
+    let client = scene.add("flags/*", At::First(0));
+    let source = scene.watcher("none/*", 1);
+    scene.write(client, draft("flags/a", "first"));
+    scene.write(client, draft("flags/a", "second"));
+    // Its watch stays at a daemon that hears nothing more, and its write is repeated at another one.
+    scene.cut(&[0], &[1, 2, 3, client]);
+    scene.queue(client, Job::write(vec![draft("flags/a", "third")]));
+    scene.pass(1_000);
+    scene.accept(source, Job::replace(vec![draft("flags/a", "replaced")], "flags/*", 0));
+    scene.await_accepted(client);
+    assert_ne!(scene.client(client).values()["flags/a"], "second");
 }
 
 #[test]

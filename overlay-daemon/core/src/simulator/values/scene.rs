@@ -148,6 +148,12 @@ impl Scene {
         }
     }
 
+    /// Kills a daemon, as [`World::crash`] does.
+    pub(super) fn crash(&mut self, daemon: Host, is_silent: bool) {
+        self.excuses.handle_crash(daemon);
+        self.world.crash(daemon, is_silent);
+    }
+
     pub(super) fn restart_all(&mut self) {
         self.members().into_iter().for_each(|daemon| self.crash(daemon, false));
         self.pass(1_000);

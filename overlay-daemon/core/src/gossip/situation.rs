@@ -31,19 +31,21 @@ impl Engine {
     pub(crate) fn situation(&self, tenant: TenantId, out: &impl LinkOutboxes) -> Situation {
         let Some(ledger) = self.ledger(tenant) else { return Situation::default() };
         let working = self.links.iter().filter(|(id, link)| !link.is_silent && out.is_exchanging(**id, tenant));
+        let working: LinkSet = working.map(|(id, _)| *id).collect();
         let confirming = self.links.iter().filter(|(_, link)| self.confirmations.may_confirm(link));
         let (has_older, daemons, losses) = ledger.census();
         let kinds = self.tenants.get(&tenant).map(|tenant| &tenant.kinds);
         let is_foreign = |name: &Name| kinds.and_then(|kinds| kinds.get(name)) == Some(&PeerKind::Foreign);
-        let is_working = |name: &Name| working.clone().any(|(_, link)| link.remote.name == *name);
+        let is_working =
+            |name: &Name| self.links.iter().any(|(id, link)| link.remote.name == *name && working.contains(*id));
         Situation {
             cause: ledger.doubt().map(|doubt| doubt.cause),
             has_peers: !self.peers.is_empty(),
-            has_all_peers: self.peers.iter().all(|name| is_foreign(name) || is_working(name)),
+            has_all_peers: self.peers.iter().all(|name| is_working(name) || is_foreign(name)),
             has_older,
             daemons,
             losses,
-            working: working.map(|(id, _)| *id).collect(),
+            working,
             confirming: confirming.map(|(id, _)| *id).collect(),
         }
     }

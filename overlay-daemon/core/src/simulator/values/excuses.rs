@@ -91,7 +91,9 @@ impl Excuses {
 
     /// Whether writes may be lost now that the process `ended` is gone, or one has started without a predecessor.
     fn may_lose(&self, host: Host, ended: Option<&Process>, now: u64) -> bool {
-        let is_alone = self.processes.keys().all(|other| *other == host);
+        // A daemon that has only just started may not have got anything yet.
+        let is_new = |other: &Host| ended.is_some() && self.away_until.get(other).is_some_and(|until| now <= *until);
+        let is_alone = self.processes.keys().all(|other| *other == host || is_new(other));
         let was_unheard = self.deaf_until.is_some_and(|until| now <= until);
         let has_crashed = ended.is_some_and(|process| !process.is_draining);
         let is_another_away = self.away_until.iter().any(|(other, until)| *other != host && now <= *until);

@@ -304,6 +304,8 @@ tests:
     input_series:
       - series: overlay_operator_overlaynode_values_lost_timestamp_seconds{namespace="shop",name="mesh"}
         values: 0+0x20 1200+0x80
+      - series: overlay_operator_overlaynode_values_lost_timestamp_seconds{namespace="shop",name="deleted"}
+        values: 0+0x20 1200+0x5 stale
     promql_expr_test:
       - expr: &ValuesLost count(ALERTS{alertname="OverlayValuesLost",alertstate="firing",namespace!=""})
         eval_time: 15m

@@ -20,6 +20,8 @@ use crate::reconcile::problem::Problem;
 const FIRST_NEWCOMER: &str = "overlay.rustyonions.io/first-newcomer";
 /// Earlier daemons reject a peers file that names newcomers.
 const FIRST_VERSION: (u32, u32) = (0, 4);
+/// In a larger mesh, the names of the newcomers might not fit into the ConfigMap with all peers files.
+const MAX_REPLICAS: usize = 256;
 /// Bytes of a response that are read, ten times what a daemon sends.
 const MAX_RESPONSE: usize = 16 * 1024;
 
@@ -38,7 +40,7 @@ pub(in crate::reconcile) async fn first_newcomer(
     let (namespace, name) = (names::namespace(node), names::name(node));
     let target = names::replicas(node) as usize;
     let stored = set.annotations().get(FIRST_NEWCOMER).and_then(|text| text.parse().ok());
-    if stored.is_none() && replicas(set) >= target {
+    if target > MAX_REPLICAS || stored.is_none() && replicas(set) >= target {
         return Ok(None);
     }
     let pods = reader.pods(namespace, name).await.map_err(|e| Problem::request_failed("StatefulSet", name, &e))?;

@@ -25,7 +25,11 @@ pub(in crate::reconcile) fn state(
     if !is_stopped && !reports.iter().any(ValueReport::has_loaded) {
         return None;
     }
-    let status = next_status(previous.cloned().unwrap_or_default(), reports, now);
+    let mut status = next_status(previous.cloned().unwrap_or_default(), reports, now);
+    if is_stopped && status.has_keys_without_source {
+        status.has_keys_without_source = false;
+        status.lost_at = Timestamp::from_second(now.as_second()).ok().map(Time);
+    }
     let troubles = troubles(node, reports, status.lost_at.as_ref().map(|time| time.0), now);
     Some(ValueState { status, troubles })
 }
@@ -58,8 +62,10 @@ fn time(seconds: u64) -> Option<Time> {
 mod tests {
     use super::*;
 
+    type Polls<'a> = &'a [&'a [ValueReport]];
+
     /// The troubles after several polls, which are all at the time `now`.
-    fn after(polls: &[&[ValueReport]], now: i64) -> Vec<Trouble> {
+    fn after(polls: Polls<'_>, now: i64) -> Vec<Trouble> {
         let node = OverlayNode::new("mesh", Default::default());
         let now = Timestamp::from_second(now).unwrap();
         let mut last: Option<ValueState> = None;
@@ -67,6 +73,16 @@ mod tests {
             last = state(&node, last.as_ref().map(|last| &last.status), reports, now).or(last);
         }
         last.unwrap().troubles
+    }
+
+    #[test]
+    fn a_mesh_that_is_scaled_to_zero_has_lost_its_values() {
+        let mut node = OverlayNode::new("mesh", Default::default());
+        let now = Timestamp::from_second(2_000).unwrap();
+        let running = state(&node, None, &[ValueReport::healthy()], now).unwrap();
+        node.spec.replicas = 0;
+        let stopped = state(&node, Some(&running.status), &[], now).unwrap();
+        assert_eq!(stopped.status.lost_at, Some(Time(now)));
     }
 
     #[test]
@@ -78,7 +94,7 @@ mod tests {
         let loading = ValueReport { remembers_since: Some(0), is_current: false, ..restarted };
         let rewritten = ValueReport { remembers_since: Some(2_000), ..full };
         let old = ValueReport::of_version_0_3;
-        let cases: [(&[&[ValueReport]], Option<i64>, &str); 11] = [
+        let cases: [(Polls<'_>, Option<i64>, &str); 11] = [
             (&[&[full], &[], &[loading], &[restarted], &[rewritten]], Some(2_000), "all daemons have restarted"),
             (&[&[full], &[rewritten]], Some(2_000), "some writes ended with their daemons"),
             (&[&[full], &[full, loading], &[full, full]], None, "a rolling restart"),

@@ -180,7 +180,7 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     let inputs = Inputs {
         node,
         config: &valid.config,
-        earlier_config: &earlier_daemons::config(oldest, &valid.config),
+        earlier_config: &earlier_daemons::config(node, &existing, &valid.config),
         peers: &valid.peers,
         image: &image,
         pull_policy: build::pull_policy(node, context.daemon_pull_policy),

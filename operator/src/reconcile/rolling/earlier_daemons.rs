@@ -13,18 +13,23 @@ use crate::reconcile::trust::credentials::{stored_token_allows_objects, stored_t
 /// The oldest release that runs. Until a daemon has answered, what an earlier operator left behind decides.
 #[must_use]
 pub(in crate::reconcile) fn oldest(node: &OverlayNode, existing: &Existing) -> Release {
-    let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
-    // Pinned daemons of the first release do that on the file that the second one's operator wrote.
-    let is_crashing = conditions.any(|condition| condition.reason == Reason::CrashLooping.as_str());
     // Later operators write a list of clients too, but the second release's knows no rights for objects.
-    let is_of_second =
-        existing.stored_setting::<Vec<String>>("clients").is_some() && !stored_token_allows_objects(&existing.secrets);
+    let is_of_second = may_be_second(node, existing) && !stored_token_allows_objects(&existing.secrets);
     match node.status.as_ref().and_then(|status| status.oldest_daemon) {
         Some(release) => release,
         None if stored_token_version(&existing.secrets) == Some(1) => Release::First,
-        None if is_of_second && !is_crashing => Release::Second,
+        None if is_of_second => Release::Second,
         None => Release::Later,
     }
+}
+
+/// Whether no daemon has answered yet, and those of the second release may be running with a list of clients.
+fn may_be_second(node: &OverlayNode, existing: &Existing) -> bool {
+    let has_answered = node.status.as_ref().is_some_and(|status| status.oldest_daemon.is_some());
+    let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
+    // Pinned daemons of the first release do that on a file with such a list.
+    let is_crashing = conditions.any(|condition| condition.reason == Reason::CrashLooping.as_str());
+    !has_answered && !is_crashing && existing.stored_setting::<Vec<String>>("clients").is_some()
 }
 
 /// Refuses a large mesh while daemons of version 0.1 run: they cannot read its compact peers files. `pods` is the
@@ -56,15 +61,17 @@ pub(in crate::reconcile) fn token_version(release: Release) -> Option<u16> {
     }
 }
 
-/// Their `overlay.toml`. While none of them runs, an empty list of clients is left out, so that either can start.
+/// Their `overlay.toml`. The first release rejects a list of clients, and the second accepts everybody without one. So an
+/// empty list is written only if daemons of the second may be running, and otherwise either can start.
 #[must_use]
-pub(in crate::reconcile) fn config(oldest: Release, config: &DaemonConfig) -> DaemonConfig {
+pub(in crate::reconcile) fn config(node: &OverlayNode, existing: &Existing, config: &DaemonConfig) -> DaemonConfig {
     let mut config =
         DaemonConfig { applications: Vec::new(), cache: Default::default(), storage: None, ..config.for_version_0_2() };
-    config
-        .overlay
-        .clients
-        .take_if(|clients| oldest == Release::First || oldest == Release::Later && clients.is_empty());
+    config.overlay.clients.take_if(|clients| match oldest(node, existing) {
+        Release::First => true,
+        Release::Second => false,
+        Release::Later => clients.is_empty() && !may_be_second(node, existing),
+    });
     config
 }
 

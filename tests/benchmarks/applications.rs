@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::Scale;
 use crate::figures::{Figures, percentile, print_head};
 use crate::fleet::{Fleet, RAISED_SPEC};
-use crate::nats_cluster::NatsCluster;
+use crate::nats_cluster::{NatsCluster, Security};
 use crate::wire::{Http, Sender, Wire, payload};
 
 const SUBSCRIBERS: usize = 8;
@@ -24,11 +24,13 @@ const MESSAGES_OF_EACH: u32 = 1_600;
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Kind {
     OverlayDaemon,
+    /// Its publishers share one connection, as those of one process do, and nothing has TLS
+    JetstreamShared,
     Jetstream,
     NatsCore,
 }
 
-pub(crate) const KINDS: [Kind; 3] = [Kind::OverlayDaemon, Kind::Jetstream, Kind::NatsCore];
+pub(crate) const KINDS: [Kind; 4] = [Kind::OverlayDaemon, Kind::JetstreamShared, Kind::Jetstream, Kind::NatsCore];
 
 pub(crate) fn rows(scale: Scale, kinds: &[Kind]) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -52,7 +54,8 @@ pub(crate) fn rows(scale: Scale, kinds: &[Kind]) -> Result<()> {
             [0, 1, 2, 3].map(|column| Figures::of_rounds(rounds.iter().map(|round| round[column])));
         let name = match kind {
             Kind::OverlayDaemon => "overlay-daemon | HTTP, with sidecars",
-            Kind::Jetstream => "JetStream | three copies in memory",
+            Kind::JetstreamShared => "JetStream | one shared connection, without TLS",
+            Kind::Jetstream => "JetStream, TLS | a connection for each publisher",
             Kind::NatsCore => "NATS core | no copy, no acknowledgement",
         };
         println!("| {name} | {ms:.2} | {quiet:.0} | {rate:.0} | {busy:.0} |");
@@ -70,7 +73,10 @@ async fn round(kind: Kind, scale: Scale) -> Result<[f64; 4]> {
             try_join_all((0..PUBLISHERS).map(|_| http.sender(sidecars[0], "POST /topics/news", "{\"id\""))).await?;
         return measure(publishers, subscribers, &[fleet.daemon_ids(), &fleet.sidecar_ids()].concat(), scale).await;
     }
-    let (cluster, has_stream, mut subscribers) = (NatsCluster::start()?, kind == Kind::Jetstream, Vec::new());
+    let is_shared = kind == Kind::JetstreamShared;
+    let cluster = NatsCluster::start(if is_shared { Security::Plain } else { Security::Tls })?;
+    let has_stream = kind != Kind::NatsCore;
+    let mut subscribers = Vec::new();
     // This also waits until the servers have found each other.
     cluster.create_stream(if has_stream { "news" } else { "other" }, json!({ "max_age": 120_000_000_000_u64 })).await?;
     for index in 1..=SUBSCRIBERS {
@@ -80,10 +86,12 @@ async fn round(kind: Kind, scale: Scale) -> Result<[f64; 4]> {
             cluster.subscribe(index, "news.a").await?
         });
     }
-    let publishers = try_join_all((0..PUBLISHERS).map(|_| cluster.sender(0, "news.a", has_stream))).await?;
+    let connections = if is_shared { 1 } else { PUBLISHERS };
+    let publishers = try_join_all((0..connections).map(|_| cluster.sender(0, "news.a", has_stream))).await?;
     measure(publishers, subscribers, &cluster.process_ids(), scale).await
 }
 
+/// The publishers are spread over the connections.
 async fn measure(
     mut publishers: Vec<Sender>,
     mut subscribers: Vec<Wire>,
@@ -96,11 +104,10 @@ async fn measure(
     let before = cpu_us()?;
     let latencies = publishers[0].one_by_one(&mut subscribers, single, BYTES).await?;
     let (between, began, total) = (cpu_us()?, now(), PUBLISHERS * each);
-    let publishing = try_join_all(publishers.iter_mut().enumerate().map(async |(index, publisher)| {
-        for number in index * each..(index + 1) * each {
-            publisher.send(&payload(number, BYTES)).await?;
-        }
-        Ok(())
+    let callers = PUBLISHERS / publishers.len();
+    let publishing = try_join_all(publishers.iter_mut().enumerate().map(|(index, connection)| {
+        let numbers = index * callers * each..(index + 1) * callers * each;
+        connection.send_all(numbers.map(|number| payload(number, BYTES)), callers)
     }));
     let (_, sums) = try_join(publishing, try_join_all(subscribers.iter_mut().map(|it| it.sum_of(total)))).await?;
     let (rate, after) = (total as f64 / began.elapsed().as_secs_f64(), cpu_us()?);

@@ -15,6 +15,7 @@ mod latency;
 mod link;
 mod machine;
 mod nats_cluster;
+mod nginx;
 mod objects;
 mod operator;
 mod servers;
@@ -98,8 +99,12 @@ enum Row {
         #[arg(long, value_enum, value_delimiter = ',', value_name = "SYSTEM,...", default_values_t = applications::KINDS)]
         only: Vec<applications::Kind>,
     },
-    /// Values beside NATS KV and etcd: a write to 100 watchers, 100,000 values to a new one, and what they cost a daemon
-    Values,
+    /// Values beside NATS KV and etcd: reads, a write to 100 watchers, 100,000 values to a new one, and what they cost
+    Values {
+        /// Only these tables
+        #[arg(long, value_enum, value_delimiter = ',', value_name = "TABLE,...", default_values_t = values::TABLES)]
+        tables: Vec<values::Table>,
+    },
     /// One object to all daemons at once, with a rate and beside nginx: time, copies, latency of messages
     Objects,
     /// 10,000 sessions that come and go for ten minutes: memory, rejections, readiness, latency
@@ -169,7 +174,7 @@ fn bench(arguments: &Arguments) -> Result<()> {
         Some(Row::Operator { nodes, idle }) => operator::rows(nodes, scale.time(Duration::from_secs(idle))),
         Some(Row::Sidecars(options)) => sidecars::rows(options, scale),
         Some(Row::Applications { only }) => applications::rows(scale, &only),
-        Some(Row::Values) => values::rows(scale),
+        Some(Row::Values { tables }) => values::rows(scale, &tables),
         Some(Row::Objects) => objects::rows(scale),
         Some(Row::Latency) => latency::rows(&cores, scale),
         Some(Row::Idle) => idle::rows(&cores, scale),

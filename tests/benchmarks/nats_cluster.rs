@@ -1,4 +1,4 @@
-//! Three nats-servers with JetStream, and TLS both to clients and between each other.
+//! Three nats-servers with JetStream.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,24 +19,35 @@ use crate::dialect::CLIENT;
 use crate::servers::{self, Server};
 use crate::wire::{Sender, Wire, dial};
 
+/// What protects the connections with clients and between the servers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Security {
+    Tls,
+    Plain,
+}
+
 pub(crate) struct NatsCluster {
     servers: Vec<Server>,
-    tls: TlsConnector,
+    tls: Option<TlsConnector>,
 }
 
 impl NatsCluster {
-    pub(crate) fn start() -> Result<Self> {
+    pub(crate) fn start(security: Security) -> Result<Self> {
         let (authority, program, ports) = (Authority::new()?, servers::nats_program()?, free_ports::<3>()?);
         let routes: Vec<String> = ports.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
         let start = |port| {
-            servers::nats(&program, &authority, |folder| {
+            servers::nats_with(&program, &authority, |folder| {
                 let files = format!(
                     r#"cert_file: "{folder}/tls.crt", key_file: "{folder}/tls.key", ca_file: "{folder}/ca.crt""#
                 );
-                // The certificates have no host names.
+                let (client_tls, route_tls) = match security {
+                    // The certificates have no host names.
+                    Security::Tls => (servers::nats_tls(folder), format!("tls {{ {files}, insecure: true }}")),
+                    Security::Plain => Default::default(),
+                };
                 format!(
-                    "server_name: s{port}\njetstream {{ store_dir: \"{folder}\", max_mem: 4GB }}\n\
-                     cluster {{ name: c, listen: \"127.0.0.1:{port}\", routes: {routes:?}, tls {{ {files}, insecure: true }} }}\n"
+                    "{client_tls}server_name: s{port}\njetstream {{ store_dir: \"{folder}\", max_mem: 4GB }}\n\
+                     cluster {{ name: c, listen: \"127.0.0.1:{port}\", routes: {routes:?}\n{route_tls} }}\n"
                 )
             })
         };
@@ -44,7 +55,7 @@ impl NatsCluster {
         (offer.certificate, offer.groups, offer.alpn) = (None, vec![kx_group::X25519], Vec::new());
         Ok(Self {
             servers: ports.into_iter().map(start).collect::<Result<_>>()?,
-            tls: Arc::new(offer.config()?).into(),
+            tls: (security == Security::Tls).then_some(Arc::new(offer.config()?).into()),
         })
     }
 
@@ -58,11 +69,12 @@ impl NatsCluster {
         let mut stream = dial(address).await?;
         // INFO comes before TLS and alone, so the buffered reader takes nothing else.
         BufReader::new(&mut stream).read_line(&mut String::new()).await?;
-        let mut wire = Wire::new(self.tls.connect("localhost".try_into()?, stream).await?);
-        wire.send(format!(
-            "CONNECT {{\"verbose\":false,\"tls_required\":true,\"headers\":true}}\r\nSUB {subject} 1\r\nPING\r\n"
-        ))
-        .await?;
+        let mut wire = match &self.tls {
+            Some(tls) => Wire::new(tls.connect("localhost".try_into()?, stream).await?),
+            None => Wire::new(stream),
+        };
+        let options = json!({ "verbose": false, "tls_required": self.tls.is_some(), "headers": true });
+        wire.send(format!("CONNECT {options}\r\nSUB {subject} 1\r\nPING\r\n")).await?;
         wire.expect("PONG").await?;
         Ok(wire)
     }
@@ -105,6 +117,35 @@ impl NatsCluster {
                 .await?;
         }
         Ok(wire)
+    }
+
+    /// Reads the keys of a stream as the clients of NATS KV do: any server that has a copy answers.
+    pub(crate) async fn reader(&self, stream: &'static str, confirmation: &'static str) -> Result<Sender> {
+        let wire = self.subscribe(0, "values").await?;
+        let encode = move |key: &str| {
+            format!("PUB $JS.API.DIRECT.GET.{stream}.{} values 0\r\n\r\n", key.replace('/', ".")).into_bytes()
+        };
+        Ok(Sender { wire, encode: Box::new(encode), confirmation })
+    }
+
+    /// Sets keys in the streams that they begin with.
+    pub(crate) async fn fill(&self, values: &[(String, String)]) -> Result<()> {
+        let mut wire = self.subscribe(0, "filled").await?;
+        let publish = |(key, value): &(String, String)| {
+            format!("PUB {} filled {}\r\n{value}\r\n", key.replace('/', "."), value.len())
+        };
+        for part in values.chunks(1_000) {
+            wire.send(part.iter().map(publish).collect::<String>()).await?;
+            for _ in part {
+                wire.expect("\"seq\"").await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the stream of a bucket of NATS KV.
+    pub(crate) async fn create_bucket(&self, name: &str) -> Result<()> {
+        self.create_stream(name, json!({ "max_msgs_per_subject": 1, "discard": "new", "allow_direct": true })).await
     }
 
     /// A publisher that waits for JetStream's acknowledgement, or without a stream for the answer to a ping.

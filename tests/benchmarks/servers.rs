@@ -51,18 +51,25 @@ pub(crate) fn floor(authority: &Authority) -> Result<Server> {
     listening(process, folder, |log| log.lines().next()?.parse().ok())
 }
 
-/// Starts nats-server with TLS and limits above the load. `more` gets its folder, and adds to its configuration.
-pub(crate) fn nats(program: &Path, authority: &Authority, more: impl FnOnce(&str) -> String) -> Result<Server> {
+/// Starts nats-server with TLS and limits above the load.
+pub(crate) fn nats(program: &Path, authority: &Authority) -> Result<Server> {
+    nats_with(program, authority, nats_tls)
+}
+
+/// The configuration with which nats-server takes its certificate from a folder.
+pub(crate) fn nats_tls(folder: &str) -> String {
+    format!("tls {{ cert_file: \"{folder}/tls.crt\", key_file: \"{folder}/tls.key\", timeout: 10 }}\n")
+}
+
+/// Starts nats-server with limits above the load. `more` gets its folder, and adds to its configuration.
+pub(crate) fn nats_with(program: &Path, authority: &Authority, more: impl FnOnce(&str) -> String) -> Result<Server> {
     let folder = folder(authority)?;
-    let path = |name: &str| folder.path().join(name).display().to_string();
     let ports = folder.path().join("ports");
     fs::create_dir(&ports)?;
     let config = format!(
         "listen: \"127.0.0.1:-1\"\nports_file_dir: {:?}\nmax_payload: 2MB\nmax_pending: 256MB\nmax_connections: 20000\n\
-         ping_interval: \"1h\"\nwrite_deadline: \"30s\"\ntls {{ cert_file: {:?}, key_file: {:?}, timeout: 10 }}\n",
+         ping_interval: \"1h\"\nwrite_deadline: \"30s\"\n",
         ports.display().to_string(),
-        path("tls.crt"),
-        path("tls.key"),
     );
     fs::write(folder.path().join("nats.conf"), config + &more(&folder.path().to_string_lossy()))?;
     let process = Process::start("nats-server", program, &folder.path().join("log"), |command| {
@@ -137,7 +144,7 @@ impl Servers {
         cores.start_servers(|| {
             let daemon = daemon()?;
             let authority = &daemon.authority;
-            let (floor, nats) = (floor(authority)?, nats(&nats_program()?, authority, |_| String::new())?);
+            let (floor, nats) = (floor(authority)?, nats(&nats_program()?, authority)?);
             let oap = Dialect::Oap(daemon.token(CLIENT)?);
             Ok(Self {
                 to_floor: Reach::new("floor", floor.address, Dialect::Floor, authority)?,

@@ -1,6 +1,7 @@
 //! Values over HTTP beside NATS KV and etcd, each with three servers, and what they cost a daemon. All programs share all cores.
 
 mod etcd;
+mod reads;
 
 use std::time::Duration;
 
@@ -9,14 +10,14 @@ use futures::future::try_join_all;
 use overlay_tests::process::{cpu_time, proc_field};
 use overlay_tests::wait::{self, now};
 use overlay_tests::{http, local_mesh};
-use serde_json::{Map, json};
+use serde_json::Map;
 use tokio::runtime::Runtime;
 
 use crate::Scale;
 use crate::figures::{Figures, Grouped, percentile, print_head};
 use crate::fleet::{Fleet, RAISED_SPEC};
 use crate::link::loopback_bytes;
-use crate::nats_cluster::NatsCluster;
+use crate::nats_cluster::{NatsCluster, Security};
 use crate::wire::{Http, Sender, Wire, payload};
 use etcd::Etcd;
 
@@ -45,8 +46,29 @@ fn values(count: usize) -> Vec<(String, String)> {
     (0..count).map(|number| (format!("many/{number:011}"), payload(number, BYTES))).collect()
 }
 
-pub(crate) fn rows(scale: Scale) -> Result<()> {
+/// One of the tables.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Table {
+    Reads,
+    Watches,
+    Costs,
+}
+
+pub(crate) const TABLES: [Table; 3] = [Table::Reads, Table::Watches, Table::Costs];
+
+pub(crate) fn rows(scale: Scale, tables: &[Table]) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    for table in tables {
+        match table {
+            Table::Reads => reads::rows(&runtime, scale)?,
+            Table::Watches => watches(&runtime, scale)?,
+            Table::Costs => costs(&runtime, scale)?,
+        }
+    }
+    Ok(())
+}
+
+fn watches(runtime: &Runtime, scale: Scale) -> Result<()> {
     let (mut rounds, values) = (KINDS.map(|_| Vec::new()), values(KEYS));
     for _ in 0..scale.repeat {
         for ((_, kind), rounds) in KINDS.iter().zip(&mut rounds) {
@@ -64,7 +86,7 @@ pub(crate) fn rows(scale: Scale) -> Result<()> {
         let [write, list] = [0, 1].map(|column| Figures::of_rounds(rounds.iter().map(|round| round[column])));
         println!("| {name} | {write:.2} | {list:.0} |");
     }
-    costs(&runtime, scale)
+    Ok(())
 }
 
 async fn write_ms(mut writer: Sender, mut watchers: Vec<Wire>, scale: Scale) -> Result<f64> {
@@ -104,26 +126,15 @@ async fn round(kind: Kind, values: &[(String, String)], scale: Scale) -> Result<
             Ok([write_ms, list_ms(http.events(sidecars[1], "/values?key=many/*&watch", "200 OK"), KEYS).await?])
         }
         Kind::NatsKv => {
-            let cluster = NatsCluster::start()?;
+            let cluster = NatsCluster::start(Security::Tls)?;
             for bucket in ["one", "many"] {
-                cluster
-                    .create_stream(bucket, json!({ "max_msgs_per_subject": 1, "discard": "new", "allow_direct": true }))
-                    .await?;
+                cluster.create_bucket(bucket).await?;
             }
             for index in 0..WATCHERS {
                 watchers.push(cluster.consume(index, "one", "new").await?);
             }
             let write_ms = write_ms(cluster.sender(0, "one.a", true).await?, watchers, scale).await?;
-            let mut filler = cluster.subscribe(0, "filled").await?;
-            for part in values.chunks(1_000) {
-                let publish = |(key, value): &(String, String)| {
-                    format!("PUB {} filled {BYTES}\r\n{value}\r\n", key.replace('/', "."))
-                };
-                filler.send(part.iter().map(publish).collect::<String>()).await?;
-                for _ in part {
-                    filler.expect("\"seq\"").await?;
-                }
-            }
+            cluster.fill(values).await?;
             Ok([write_ms, list_ms(cluster.consume(1, "many", "last_per_subject"), KEYS).await?])
         }
         Kind::Etcd => {

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Duration, sleep, timeout};
 
 /// What a payload begins with, before its number.
-const MARKER: &str = "@@@@";
+pub(crate) const MARKER: &str = "@@@@";
 const DIGITS: usize = 10;
 
 /// A text of `bytes` bytes with a number.
@@ -55,11 +55,17 @@ impl Wire {
         Ok(())
     }
 
+    /// As [`Self::expect`], if the marker has come already.
+    fn take(&mut self, marker: &str) -> bool {
+        let Some(at) = memmem::find(&self.received, marker.as_bytes()) else { return false };
+        self.received.advance(at + marker.len());
+        true
+    }
+
     /// Discards everything up to the end of the next `marker`.
     pub(crate) async fn expect(&mut self, marker: &str) -> Result<()> {
         loop {
-            if let Some(at) = memmem::find(&self.received, marker.as_bytes()) {
-                self.received.advance(at + marker.len());
+            if self.take(marker) {
                 return Ok(());
             }
             self.received.advance(self.received.len().saturating_sub(400));
@@ -99,6 +105,28 @@ impl Sender {
     pub(crate) async fn send(&mut self, text: &str) -> Result<()> {
         self.wire.send((self.encode)(text)).await?;
         self.wire.expect(self.confirmation).await
+    }
+
+    /// Sends all texts as `callers` do that share this connection: each waits for one confirmation at a time, and what they
+    /// have to send is written together.
+    pub(crate) async fn send_all(&mut self, mut texts: impl Iterator<Item = String>, callers: usize) -> Result<()> {
+        let mut waiting = 0;
+        loop {
+            let mut requests = Vec::new();
+            for text in texts.by_ref().take(callers - waiting) {
+                requests.extend((self.encode)(&text));
+                waiting += 1;
+            }
+            if waiting == 0 {
+                return Ok(());
+            }
+            self.wire.send(requests).await?;
+            self.wire.expect(self.confirmation).await?;
+            waiting -= 1;
+            while waiting > 0 && self.wire.take(self.confirmation) {
+                waiting -= 1;
+            }
+        }
     }
 
     /// Sends `count` payloads, about 100 a second, each after all receivers had the one before. Returns the milliseconds until the last
@@ -148,6 +176,13 @@ impl Http<'_> {
         let head = format!("{request} HTTP/1.1\r\nhost: sidecar\r\nauthorization: Bearer {}\r\n", self.0);
         let encode = move |text: &str| format!("{head}content-length: {}\r\n\r\n{text}", text.len()).into_bytes();
         Ok(Sender { wire: Wire::new(dial(sidecar).await?), encode: Box::new(encode), confirmation })
+    }
+
+    /// Reads the keys that it is given.
+    pub(crate) async fn reader(&self, server: SocketAddr, confirmation: &'static str) -> Result<Sender> {
+        let headers = format!("host: sidecar\r\nauthorization: Bearer {}", self.0);
+        let encode = move |key: &str| format!("GET /values/{key} HTTP/1.1\r\n{headers}\r\n\r\n").into_bytes();
+        Ok(Sender { wire: Wire::new(dial(server).await?), encode: Box::new(encode), confirmation })
     }
 
     /// Asks for server-sent events, and waits for `marker`.

@@ -16,6 +16,7 @@ use ureq::{Agent, Body};
 
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 
+mod copy;
 mod current;
 mod large_values;
 mod metrics;
@@ -101,6 +102,12 @@ impl Sidecar {
             Ok(address.map_or_else(|| Poll::Pending(log.clone()), |address| Poll::Ready(address.parse())))
         })??;
         Ok(Self { process, address, agent: agent() })
+    }
+
+    fn metrics_address(&self) -> Result<SocketAddr> {
+        let log = self.process.log();
+        let address = log.lines().find_map(|line| line.strip_prefix("metrics on http://")?.strip_suffix("/metrics"));
+        Ok(address.context("no address in the log")?.parse()?)
     }
 
     fn send(&self, method: &str, path: &str, body: &str, headers: &[(&str, &str)]) -> Result<Response<Body>> {

@@ -53,6 +53,7 @@ struct Shared {
     connector: Arc<Connector>,
     backlog: Arc<Backlog>,
     values: OnceLock<Arc<values::Cache>>,
+    copies: Arc<values::Copies>,
     publisher: OnceLock<PublisherTask>,
 }
 
@@ -81,7 +82,13 @@ impl Client {
     fn with_route(route: Route, token: Token) -> Self {
         let (connector, backlog) = (Arc::new(Connector::new(route)), Arc::default());
         Self {
-            shared: Arc::new(Shared { connector, backlog, values: OnceLock::new(), publisher: OnceLock::new() }),
+            shared: Arc::new(Shared {
+                connector,
+                backlog,
+                values: OnceLock::new(),
+                copies: Arc::default(),
+                publisher: OnceLock::new(),
+            }),
             token,
             tenant: TenantId(0),
             publish_timeout: timeouts::PUBLISH,
@@ -258,8 +265,9 @@ impl Client {
     /// Sets, gets and watches values, with this client's token and tenant.
     #[must_use]
     pub fn values(&self) -> Values {
-        let cache = Arc::clone(self.shared.values.get_or_init(Arc::default));
-        Values::new(Arc::clone(&self.shared.connector), cache, self.token.clone(), self.tenant)
+        let Shared { connector, values, copies, .. } = &*self.shared;
+        let cache = values.get_or_init(|| Arc::new(values::Cache::new(connector.clock)));
+        Values::new(Arc::clone(connector), Arc::clone(cache), Arc::clone(copies), self.token.clone(), self.tenant)
     }
 
     /// Closes the session for publishing. Messages without an answer are given up: await their receipts first.

@@ -102,12 +102,13 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// Whether a daemon has rejected the client, and will do so until its configuration changes.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(self, Self::Hello { source: SessionError::Rejected(rejection), .. } if rejection.retry_after.is_none())
+    }
+
     fn to_attempt(&self) -> FailedAttempt {
-        let is_refusal = matches!(
-            self,
-            Self::Hello { source: SessionError::Rejected(rejection), .. } if rejection.retry_after.is_none()
-        );
-        FailedAttempt { reason: self.to_string(), is_refusal }
+        FailedAttempt { reason: self.to_string(), is_refusal: self.is_refusal() }
     }
 }
 

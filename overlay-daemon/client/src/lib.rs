@@ -94,4 +94,4 @@ pub use session::{Session, StreamId};
 pub use subscription::{Event, SubscribeOptions, Subscription, Update};
 pub use token::{FixedToken, Token, TokenFile, UnverifiedClaims};
 pub use tunnel::TUNNEL_PROTOCOL;
-pub use values::{Change, SetOptions, Value, ValueError, ValueSet, ValueState, Values, Watch};
+pub use values::{Change, CopyStats, SetOptions, Value, ValueError, ValueSet, ValueState, Values, Watch};

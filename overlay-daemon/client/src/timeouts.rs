@@ -17,6 +17,8 @@ pub(crate) const IDLE: Duration = Duration::from_secs(15);
 /// If the daemon neither sends nor reads anything for this long, while messages wait for its answers, the session has
 /// failed. A daemon that no peer confirms a message to says so within 3 s.
 pub(crate) const SILENCE: Duration = Duration::from_secs(5);
+/// How long a reader of values waits for its daemon before it tries another. Each further attempt waits twice as long.
+pub(crate) const FIRST_READ: Duration = Duration::from_millis(1_500);
 /// From publishing a message to its acceptance, unless the client is configured otherwise.
 pub(crate) const PUBLISH: Duration = Duration::from_secs(10);
 /// Longest such time.

@@ -32,6 +32,8 @@ pub enum Action<'a> {
     Put,
     /// Read and watch these values.
     Read(&'a TopicFilter),
+    /// Read any value at all.
+    ReadSome,
     /// Set and delete these values.
     Write(&'a TopicFilter),
     /// Set any value at all. That includes storing objects, since they are the content of large values.
@@ -260,7 +262,8 @@ impl Grant {
             Action::Read(keys) if covers(&self.claims.values.read, keys) => return Ok(()),
             Action::Write(keys) if covers(&self.claims.values.write, keys) => return Ok(()),
             Action::WriteSome if !self.claims.values.write.is_empty() => return Ok(()),
-            Action::Read(_) => {
+            Action::ReadSome if !self.claims.values.read.is_empty() => return Ok(()),
+            Action::Read(_) | Action::ReadSome => {
                 return no("the token does not allow to read these keys: add them to values.read of its holder");
             }
             Action::Write(_) | Action::WriteSome => {

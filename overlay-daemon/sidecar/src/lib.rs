@@ -2,8 +2,8 @@
 //!
 //! The sidecar is a client of the mesh like any other. It passes the token of each request on, and the daemon checks
 //! it, so HTTP has the same admission, quotas and rules as every session. Only a request that repeats an
-//! `Idempotency-Key` and its message is answered from memory, and subscriptions with the same token share what the
-//! daemon has granted to it. `docs/http.md` is the reference for applications.
+//! `Idempotency-Key` and its message is answered from memory. Subscriptions and reads of values with the same token share
+//! what the daemon has granted to it. `docs/http.md` is the reference for applications.
 //!
 //! **This crate is internal:** any version may change it. Programs use HTTP, or `overlay-client`.
 //!
@@ -164,8 +164,9 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
         metrics,
     });
     let serving = http::serve(listener, router(Arc::clone(&sidecar), drained.clone()), LIMITS, |_| {}, cancel.clone());
-    let metrics = metrics_listener
-        .map(|listener| http::serve(listener, sidecar.metrics.router(), Limits::default(), |_| {}, cancel.clone()));
+    let metrics = metrics_listener.map(|listener| {
+        http::serve(listener, sidecar.metrics.router(client.clone()), Limits::default(), |_| {}, cancel.clone())
+    });
     let serving = join(serving, OptionFuture::from(metrics));
     tokio::pin!(serving);
     tokio::select! {

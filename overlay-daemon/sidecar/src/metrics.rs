@@ -9,6 +9,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::middleware::Next;
 use axum::response::Response;
 use axum::routing::get;
+use overlay_client::Client;
 use overlay_core::counts::Cause;
 use prometheus::core::Collector;
 use prometheus::{
@@ -38,6 +39,29 @@ pub(super) struct Metrics {
     not_current: IntGaugeVec,
     messages: IntCounter,
     gaps: IntCounter,
+}
+
+/// The client counts these itself, so they are made anew for each scrape.
+fn value_metrics(client: &Client) -> Result<Registry, Error> {
+    let stats = client.values().copy_stats();
+    let registry = Registry::new();
+    let reads = Opts::new("overlay_sidecar_value_reads_total", "Reads and lists of values, by what has answered them.");
+    let reads = register(&registry, IntCounterVec::new(reads, &["source"])?)?;
+    reads.with_label_values(&["copy"]).inc_by(stats.reads_from_copy);
+    reads.with_label_values(&["daemon"]).inc_by(stats.reads_from_daemons);
+    for (name, help, value) in [
+        ("overlay_sidecar_copy_entries", "Values and recent deletions in the sidecar's memory.", stats.entries),
+        ("overlay_sidecar_copy_bytes", "Bytes that the copied values take.", stats.bytes),
+    ] {
+        register(&registry, IntGauge::new(name, help)?)?.set(value.try_into().unwrap_or(i64::MAX));
+    }
+    Ok(registry)
+}
+
+fn render(registry: &Registry, client: &Client) -> Result<String, Error> {
+    let mut families = registry.gather();
+    families.extend(value_metrics(client)?.gather());
+    TextEncoder::new().encode_to_string(&families)
 }
 
 impl Metrics {
@@ -83,13 +107,12 @@ impl Metrics {
     }
 
     /// Serves `/metrics`.
-    pub(super) fn router(&self) -> Router {
-        let render =
-            async |State(registry): State<Registry>| match TextEncoder::new().encode_to_string(&registry.gather()) {
-                Ok(text) => Ok(([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], text)),
-                Err(_) => Err(StatusCode::INTERNAL_SERVER_ERROR),
-            };
-        Router::new().route("/metrics", get(render)).with_state(self.registry.clone())
+    pub(super) fn router(&self, client: Client) -> Router {
+        let answer = async |State((registry, client)): State<(Registry, Client)>| match render(&registry, &client) {
+            Ok(text) => Ok(([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], text)),
+            Err(_) => Err(StatusCode::INTERNAL_SERVER_ERROR),
+        };
+        Router::new().route("/metrics", get(answer)).with_state((self.registry.clone(), client))
     }
 }
 

@@ -53,9 +53,7 @@ impl Target {
         };
         let program = cores.start_servers(|| match kind {
             Kind::Floor => reached(servers::floor(&authority)?, Dialect::Floor),
-            Kind::NatsServer => {
-                reached(servers::nats(&servers::nats_program()?, &authority, |_| String::new())?, Dialect::Nats)
-            }
+            Kind::NatsServer => reached(servers::nats(&servers::nats_program()?, &authority)?, Dialect::Nats),
             Kind::Zenoh => Ok(Program::Zenoh),
             Kind::OverlayDaemon => {
                 let daemon = servers::daemon()?;

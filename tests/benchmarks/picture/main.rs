@@ -16,9 +16,10 @@ const SERVER_RESULTS: &str = "tests/RESULTS-SERVER.md";
 const PICTURE: &str = "tests/results.svg";
 const MESHES: [&str; 3] = ["overlay-daemon", "iroh-gossip", "gossipsub"];
 const BROKERS: [&str; 3] = ["overlay-daemon", "JetStream", "NATS core"];
+const STORES: [&str; 3] = ["overlay-daemon", "NATS KV", "etcd"];
 const SERVERS: [&str; 3] = ["overlay-daemon", "zenoh", "nats-server"];
 
-/// Draws tests/results.svg from the tables of `applications`, `gossip` and `fanout` in tests/RESULTS.md and RESULTS-SERVER.md.
+/// Draws tests/results.svg from the tables of `values`, `applications`, `gossip` and `fanout` in tests/RESULTS.md and RESULTS-SERVER.md.
 #[derive(Parser)]
 #[command(name = "tests/bench picture", bin_name = "tests/bench picture")]
 struct Arguments {}
@@ -42,6 +43,24 @@ fn picture() -> Result<String> {
         BROKERS.into_iter().map(bar).collect::<Result<Vec<_>>>()
     };
     Ok(svg::draw(&[
+        Panel {
+            title: "Time to read a value",
+            note: "100 bytes, median · less is better",
+            unit: " ms",
+            bars: bars(STORES, "one value", "100 a second: ms, p50")?,
+        },
+        Panel {
+            title: "Reads a second",
+            note: "16 at once · more is better",
+            unit: "",
+            bars: bars(STORES, "one value", "16 at once: reads/s")?,
+        },
+        Panel {
+            title: "Lookups of absent keys a second",
+            note: "16 at once · more is better",
+            unit: "",
+            bars: bars(STORES, "absent keys", "16 at once: reads/s")?,
+        },
         Panel {
             title: "From a POST to 8 subscribers",
             note: "256 bytes, median · less is better",

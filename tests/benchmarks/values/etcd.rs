@@ -15,6 +15,8 @@ use tokio::task::JoinSet;
 use crate::wire::{Sender, Wire, dial};
 
 const WINDOW: u32 = 1 << 30;
+/// The field `serializable` of a range is true.
+const SERIALIZABLE: [u8; 2] = [7 << 3, 1];
 
 /// A field of a protocol buffer that has bytes or a message.
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
@@ -43,7 +45,7 @@ fn put(key: &str, value: &str) -> Vec<u8> {
 pub(super) struct Etcd {
     // Fields drop in this order: the processes end before their files are removed.
     connections: JoinSet<Result<()>>,
-    _members: Vec<Process>,
+    members: Vec<Process>,
     addresses: Vec<SocketAddr>,
     _folder: TempDir,
 }
@@ -77,7 +79,7 @@ impl Etcd {
         let addresses: Vec<_> = ports[..3].iter().map(|port| SocketAddr::from(([127, 0, 0, 1], *port))).collect();
         let is_healthy = |address: &SocketAddr| http::get(*address, "/health").is_ok_and(|answer| answer.status == 200);
         wait::until_true("etcd to have a leader", || Ok(addresses.iter().all(is_healthy)))?;
-        Ok(Self { connections: JoinSet::new(), _members: members, addresses, _folder: folder })
+        Ok(Self { connections: JoinSet::new(), members, addresses, _folder: folder })
     }
 
     /// A connection on which each message calls `method`. What comes back is the content of each answer, and `END` after it.
@@ -96,6 +98,16 @@ impl Etcd {
     pub(super) async fn sender(&mut self, key: &'static str) -> Result<Sender> {
         let encode = Box::new(move |text: &str| message(&put(key, text)));
         Ok(Sender { wire: self.connect(0, "KV/Put").await?, encode, confirmation: "END" })
+    }
+
+    pub(super) fn process_ids(&self) -> Vec<u32> {
+        self.members.iter().map(Process::id).collect()
+    }
+
+    /// Reads the keys that it is given. The member answers without asking its leader.
+    pub(super) async fn reader(&mut self, confirmation: &'static str) -> Result<Sender> {
+        let encode = Box::new(|key: &str| message(&[field(1, key.as_bytes()), SERIALIZABLE.to_vec()].concat()));
+        Ok(Sender { wire: self.connect(0, "KV/Range").await?, encode, confirmation })
     }
 
     pub(super) async fn watch(&mut self, index: usize, prefix: &str) -> Result<Wire> {
@@ -120,7 +132,7 @@ impl Etcd {
     /// The range with which a client of etcd begins before it watches. The member answers without asking its leader.
     pub(super) async fn list(&mut self, prefix: &str) -> Result<Wire> {
         let mut wire = self.connect(1, "KV/Range").await?;
-        wire.send(message(&[range(prefix), vec![7 << 3, 1]].concat())).await?;
+        wire.send(message(&[range(prefix), SERIALIZABLE.to_vec()].concat())).await?;
         Ok(wire)
     }
 }

@@ -8,7 +8,7 @@ use overlay_core::identity::{Incarnation, TenantId, Topic, TopicFilter};
 use overlay_core::outbox::{Source, TrafficClass};
 use overlay_core::time::{Millis, Time};
 use overlay_core::transfer::StreamId;
-use overlay_core::values::{Change, Engine, Outboxes, RECORD_KIND, Update, View};
+use overlay_core::values::{Change, Engine, KeyChange, Mirror, Mode, Outboxes, RECORD_KIND, Update, View};
 
 const TENANT: TenantId = TenantId(0);
 const MAX_KEYS: u64 = 4;
@@ -75,9 +75,11 @@ pub fn values(data: &[u8]) {
         silence_timeout_ms: u64::MAX,
     };
     let Some(link) = gossip.handle_link_up(remote, Millis(0)) else { return };
-    let (mut time, mirror) =
-        (Time { now: Millis(0), unix_ms: 1 << 16 }, view.add_mirror(vec![TopicFilter::all()], Millis(0)));
-    let (mut reader, mut rest) = (view.mirror(mirror).map(|mirror| mirror.reader()), data);
+    let mut time = Time { now: Millis(0), unix_ms: 1 << 16 };
+    let mirror = view.add_mirror(time.now);
+    let mut reader = view.open(mirror, vec![TopicFilter::all()], time.now);
+    view.mirror(mirror).map(|mirror| mirror.handle_start(None, Mode::Changing, time.now));
+    let mut rest = data;
     engine.tick(time);
     engine.handle_stream_up(link, TENANT, time);
     while let Some((length, after)) = rest.split_first() {
@@ -92,7 +94,13 @@ pub fn values(data: &[u8]) {
         engine.flush(&mut gossip, time.now, &mut sent);
         assert!(engine.stats().values + engine.stats().tombstones <= 2 * MAX_KEYS);
 
-        Update::decode(part).map(|update| view.handle_update(mirror, update, time));
+        if let Some(change) = KeyChange::decode(part) {
+            assert_eq!(KeyChange::decode(&change.encode()), Some(change));
+        }
+        if Update::decode(part).is_some_and(|update| view.handle_update(mirror, update, time).is_err()) {
+            view.mirror(mirror).map(|mirror| mirror.handle_start(None, Mode::Fixed, time.now));
+        }
+        view.mirror(mirror).and_then(Mirror::poll_step);
         let read =
             view.mirror(mirror).zip(reader.as_mut()).and_then(|(mirror, reader)| mirror.read(reader, usize::MAX).ok());
         for change in read.into_iter().flatten() {

@@ -7,9 +7,7 @@ use super::*;
 #[test]
 fn the_metrics_port_counts_requests_and_serves_none() -> Result<()> {
     let target = Target::start(Profile::Micronode)?;
-    let log = target.sidecar.process.log();
-    let address = log.lines().find_map(|line| line.strip_prefix("metrics on http://")?.strip_suffix("/metrics"));
-    let address: SocketAddr = address.context("no address in the log")?.parse()?;
+    let address = target.sidecar.metrics_address()?;
     let mut lines = target.subscribe("topic=news", &[])?;
     target.publish("news", "hello", &[])?;
     target.sidecar.send("POST", "/topics/news", "without a token", &[])?;

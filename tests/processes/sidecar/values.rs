@@ -204,28 +204,19 @@ fn plain_clients_get_tags_and_wait_for_changes() -> Result<()> {
     );
     ensure!(header(&put("old", "2")?, "etag") == tag, "the tag depends on more than the content");
     let poll = |wait| app.send("GET", "/values/flags/a", b"", &[("if-none-match", &tag), ("prefer", wait)]);
-    ensure!(poll("wait=1")?.status() == 304);
-    let watchers = || {
-        app.daemons
-            .iter()
-            .map(|it| Ok(http::metric_sum(&it.metrics()?, "overlay_value_watchers")))
-            .sum::<Result<Option<f64>>>()
-    };
-    wait::until_true("the first request to end", || Ok(watchers()? == Some(0.0)))?;
+    // A request that waits is still open when a shorter one beside it has ended.
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| poll("modes=snapshot,delta;wait=600"));
-        wait::until_true("the request to wait", || Ok(watchers()? == Some(1.0)))?;
+        ensure!(poll("wait=1")?.status() == 304 && !waiting.is_finished());
         put("new", "3")?;
         ensure!(waiting.join().ok().context("it panicked")??.body_mut().read_to_string()? == "new");
         Ok(())
     })?;
-    wait::until_true("the second request to end", || Ok(watchers()? == Some(0.0)))?;
     std::thread::scope(|scope| {
         // So asks Open Policy Agent for its first bundle.
-        let without_tag = [("if-none-match", ""), ("prefer", "wait=600")];
-        let app = &app;
-        let waiting = scope.spawn(move || app.send("GET", "/values/flags/first", b"", &without_tag));
-        wait::until_true("the request to wait", || Ok(waiting.is_finished() || watchers()? == Some(1.0)))?;
+        let first = |wait| app.send("GET", "/values/flags/first", b"", &[("if-none-match", ""), ("prefer", wait)]);
+        let waiting = scope.spawn(move || first("wait=600"));
+        ensure!(first("wait=1")?.status() == 404 && !waiting.is_finished());
         app.expect("PUT", "/values/flags/first", "1", (200, ""))?;
         ensure!(waiting.join().ok().context("it panicked")??.status() == 200);
         Ok(())

@@ -9,7 +9,7 @@ use overlay_core::identity::{Topic, TopicFilter};
 use overlay_core::record::COMMITS_SINCE;
 use overlay_core::time::Time;
 use overlay_core::values::{self, Drafts, Entry, Request, UNCONFIRMED, Update, Version, View, Write, WriteError};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Values;
 use super::request::{Exchange, MALFORMED, check};
@@ -18,9 +18,6 @@ use crate::endpoint::AnySession;
 use crate::error::SessionError;
 use crate::session::StreamId;
 use crate::timeouts;
-
-/// How long the first attempt to read waits for its answer. Each further one waits twice as long.
-const FIRST_READ: Duration = Duration::from_millis(1_500);
 
 struct Read<'a> {
     key: &'a Topic,
@@ -108,13 +105,7 @@ impl Writing<'_> {
         loop {
             let frame = check(stream, timeout(timeouts::SILENCE, session.next()).await.map_err(silence)??)?;
             if frame.flags.has(Flags::END) {
-                let time = values.connector.clock.time();
-                return Ok(values.cache.change(values.tenant, |view| {
-                    match self.write.handle_accepted(&frame.payload, view, time) {
-                        Ok(written) => (Ok(written.first), written.changed),
-                        Err(error) => (Err(error), Vec::new()),
-                    }
-                })?);
+                return Ok(values.with_view(|view, time| self.write.handle_accepted(&frame.payload, view, time))?);
             }
             if let Some(commit) = values.with_view(|view, time| self.write.handle_answer(&frame.payload, view, time))? {
                 session.send(stream, Flags::REQ, commit)?;
@@ -158,7 +149,7 @@ impl Exchange for Writing<'_> {
 
 impl Values {
     fn with_view<T>(&self, work: impl FnOnce(&mut View, Time) -> T) -> T {
-        self.cache.change(self.tenant, |view| (work(view, self.connector.clock.time()), Vec::new()))
+        self.cache.with_view(self.tenant, work)
     }
 
     /// Sends a request that has one answer, and returns its payload.
@@ -168,16 +159,16 @@ impl Values {
         Ok(check(stream, frame)?.payload)
     }
 
-    pub(super) async fn read(&self, key: &Topic) -> Result<Update, ValueError> {
-        self.request(Read { key, timeout: FIRST_READ, has_moved: false }).await
+    pub(super) async fn read(&self, key: &Topic, began: Instant) -> Result<Update, ValueError> {
+        self.request(Read { key, timeout: timeouts::FIRST_READ, has_moved: false }, began).await
     }
 
     pub(super) async fn begin(&self, prefix: &TopicFilter) -> Result<Version, ValueError> {
-        self.request(Begin(prefix)).await
+        self.request(Begin(prefix), Instant::now()).await
     }
 
     /// Returns the first entry as the mesh has it, once two daemons have all.
     pub(super) async fn write(&self, write: Write<&Drafts>) -> Result<Option<Entry>, ValueError> {
-        self.request(Writing { write, may_repeat: true }).await
+        self.request(Writing { write, may_repeat: true }, Instant::now()).await
     }
 }

@@ -5,18 +5,20 @@ mod request;
 mod exchange;
 mod contents;
 mod set;
+mod credential;
 mod cache;
+mod copies;
 mod receiver;
 mod watch;
+mod read;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::counts::Cause;
 use overlay_core::identity::{TenantId, Topic};
 use overlay_core::object::ObjectName;
-use overlay_core::values::{Entry, Kind, MAX_CONTENT_BYTES, Scope, State, Unknown, Write};
+use overlay_core::values::{Entry, Kind, MAX_CONTENT_BYTES, Scope, Write};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::endpoint::Connector;
@@ -24,6 +26,8 @@ use crate::timeouts;
 use crate::token::Token;
 
 pub(crate) use cache::Cache;
+pub(crate) use copies::Copies;
+pub use copies::CopyStats;
 pub use set::ValueSet;
 pub use types::{Change, SetOptions, Value, ValueError, ValueState};
 pub use watch::Watch;
@@ -31,7 +35,7 @@ pub use watch::Watch;
 /// The values of a mesh, in a client's tenant. A key has the same form as a topic.
 ///
 /// Through one [`Client`](crate::Client) and its clones, a program sees its own writes, and never an older version after a
-/// newer one.
+/// newer one. A program that reads a key often should do so [from a copy](Self::with_copy).
 ///
 /// ```no_run
 /// use overlay_client::{Change, Client, SetOptions};
@@ -55,6 +59,8 @@ pub use watch::Watch;
 pub struct Values {
     connector: Arc<Connector>,
     cache: Arc<Cache>,
+    copies: Arc<Copies>,
+    uses_copy: bool,
     token: Token,
     tenant: TenantId,
     timeout: Duration,
@@ -62,8 +68,23 @@ pub struct Values {
 }
 
 impl Values {
-    pub(crate) fn new(connector: Arc<Connector>, cache: Arc<Cache>, token: Token, tenant: TenantId) -> Self {
-        Self { connector, cache, token, tenant, timeout: timeouts::PUBLISH, max_watched_bytes: 4 << 30 }
+    pub(crate) fn new(
+        connector: Arc<Connector>,
+        cache: Arc<Cache>,
+        copies: Arc<Copies>,
+        token: Token,
+        tenant: TenantId,
+    ) -> Self {
+        Self {
+            connector,
+            cache,
+            copies,
+            uses_copy: false,
+            token,
+            tenant,
+            timeout: timeouts::PUBLISH,
+            max_watched_bytes: 4 << 30,
+        }
     }
 
     /// Sets for how long a request is repeated while no daemon is available, at most a day. The default is 10 s.
@@ -72,28 +93,11 @@ impl Values {
         Self { timeout: timeout.min(timeouts::MAX_PUBLISH), ..self }
     }
 
-    /// Sets how much memory the values of all watches may take together. A watch that exceeds it ends. The default is 4 GiB.
+    /// Sets how much memory the values of all watches and [copies](Self::with_copy) may take together. Above half of it, reads
+    /// add nothing to a copy. A watch that exceeds it ends. The default is 4 GiB.
     #[must_use]
     pub fn with_max_watched_bytes(self, max_watched_bytes: u64) -> Self {
         Self { max_watched_bytes, ..self }
-    }
-
-    /// The value of a key, or None if it is absent.
-    ///
-    /// # Errors
-    /// [`ValueError::Unknown`] if the key has a source and the mesh can't vouch for its absence. Otherwise the token doesn't
-    /// allow to read it, or no daemon is available.
-    pub async fn get(&self, key: &Topic) -> Result<(Option<Value>, ValueState), ValueError> {
-        let answer = self.read(key).await?;
-        let standing = answer.standing.as_ref().ok_or(request::MALFORMED)?;
-        let entry = self.cache.change(self.tenant, |view| view.handle_read(key, &answer, self.connector.clock.time()));
-        let state = State::from(standing);
-        let unknown = match (&state.unknown, state.doubt, &entry) {
-            (Some(Unknown::Full), ..) | (Some(_), _, None) => state.explain_unknown().unwrap_or_default(),
-            (None, Some(doubt), None) if standing.has_source() => out_of_sight(doubt.cause),
-            _ => return Ok((entry.map(Value), ValueState(state))),
-        };
-        Err(ValueError::Unknown(unknown))
     }
 
     /// Sets a key, and waits until two daemons have its value. Content above 64 KiB becomes an object.
@@ -162,9 +166,4 @@ impl Values {
         let first = self.write(Write::new(options.write_id(), Scope::Keys, &set.0, options.ttl_ms)).await?;
         Ok(first.map(Value).ok_or(request::MALFORMED)?)
     }
-}
-
-/// Why a daemon that is not current can't say which keys of a source there are.
-fn out_of_sight(cause: Cause) -> String {
-    format!("these keys have a source, and one may have been set out of this daemon's sight: {}", cause.detail())
 }

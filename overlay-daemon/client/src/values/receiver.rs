@@ -1,96 +1,124 @@
-//! The task of a feed: it gives a mirror its sessions and its timer.
+//! The task of a feed: it gives a mirror its sessions and its timers.
 
-use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::identity::{Incarnation, TenantId, TopicFilter};
+use futures::FutureExt;
+use futures::future::{Fuse, pending};
+use overlay_core::admission::TokenBucket;
+use overlay_core::control::json;
+use overlay_core::flood::FRAMES_PER_SECOND;
+use overlay_core::frame::{AppProto, Flags};
+use overlay_core::identity::Incarnation;
+use overlay_core::record::COMMITS_SINCE;
 use overlay_core::subscriber::SILENCE_MS;
-use overlay_core::time::Time;
-use overlay_core::values::{MOVE_MS, Mirror, MirrorId, Request, Update};
-use tokio::sync::{Notify, watch};
+use overlay_core::values::{MOVE_MS, Mirror, Mode, StaleSession, Step, Update};
+use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout_at};
 
-use super::Values;
-use super::cache::Health;
+use super::cache::{Accepted, Cache, Health, Link, ended};
+use super::credential::Credential;
 use super::request::{MALFORMED, check};
 use super::types::ValueError;
-use crate::elapsed::ElapsedClock;
-use crate::endpoint::AnySession;
+use crate::endpoint::{AnySession, Connector};
 use crate::error::Rejection;
+use crate::session::StreamId;
 use crate::timeouts;
 use crate::token::Token;
 
 /// After an update of this size, readers take their turn.
 const TURN_BYTES: usize = 16 << 10;
+/// How many changes of its keys a copy sends in a second. A daemon allows twice as many.
+const CHANGES_PER_SECOND: u32 = FRAMES_PER_SECOND / 2;
 
 pub(super) struct Receiver {
-    pub(super) values: Values,
-    pub(super) keys: Vec<TopicFilter>,
-    pub(super) id: (TenantId, MirrorId),
-    pub(super) health: watch::Sender<Health>,
-    pub(super) clock: Mutex<ElapsedClock>,
+    pub(super) connector: Arc<Connector>,
+    pub(super) cache: Arc<Cache>,
+    pub(super) token: Token,
+    pub(super) link: Link,
+    /// Whether the feed is the copy of its token. Otherwise its keys stay the same.
+    pub(super) is_copy: bool,
+    pub(super) max_bytes: u64,
+}
+
+/// Why a session is left although it works.
+enum Next {
+    /// Another daemon is to be preferred.
+    Move(Box<AnySession>),
+    /// The daemon has to be told another token, or other keys than those of a fixed session.
+    Restart,
+}
+
+/// The stream of one session.
+struct Stream {
+    session: AnySession,
+    id: StreamId,
+    credential: Credential,
+    is_accepted: bool,
+    changes: TokenBucket,
+}
+
+fn stale(error: StaleSession) -> ValueError {
+    ValueError::Unavailable(error.to_string())
 }
 
 impl Receiver {
     pub(super) async fn run(self) {
         let disconnected = Notify::new();
-        let error = tokio::select! {
+        tokio::select! {
             // What has arrived counts, also if this process was busy.
             biased;
-            error = self.follow(&disconnected) => error,
-            never = self.notice_silence(&disconnected) => match never {},
-        };
-        self.health.send_replace(Health::Ended(error));
+            error = self.follow(&disconnected) => self.cache.end(self.link.id, error),
+            () = self.keep_time(&disconnected) => {}
+        }
     }
 
-    fn with_clock<T>(&self, read: impl FnOnce(&mut ElapsedClock) -> T) -> T {
-        read(&mut self.clock.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Tells the mirror the time, and wakes its readers if that changes anything.
-    fn tell(&self, handle: fn(&mut Mirror, Time) -> bool) {
-        let (time, id) = (self.with_clock(ElapsedClock::time), self.id.1);
-        self.values.cache.change(self.id.0, |view| {
-            ((), Vec::from_iter(view.mirror(id).is_some_and(|it| handle(it, time)).then_some(id)))
-        });
-    }
-
-    async fn notice_silence(&self, disconnected: &Notify) -> Infallible {
+    /// Notices silence and unused keys. Returns once the feed has ended because it has no keys.
+    async fn keep_time(&self, disconnected: &Notify) {
         loop {
-            let at = self.values.cache.with_mirror(self.id, |mirror| mirror.poll_timeout()).flatten();
-            let at = self.with_clock(|clock| {
-                let at = at.unwrap_or(clock.time().now.after(SILENCE_MS));
-                clock.instant_at(at)
+            let due = self.cache.with_mirror(self.link.id, |mirror, time| {
+                mirror.handle_timeout(time);
+                mirror.poll_timeout().unwrap_or(time.now.after(SILENCE_MS))
             });
+            let Some(due) = due else { return };
             // The end of a session can make that time earlier.
-            let _ = timeout_at(at, disconnected.notified()).await;
-            self.tell(Mirror::handle_timeout);
+            let _ = timeout_at(self.cache.instant_at(due), disconnected.notified()).await;
+            if self.cache.evict_idle(self.link.id) {
+                return;
+            }
         }
     }
 
     /// Goes from session to session, until one is refused for good.
     async fn follow(&self, disconnected: &Notify) -> ValueError {
-        let (mut backoff, mut next) = (timeouts::reconnect_backoff(), None);
+        let usual_mode = if self.is_copy { Mode::Changing } else { Mode::Fixed };
+        let mut mode = usual_mode;
+        let mut backoff = timeouts::reconnect_backoff();
+        let mut next = None;
         loop {
-            let ended = async {
-                self.receive(if let Some(session) = next.take() { session } else { self.values.connect().await? }).await
-            };
-            let ended = ended.await;
-            let time = self.with_clock(ElapsedClock::time);
-            self.values.cache.with_mirror(self.id, |mirror| mirror.handle_disconnected(time));
-            disconnected.notify_one();
-            let error = match ended {
-                Ok(other) => {
-                    next = Some(other);
+            let outcome = self.receive(next.take(), mode).await;
+            if !matches!(outcome, Ok(Next::Restart)) {
+                self.cache.with_mirror(self.link.id, Mirror::handle_disconnected);
+                disconnected.notify_one();
+            }
+            let error = match outcome {
+                Ok(Next::Restart) => continue,
+                Ok(Next::Move(session)) => {
+                    next = Some(*session);
+                    continue;
+                }
+                // The daemon has no room for the names of so many keys.
+                Err(ValueError::Rejected(Rejection { code: 413, .. })) if mode == Mode::Changing => {
+                    mode = Mode::Fixed;
                     continue;
                 }
                 Err(error) => error,
             };
-            let was_accepted = matches!(*self.health.borrow(), Health::Accepted);
-            let wait = match (&error, &self.values.token) {
+            mode = usual_mode;
+            let was_accepted = *self.link.health.borrow() == Health::Accepted;
+            let wait = match (&error, &self.token) {
                 // The file has the next token.
                 (ValueError::Rejected(Rejection { code: 401, .. }), Token::File(_)) if was_accepted => Duration::ZERO,
                 (error, _) => match error.retry_after() {
@@ -98,63 +126,124 @@ impl Receiver {
                     None => return error.clone(),
                 },
             };
+            if matches!(error, ValueError::Rejected(Rejection { code: 401, .. })) {
+                self.cache.handle_refused_token(self.link.id);
+            }
             if was_accepted {
                 backoff = timeouts::reconnect_backoff();
             }
-            self.health.send_replace(Health::Connecting(Some(error)));
+            self.link.health.send_replace(Health::Connecting(Some(error)));
             sleep(wait + backoff.next().unwrap_or(timeouts::RECONNECT_MAX)).await;
         }
     }
 
-    /// Watches in one session. Returns a session with another daemon, if that is to be preferred.
-    async fn receive(&self, mut session: AnySession) -> Result<AnySession, ValueError> {
-        let (stream, daemon) =
-            (self.values.start(&mut session, &Request::Watch { keys: self.keys.clone() })?, session.daemon());
-        self.values.cache.with_mirror(self.id, Mirror::handle_start);
-        let mut other = pin!(self.find_another_daemon(daemon));
+    async fn connect(&self) -> Result<AnySession, ValueError> {
+        self.connector.connect().await.map_err(|error| {
+            if error.is_refusal() {
+                self.cache.with_mirror(self.link.id, |mirror, _| mirror.handle_refusal());
+            }
+            ValueError::Unavailable(error.to_string())
+        })
+    }
+
+    fn start(&self, mut session: AnySession, mode: Mode) -> Result<Stream, ValueError> {
+        let credential = Credential::read(&self.token)?;
+        let claims = credential.claims().filter(|_| self.is_copy);
+        let mode = if session.records() < COMMITS_SINCE { Mode::Fixed } else { mode };
+        let request = self.cache.with_mirror(self.link.id, |mirror, time| {
+            if let Some(claims) = &claims {
+                mirror.handle_rights(&claims.values.read);
+            }
+            mirror.handle_start(session.daemon(), mode, time.now)
+        });
+        let request = json(&request.ok_or_else(ended)?);
+        let id = session.start_encoded(AppProto::VALUES, self.link.id.tenant, &credential.token, request)?;
+        let changes = TokenBucket::new(CHANGES_PER_SECOND, CHANGES_PER_SECOND, self.cache.time().now);
+        Ok(Stream { session, id, credential, is_accepted: false, changes })
+    }
+
+    /// Fills the mirror in one session, which is a new one unless it is given.
+    async fn receive(&self, session: Option<AnySession>, mode: Mode) -> Result<Next, ValueError> {
+        let session = match session {
+            Some(session) => session,
+            None => self.connect().await?,
+        };
+        let daemon = session.daemon();
+        let mut stream = self.start(session, mode)?;
+        let mut better = pin!(self.find_another_daemon(daemon));
+        // It runs while a change of the keys has no answer, since a reader waits for that.
+        let mut quicker = pin!(Fuse::terminated());
         loop {
-            let frame = tokio::select! {
+            tokio::select! {
                 biased;
-                frame = session.next_or_ping() => frame.and_then(|frame| frame.map(|it| check(stream, it)).transpose()),
-                other = &mut other => return Ok(other),
-            };
-            match frame.inspect_err(|_| self.values.connector.handle_unavailable(daemon))? {
-                Some(frame) => {
-                    self.handle_update(Update::decode(&frame.payload).ok_or(MALFORMED)?)?;
-                    if frame.payload.len() >= TURN_BYTES {
-                        yield_now().await;
+                () = self.link.nudge.notified() => {
+                    if self.is_copy && Credential::read(&self.token)?.hash != stream.credential.hash {
+                        return Ok(Next::Restart);
                     }
                 }
-                None if session.take_answered_ping().is_some() => self.tell(Mirror::handle_activity),
+                frame = stream.session.next_or_ping() => {
+                    let frame = frame.and_then(|frame| frame.map(|frame| check(stream.id, frame)).transpose());
+                    if let Some(frame) = frame.inspect_err(|_| self.connector.handle_unavailable(daemon))? {
+                        quicker.set(Fuse::terminated());
+                        self.handle_update(&mut stream, &frame.payload).await?;
+                    } else if stream.session.take_answered_ping().is_some() {
+                        self.cache.with_mirror(self.link.id, Mirror::handle_pong).ok_or_else(ended)?.map_err(stale)?;
+                    }
+                }
+                other = &mut better => return Ok(Next::Move(Box::new(other))),
+                other = &mut quicker => return Ok(Next::Move(Box::new(other))),
+            }
+            match self.cache.with_mirror(self.link.id, |mirror, _| mirror.poll_step()).flatten() {
+                Some(Step::Restart) => return Ok(Next::Restart),
+                Some(Step::Send(change)) => {
+                    while !stream.changes.take(self.cache.time().now) {
+                        sleep(Duration::from_millis(1)).await;
+                    }
+                    stream.session.send(stream.id, Flags::REQ, change.encode())?;
+                    quicker.set(self.replace_silent_daemon(daemon).fuse());
+                }
                 None => {}
             }
         }
     }
 
-    fn handle_update(&self, update: Update) -> Result<(), ValueError> {
-        let (time, (tenant, id)) = (self.with_clock(ElapsedClock::time), self.id);
-        let bytes = self.values.cache.change(tenant, |view| {
-            let changed = view.handle_update(id, update, time);
-            (view.mirrored_bytes(), changed)
-        });
-        self.health.send_replace(Health::Accepted);
-        if bytes <= self.values.max_watched_bytes {
-            return Ok(());
+    async fn handle_update(&self, stream: &mut Stream, payload: &[u8]) -> Result<(), ValueError> {
+        let update = Update::decode(payload).ok_or(MALFORMED)?;
+        let id = self.link.id;
+        self.cache.with_view(id.tenant, |view, time| {
+            let handled = view.handle_update(id.mirror, update, time);
+            view.make_room(id.mirror, self.max_bytes, time.now);
+            handled.map_err(stale)
+        })?;
+        if !stream.is_accepted {
+            stream.is_accepted = true;
+            if let Some(claims) = stream.credential.claims().filter(|_| self.is_copy) {
+                self.cache.handle_accepted(id, Accepted { hash: stream.credential.hash, claims });
+            }
+            self.link.health.send_replace(Health::Accepted);
         }
-        let limit = self.values.max_watched_bytes >> 20;
-        Err(ValueError::Unknown(format!(
-            "the watched values take more than {limit} MiB: watch fewer keys, or raise this process's memory limit"
-        )))
+        if payload.len() >= TURN_BYTES {
+            yield_now().await;
+        }
+        Ok(())
     }
 
     async fn find_another_daemon(&self, daemon: Option<Incarnation>) -> AnySession {
         loop {
             sleep(Duration::from_millis(MOVE_MS)).await;
-            if self.values.cache.with_mirror(self.id, Mirror::review_daemon) == Some(true)
-                && let Some(other) = self.values.connector.connect_to_another(daemon).await
+            if self.cache.with_mirror(self.link.id, |mirror, _| mirror.review_daemon()) == Some(true)
+                && let Some(other) = self.connector.connect_to_another(daemon).await
             {
                 return other;
             }
+        }
+    }
+
+    async fn replace_silent_daemon(&self, daemon: Option<Incarnation>) -> AnySession {
+        sleep(timeouts::FIRST_READ).await;
+        match self.connector.connect_to_another(daemon).await {
+            Some(other) => other,
+            None => pending().await,
         }
     }
 }

@@ -97,12 +97,13 @@ impl Values {
         Ok(session.start_encoded(AppProto::VALUES, self.tenant, &token, json(request))?)
     }
 
-    pub(super) async fn connect(&self) -> Result<AnySession, ValueError> {
+    async fn connect(&self) -> Result<AnySession, ValueError> {
         self.connector.connect().await.map_err(|error| ValueError::Unavailable(error.to_string()))
     }
 
-    pub(super) async fn request<E: Exchange>(&self, mut exchange: E) -> Result<E::Answer, ValueError> {
-        let (pool, deadline) = (&self.cache.pool, Instant::now() + self.timeout);
+    pub(super) async fn request<E: Exchange>(&self, mut exchange: E, began: Instant) -> Result<E::Answer, ValueError> {
+        let pool = &self.cache.pool;
+        let deadline = began + self.timeout;
         let late = |what: &str| ValueError::Unavailable(format!("{what} within {} s", self.timeout.as_secs_f32()));
         let _turn =
             timeout_at(deadline, pool.turns.acquire()).await.map_err(|_| late("earlier requests have not ended"))?;

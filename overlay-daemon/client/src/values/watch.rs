@@ -1,19 +1,21 @@
 //! Follows the values of some keys.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use overlay_core::control::MAX_TOPICS;
 use overlay_core::identity::TopicFilter;
-use overlay_core::values::{self, Reader};
-use tokio::sync::watch;
+use overlay_core::time::Time;
+use overlay_core::values::{self, Mirror, ReadError, Reader};
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::Values;
-use super::cache::{Feed, Health};
+use super::cache::{Audience, Feed, Health, Opened, Owner, ended};
+use super::credential::Credential;
 use super::receiver::Receiver;
 use super::types::{Change, Value, ValueError, ValueState};
-use crate::elapsed::ElapsedClock;
+use crate::error::Rejection;
 
 /// How many changes a reader takes at a time.
 const MAX_BATCH: usize = 256;
@@ -24,8 +26,20 @@ const MAX_BATCH: usize = 256;
 pub struct Watch {
     feed: Arc<Feed>,
     health: watch::Receiver<Health>,
+    news: Arc<Notify>,
     reader: Reader,
     taken: VecDeque<values::Change>,
+    max_bytes: u64,
+}
+
+/// The keys of a list or watch, in their order.
+pub(super) fn checked_keys(mut keys: Vec<TopicFilter>) -> Result<Vec<TopicFilter>, ValueError> {
+    keys.sort();
+    keys.dedup();
+    if keys.is_empty() || keys.len() > MAX_TOPICS {
+        return Err(ValueError::Invalid(format!("name 1 to {MAX_TOPICS} keys or prefixes, not {}", keys.len())));
+    }
+    Ok(keys)
 }
 
 impl Values {
@@ -34,54 +48,35 @@ impl Values {
     ///
     /// # Errors
     /// The token doesn't allow to read these keys.
-    pub async fn watch(&self, mut keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
-        keys.sort();
-        keys.dedup();
-        if keys.is_empty() || keys.len() > MAX_TOPICS {
-            return Err(ValueError::Invalid(format!("name 1 to {MAX_TOPICS} keys or prefixes, not {}", keys.len())));
-        }
-        let mut clock = ElapsedClock::new(self.connector.clock);
-        let feed = self.cache.feed((self.tenant, &self.token, keys.clone()), clock.time().now, |id, health| {
-            Receiver { values: self.clone(), keys, id, health, clock: Mutex::new(clock) }.run()
-        })?;
-        let mut health = feed.health.subscribe();
-        let _ = timeout(self.timeout, health.wait_for(|health| !matches!(health, Health::Connecting(_)))).await;
-        if let Health::Ended(error) = &*health.borrow() {
-            return Err(error.clone());
-        }
-        let reader = feed.with_mirror(|mirror| mirror.reader()).ok_or_else(ended)?;
-        Ok(Watch { feed, health, reader, taken: VecDeque::new() })
+    pub async fn watch(&self, keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
+        let keys = checked_keys(keys)?;
+        let is_allowed = |credential: Credential| credential.allows(&keys, self.cache.time().unix_ms);
+        let is_copied = self.uses_copy && Credential::read(&self.token).is_ok_and(is_allowed);
+        let audience = Audience { keys: (!is_copied).then(|| keys.clone()), ..self.copy_audience() };
+        let mut watch = self.open(audience, keys)?;
+        timeout(self.timeout, watch.begin()).await.unwrap_or(Ok(()))?;
+        Ok(watch)
     }
 
-    /// All values of some keys or prefixes, in the order of their keys.
-    ///
-    /// # Errors
-    /// As [`Self::get`].
-    pub async fn list(&self, keys: Vec<TopicFilter>) -> Result<(Vec<Value>, ValueState), ValueError> {
-        let mut watch = self.watch(keys).await?;
-        loop {
-            if let Health::Connecting(error) = &*watch.health.borrow_and_update() {
-                return Err(error
-                    .clone()
-                    .unwrap_or_else(|| ValueError::Unavailable("no daemon has answered".to_owned())));
-            }
-            let (listed, has_source) = watch.feed.with_mirror(|it| (it.list(), it.has_source())).ok_or_else(ended)?;
-            if let Some((entries, state)) = listed {
-                return match (state.explain_unknown(), state.doubt) {
-                    (Some(unknown), _) => Err(ValueError::Unknown(unknown)),
-                    (None, Some(doubt)) if has_source == Some(true) => {
-                        Err(ValueError::Unknown(super::out_of_sight(doubt.cause)))
-                    }
-                    (None, _) => Ok((entries.into_iter().map(Value).collect(), ValueState(state))),
-                };
-            }
-            watch.changed().await?;
-        }
+    /// Those who share the copy of this token.
+    pub(super) fn copy_audience(&self) -> Audience {
+        Audience { tenant: self.tenant, owner: Owner::of(&self.token), keys: None }
     }
-}
 
-fn ended() -> ValueError {
-    ValueError::Unavailable("the watch has ended".to_owned())
+    pub(super) fn open(&self, audience: Audience, keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
+        let is_copy = audience.keys.is_none();
+        let max_bytes = self.max_watched_bytes;
+        let run = |link| {
+            let connector = Arc::clone(&self.connector);
+            Receiver { connector, cache: Arc::clone(&self.cache), token: self.token.clone(), link, is_copy, max_bytes }
+                .run()
+        };
+        let Opened { feed, reader, news } = self.cache.open(audience.clone(), keys, run)?;
+        if is_copy {
+            self.copies.keep(audience, &feed);
+        }
+        Ok(Watch { health: feed.link.health.subscribe(), feed, news, reader, taken: VecDeque::new(), max_bytes })
+    }
 }
 
 impl Watch {
@@ -108,7 +103,7 @@ impl Watch {
     /// That would never happen.
     #[doc(hidden)]
     pub fn require_source(&self) -> Result<(), ValueError> {
-        if self.feed.with_mirror(|mirror| mirror.has_source()).flatten() == Some(false) {
+        if self.with_mirror(|mirror, reader, _| mirror.has_source(reader))? == Some(false) {
             let why = "these keys have no source, so they never become unknown: add their prefix to values.sources";
             return Err(ValueError::Invalid(why.to_owned()));
         }
@@ -119,10 +114,8 @@ impl Watch {
     #[doc(hidden)]
     pub async fn next_batch(&mut self) -> Result<Vec<values::Change>, ValueError> {
         loop {
-            self.health.mark_unchanged();
-            let read = self.feed.with_mirror(|mirror| mirror.read(&mut self.reader, MAX_BATCH)).ok_or_else(ended)?;
-            let slow = "the watch was not read for longer than deletions are remembered: watch again";
-            let changes = read.map_err(|_| ValueError::Unavailable(slow.to_owned()))?;
+            let read = self.feed.cache.with_mirror(self.feed.link.id, |it, _| it.read(&mut self.reader, MAX_BATCH));
+            let changes = read.ok_or_else(ended)?.map_err(|error| self.explain(error))?;
             if !changes.is_empty() {
                 return Ok(changes);
             }
@@ -130,11 +123,66 @@ impl Watch {
         }
     }
 
-    async fn changed(&mut self) -> Result<(), ValueError> {
-        if let Health::Ended(error) = &*self.health.borrow() {
-            return Err(error.clone());
+    pub(super) fn with_mirror<T>(&self, work: impl FnOnce(&mut Mirror, &Reader, Time) -> T) -> Result<T, ValueError> {
+        let worked = self.feed.cache.with_mirror(self.feed.link.id, |mirror, time| match mirror.error(&self.reader) {
+            Some(error) => Err(error),
+            None => Ok(work(mirror, &self.reader, time)),
+        });
+        worked.ok_or_else(ended)?.map_err(|error| self.explain(error))
+    }
+
+    pub(super) fn health(&self) -> Health {
+        self.health.borrow().clone()
+    }
+
+    /// Waits until a daemon sends its keys, or it is known that none does.
+    async fn begin(&mut self) -> Result<(), ValueError> {
+        loop {
+            if let Health::Ended(error) = self.health() {
+                return Err(error);
+            }
+            if self.with_mirror(|mirror, reader, _| mirror.has_begun(reader) || mirror.state(reader).is_some())? {
+                return Ok(());
+            }
+            self.changed().await?;
         }
-        self.health.changed().await.map_err(|_| ended())
+    }
+
+    /// Waits until the mirror or the feed may have news for it.
+    pub(super) async fn changed(&mut self) -> Result<(), ValueError> {
+        if let Health::Ended(error) = self.health() {
+            return Err(error);
+        }
+        tokio::select! {
+            biased;
+            () = self.news.notified() => Ok(()),
+            changed = self.health.changed() => changed.map_err(|_| ended()),
+        }
+    }
+
+    fn explain(&self, error: ReadError) -> ValueError {
+        match error {
+            ReadError::TooSlow => ValueError::Unavailable(
+                "the watch was not read for longer than deletions are remembered: watch again".to_owned(),
+            ),
+            ReadError::TooLarge => ValueError::Unknown(format!(
+                "the watched values take more than {} MiB: watch fewer keys, or raise this process's memory limit",
+                self.max_bytes >> 20
+            )),
+            ReadError::Forbidden => ValueError::Rejected(Rejection {
+                code: 403,
+                name: "forbidden".into(),
+                message: "the new token does not allow to read these keys: add them to values.read of its holder"
+                    .into(),
+                retry_after: None,
+            }),
+        }
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.feed.cache.close(self.feed.link.id, &self.reader);
     }
 }
 

@@ -10,10 +10,15 @@ use crate::frame::{Flags, Frame};
 use crate::grant::Grant;
 use crate::status::{Rejection, Status};
 use crate::time::{Millis, Time};
-use crate::values::{Caller, ClientVersion, Request};
+use crate::values::{Caller, ClientVersion, KeyChange, Request};
 
 const NO_REQUEST: Rejection =
     Rejection::new(Status::BadRequest, "the START is no read, watch or write of values, or it has END");
+const NO_KEY_CHANGE: Rejection =
+    Rejection::new(Status::BadRequest, "a frame of a copy has a position, and up to 250 lines with +KEY or -KEY");
+
+/// To resume may take a walk through the whole table, so it counts as this many frames for the limit of a session.
+const RESUME_FRAMES: u32 = 20;
 
 impl Node {
     /// Opens a stream of values. The engine sends all its answers.
@@ -47,6 +52,12 @@ impl Node {
     }
 
     pub(super) fn handle_value_request(&mut self, id: SessionId, frame: &Frame, time: Time) {
+        if self.cx.values.is_copy(stream_id(id, frame.corr_id), frame.tenant) {
+            if let Err(rejection) = self.change_copied_keys(id, frame) {
+                self.streams.reset_stream(&mut self.cx, id, frame.corr_id, &rejection);
+            }
+            return self.update_other_memory();
+        }
         // The empty frame ends a write of version 0.3, whose entries are stored, so it is too late to refuse that.
         if !frame.payload.is_empty()
             && let Err(rejection) = admission::admit_write(&self.cx, frame.payload.len() as u64)
@@ -57,6 +68,12 @@ impl Node {
         self.cx.values.handle_request(stream_id(id, frame.corr_id), frame.tenant, &frame.payload, time);
         self.update_other_memory();
         self.carry_out_value_commands();
+    }
+
+    fn change_copied_keys(&mut self, id: SessionId, frame: &Frame) -> Result<(), Rejection> {
+        let change = KeyChange::decode(&frame.payload).ok_or(NO_KEY_CHANGE)?;
+        self.cx.sessions.count_useless(id, if change.after.is_some() { RESUME_FRAMES } else { 1 });
+        self.cx.values.handle_key_change(stream_id(id, frame.corr_id), frame.tenant, &change)
     }
 
     pub(super) fn flush_values(&mut self, now: Millis) {

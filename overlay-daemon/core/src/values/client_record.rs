@@ -25,6 +25,8 @@ pub enum Request {
         /// From 1 to 64 keys or prefixes.
         keys: Vec<TopicFilter>,
     },
+    /// Watch the keys that the [`KeyChange`]s which follow add. The answers are [`Update`]s.
+    Copy,
     /// Write the [`Batch`]es that follow, up to an empty frame, as version 0.3 does. The answers are the [`Stamp`]s of the
     /// entries.
     Write {
@@ -53,6 +55,48 @@ pub enum Request {
         #[serde(default)]
         at_least: u64,
     },
+}
+
+/// The most keys and prefixes in one [`KeyChange`]. With the longest ones, it has about 64 KiB.
+pub(super) const MAX_CHANGED_KEYS: usize = 250;
+
+/// What a client changes of the keys and prefixes of a [`Request::Copy`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct KeyChange {
+    /// The client has the entries of the added ones up to this position, from an earlier stream at the same daemon.
+    pub after: Option<u64>,
+    pub(super) added: Vec<TopicFilter>,
+    pub(super) removed: Vec<TopicFilter>,
+}
+
+impl KeyChange {
+    /// The payload of its frame.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = Vec::new();
+        bytes.put_u64(self.after.unwrap_or(0));
+        for (sign, filters) in [('-', &self.removed), ('+', &self.added)] {
+            for filter in filters {
+                bytes.extend(format!("{sign}{filter}\n").bytes());
+            }
+        }
+        bytes.into()
+    }
+
+    /// None if the payload is not well-formed, or names too many keys.
+    #[must_use]
+    pub fn decode(mut payload: &[u8]) -> Option<Self> {
+        let after = Some(payload.try_get_u64().ok()?).filter(|position| *position > 0);
+        let mut change = Self { after, ..Self::default() };
+        for (index, line) in str::from_utf8(payload).ok()?.split_terminator('\n').enumerate() {
+            match line.split_at_checked(1).filter(|_| index < MAX_CHANGED_KEYS)? {
+                ("+", filter) => change.added.push(filter.parse().ok()?),
+                ("-", filter) => change.removed.push(filter.parse().ok()?),
+                _ => return None,
+            }
+        }
+        Some(change)
+    }
 }
 
 /// What a write does to the keys that it does not list.
@@ -179,6 +223,11 @@ impl Standing {
         Self { sources, ..*self }
     }
 
+    /// The same with only those prefixes with a source that are `wanted`, and without the keys whose content is lost.
+    pub(super) fn with_sources(&self, is_wanted: impl Fn(&TopicFilter) -> bool) -> Self {
+        Self { sources: self.prefixes().filter(|source| is_wanted(&source.keys)).cloned().collect(), ..*self }
+    }
+
     /// Whether a value that the daemon lacks must have been deleted. Otherwise the mesh has forgotten it, or it has not
     /// come to this daemon yet.
     pub(super) fn rules_out(&self, entry: &Entry) -> bool {
@@ -242,21 +291,39 @@ pub struct Update {
     pub is_drained: bool,
     /// It comes with the first update, and again if it has changed when the daemon has nothing more to send.
     pub standing: Option<Standing>,
+    pub(super) progress: CopyProgress,
     pub(super) entries: Vec<Entry>,
 }
 
+/// What an update for a [`Request::Copy`] says besides.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct CopyProgress {
+    /// The update is the first one after a [`KeyChange`].
+    pub(super) follows_change: bool,
+    /// Once the daemon has nothing more to send: the position in its table up to which it has sent all.
+    pub(super) position: Option<u64>,
+}
+
 impl Update {
-    pub(super) fn encode(is_drained: bool, standing: Option<&Standing>, batch: Batch) -> Bytes {
-        let mut head = vec![pack([is_drained, standing.is_some()])];
-        standing.into_iter().for_each(|standing| standing.encode(&mut head));
+    pub(super) fn encode(is_drained: bool, standing: Option<&Standing>, progress: CopyProgress, batch: Batch) -> Bytes {
+        let mut head =
+            vec![pack([is_drained, standing.is_some(), progress.follows_change, progress.position.is_some()])];
+        if let Some(standing) = standing {
+            standing.encode(&mut head);
+        }
+        if let Some(position) = progress.position {
+            head.put_u64(position);
+        }
         batch.encode(&head)
     }
 
     /// None if the payload is not well-formed.
     #[must_use]
     pub fn decode(mut payload: &[u8]) -> Option<Self> {
-        let [is_drained, has_standing] = unpack(&mut payload)?;
+        let [is_drained, has_standing, follows_change, has_position] = unpack(&mut payload)?;
         let standing = if has_standing { Some(Standing::decode(&mut payload)?) } else { None };
-        Some(Self { is_drained, standing, entries: Batch::decode(payload)? })
+        let position = if has_position { Some(payload.try_get_u64().ok()?) } else { None };
+        let progress = CopyProgress { follows_change, position };
+        Some(Self { is_drained, standing, progress, entries: Batch::decode(payload)? })
     }
 }

@@ -1,7 +1,7 @@
 //! The values of all tenants of a daemon, as the rest of the daemon sees them.
 
 use super::capacity;
-use super::client_record::Request;
+use super::client_record::{KeyChange, Request};
 use super::entry::Entry;
 use super::objects::Leases;
 use super::peer_record::PeerRecord;
@@ -16,11 +16,15 @@ use crate::gossip::{self, LinkId};
 use crate::identity::{Incarnation, TenantId};
 use crate::object::ObjectName;
 use crate::status::{Refusal, Rejection, Status};
-use crate::time::{Millis, Time};
+use crate::time::{Millis, TICK_MS, Time};
 use crate::transfer::{Command, StreamId};
 
 const NO_TENANT: Rejection = Rejection::new(Status::Forbidden, "no such tenant");
-const NO_WRITE: Rejection = Rejection::new(Status::BadRequest, "only a write takes further frames");
+const NO_WRITE: Rejection = Rejection::new(Status::BadRequest, "only a write or a copy takes further frames");
+const PAUSED: Rejection = Rejection::unavailable("the daemon was paused, and does not know yet whether it is current");
+
+/// Without a tick for this long, the process has been paused.
+const PAUSE_MS: u64 = 3 * TICK_MS;
 
 /// The values of a daemon. Call [`Self::flush`] before the outboxes are emptied, and then carry out
 /// [`Self::take_commands`].
@@ -33,7 +37,7 @@ pub struct Engine {
     /// The last flush has met a full outbox.
     is_blocked: bool,
     /// Until the first tick, the time of day is not known.
-    has_ticked: bool,
+    ticked_at: Option<Millis>,
     pub(super) leases: Leases,
     writes: u64,
     capacity_refusals: u64,
@@ -48,7 +52,7 @@ impl Engine {
             commands: Vec::new(),
             has_news: false,
             is_blocked: false,
-            has_ticked: false,
+            ticked_at: None,
             leases: Leases::default(),
             writes: 0,
             capacity_refusals: 0,
@@ -118,13 +122,34 @@ impl Engine {
         caller: Caller<'_>,
         time: Time,
     ) -> Result<(), Rejection> {
+        // A read is answered at once, and so perhaps before the timers that show how long peers have been silent.
+        let was_paused = self.ticked_at.is_some_and(|at| time.now.since(at) > PAUSE_MS);
+        if was_paused && matches!(request, Request::Read { .. }) {
+            return Err(PAUSED);
+        }
         let (tenant, rules) = self.change(id, time).ok_or(NO_TENANT)?;
         let answer = tenant.handle_start(request, caller, rules, time.now)?;
         self.commands.extend(answer);
         Ok(())
     }
 
-    /// Handles a further frame of a client's stream.
+    /// Whether a stream is that of a [`Request::Copy`], whose further frames go to [`Self::handle_key_change`].
+    #[must_use]
+    pub fn is_copy(&self, stream: StreamId, id: TenantId) -> bool {
+        self.tenants.by_id.get(&id).is_some_and(|tenant| tenant.watchers.grant_of_copy(stream).is_some())
+    }
+
+    /// Changes the keys of a copy. Their names, in all copies together, may take as much memory as the values.
+    ///
+    /// # Errors
+    /// The token does not allow to read them, or they are too many. The stream must then end.
+    pub fn handle_key_change(&mut self, stream: StreamId, id: TenantId, change: &KeyChange) -> Result<(), Rejection> {
+        self.has_news = true;
+        let room = self.tenants.limits.memory_bytes.saturating_sub(self.tenants.copied_bytes());
+        self.tenants.by_id.get_mut(&id).ok_or(NO_TENANT)?.change_keys(stream, change, room)
+    }
+
+    /// Handles a further frame of any other stream of a client.
     pub fn handle_request(&mut self, stream: StreamId, id: TenantId, payload: &[u8], time: Time) {
         let staged = self.tenants.staged_bytes();
         let Some((Tenant { replica, writers, .. }, rules)) = self.change(id, time) else { return };
@@ -188,18 +213,18 @@ impl Engine {
                 tenant.replica.tick(rules, time.now);
             }
         }
-        self.has_ticked = true;
+        self.ticked_at = Some(time.now);
     }
 
     /// Nothing is sent until the first tick.
     #[must_use]
     pub fn has_ticked(&self) -> bool {
-        self.has_ticked
+        self.ticked_at.is_some()
     }
 
     /// Sends what peers and watchers lack, and answers the writers that wait no longer.
     pub fn flush(&mut self, gossip: &mut gossip::Engine, now: Millis, out: &mut impl Outboxes) {
-        if !self.has_ticked || !std::mem::take(&mut self.has_news) {
+        if !self.has_ticked() || !std::mem::take(&mut self.has_news) {
             return;
         }
         let ids = self.tenants.ids();
@@ -290,10 +315,10 @@ impl Engine {
         self.tenants.by_id.values().all(is_done)
     }
 
-    /// The bytes that values take, with those of writes that are not stored yet.
+    /// The bytes that values take, with those of writes that are not stored yet and the names of copied keys.
     #[must_use]
     pub fn memory(&self) -> u64 {
-        self.tenants.usage().bytes + self.tenants.staged_bytes()
+        self.tenants.usage().bytes + self.tenants.staged_bytes() + self.tenants.copied_bytes()
     }
 
     /// The present figures.

@@ -1,162 +1,211 @@
-//! A client's copy of the values that it watches. It outlasts sessions and daemons, and any number of readers follow it.
+//! A client's copy of the values that it reads and watches. It outlasts sessions and daemons, and any number of readers
+//! follow it.
+//!
+//! The shell calls [`Mirror::handle_start`] for each session, passes on its updates and the answers to its pings, and does
+//! what [`Mirror::poll_step`] says.
 
-use super::client_record::{Standing, Unknown, Update};
-use super::entry::{Entry, Kind, NEVER};
-use super::marks::Unfilled;
-use super::store::{Cursor, Store};
+use std::collections::BTreeSet;
+
+use super::client_record::{Request, Standing, Update};
+use super::entry::Entry;
+use super::filters::distinct;
+use super::holdings::Holdings;
+use super::interests::{Interests, Progress, ReadError};
+use super::selection::{Mode, Selection, Step};
+use super::store::Store;
+use crate::control::MAX_TOPICS;
 use crate::counts::Cause;
-use crate::identity::TopicFilter;
+use crate::identity::{Incarnation, TopicFilter};
 use crate::subscriber::{Doubt, GRACE_MS, SILENCE_MS};
 use crate::time::{Millis, Time};
+
+mod reading;
+mod room;
+
+pub use reading::Reader;
 
 /// How often [`Mirror::review_daemon`] is to be called.
 pub const MOVE_MS: u64 = 2_500;
 
-/// Whether a reader has all current values.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct State {
-    /// Why it may lack writes that were accepted more than 10 s ago.
-    pub doubt: Option<Doubt>,
-    /// Why it may lack keys that the mesh does not know.
-    pub unknown: Option<Unknown>,
-    /// Why a prefix waits for its source, if the daemon has said so.
-    pub unfilled: Option<Unfilled>,
-    /// Since when the mesh has lost no write, in milliseconds since 1970. None until a daemon has said so.
-    pub remembers_since_ms: Option<u64>,
-}
-
-impl State {
-    /// Whether the reader is both current and complete.
-    #[must_use]
-    pub fn is_synced(&self) -> bool {
-        self.doubt.is_none() && self.unknown.is_none()
-    }
-
-    /// What is unknown and why, for people.
-    #[must_use]
-    pub fn explain_unknown(&self) -> Option<String> {
-        let unknown = self.unknown.as_ref()?;
-        Some(self.unfilled.map_or_else(|| unknown.to_string(), |cause| format!("{unknown}: {}", cause.detail())))
-    }
-}
-
-impl From<&Standing> for State {
-    fn from(standing: &Standing) -> Self {
-        let remembers_since_ms = Some(standing.horizon.remembers_since_ms());
-        Self {
-            doubt: standing.doubt,
-            unknown: standing.unknown(),
-            unfilled: standing.unfilled_cause(),
-            remembers_since_ms,
-        }
-    }
-}
-
-/// What a reader gets.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// A value or a tombstone.
-    Entry(Entry),
-    /// The state after all changes so far.
-    State(State),
-}
-
-/// A reader was so slow that a tombstone was purged before it came to it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TooSlow;
-
-/// A reader's place in a mirror.
-#[derive(Debug)]
-pub struct Reader {
-    cursor: Cursor,
-    told: Option<State>,
-}
+/// A frame has ended a long silence. It may have been under way for all that time, so it shows nothing about the present,
+/// and the client has to begin a new session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the daemon was silent for too long")]
+pub struct StaleSession;
 
 /// What the present session has brought.
 #[derive(Debug, Default)]
 struct Session {
+    daemon: Option<Incarnation>,
+    selection: Selection,
+    /// None until the daemon has accepted the token.
     standing: Option<Standing>,
-    /// The daemon had nothing more to send with its last update.
+    /// The position in the daemon's table up to which it has sent all changes.
+    position: Option<u64>,
+    /// The daemon has once sent all that was loaded before this session.
+    has_caught_up: bool,
+    /// It has done that, and had nothing more to send with its last update.
     is_drained: bool,
     /// An update has come since the daemon was last reviewed.
     has_advanced: bool,
+    heard_at: Millis,
 }
 
-/// The values of some keys and prefixes. The daemon's limits bound it.
+/// The values of some keys and prefixes. [`View::make_room`](super::View::make_room) bounds it.
 #[derive(Debug)]
 pub struct Mirror {
-    keys: Vec<TopicFilter>,
-    store: Store,
-    /// Keys that readers may hold and the daemon lacks: it has not sent them in the present session, or has forgotten them.
-    /// They stay until they are known to be deleted.
-    unseen: Store,
-    /// Nothing in `unseen` ends before this time, unless the standing changes.
-    due_ms: u64,
-    has_source: Option<bool>,
+    interests: Interests,
+    holdings: Holdings,
+    /// What the token allows to read, if the shell has said so.
+    readable: Vec<TopicFilter>,
     session: Session,
+    /// A daemon has accepted the token.
+    is_admitted: bool,
+    /// What a daemon has said when it last had nothing more to send.
+    standing: Option<Standing>,
     /// It is in doubt from then on, unless a daemon shows that it has nothing more to send.
     doubt_at: Millis,
-    /// None until it has been synced, or has waited too long for that.
-    state: Option<State>,
-    /// The tombstones of versions up to this time are purged.
-    purged_ms: u64,
+    /// Its doubt, once that time has passed.
+    disconnected: Option<Doubt>,
+    used_at: Millis,
 }
 
 impl Mirror {
-    pub(super) fn new(keys: Vec<TopicFilter>, now: Millis) -> Self {
-        let ((store, unseen, session), doubt_at) = (Default::default(), now.after(SILENCE_MS));
-        Self { keys, store, unseen, due_ms: 0, has_source: None, session, doubt_at, state: None, purged_ms: 0 }
-    }
-
-    pub(super) fn keys(&self) -> &[TopicFilter] {
-        &self.keys
-    }
-
-    pub(super) fn store(&self) -> &Store {
-        &self.store
-    }
-
-    /// Whether its daemon has accepted the token.
-    pub(super) fn is_admitted(&self) -> bool {
-        self.session.standing.is_some() || self.store.len() > 0
-    }
-
-    /// Takes an entry that the client has come to know in another session. Returns whether it is new.
-    pub(super) fn learn(&mut self, entry: &Entry) -> bool {
-        // The key may have been deleted since, and its tombstone purged. Otherwise this mirror's daemon has it too.
-        let is_outdated = entry.version().unix_ms() <= self.purged_ms && self.store.get(entry.key_bytes()).is_none();
-        !is_outdated && self.merge(entry)
-    }
-
-    fn merge(&mut self, entry: &Entry) -> bool {
-        // A daemon may keep a tombstone for longer than this mirror, and send it again.
-        let is_repeated = self.is_purged(entry) && self.store.get(entry.key_bytes()).is_none();
-        !is_repeated && self.keys.iter().any(|keys| entry.matches(keys)) && self.store.merge(entry)
-    }
-
-    fn is_purged(&self, entry: &Entry) -> bool {
-        !entry.may_be_held() && entry.stamp().at_ms <= self.purged_ms
-    }
-
-    /// Deletes the keys that the daemon lacks and that a replace has left out. Its cutoff comes behind all entries.
-    fn handle_cutoff(&mut self, cutoff: &Entry) {
-        let tombstones: Vec<Entry> = self.unseen.iter().filter_map(|entry| entry.cut_off_by(cutoff)).collect();
-        for tombstone in tombstones {
-            self.unseen.remove(tombstone.key_bytes());
-            self.store.merge(&tombstone);
+    pub(super) fn new(now: Millis) -> Self {
+        Self {
+            interests: Interests::default(),
+            holdings: Holdings::default(),
+            readable: Vec::new(),
+            session: Session::default(),
+            is_admitted: false,
+            standing: None,
+            doubt_at: now.after(SILENCE_MS),
+            disconnected: None,
+            used_at: now,
         }
     }
 
-    /// A new session begins, in which the daemon sends everything again.
-    pub fn handle_start(&mut self) {
-        (self.session, self.unseen) = Default::default();
-        self.store.iter().filter(|entry| entry.may_be_held()).for_each(|entry| drop(self.unseen.insert(entry.clone())));
+    pub(super) fn store(&self) -> &Store {
+        self.holdings.store()
+    }
+
+    pub(super) fn wants(&self, entry: &Entry) -> bool {
+        self.interests.all().matches(entry.key())
+    }
+
+    /// Takes an entry that the client has come to know in another session.
+    pub(super) fn learn(&mut self, entry: &Entry) {
+        if self.is_admitted && self.wants(entry) {
+            self.holdings.learn(entry, &mut self.interests);
+        }
+    }
+
+    fn add_interest(&mut self, filter: &TopicFilter, now: Millis) {
+        let selection = &mut self.session.selection;
+        // A fixed session never removes a prefix, so it goes on sending the keys below that.
+        let is_sent = selection.mode() == Mode::Fixed
+            && self.interests.loaded_cover(filter).is_some_and(|cover| !selection.is_unsent(cover));
+        if self.interests.add(filter, now) && !is_sent {
+            selection.add(filter, None);
+        }
+    }
+
+    /// Removes an interest and its values. Its readers end with `error`.
+    fn remove_interest(&mut self, filter: &TopicFilter, error: ReadError) {
+        self.interests.remove(filter, error);
+        self.session.selection.remove(filter);
+        self.holdings.evict(filter, &self.interests);
+    }
+
+    /// The token of the next session allows to read these keys. All others are dropped.
+    pub fn handle_rights(&mut self, readable: &[TopicFilter]) {
+        self.readable = readable.to_vec();
+        let forbidden = self.interests.all().filters().filter(|filter| !self.is_readable(filter));
+        for filter in forbidden.cloned().collect::<Vec<_>>() {
+            self.remove_interest(&filter, ReadError::Forbidden);
+        }
+    }
+
+    fn is_readable(&self, filter: &TopicFilter) -> bool {
+        self.readable.iter().any(|granted| granted.covers(filter))
+    }
+
+    /// A daemon has refused the client a session. Only open watches keep their values, until one accepts it again.
+    pub fn handle_refusal(&mut self) {
+        self.interests.unload();
+        self.session.has_caught_up = false;
+    }
+
+    /// The position of this daemon up to which the mirror has the interests that are not outstanding.
+    fn position_at(&self, daemon: Option<Incarnation>) -> Option<u64> {
+        let is_valid = self.session.has_caught_up && daemon.is_some() && daemon == self.session.daemon;
+        self.session.position.filter(|position| is_valid && *position > 0)
+    }
+
+    /// A new session begins. Returns its request. The daemon sends everything again, unless it is that of the last session.
+    pub fn handle_start(&mut self, daemon: Option<Incarnation>, mode: Mode, now: Millis) -> Request {
+        let position = self.position_at(daemon).filter(|_| mode == Mode::Changing);
+        if position.is_none() {
+            self.holdings.handle_new_daemon();
+        }
+        let filters: Vec<TopicFilter> = self.interests.all().filters().cloned().collect();
+        let mut selection = Selection::default();
+        let request = if mode == Mode::Fixed {
+            selection = Selection::fixed(filters);
+            Request::Watch { keys: self.keys_to_watch() }
+        } else {
+            for filter in &filters {
+                selection.add(filter, position);
+            }
+            for filter in self.session.selection.outstanding() {
+                selection.add(filter, None);
+            }
+            Request::Copy
+        };
+        self.session = Session { daemon, selection, heard_at: now, ..Session::default() };
+        request
+    }
+
+    /// A watch has few keys. If the interests are more, it asks for the prefixes of the token, which are as few.
+    fn keys_to_watch(&self) -> Vec<TopicFilter> {
+        let keys = distinct(self.interests.all().filters());
+        if keys.len() <= MAX_TOPICS {
+            return keys;
+        }
+        distinct(self.readable.iter().filter(|granted| keys.iter().any(|key| granted.covers(key))))
+    }
+
+    /// Takes over what the mirror of an earlier token has, as far as this token allows it. Call it between the first update
+    /// and the first step: the daemon has then accepted this token, and need not send those values again.
+    pub(super) fn inherit(&mut self, earlier: &Self, now: Millis) {
+        if self.session.standing.is_none() || self.session.selection.mode() == Mode::Fixed {
+            return;
+        }
+        let position = earlier.position_at(self.session.daemon);
+        let outstanding: BTreeSet<_> = earlier.session.selection.outstanding().collect();
+        for (filter, interest) in earlier.interests.all().iter() {
+            if interest.progress == Progress::Loaded && self.is_readable(filter) {
+                self.interests.add(filter, if interest.is_watched() { now } else { interest.used_at });
+                self.interests.advance(filter, Progress::Loaded);
+                self.holdings.inherit(&earlier.holdings, filter, &mut self.interests);
+                self.session.selection.add(filter, position.filter(|_| !outstanding.contains(filter)));
+                self.session.has_caught_up = false;
+                self.session.is_drained = false;
+                self.standing = None;
+            }
+        }
+    }
+
+    /// What to do so that the daemon knows all interests.
+    pub fn poll_step(&mut self) -> Option<Step> {
+        self.session.standing.as_ref()?;
+        self.session.selection.poll_step()
     }
 
     /// The session has ended. Its daemon may have been cut off for seconds without knowing, so there is little time for the
     /// next one.
     pub fn handle_disconnected(&mut self, time: Time) {
-        if self.state.is_some() {
+        if self.standing.is_some() {
             self.doubt_at = self.doubt_at.min(time.now.after(GRACE_MS));
         }
     }
@@ -166,150 +215,114 @@ impl Mirror {
         self.session.is_drained
     }
 
-    pub(super) fn handle_update(&mut self, update: Update, time: Time) {
-        for entry in &update.entries {
-            if entry.is_mark() {
-                self.handle_cutoff(entry);
-                continue;
-            }
-            self.unseen.remove(entry.key_bytes());
-            self.merge(entry);
-            // The daemon keeps the tombstone of a lost content until the key changes. It purges any other.
-            if entry.kind() == Kind::Forgotten && entry.lost_until_ms().is_none() {
-                self.unseen.insert(entry.clone());
-            }
+    /// A frame has come.
+    pub(super) fn hear(&mut self, now: Millis) -> Result<(), StaleSession> {
+        if now.since(self.session.heard_at) >= SILENCE_MS {
+            return Err(StaleSession);
         }
-        if let Some(standing) = &update.standing {
-            (self.due_ms, self.has_source) = (0, Some(standing.has_source()));
-        }
-        let standing = update.standing.or(self.session.standing.take());
-        self.session = Session { standing, is_drained: update.is_drained, has_advanced: true };
-        self.handle_activity(time);
+        self.session.heard_at = now;
+        Ok(())
     }
 
-    /// The daemon has sent something, such as the answer to a ping. Returns whether readers have news.
-    pub fn handle_activity(&mut self, time: Time) -> bool {
+    /// The interests whose entries begin with this update, and the daemon's standing.
+    pub(super) fn begun_by<'a>(&'a self, update: &'a Update) -> Option<(&'a [TopicFilter], &'a Standing)> {
+        let pending = self.session.selection.begins(update)?;
+        Some((&pending.added, update.standing.as_ref().or(self.session.standing.as_ref())?))
+    }
+
+    /// `known` is what the client has from elsewhere of the interests that begin with this update.
+    pub(super) fn handle_update(&mut self, update: Update, known: &[Entry], time: Time) {
+        self.is_admitted = true;
+        for entry in known {
+            self.holdings.learn(entry, &mut self.interests);
+        }
+        if let Some(pending) = self.session.selection.begins(&update) {
+            for filter in &pending.added {
+                self.interests.advance(filter, Progress::Loading);
+            }
+            for filter in distinct(&pending.added).iter().filter(|_| !pending.is_resumed) {
+                self.holdings.expect(filter);
+            }
+        }
+        for entry in &update.entries {
+            if entry.is_mark() {
+                self.holdings.handle_cutoff(entry, &mut self.interests);
+            } else {
+                self.holdings.handle_entry(entry, &mut self.interests);
+            }
+        }
+        self.session.selection.handle_update(&update);
+        if let Some(standing) = update.standing {
+            self.session.standing = Some(standing.with_sources(|_| true));
+            self.holdings.handle_new_standing();
+        }
+        if update.is_drained && !self.session.has_caught_up {
+            let is_loaded = |filter| self.interests.progress(std::slice::from_ref(filter)) == Progress::Loaded;
+            let lacks_loaded = self.session.selection.outstanding().any(is_loaded);
+            self.session.has_caught_up = !lacks_loaded;
+        }
+        self.session.position = update.progress.position.or(self.session.position);
+        self.session.is_drained = update.is_drained && self.session.has_caught_up;
+        self.session.has_advanced = true;
+        self.review(time);
+    }
+
+    /// The daemon has answered a ping.
+    ///
+    /// # Errors
+    /// That was too late.
+    pub fn handle_pong(&mut self, time: Time) -> Result<(), StaleSession> {
+        self.hear(time.now)?;
+        self.review(time);
+        Ok(())
+    }
+
+    /// The mirror is as current as its daemon, if that has nothing more to send.
+    fn review(&mut self, time: Time) {
         let Some(standing) = self.session.standing.as_ref().filter(|_| self.session.is_drained) else {
             return self.handle_timeout(time);
         };
-        let head = self.store.head();
-        let end = |entry: &Entry| match entry.stamp().at_ms {
-            at_ms if at_ms <= time.unix_ms && expires(entry) => Some(entry.ended(Kind::Expired, at_ms)),
-            _ => standing.rules_out(entry).then(|| entry.ended(Kind::Deleted, time.unix_ms)),
-        };
-        if self.due_ms <= time.unix_ms {
-            for tombstone in self.unseen.iter().filter_map(end).collect::<Vec<_>>() {
-                // The key may have a newer version by now, from another session of the client.
-                let unseen = self.unseen.remove(tombstone.key_bytes());
-                if self.store.get(tombstone.key_bytes()) == unseen.as_ref() {
-                    self.store.insert(tombstone);
-                }
-            }
-            let expiring = self.unseen.iter().filter(|entry| expires(entry));
-            self.due_ms = expiring.map(|entry| entry.stamp().at_ms).min().unwrap_or(NEVER);
+        for filter in self.session.selection.take_listed() {
+            self.interests.advance(&filter, Progress::Loaded);
         }
-        // One purge behind the daemon, so that readers have had time for the tombstones that were added just now.
-        if standing.horizon.purged_ms > self.purged_ms {
-            for tombstone in self.store.iter().filter(|entry| self.is_purged(entry)).cloned().collect::<Vec<_>>() {
-                self.store.remove(tombstone.key_bytes());
-            }
-            self.purged_ms = standing.horizon.purged_ms;
-        }
+        self.holdings.review(standing, time.unix_ms, &mut self.interests);
         self.doubt_at = time.now.after(SILENCE_MS);
-        self.state.replace(standing.into()) != self.state || self.store.head() > head
+        if self.disconnected.is_some() || self.standing.as_ref() != Some(standing) {
+            self.disconnected = None;
+            self.standing = Some(standing.clone());
+            self.interests.wake_all();
+        }
     }
 
     /// When [`Self::handle_timeout`] has something to do.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
-        let cause = self.state.as_ref().and_then(|state| state.doubt).map(|doubt| doubt.cause);
-        (cause != Some(Cause::Disconnected)).then_some(self.doubt_at)
+        self.disconnected.is_none().then_some(self.doubt_at)
     }
 
-    /// Notes that no daemon has been heard for too long, or that no session has followed the last one. Returns
-    /// whether readers have news.
-    pub fn handle_timeout(&mut self, time: Time) -> bool {
-        let is_due = self.poll_timeout().is_some_and(|at| at <= time.now);
-        if is_due {
-            let state = self.state.get_or_insert(State {
-                doubt: None,
-                unknown: None,
-                unfilled: None,
-                remembers_since_ms: None,
-            });
-            let since_unix_ms = state.doubt.map_or(time.unix_ms, |doubt| doubt.since_unix_ms);
-            state.doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms });
+    /// Notes that no daemon has been heard for too long, or that no session has followed the last one.
+    pub fn handle_timeout(&mut self, time: Time) {
+        if self.poll_timeout().is_some_and(|at| at <= time.now) {
+            let since_unix_ms = self.doubt().map_or(time.unix_ms, |doubt| doubt.since_unix_ms);
+            self.disconnected = Some(Doubt { cause: Cause::Disconnected, since_unix_ms });
+            self.interests.wake_all();
         }
-        is_due
     }
 
-    /// Its values by key, and their state. None until a daemon has sent them all.
-    #[must_use]
-    pub fn list(&self) -> Option<(Vec<Entry>, State)> {
-        let (state, mut values) = (self.state.clone().filter(|state| state.remembers_since_ms.is_some())?, Vec::new());
-        Cursor::new(&self.keys, &self.store).read(&self.store, |entry| {
-            values.extend((!entry.is_tombstone() && !self.is_lost(entry)).then(|| entry.clone()));
-            true
-        });
-        Some((values, state))
-    }
-
-    /// Whether any of its keys has a source. None until a daemon has answered.
-    #[must_use]
-    pub fn has_source(&self) -> Option<bool> {
-        self.has_source
-    }
-
-    /// Whether it keeps a value only for the readers that had it before the mesh forgot.
-    fn is_lost(&self, entry: &Entry) -> bool {
-        let standing = self.session.standing.as_ref().filter(|_| self.session.is_drained);
-        standing.is_some_and(|it| !it.may_expect(entry)) && self.unseen.get(entry.key_bytes()) == Some(entry)
+    fn doubt(&self) -> Option<Doubt> {
+        self.disconnected.or(self.standing.as_ref().and_then(|standing| standing.doubt))
     }
 
     /// Whether to go to another daemon now. One that is still sending its values is not left, since another one would
     /// begin again.
     pub fn review_daemon(&mut self) -> bool {
-        let is_loading = std::mem::take(&mut self.session.has_advanced) && !self.session.is_drained;
+        let has_advanced = std::mem::take(&mut self.session.has_advanced);
+        let is_loading = has_advanced && !self.session.is_drained;
         !is_loading && self.wants_another_daemon()
     }
 
     /// Whether another daemon might be current while this one is not.
     pub(crate) fn wants_another_daemon(&self) -> bool {
-        let cause = self.state.as_ref().and_then(|state| state.doubt).map(|doubt| doubt.cause);
-        matches!(cause, Some(Cause::Isolated | Cause::Disconnected))
+        self.doubt().is_some_and(|doubt| matches!(doubt.cause, Cause::Isolated | Cause::Disconnected))
     }
-
-    /// A reader that begins with all values.
-    #[must_use]
-    pub fn reader(&self) -> Reader {
-        Reader { cursor: Cursor::new(&self.keys, &self.store), told: None }
-    }
-
-    /// The next changes for a reader: at most `max` entries, and the state if there are no more and it has changed.
-    ///
-    /// # Errors
-    /// The reader may have missed a deletion.
-    pub fn read(&self, reader: &mut Reader, max: usize) -> Result<Vec<Change>, TooSlow> {
-        if reader.cursor.has_missed(&self.store) {
-            return Err(TooSlow);
-        }
-        let mut changes = Vec::new();
-        let is_drained = reader.cursor.read(&self.store, |entry| {
-            let has_room = changes.len() < max;
-            // Nobody is told to drop a value because the mesh has forgotten it.
-            let is_hidden = entry.kind() == Kind::Forgotten || self.is_lost(entry);
-            changes.extend((has_room && !is_hidden).then(|| Change::Entry(entry.clone())));
-            has_room
-        });
-        if is_drained && reader.told != self.state {
-            reader.told.clone_from(&self.state);
-            changes.extend(self.state.clone().map(Change::State));
-        }
-        Ok(changes)
-    }
-}
-
-/// Whether it is a value with a lifetime that its writer has chosen.
-fn expires(entry: &Entry) -> bool {
-    !entry.is_tombstone() && !entry.is_imposed()
 }

@@ -2,10 +2,10 @@
 //! them, so whoever has a note also has the entries that it speaks of. Daemons of version 0.3 get none.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 use bytes::{Buf, BufMut};
 
+use super::filters::beginnings;
 use super::wire::{decode_filter, encode_filter};
 use crate::identity::TopicFilter;
 
@@ -188,20 +188,13 @@ impl Notes {
 
     /// The prefixes that a key begins with, the longest first.
     pub(super) fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a TopicFilter, PrefixClocks)> {
-        let mut rest = Some(key);
-        std::iter::from_fn(move || {
-            loop {
-                let text = rest?;
-                let range = (Bound::Unbounded, Bound::Included(text));
-                let (candidate, position) = self.prefixes.range::<[u8], _>(range).next_back()?;
-                let common = candidate.iter().zip(text).take_while(|(one, other)| one == other).count();
-                if common == candidate.len() {
-                    rest = common.checked_sub(1).map(|shorter| &text[..shorter]);
-                    return self.prefix_at(*position);
-                }
-                rest = Some(&text[..common]);
-            }
-        })
+        beginnings(&self.prefixes, key).filter_map(|position| self.prefix_at(*position))
+    }
+
+    /// The position of the first note on a prefix that `is_wanted`.
+    pub(super) fn first_prefix(&self, is_wanted: impl Fn(&TopicFilter) -> bool) -> Option<u64> {
+        let is_wanted = |position: &u64| self.prefix_at(*position).is_some_and(|(prefix, _)| is_wanted(prefix));
+        self.prefixes.values().copied().filter(is_wanted).min()
     }
 
     /// Entries of this key with a lower clock are deleted.

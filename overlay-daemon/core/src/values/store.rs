@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use super::entry::Entry;
+use super::filters::{FilterMap, distinct, stem};
 use crate::identity::TopicFilter;
 
 /// An entry and its position, ordered by the key.
@@ -129,7 +130,7 @@ impl Store {
         filter: &'a TopicFilter,
         key: Option<&[u8]>,
     ) -> impl Iterator<Item = &'a Keyed> + use<'a> {
-        let first = filter.prefix().unwrap_or(filter.as_str()).as_bytes();
+        let first = stem(filter).as_bytes();
         let range = (key.map_or(Bound::Included(first), Bound::Excluded), Bound::Unbounded);
         let is_within = move |keyed: &&Keyed| match filter.prefix() {
             Some(_) => keyed.0.key_bytes().starts_with(first),
@@ -142,24 +143,49 @@ impl Store {
 /// Reads the entries that some filters ask for: first those that the store had, by key, and then each change.
 #[derive(Debug)]
 pub(super) struct Cursor {
-    /// They are sorted, and none covers another.
-    filters: Vec<TopicFilter>,
-    /// The filter whose keys are being read, and the last entry of those.
-    listing: (usize, Option<Entry>),
+    filters: FilterMap<()>,
+    /// The filters whose keys are still to be read by key.
+    unlisted: VecDeque<TopicFilter>,
+    /// The last entry that was read of the first of those.
+    last_listed: Option<Entry>,
     position: u64,
 }
 
 impl Cursor {
     pub(super) fn new(filters: &[TopicFilter], store: &Store) -> Self {
-        let mut distinct = filters.to_vec();
-        distinct.retain(|filter| !filters.iter().any(|other| other != filter && other.covers(filter)));
-        distinct.sort();
-        distinct.dedup();
-        Self { filters: distinct, listing: (0, None), position: store.head }
+        let mut cursor =
+            Self { filters: FilterMap::default(), unlisted: VecDeque::new(), last_listed: None, position: store.head };
+        cursor.add(&distinct(filters), None);
+        cursor
     }
 
-    pub(super) fn filters(&self) -> &[TopicFilter] {
+    pub(super) fn filters(&self) -> &FilterMap<()> {
         &self.filters
+    }
+
+    /// It has read all changes up to here.
+    pub(super) fn position(&self) -> u64 {
+        self.position
+    }
+
+    pub(super) fn is_listing(&self) -> bool {
+        !self.unlisted.is_empty()
+    }
+
+    /// Reads the entries of further filters: all of them, or only those that arrived `after` a position.
+    pub(super) fn add(&mut self, filters: &[TopicFilter], after: Option<u64>) {
+        for filter in filters {
+            self.filters.insert(filter.clone(), ());
+        }
+        match after {
+            Some(position) => self.position = self.position.min(position),
+            None => self.unlisted.extend(distinct(filters)),
+        }
+    }
+
+    /// Returns whether it had that filter.
+    pub(super) fn remove(&mut self, filter: &TopicFilter) -> bool {
+        self.filters.remove(filter).is_some()
     }
 
     /// Whether a tombstone may have been purged before this cursor came to it.
@@ -169,25 +195,46 @@ impl Cursor {
 
     /// Offers entries until `take` declines one. Returns whether none is left.
     pub(super) fn read(&mut self, store: &Store, mut take: impl FnMut(&Entry) -> bool) -> bool {
-        while let Some(filter) = self.filters.get(self.listing.0) {
-            let (mut last, rest) =
-                (None::<&Entry>, store.matching_after(filter, self.listing.1.as_ref().map(Entry::key_bytes)));
+        self.list(store, &mut take) && self.read_changes(store, &mut take)
+    }
+
+    fn list(&mut self, store: &Store, take: &mut impl FnMut(&Entry) -> bool) -> bool {
+        while let Some(filter) = self.unlisted.front() {
+            let rest = store.matching_after(filter, self.last_listed.as_ref().map(Entry::key_bytes));
+            let mut last: Option<&Entry> = None;
             for Keyed(entry, _) in rest.filter(|keyed| keyed.1 <= self.position) {
                 if !take(entry) {
-                    self.listing.1 = last.cloned().or(self.listing.1.take());
+                    self.last_listed = last.cloned().or(self.last_listed.take());
                     return false;
                 }
                 last = Some(entry);
             }
-            self.listing = (self.listing.0 + 1, None);
+            self.unlisted.pop_front();
+            self.last_listed = None;
+        }
+        true
+    }
+
+    fn read_changes(&mut self, store: &Store, take: &mut impl FnMut(&Entry) -> bool) -> bool {
+        if self.has_no_changes(store) {
+            self.position = store.head;
         }
         for (position, entry) in store.after(self.position) {
-            if self.filters.iter().any(|filter| entry.matches(filter)) && !take(entry) {
+            if !entry.is_mark() && self.filters.matches(entry.key()) && !take(entry) {
                 return false;
             }
             self.position = position;
         }
         self.position = store.head;
         true
+    }
+
+    /// Spares a cursor with a few keys the walk through many changes of others.
+    fn has_no_changes(&self, store: &Store) -> bool {
+        let is_cheaper = !self.filters.has_prefixes() && (self.filters.len() as u64) < store.head - self.position;
+        let is_read = |key: &TopicFilter| {
+            store.by_key.get(key.as_str().as_bytes()).is_none_or(|Keyed(_, position)| *position <= self.position)
+        };
+        is_cheaper && self.filters.filters().all(is_read)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::capacity::{self, Usage};
-use super::client_record::{ClientVersion, Request, Scope, Update};
+use super::client_record::{ClientVersion, CopyProgress, KeyChange, Request, Scope, Update};
 use super::replica::Replica;
 use super::table::Rules;
 use super::versioning::Versioning;
@@ -58,6 +58,7 @@ impl Tenant {
         let opening = match request {
             Request::Read { key } => return self.read(&TopicFilter::from(&key), caller, rules).map(Some),
             Request::Watch { keys } => return self.watch(&keys, caller).map(|()| None),
+            Request::Copy => return self.copy(caller).map(|()| None),
             Request::Begin { prefix, at_least } => return self.begin(prefix, at_least, caller, rules).map(Some),
             Request::Write { id, complete } => {
                 Opening { id, scope: complete.map_or(Scope::Keys, Scope::Complete), protocol: Protocol::Legacy }
@@ -95,7 +96,7 @@ impl Tenant {
         }
         let standing = self.replica.standing(rules.limits);
         let standing = standing.for_client(std::slice::from_ref(key), table.lost(), caller.version);
-        Ok(Command::Finish(caller.stream, Update::encode(true, Some(&standing), batch)))
+        Ok(Command::Finish(caller.stream, Update::encode(true, Some(&standing), CopyProgress::default(), batch)))
     }
 
     fn watch(&mut self, keys: &[TopicFilter], caller: Caller<'_>) -> Result<(), Rejection> {
@@ -108,6 +109,22 @@ impl Tenant {
         self.replica.admit_read()?;
         self.watchers.add(caller.stream, keys, caller.version, &self.replica.table);
         Ok(())
+    }
+
+    fn copy(&mut self, caller: Caller<'_>) -> Result<(), Rejection> {
+        self.permit(Action::ReadSome, caller)?;
+        self.replica.admit_read()?;
+        self.watchers.add_copy(caller.stream, caller.grant.clone(), &self.replica.table);
+        Ok(())
+    }
+
+    /// Changes the keys of a copy, whose names may take `room` more bytes.
+    pub(super) fn change_keys(&mut self, stream: StreamId, change: &KeyChange, room: u64) -> Result<(), Rejection> {
+        let Some(grant) = self.watchers.grant_of_copy(stream) else { return Ok(()) };
+        for filter in &change.added {
+            grant.permit(Action::Read(filter), self.id)?;
+        }
+        self.watchers.handle_change(stream, change, room, &self.replica.table)
     }
 
     fn begin(
@@ -194,6 +211,11 @@ impl Tenants {
     /// The bytes that writers have received and not stored.
     pub(super) fn staged_bytes(&self) -> u64 {
         self.by_id.values().flat_map(|tenant| tenant.writers.values()).map(Writer::staged_bytes).sum()
+    }
+
+    /// The bytes for the names of the keys that clients copy.
+    pub(super) fn copied_bytes(&self) -> u64 {
+        self.by_id.values().map(|tenant| tenant.watchers.bytes()).sum()
     }
 
     /// A tenant that is about to change, and the rules for that.

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 use super::client_clock::ClientClock;
 use super::client_record::{Standing, Update};
 use super::entry::Entry;
-use super::mirror::Mirror;
+use super::interests::ReaderId;
+use super::mirror::{Mirror, Reader, StaleSession};
+use super::state::{Answer, State};
 use super::store::Store;
 use crate::identity::{Topic, TopicFilter};
 use crate::time::{Millis, Time};
@@ -22,15 +24,6 @@ const MAX_CUTOFFS: usize = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MirrorId(u64);
 
-/// What a write that is accepted has changed for its client.
-#[derive(Debug, Default)]
-pub struct Written {
-    /// Its first entry, as it is stored.
-    pub first: Option<Entry>,
-    /// The mirrors whose readers have news.
-    pub changed: Vec<MirrorId>,
-}
-
 /// A client's mirrors, and the entries that it has last read or written.
 #[derive(Debug, Default)]
 pub struct View {
@@ -39,15 +32,16 @@ pub struct View {
     cutoffs: VecDeque<Entry>,
     pub(super) clock: ClientClock,
     mirrors: BTreeMap<MirrorId, Mirror>,
-    last: MirrorId,
+    last_mirror: MirrorId,
+    last_reader: ReaderId,
 }
 
 impl View {
-    /// Adds a mirror without values.
-    pub fn add_mirror(&mut self, keys: Vec<TopicFilter>, now: Millis) -> MirrorId {
-        self.last.0 += 1;
-        self.mirrors.insert(self.last, Mirror::new(keys, now));
-        self.last
+    /// Adds a mirror without keys.
+    pub fn add_mirror(&mut self, now: Millis) -> MirrorId {
+        self.last_mirror.0 += 1;
+        self.mirrors.insert(self.last_mirror, Mirror::new(now));
+        self.last_mirror
     }
 
     /// Removes a mirror.
@@ -66,6 +60,54 @@ impl View {
         self.mirrors.values().map(|mirror| mirror.store().bytes()).sum()
     }
 
+    /// How many values and tombstones the mirrors have.
+    #[must_use]
+    pub fn mirrored_entries(&self) -> u64 {
+        self.mirrors.values().map(|mirror| mirror.store().len() as u64).sum()
+    }
+
+    /// A reader of a mirror, which begins with all values of these keys. None if that mirror watches too many.
+    pub fn open(&mut self, id: MirrorId, keys: Vec<TopicFilter>, now: Millis) -> Option<Reader> {
+        self.last_reader.0 += 1;
+        self.mirrors.get_mut(&id)?.open(self.last_reader, keys, now)
+    }
+
+    /// The readers that have had news since the last call.
+    pub fn take_woken(&mut self) -> impl Iterator<Item = ReaderId> {
+        self.mirrors.values_mut().flat_map(Mirror::take_woken)
+    }
+
+    /// Gives a new mirror what its token allows of an earlier one. Call it right after the new mirror's first update.
+    pub fn inherit(&mut self, id: MirrorId, earlier_id: MirrorId, now: Millis) {
+        let Some(mut earlier) = self.mirrors.remove(&earlier_id) else { return };
+        if let Some(mirror) = self.mirrors.get_mut(&id) {
+            mirror.inherit(&earlier, now);
+            earlier.handle_successor(now);
+        }
+        self.mirrors.insert(earlier_id, earlier);
+    }
+
+    /// Whether a read may add its key to a mirror, if all mirrors together may take `max_bytes`.
+    #[must_use]
+    pub fn takes_reads(&self, id: MirrorId, max_bytes: u64) -> bool {
+        self.mirrored_bytes() <= max_bytes / 2 && self.mirrors.get(&id).is_some_and(Mirror::takes_reads)
+    }
+
+    /// Keeps all mirrors within `max_bytes` after one has grown. Above half of that, what only reads have brought in leaves,
+    /// first from the mirror that was used least recently. Above all of it, the watches of the mirror that has grown end.
+    pub fn make_room(&mut self, grown: MirrorId, max_bytes: u64, now: Millis) {
+        loop {
+            let excess = self.mirrored_bytes().saturating_sub(max_bytes / 2);
+            let candidates = self.mirrors.values_mut().filter(|mirror| excess > 0 && mirror.has_unwatched());
+            let Some(mirror) = candidates.min_by_key(|mirror| mirror.used_at()) else { break };
+            mirror.evict_reads(excess, now);
+        }
+        let excess = self.mirrored_bytes().saturating_sub(max_bytes);
+        if let Some(mirror) = self.mirrors.get_mut(&grown).filter(|_| excess > 0) {
+            mirror.end_watches(excess);
+        }
+    }
+
     fn stores(&self) -> impl Iterator<Item = &Store> {
         std::iter::once(&self.recent).chain(self.mirrors.values().map(Mirror::store))
     }
@@ -76,11 +118,16 @@ impl View {
         self.clock.lowest(key, known.max().unwrap_or(0), time)
     }
 
-    /// Takes an entry that the client has read. Returns the mirrors that have changed.
-    fn learn(&mut self, entry: &Entry) -> Vec<MirrorId> {
-        self.recent.merge(entry);
-        self.evict();
-        self.share(entry, None)
+    /// Takes an entry that the client has read.
+    fn learn(&mut self, entry: &Entry) {
+        self.remember(entry);
+        self.share(entry, None);
+    }
+
+    fn remember(&mut self, entry: &Entry) {
+        if self.recent.merge(entry) {
+            self.evict();
+        }
     }
 
     fn evict(&mut self) {
@@ -90,9 +137,10 @@ impl View {
         }
     }
 
-    /// Takes what the client has written. With a `cutoff`, that has deleted the other keys of a prefix.
-    pub(super) fn learn_write(&mut self, entries: impl Iterator<Item = Entry>, cutoff: Option<Entry>) -> Written {
-        let mut written = Written::default();
+    /// Takes what the client has written, and returns the first entry. With a `cutoff`, that has deleted the other keys of
+    /// a prefix.
+    pub(super) fn learn_write(&mut self, entries: impl Iterator<Item = Entry>, cutoff: Option<Entry>) -> Option<Entry> {
+        let mut first = None;
         if let Some(cutoff) = &cutoff {
             self.recent.merge(cutoff);
             self.cutoffs.truncate(MAX_CUTOFFS - 1);
@@ -103,8 +151,8 @@ impl View {
             let newer = self.recent.get(entry.key_bytes()).filter(|known| !entry.supersedes(known));
             self.recent.insert(newer.unwrap_or(&entry).clone());
             self.evict();
-            written.changed.extend(self.share(&entry, None));
-            written.first.get_or_insert(entry);
+            self.share(&entry, None);
+            first.get_or_insert(entry);
         }
         if let Some(cutoff) = &cutoff
             && let Ok(prefix) = cutoff.key().parse()
@@ -112,12 +160,10 @@ impl View {
             let known = self.stores().flat_map(|store| store.matching(&prefix));
             let tombstones: Vec<Entry> = known.filter_map(|entry| entry.cut_off_by(cutoff)).collect();
             for tombstone in &tombstones {
-                written.changed.extend(self.learn(tombstone));
+                self.learn(tombstone);
             }
         }
-        written.changed.sort_unstable();
-        written.changed.dedup();
-        written
+        first
     }
 
     /// What the client knows that is newer than an entry of a daemon.
@@ -129,52 +175,77 @@ impl View {
         cutoffs.find_map(|cutoff| entry.cut_off_by(cutoff))
     }
 
-    fn share(&mut self, entry: &Entry, except: Option<MirrorId>) -> Vec<MirrorId> {
+    fn share(&mut self, entry: &Entry, except: Option<MirrorId>) {
         self.clock.handle_seen(entry.version().clock);
-        let others = self.mirrors.iter_mut().filter(|(id, mirror)| Some(**id) != except && mirror.is_admitted());
-        others.filter_map(|(id, mirror)| mirror.learn(entry).then_some(*id)).collect()
-    }
-
-    /// Handles an update for a mirror. Returns the other mirrors that have changed with it.
-    pub fn handle_update(&mut self, id: MirrorId, mut update: Update, time: Time) -> Vec<MirrorId> {
-        let Some(mirror) = self.mirrors.get(&id) else { return Vec::new() };
-        // A long listing would evict everything else that the client remembers.
-        let is_remembered = mirror.is_drained() || mirror.store().bytes() < MAX_RECENT_BYTES / 4;
-        if let Some(standing) = update.standing.as_ref().filter(|_| !mirror.is_admitted()) {
-            let known = self.stores().flat_map(|store| mirror.keys().iter().flat_map(|keys| store.matching(keys)));
-            let known: Vec<Entry> = known.filter(|entry| is_to_come(entry, standing, time)).cloned().collect();
-            if let Some(mirror) = self.mirrors.get_mut(&id) {
-                known.iter().for_each(|entry| _ = mirror.learn(entry));
-                mirror.handle_start();
+        for (id, mirror) in &mut self.mirrors {
+            if Some(*id) != except {
+                mirror.learn(entry);
             }
         }
-        let mut changed = Vec::new();
+    }
+
+    /// Handles an update for a mirror.
+    ///
+    /// # Errors
+    /// It has come too late, and is ignored.
+    pub fn handle_update(&mut self, id: MirrorId, mut update: Update, time: Time) -> Result<(), StaleSession> {
+        self.mirrors.get_mut(&id).map_or(Ok(()), |mirror| mirror.hear(time.now))?;
+        let Some(mirror) = self.mirrors.get(&id) else { return Ok(()) };
+        update.entries.retain(|entry| entry.is_mark() || mirror.wants(entry));
+        // A long listing would evict everything else that the client remembers.
+        let is_remembered = mirror.is_drained() || mirror.store().bytes() < MAX_RECENT_BYTES / 4;
+        let known = mirror.begun_by(&update).map(|(keys, standing)| self.known_elsewhere(id, keys, standing, time));
         for entry in update.entries.iter_mut().filter(|entry| !entry.is_mark()) {
             if let Some(newer) = self.newer_than(entry) {
                 *entry = newer;
             }
-            changed.extend(if is_remembered { self.learn(entry) } else { self.share(entry, Some(id)) });
+            if is_remembered {
+                self.remember(entry);
+            }
+            self.share(entry, Some(id));
         }
         if let Some(mirror) = self.mirrors.get_mut(&id) {
-            mirror.handle_update(update, time);
+            mirror.handle_update(update, &known.unwrap_or_default(), time);
         }
-        changed.sort_unstable();
-        changed.dedup();
-        changed
+        Ok(())
     }
 
-    /// Handles the answer to a read. Returns the value of the key, if it has one, and the mirrors that have changed.
-    pub fn handle_read(&mut self, key: &Topic, answer: &Update, time: Time) -> (Option<Entry>, Vec<MirrorId>) {
-        let sent = answer.entries.first().map(|entry| self.newer_than(entry).unwrap_or_else(|| entry.clone()));
-        let changed = sent.map(|entry| self.learn(&entry)).unwrap_or_default();
+    /// What the client knows of these keys outside of one mirror, as far as that holds even if a daemon lacks it.
+    fn known_elsewhere(&self, id: MirrorId, keys: &[TopicFilter], standing: &Standing, time: Time) -> Vec<Entry> {
+        let others = self.mirrors.iter().filter(|(other, _)| **other != id).map(|(_, mirror)| mirror.store());
+        let mut known = Vec::new();
+        for store in std::iter::once(&self.recent).chain(others) {
+            let matching = keys.iter().flat_map(|filter| store.matching(filter));
+            known.extend(matching.filter(|entry| is_to_come(entry, standing, time)).cloned());
+        }
+        known
+    }
+
+    /// Reads a key from a mirror. None if a daemon has to be asked.
+    pub fn get(&mut self, id: MirrorId, key: &Topic, time: Time) -> Option<Answer> {
+        let mirror = self.mirrors.get_mut(&id)?;
+        let answer = mirror.get(&key.into(), time)?;
+        // The key may leave the mirror, and the next read go to a daemon that is behind.
+        if let Some(entry) = mirror.store().get(key.as_str().as_bytes()).cloned() {
+            self.remember(&entry);
+        }
+        Some(answer)
+    }
+
+    /// Handles a daemon's answer to a read. None if that lacks the daemon's standing.
+    pub fn handle_read(&mut self, key: &Topic, answer: &Update, time: Time) -> Option<Answer> {
+        let standing = answer.standing.as_ref()?;
+        if let Some(sent) = answer.entries.first() {
+            self.learn(&self.newer_than(sent).unwrap_or_else(|| sent.clone()));
+        }
         let known = self.stores().filter_map(|store| store.get(key.as_str().as_bytes()));
         let newest = known.reduce(|newest, entry| if entry.supersedes(newest) { entry } else { newest });
-        let is_valid = |entry: &&Entry| match (answer.entries.first(), &answer.standing) {
-            (Some(sent), _) if sent.version() == entry.version() => true,
-            (Some(_), _) => entry.stamp().at_ms > time.unix_ms,
-            (None, standing) => standing.as_ref().is_some_and(|standing| is_to_come(entry, standing, time)),
+        let is_valid = |entry: &&Entry| match answer.entries.first() {
+            Some(sent) => sent.version() == entry.version() || entry.stamp().at_ms > time.unix_ms,
+            None => is_to_come(entry, standing, time),
         };
-        (newest.filter(is_valid).filter(|entry| !entry.is_tombstone()).cloned(), changed)
+        let value = newest.filter(is_valid).filter(|entry| !entry.is_tombstone()).cloned();
+        Some(Answer { values: Vec::from_iter(value), state: State::from(standing), has_source: standing.has_source() })
     }
 }
 
@@ -185,56 +256,4 @@ fn is_to_come(entry: &Entry, standing: &Standing, time: Time) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::counts::Cause;
-    use crate::subscriber::Doubt;
-    use crate::values::entry::{Kind, NEVER, Stamp, Version};
-    use crate::values::wire::Horizon;
-
-    const TIME: Time = Time { now: Millis(0), unix_ms: 9_000 };
-
-    fn written_at(unix_ms: u64) -> Entry {
-        let stamp = Stamp { version: Version { clock: Version::clock_at(unix_ms), tag: 0 }, at_ms: NEVER };
-        Entry::new(Kind::Bytes, "a", "", b"1", None).unwrap().stamped(stamp)
-    }
-
-    /// What a daemon says whose mesh began at `began_ms`.
-    fn answer(entry: Option<Entry>, (began_ms, purged_ms): (u64, u64), doubt: Option<Doubt>) -> Update {
-        let horizon = Horizon { began_ms, lost_ms: 0, purged_ms };
-        let standing = Standing { doubt, is_full: false, horizon, sources: Vec::new() };
-        Update { is_drained: true, standing: Some(standing), entries: entry.into_iter().collect() }
-    }
-
-    fn read(view: &mut View, answer: &Update) -> Option<Entry> {
-        view.handle_read(&"a".parse().unwrap(), answer, TIME).0
-    }
-
-    #[test]
-    fn a_value_whose_tombstone_is_purged_does_not_return_with_a_doubt() {
-        let (mut view, doubt) = (View::default(), Some(Doubt { cause: Cause::Behind, since_unix_ms: 0 }));
-        view.learn(&written_at(2_000));
-        assert_eq!(read(&mut view, &answer(None, (1_000, 0), doubt)), Some(written_at(2_000)), "it may be on its way");
-        assert_eq!(read(&mut view, &answer(None, (1_000, 3_000), doubt)), None);
-    }
-
-    #[test]
-    fn a_read_is_not_older_than_an_earlier_list() {
-        let mut view = View::default();
-        let id = view.add_mirror(vec!["*".parse().unwrap()], TIME.now);
-        view.handle_update(id, answer(Some(written_at(3_000)), (1_000, 0), None), TIME);
-        view.remove_mirror(id);
-        assert_eq!(read(&mut view, &answer(Some(written_at(2_000)), (1_000, 0), None)), Some(written_at(3_000)));
-    }
-
-    #[test]
-    fn a_list_agrees_with_a_read_after_the_mesh_has_forgotten() {
-        let mut view = View::default();
-        let id = view.add_mirror(vec!["*".parse().unwrap()], TIME.now);
-        view.handle_update(id, answer(Some(written_at(2_000)), (1_000, 0), None), TIME);
-        view.mirror(id).unwrap().handle_start();
-        view.handle_update(id, answer(None, (5_000, 0), None), TIME);
-        assert_eq!(view.mirror(id).unwrap().list().unwrap().0, []);
-        assert_eq!(read(&mut view, &answer(None, (5_000, 0), None)), None);
-    }
-}
+mod tests;

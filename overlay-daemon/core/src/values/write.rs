@@ -12,7 +12,7 @@ use super::client_record::{Request, Scope, stamps};
 use super::drafts::Drafts;
 use super::entry::{Entry, Version};
 use super::replica::NO_REPLACE;
-use super::view::{View, Written};
+use super::view::View;
 use super::write_record::{Accepted, Commit, Intent, Offer, Tagger};
 use crate::identity::TopicFilter;
 use crate::record::COMMITS_SINCE;
@@ -187,11 +187,16 @@ impl<D: Borrow<Drafts>> Write<D> {
         }
     }
 
-    /// Handles the last answer, which says that the write is accepted.
+    /// Handles the last answer, which says that the write is accepted. Returns its first entry, as that is stored.
     ///
     /// # Errors
     /// The answer is not well-formed.
-    pub fn handle_accepted(&mut self, payload: &[u8], view: &mut View, time: Time) -> Result<Written, WriteError> {
+    pub fn handle_accepted(
+        &mut self,
+        payload: &[u8],
+        view: &mut View,
+        time: Time,
+    ) -> Result<Option<Entry>, WriteError> {
         match std::mem::replace(&mut self.attempt, Attempt::Sending) {
             Attempt::Sending => Err(WriteError::Malformed),
             Attempt::Legacy(mut all) => {
@@ -213,7 +218,8 @@ impl<D: Borrow<Drafts>> Write<D> {
                 }
                 let mut entries = drafts.map(|(index, draft)| stamping.entry(index, &draft));
                 if let Some(winners) = accepted.winners {
-                    return Ok(Written { first: entries.next(), ..view.learn_write(winners.into_iter(), None) });
+                    view.learn_write(winners.into_iter(), None);
+                    return Ok(entries.next());
                 }
                 let cutoff = match &self.scope {
                     Scope::Keys | Scope::Complete(_) => None,

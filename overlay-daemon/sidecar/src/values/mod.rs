@@ -2,11 +2,12 @@
 //!
 //! | Request | Module |
 //! | --- | --- |
-//! | `GET` and `HEAD /values/KEY` | `read` |
+//! | `GET` and `HEAD /values/KEY` | `read`, and `long_poll` with `Prefer: wait` |
 //! | `PUT` and `DELETE /values/KEY` | `write` |
 //! | `POST`, `PUT` and `DELETE /values`, `POST /versions` | `bulk` |
 //! | `GET /values?key=KEYS`, with `watch` or without | `watch` |
 
+mod long_poll;
 mod read;
 mod parameters;
 mod write;
@@ -32,7 +33,7 @@ pub(super) use write::{delete, set};
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
 
 fn values(sidecar: &Sidecar, token: &BearerToken) -> Values {
-    let values = sidecar.client.with_token(token.token()).values();
+    let values = sidecar.client.with_token(token.token()).values().with_copy();
     sidecar.memory_limit.into_iter().fold(values, |values, limit| values.with_max_watched_bytes(limit as u64 / 2))
 }
 

@@ -13,7 +13,8 @@ use crate::simulator::connection::{Connection, Notice, Settings};
 use crate::simulator::network::{Host, Input, Network};
 use crate::status::ErrorBody;
 use crate::values::{
-    self, Change, Drafts, Entry, MOVE_MS, MirrorId, Reader, Request, State, UNCONFIRMED, Update, View, Write, WriteId,
+    self, Answer, Change, Drafts, Entry, MOVE_MS, Mirror, MirrorId, Mode, Reader, Request, State, Step, UNCONFIRMED,
+    Update, Version, View, Write, WriteId,
 };
 
 /// The library's times: for an answer of one daemon, and for the whole job.
@@ -74,7 +75,8 @@ pub(in crate::simulator) struct ValueClient {
     watching: Connection,
     writing: Connection,
     clock: Clock,
-    keys: Vec<TopicFilter>,
+    /// A client whose keys change reads from its copy, as a sidecar does.
+    mode: Mode,
     view: View,
     mirror: MirrorId,
     reader: Reader,
@@ -82,6 +84,14 @@ pub(in crate::simulator) struct ValueClient {
     /// What its application has been told, with the tombstones.
     pub(super) held: BTreeMap<String, Entry>,
     pub(super) state: Option<State>,
+    /// The version of each key that a read has last given it.
+    got: BTreeMap<String, Version>,
+    /// The answer to its last read.
+    pub(super) last_answer: Option<Answer>,
+    /// How many reads its copy has answered.
+    pub(super) copied_reads: usize,
+    /// How many bytes of updates it has received.
+    pub(super) update_bytes: usize,
     /// What a source reads when it has the version for a replace, in place of the keys of its job.
     pub(super) original: Option<Vec<Entry>>,
     /// The version of the records with which it writes.
@@ -94,25 +104,30 @@ pub(in crate::simulator) struct ValueClient {
 }
 
 impl ValueClient {
-    pub(super) fn new(settings: Settings, keys: &str, network: &mut Network) -> Self {
+    pub(super) fn new(settings: Settings, keys: &str, mode: Mode, network: &mut Network) -> Self {
         let mut clock = Clock::new(&mut network.random);
         clock.set_error(0);
-        let keys = vec![keys.parse().unwrap()];
+        let now = clock.at(network.now).now;
         let mut view = View::default();
-        let mirror = view.add_mirror(keys.clone(), clock.at(network.now).now);
-        let reader = view.mirror(mirror).unwrap().reader();
+        let mirror = view.add_mirror(now);
+        let reader = view.open(mirror, vec![keys.parse().unwrap()], now).unwrap();
+        view.mirror(mirror).unwrap().handle_rights(&[TopicFilter::all()]);
         Self {
             host: settings.host,
             watching: Connection::new(settings.clone(), 0).with_protocol(AppProto::VALUES),
             writing: Connection::new(settings, 1).with_protocol(AppProto::VALUES),
             clock,
-            keys,
+            mode,
             view,
             mirror,
             reader,
             moved_at: 0,
             held: BTreeMap::new(),
             state: None,
+            got: BTreeMap::new(),
+            last_answer: None,
+            copied_reads: 0,
+            update_bytes: 0,
             original: None,
             records: VERSION,
             jobs: VecDeque::new(),
@@ -175,23 +190,66 @@ impl ValueClient {
         if self.writing.owns(&input) {
             self.handle_writing(input, network);
         } else if self.watching.owns(&input) || matches!(input, Input::Timeout) {
-            match self.watching.handle(input, true, network) {
-                Some(Notice::Established(_)) => {
-                    self.view.mirror(self.mirror).unwrap().handle_start();
-                    self.watching.start(json(&Request::Watch { keys: self.keys.clone() }), network);
-                }
-                Some(Notice::Started(payload) | Notice::Frame(Frame { payload, .. })) => {
-                    self.view.handle_update(self.mirror, Update::decode(&payload).unwrap(), time);
-                }
-                Some(Notice::Pong(_)) => _ = self.view.mirror(self.mirror).unwrap().handle_activity(time),
-                Some(Notice::Lost | Notice::Finished(_)) => {
-                    self.view.mirror(self.mirror).unwrap().handle_disconnected(time);
-                }
-                None => {}
-            }
+            self.handle_watching(input, network);
         }
         self.read(network);
         self.advance(network);
+        if self.watching.daemon().is_some()
+            && let Some(step) = self.mirror().poll_step()
+        {
+            let Step::Send(change) = step else { unreachable!("a fixed mirror gets no further keys here") };
+            self.watching.send(change.encode(), network);
+        }
+    }
+
+    fn mirror(&mut self) -> &mut Mirror {
+        self.view.mirror(self.mirror).unwrap()
+    }
+
+    fn handle_watching(&mut self, input: Input, network: &mut Network) {
+        let time = self.clock.at(network.now);
+        let mode = self.mode;
+        let heard = match self.watching.handle(input, true, network) {
+            Some(Notice::Established(daemon)) => {
+                let request = self.mirror().handle_start(Some(daemon), mode, time.now);
+                return self.watching.start(json(&request), network);
+            }
+            Some(Notice::Started(payload) | Notice::Frame(Frame { payload, .. })) => {
+                self.update_bytes += payload.len();
+                self.view.handle_update(self.mirror, Update::decode(&payload).unwrap(), time)
+            }
+            Some(Notice::Pong(_)) => self.mirror().handle_pong(time),
+            Some(Notice::Lost | Notice::Finished(_)) => return self.mirror().handle_disconnected(time),
+            None => return,
+        };
+        if heard.is_err() {
+            self.watching.close(network);
+            self.mirror().handle_disconnected(time);
+        }
+    }
+
+    /// Drops what only reads have brought in, as a client does that lacks room.
+    pub(super) fn evict(&mut self) {
+        self.mirror().evict_all();
+    }
+
+    /// How many entries its copy has.
+    pub(super) fn copied_entries(&self) -> u64 {
+        self.view.mirrored_entries()
+    }
+
+    /// Answers a read from the copy. If that lacks the key, it is added, while the read goes to a daemon.
+    fn read_copy(&mut self, network: &mut Network) {
+        let Some(call) = &self.call else { return };
+        let time = self.clock.at(network.now);
+        let key = call.job.drafts[0].key().parse().unwrap();
+        if let Some(answer) = self.view.get(self.mirror, &key, time) {
+            self.copied_reads += 1;
+            return self.handle_answer(answer, network);
+        }
+        let reader = self.view.open(self.mirror, vec![(&key).into()], time.now).unwrap();
+        self.mirror().handle_miss(&(&key).into(), time.now);
+        self.mirror().close(&reader, time.now);
     }
 
     fn observe(&mut self, event: Event, network: &Network) {
@@ -207,13 +265,17 @@ impl ValueClient {
         if self.call.as_ref().is_some_and(|call| call.abandon_at.is_none() && call.deadline <= network.now) {
             self.give_up(network);
         }
-        if self.call.is_none()
+        while self.call.is_none()
             && let Some(job) = self.jobs.pop_front()
         {
-            if job.scope != Scope::Get {
+            let is_read = job.scope == Scope::Get;
+            if !is_read {
                 self.observe(Event::Began(job.clone()), network);
             }
             self.call = Some(Call::new(job, network));
+            if is_read && self.mode == Mode::Changing {
+                self.read_copy(network);
+            }
         }
         if let Some(call) = self.call.as_mut().filter(|call| call.not_before <= network.now) {
             call.not_before = 0;
@@ -278,12 +340,23 @@ impl ValueClient {
 
     fn handle_got(&mut self, payload: &[u8], network: &mut Network) {
         let Some(call) = &self.call else { return };
+        let key = call.job.drafts[0].key().parse().unwrap();
+        let answer = self.view.handle_read(&key, &Update::decode(payload).unwrap(), self.clock.at(network.now));
+        self.handle_answer(answer.unwrap(), network);
+    }
+
+    /// Gives the application the answer to its read. It may not be older than an earlier one.
+    fn handle_answer(&mut self, answer: Answer, network: &mut Network) {
+        let Some(call) = &self.call else { return };
         let key = call.job.drafts[0].key().to_owned();
-        let answer = Update::decode(payload).unwrap();
-        let (entry, _) = self.view.handle_read(&key.parse().unwrap(), &answer, self.clock.at(network.now));
-        let content = entry.map(|entry| entry.content().to_vec());
-        let state = State::from(answer.standing.as_ref().unwrap());
-        self.observe(Event::Got { key, content, state, began: call.began }, network);
+        let value = answer.values.first();
+        if let Some(value) = value {
+            let before = self.got.insert(key.clone(), value.version());
+            assert!(before.is_none_or(|before| before <= value.version()), "{}: {value:?} is older", network.now);
+        }
+        let content = value.map(|value| value.content().to_vec());
+        self.observe(Event::Got { key, content, state: answer.state.clone(), began: call.began }, network);
+        self.last_answer = Some(answer);
         self.end(Outcome::Accepted, network);
     }
 

@@ -52,23 +52,21 @@ impl Run {
             self.scene.pass(pause);
         }
     }
+}
 
-    fn cause_fault(&mut self) {
-        let (scene, mut members) = (&mut self.scene, Vec::new());
-        members.extend(scene.members());
-        scene.random().shuffle(&mut members);
-        let (one, split, is_silent) =
-            (members[0], 1 + scene.random().index(members.len() - 1), scene.random().one_in(2));
-        match scene.random().index(9) {
-            0 => scene.cut(&members[..split], &members[split..]),
-            1 => scene.cut_one_way(&members[..split], &members[split..]),
-            2 => scene.crash(one, is_silent),
-            3 => members[..2].iter().for_each(|daemon| scene.crash(*daemon, is_silent)),
-            4 => scene.terminate(one),
-            5 => scene.pause(one),
-            6 if is_silent => members.iter().for_each(|daemon| scene.crash(*daemon, false)),
-            _ => scene.mend(),
-        }
+pub(super) fn cause_fault(scene: &mut Scene) {
+    let mut members = Vec::from_iter(scene.members());
+    scene.random().shuffle(&mut members);
+    let (one, split, is_silent) = (members[0], 1 + scene.random().index(members.len() - 1), scene.random().one_in(2));
+    match scene.random().index(9) {
+        0 => scene.cut(&members[..split], &members[split..]),
+        1 => scene.cut_one_way(&members[..split], &members[split..]),
+        2 => scene.crash(one, is_silent),
+        3 => members[..2].iter().for_each(|daemon| scene.crash(*daemon, is_silent)),
+        4 => scene.terminate(one),
+        5 => scene.pause(one),
+        6 if is_silent => members.iter().for_each(|daemon| scene.crash(*daemon, false)),
+        _ => scene.mend(),
     }
 }
 
@@ -113,6 +111,7 @@ fn rare_faults_break_no_promise() {
             9_873_378_992_735,
             "the last holder of a write crashes after its table has crossed, and before its values have",
         ),
+        (3_911_697_307_965, "a paused daemon answers a ping before it says that it is not current"),
         (34_410_082_955_645, "a paused daemon reads that a holder has drained, and never gets its entries"),
     ];
     for (seed, fault) in seeds {
@@ -132,7 +131,7 @@ fn with_any_faults(seed: u64) -> usize {
             watchers.push(run.scene.add(REVOKED, random.pick(&[At::Only(daemon), At::First(daemon)])));
         }
         run.pass(random.pick(&[1_500, 6_000, 25_000]), true);
-        run.cause_fault();
+        cause_fault(&mut run.scene);
     }
     for _ in 0..2 {
         run.scene.mend();

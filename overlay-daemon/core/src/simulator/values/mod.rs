@@ -8,6 +8,7 @@ mod history;
 mod scene;
 mod cases;
 mod faults;
+mod reads;
 mod order;
 mod replaces;
 mod room;

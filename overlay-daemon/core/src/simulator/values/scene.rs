@@ -12,7 +12,7 @@ use crate::simulator::ledger::Gaps;
 use crate::simulator::network::Host;
 use crate::simulator::random::Random;
 use crate::simulator::world::{At, World};
-use crate::values::{Entry, Kind};
+use crate::values::{Entry, Kind, Mode};
 
 /// The prefix with a source.
 pub(super) const REVOKED: &str = "revoked/*";
@@ -73,8 +73,18 @@ impl Scene {
 
     /// Adds a client that watches a prefix.
     pub(super) fn add(&mut self, prefix: &'static str, at: At) -> Host {
+        self.add_with(prefix, Mode::Fixed, at)
+    }
+
+    /// The same for one that also reads other keys from its copy.
+    pub(super) fn add_sidecar(&mut self, prefix: &'static str, at: At) -> Host {
+        self.add_with(prefix, Mode::Changing, at)
+    }
+
+    fn add_with(&mut self, prefix: &'static str, mode: Mode, at: At) -> Host {
         let settings = self.settings(at);
-        let (host, client) = (settings.host, ValueClient::new(settings, prefix, &mut self.network));
+        let host = settings.host;
+        let client = ValueClient::new(settings, prefix, mode, &mut self.network);
         self.value_clients.insert(host, client);
         self.history.add_watcher(host, prefix);
         self.wake(host);

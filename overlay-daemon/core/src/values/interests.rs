@@ -1,0 +1,297 @@
+//! Which keys and prefixes a mirror holds. A pod should pay only for what it uses, so that is what its application has
+//! asked for lately.
+//!
+//! An interest is *watched* while a reader has it open. Any other was only read, and leaves when it is no longer used or
+//! its room is needed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::filters::{FilterMap, stem};
+use crate::identity::TopicFilter;
+use crate::time::Millis;
+
+/// The most keys and prefixes that the readers of one mirror may have open.
+pub const MAX_WATCHED_KEYS: usize = 8_192;
+/// The most that it holds besides. Beyond that, the eighth that was used least recently leaves.
+const MAX_UNWATCHED_KEYS: usize = 2_048;
+/// How long an interest stays after its last use.
+pub(super) const IDLE_MS: u64 = 600_000;
+/// After reads of so many different keys under one prefix, the mirror holds the whole prefix.
+const MANY_KEYS: usize = 64;
+/// The same for the prefix `*`, since keys that have nothing in common say little about the next one.
+const MANY_UNRELATED_KEYS: usize = 1_024;
+/// How many prefixes that did not fit are remembered.
+const MAX_OVERSIZED: usize = 64;
+
+/// Names a reader of a view.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReaderId(pub(super) u64);
+
+/// Why a reader can't go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadError {
+    /// It was so slow that a tombstone was purged before it came to it.
+    TooSlow,
+    /// Its values do not fit.
+    TooLarge,
+    /// The token that has replaced its own does not allow its keys.
+    Forbidden,
+}
+
+/// How much a mirror has of an interest's values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Progress {
+    /// No daemon has begun to send them.
+    Requested,
+    Loading,
+    /// It has had them all once. They may be old, which the mirror's doubt says.
+    Loaded,
+}
+
+#[derive(Debug)]
+pub(super) struct Interest {
+    pub(super) progress: Progress,
+    pub(super) used_at: Millis,
+    readers: BTreeSet<ReaderId>,
+    /// The highest position of one of its tombstones that was purged.
+    purged: u64,
+}
+
+impl Interest {
+    pub(super) fn is_watched(&self) -> bool {
+        !self.readers.is_empty()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Interests {
+    by_filter: FilterMap<Interest>,
+    /// How many of them are watched.
+    watched: usize,
+    /// Each open reader, and the reason if it has to end.
+    readers: BTreeMap<ReaderId, Option<ReadError>>,
+    /// The readers that have news.
+    woken: BTreeSet<ReaderId>,
+    /// The prefixes that did not fit, and when.
+    oversized: BTreeMap<TopicFilter, Millis>,
+}
+
+impl Interests {
+    pub(super) fn all(&self) -> &FilterMap<Interest> {
+        &self.by_filter
+    }
+
+    pub(super) fn watched(&self) -> usize {
+        self.watched
+    }
+
+    pub(super) fn has_unwatched(&self) -> bool {
+        self.by_filter.len() > self.watched
+    }
+
+    pub(super) fn unwatched(&self) -> impl Iterator<Item = (&TopicFilter, &Interest)> {
+        self.by_filter.iter().filter(|(_, interest)| !interest.is_watched())
+    }
+
+    /// The widest loaded interest that has all keys of `filter`.
+    pub(super) fn loaded_cover(&self, filter: &TopicFilter) -> Option<&TopicFilter> {
+        let loaded = self.by_filter.covering(filter).filter(|(_, interest)| interest.progress == Progress::Loaded);
+        loaded.last().map(|(cover, _)| cover)
+    }
+
+    /// Notes a use of `filter`. Returns whether its values are loaded.
+    pub(super) fn handle_use(&mut self, filter: &TopicFilter, now: Millis) -> bool {
+        let cover = self.loaded_cover(filter).cloned();
+        let Some(interest) = cover.and_then(|cover| self.by_filter.get_mut(&cover)) else { return false };
+        interest.used_at = now;
+        true
+    }
+
+    /// Returns whether the interest is new.
+    pub(super) fn add(&mut self, filter: &TopicFilter, now: Millis) -> bool {
+        if self.by_filter.get(filter).is_some() {
+            return false;
+        }
+        let progress = if self.loaded_cover(filter).is_some() { Progress::Loaded } else { Progress::Requested };
+        self.by_filter.insert(filter.clone(), Interest { progress, used_at: now, readers: BTreeSet::new(), purged: 0 });
+        true
+    }
+
+    /// Removes an interest. Its readers end with `error`.
+    pub(super) fn remove(&mut self, filter: &TopicFilter, error: ReadError) {
+        let Some(interest) = self.by_filter.remove(filter) else { return };
+        self.watched -= usize::from(interest.is_watched());
+        for reader in interest.readers {
+            self.readers.insert(reader, Some(error));
+            self.woken.insert(reader);
+        }
+    }
+
+    /// The least progress among these interests.
+    pub(super) fn progress(&self, filters: &[TopicFilter]) -> Progress {
+        let of = |filter| self.by_filter.get(filter).map_or(Progress::Requested, |interest| interest.progress);
+        filters.iter().map(of).min().unwrap_or(Progress::Requested)
+    }
+
+    pub(super) fn advance(&mut self, filter: &TopicFilter, progress: Progress) {
+        if let Some(interest) = self.by_filter.get_mut(filter).filter(|interest| interest.progress < progress) {
+            interest.progress = progress;
+            self.woken.extend(&interest.readers);
+        }
+    }
+
+    /// Nothing counts as loaded until a daemon has sent it again.
+    pub(super) fn unload(&mut self) {
+        for interest in self.by_filter.values_mut() {
+            interest.progress = Progress::Requested;
+        }
+    }
+
+    /// Adds a reader to interests that exist.
+    pub(super) fn open(&mut self, reader: ReaderId, filters: &[TopicFilter]) {
+        self.readers.insert(reader, None);
+        for filter in filters {
+            if let Some(interest) = self.by_filter.get_mut(filter) {
+                self.watched += usize::from(!interest.is_watched());
+                interest.readers.insert(reader);
+            }
+        }
+    }
+
+    pub(super) fn close(&mut self, reader: ReaderId, filters: &[TopicFilter], now: Millis) {
+        self.readers.remove(&reader);
+        self.woken.remove(&reader);
+        for filter in filters {
+            if let Some(interest) = self.by_filter.get_mut(filter)
+                && interest.readers.remove(&reader)
+            {
+                self.watched -= usize::from(!interest.is_watched());
+                interest.used_at = now;
+            }
+        }
+    }
+
+    /// Why a reader can't go on that has read the changes of its interests up to `position`.
+    pub(super) fn error(&self, reader: ReaderId, filters: &[TopicFilter], position: u64) -> Option<ReadError> {
+        let mut interests = filters.iter().filter_map(|filter| self.by_filter.get(filter));
+        let has_missed = interests.any(|interest| interest.purged > position);
+        self.readers.get(&reader).copied().flatten().or(has_missed.then_some(ReadError::TooSlow))
+    }
+
+    /// The tombstone of `key` at this position is gone.
+    pub(super) fn handle_purge(&mut self, key: &str, position: u64) {
+        let filters: Vec<TopicFilter> = self.by_filter.matching(key).map(|(filter, _)| filter.clone()).collect();
+        for filter in &filters {
+            if let Some(interest) = self.by_filter.get_mut(filter) {
+                interest.purged = interest.purged.max(position);
+            }
+        }
+    }
+
+    pub(super) fn is_watched(&self, key: &str) -> bool {
+        self.by_filter.matching(key).any(|(_, interest)| interest.is_watched())
+    }
+
+    /// Wakes the readers of a key.
+    pub(super) fn wake(&mut self, key: &str) {
+        if self.woken.len() < self.readers.len() {
+            for (_, interest) in self.by_filter.matching(key) {
+                self.woken.extend(&interest.readers);
+            }
+        }
+    }
+
+    pub(super) fn wake_all(&mut self) {
+        self.woken.extend(self.readers.keys());
+    }
+
+    pub(super) fn take_woken(&mut self) -> BTreeSet<ReaderId> {
+        std::mem::take(&mut self.woken)
+    }
+
+    /// The interests that have to leave because there are too many.
+    pub(super) fn surplus(&self) -> Vec<TopicFilter> {
+        if self.by_filter.len() - self.watched <= MAX_UNWATCHED_KEYS {
+            return Vec::new();
+        }
+        let mut by_use: Vec<_> = self.unwatched().map(|(filter, interest)| (interest.used_at, filter)).collect();
+        by_use.sort();
+        by_use.truncate(by_use.len() - MAX_UNWATCHED_KEYS / 8 * 7);
+        by_use.into_iter().map(|(_, filter)| filter.clone()).collect()
+    }
+
+    /// Lets every interest count as last used at `at` or earlier.
+    pub(super) fn age(&mut self, at: Millis) {
+        for interest in self.by_filter.values_mut() {
+            interest.used_at = interest.used_at.min(at);
+        }
+    }
+
+    /// A prefix did not fit, so reads don't ask for it again for a while.
+    pub(super) fn handle_oversized(&mut self, prefix: &TopicFilter, now: Millis) {
+        self.oversized.retain(|_, at| now.since(*at) < IDLE_MS);
+        if self.oversized.len() < MAX_OVERSIZED {
+            self.oversized.insert(prefix.clone(), now);
+        }
+    }
+
+    /// The narrowest prefix of `key` under which many keys were read. It ends with a separator, or is one that the token names.
+    ///
+    /// Most lookups in a list of revoked keys are misses, each for another key. Only the whole list can answer those.
+    pub(super) fn busy_prefix(&self, key: &TopicFilter, readable: &[TopicFilter], now: Millis) -> Option<TopicFilter> {
+        let text = key.as_str();
+        let granted = readable.iter().filter(|grant| grant.covers(key)).min_by_key(|grant| stem(grant).len())?;
+        let shortest = granted.prefix()?.len();
+        let separators = text.rmatch_indices(['/', '.', ':']).map(|(index, _)| index + 1);
+        let lengths = separators.filter(|length| *length > shortest).chain([shortest]);
+        let busy = lengths.filter_map(|length| text.get(..length)).find(|stem| {
+            let many = if stem.is_empty() { MANY_UNRELATED_KEYS } else { MANY_KEYS };
+            self.by_filter.len() >= many && self.by_filter.within(stem).nth(many - 1).is_some()
+        })?;
+        let prefix: TopicFilter = format!("{busy}*").parse().ok()?;
+        let is_oversized = self.oversized.iter().any(|(other, at)| prefix.covers(other) && now.since(*at) < IDLE_MS);
+        (!is_oversized).then_some(prefix)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn filter(text: &str) -> TopicFilter {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn many_keys_lead_to_their_narrowest_prefix_that_the_token_grants() {
+        for (granted, keys, count, want) in [
+            ("*", "revoked/N", 63, None),
+            ("*", "revoked/N", 64, Some("revoked/*")),
+            ("*", "users/N/plan", 64, Some("users/*")),
+            ("*", "eu/revoked:N", 64, Some("eu/revoked:*")),
+            ("revoked/key-*", "revoked/key-N", 64, Some("revoked/key-*")),
+            ("*", "key-N", 1_023, None),
+            ("*", "key-N", 1_024, Some("*")),
+            ("other/*", "revoked/N", 64, None),
+        ] {
+            let key = |number: usize| filter(&keys.replace('N', &number.to_string()));
+            let mut interests = Interests::default();
+            for number in 0..count {
+                interests.add(&key(number), Millis(0));
+            }
+            assert_eq!(interests.busy_prefix(&key(0), &[filter(granted)], Millis(0)), want.map(filter), "{keys}");
+        }
+    }
+
+    #[test]
+    fn the_least_recently_used_leave_and_watched_ones_stay() {
+        let mut interests = Interests::default();
+        for number in 0..=MAX_UNWATCHED_KEYS {
+            interests.add(&filter(&number.to_string()), Millis(number as u64));
+        }
+        interests.open(ReaderId(1), &[filter("0")]);
+        assert_eq!(interests.surplus(), []);
+        interests.add(&filter("last"), Millis(9_000));
+        assert_eq!(interests.surplus(), Vec::from_iter((1..=257).map(|number| filter(&number.to_string()))));
+    }
+}

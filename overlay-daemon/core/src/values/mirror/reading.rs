@@ -1,0 +1,199 @@
+//! What applications get from a mirror: single values, lists, and the changes of a watch.
+
+use std::collections::BTreeSet;
+
+use super::Mirror;
+use crate::identity::TopicFilter;
+use crate::time::{Millis, Time};
+use crate::values::client_record::ClientVersion;
+use crate::values::entry::{Entry, Kind};
+use crate::values::interests::{MAX_WATCHED_KEYS, Progress, ReadError, ReaderId};
+use crate::values::state::{Answer, Change, State};
+use crate::values::store::Cursor;
+
+/// A watch's place in a mirror. The mirror holds its keys until [`Mirror::close`].
+#[derive(Debug)]
+pub struct Reader {
+    id: ReaderId,
+    keys: Vec<TopicFilter>,
+    /// None until a daemon has begun to send its keys.
+    cursor: Option<Cursor>,
+    /// The forgotten values that it has passed. It gets them if a daemon has them after all.
+    skipped: Vec<Entry>,
+    /// The mirror's count of such values when it last looked at those.
+    revivals: u64,
+    told: Option<State>,
+}
+
+impl Reader {
+    /// Its name in [`View::take_woken`](crate::values::View::take_woken).
+    #[must_use]
+    pub fn id(&self) -> ReaderId {
+        self.id
+    }
+
+    /// What it watches.
+    #[must_use]
+    pub fn keys(&self) -> &[TopicFilter] {
+        &self.keys
+    }
+}
+
+impl Mirror {
+    /// A reader that begins with all values. None if too many keys are watched.
+    pub(in crate::values) fn open(&mut self, id: ReaderId, keys: Vec<TopicFilter>, now: Millis) -> Option<Reader> {
+        let is_watched = |key: &&TopicFilter| self.interests.all().get(key).is_some_and(|it| it.is_watched());
+        if self.interests.watched() + keys.iter().filter(|key| !is_watched(key)).count() > MAX_WATCHED_KEYS {
+            return None;
+        }
+        self.used_at = now;
+        for filter in &keys {
+            self.add_interest(filter, now);
+        }
+        self.interests.open(id, &keys);
+        Some(Reader { id, keys, cursor: None, skipped: Vec::new(), revivals: 0, told: None })
+    }
+
+    /// Ends a reader. Its keys stay for a while, as if they had been read.
+    pub fn close(&mut self, reader: &Reader, now: Millis) {
+        self.interests.close(reader.id, &reader.keys, now);
+        for filter in self.interests.surplus() {
+            self.remove_interest(&filter, ReadError::TooLarge);
+        }
+    }
+
+    pub(in crate::values) fn take_woken(&mut self) -> BTreeSet<ReaderId> {
+        self.interests.take_woken()
+    }
+
+    /// Whether a daemon has begun to send a reader's keys.
+    #[must_use]
+    pub fn has_begun(&self, reader: &Reader) -> bool {
+        self.interests.progress(&reader.keys) >= Progress::Loading
+    }
+
+    /// Whether any of a reader's keys has a source. None until a daemon has said so.
+    #[must_use]
+    pub fn has_source(&self, reader: &Reader) -> Option<bool> {
+        let standing = match self.interests.progress(&reader.keys) {
+            Progress::Requested => None,
+            Progress::Loading => self.session.standing.as_ref(),
+            Progress::Loaded => self.standing.as_ref(),
+        };
+        Some(standing?.for_client(&reader.keys, self.holdings.lost(), ClientVersion::Current).has_source())
+    }
+
+    /// The state of a reader's keys. None until they are loaded, or that has taken too long.
+    #[must_use]
+    pub fn state(&self, reader: &Reader) -> Option<State> {
+        let is_loaded = self.interests.progress(&reader.keys) == Progress::Loaded;
+        let answer = self.empty_answer(&reader.keys).filter(|_| is_loaded);
+        answer.map(|answer| answer.state).or(self.disconnected.map(State::unanswered))
+    }
+
+    /// What holds for these loaded keys, whichever values they have.
+    fn empty_answer(&self, keys: &[TopicFilter]) -> Option<Answer> {
+        let standing = self.standing.as_ref()?.for_client(keys, self.holdings.lost(), ClientVersion::Current);
+        let state = State { doubt: self.doubt(), ..State::from(&standing) };
+        Some(Answer { values: Vec::new(), state, has_source: standing.has_source() })
+    }
+
+    /// Notes a use of these keys. Returns an answer without values, if they are all loaded.
+    fn begin_answer(&mut self, keys: &[TopicFilter], time: Time) -> Option<Answer> {
+        // The process may have been paused, and its timer not have run since.
+        self.handle_timeout(time);
+        self.used_at = time.now;
+        for filter in keys {
+            if !self.interests.handle_use(filter, time.now) {
+                return None;
+            }
+        }
+        self.empty_answer(keys)
+    }
+
+    /// The value of a key. None if a daemon has to be asked.
+    pub(in crate::values) fn get(&mut self, key: &TopicFilter, time: Time) -> Option<Answer> {
+        let mut answer = self.begin_answer(std::slice::from_ref(key), time)?;
+        let entry = self.store().get(key.as_str().as_bytes());
+        match entry.filter(|entry| !entry.is_tombstone() && !self.holdings.is_forgotten(entry)) {
+            Some(value) if value.stamp().at_ms > time.unix_ms => answer.values.push(value.clone()),
+            // This machine's clock decides that a value has expired only if no daemon can.
+            Some(_) if self.disconnected.is_none() => return None,
+            Some(_) | None => {}
+        }
+        Some(answer)
+    }
+
+    /// The values of some keys and prefixes. None until a daemon has sent them all.
+    pub fn list(&mut self, keys: &[TopicFilter], time: Time) -> Option<Answer> {
+        let mut answer = self.begin_answer(keys, time)?;
+        Cursor::new(keys, self.store()).read(self.store(), |entry| {
+            let has_expired = self.disconnected.is_some() && entry.stamp().at_ms <= time.unix_ms;
+            if !entry.is_tombstone() && !has_expired && !self.holdings.is_forgotten(entry) {
+                answer.values.push(entry.clone());
+            }
+            true
+        });
+        Some(answer)
+    }
+
+    /// Why a reader can't go on.
+    #[must_use]
+    pub fn error(&self, reader: &Reader) -> Option<ReadError> {
+        self.interests.error(reader.id, &reader.keys, reader.cursor.as_ref().map_or(u64::MAX, Cursor::position))
+    }
+
+    /// The next changes for a reader: about `max` entries, and the state if there are no more and it has changed.
+    ///
+    /// # Errors
+    /// The reader can't go on.
+    pub fn read(&self, reader: &mut Reader, max: usize) -> Result<Vec<Change>, ReadError> {
+        if let Some(error) = self.error(reader) {
+            return Err(error);
+        }
+        if reader.cursor.is_none() && self.has_begun(reader) {
+            reader.cursor = Some(Cursor::new(&reader.keys, self.store()));
+        }
+        let mut changes = self.revive(reader);
+        let mut is_drained = true;
+        if let Some(cursor) = &mut reader.cursor {
+            is_drained = cursor.read(self.store(), |entry| {
+                if changes.len() >= max {
+                    return false;
+                }
+                // Nobody is told to drop a value because the mesh has forgotten it.
+                if self.holdings.is_forgotten(entry) {
+                    reader.skipped.push(entry.clone());
+                } else if entry.kind() != Kind::Forgotten {
+                    changes.push(Change::Entry(entry.clone()));
+                }
+                true
+            });
+        }
+        if is_drained
+            && let Some(state) = self.state(reader)
+            && reader.told.as_ref() != Some(&state)
+        {
+            reader.told = Some(state.clone());
+            changes.push(Change::State(state));
+        }
+        Ok(changes)
+    }
+
+    /// The values that a reader has skipped, and that a daemon has had since.
+    fn revive(&self, reader: &mut Reader) -> Vec<Change> {
+        let mut revived = Vec::new();
+        if reader.revivals == self.holdings.revivals() {
+            return revived;
+        }
+        reader.revivals = self.holdings.revivals();
+        for entry in std::mem::take(&mut reader.skipped) {
+            if self.holdings.is_forgotten(&entry) {
+                reader.skipped.push(entry);
+            } else if !entry.is_tombstone() && self.store().get(entry.key_bytes()) == Some(&entry) {
+                revived.push(Change::Entry(entry));
+            }
+        }
+        revived
+    }
+}

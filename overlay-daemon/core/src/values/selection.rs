@@ -1,0 +1,141 @@
+//! Which of a mirror's interests the daemon of its present session knows.
+//!
+//! The client sends one [`KeyChange`] at a time. The first update after it says so, and from then on the daemon sends the
+//! added keys. The next update that has nothing more to send ends the change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::client_record::{KeyChange, MAX_CHANGED_KEYS, Update};
+use crate::identity::TopicFilter;
+
+/// How a session tells its daemon the keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// It adds and removes them at any time. That needs version 0.4.
+    #[default]
+    Changing,
+    /// It names them once, so a further one needs a new session.
+    Fixed,
+}
+
+/// What a client has to do so that its daemon knows the keys.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Send this on the stream.
+    Send(KeyChange),
+    /// Begin a new session.
+    Restart,
+}
+
+/// The change that is under way.
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) added: Vec<TopicFilter>,
+    /// The daemon sends only what has changed since an earlier session.
+    pub(super) is_resumed: bool,
+    has_begun: bool,
+}
+
+/// The mirror's interests bound it.
+#[derive(Debug, Default)]
+pub(super) struct Selection {
+    mode: Mode,
+    /// What is to be added, each with the daemon's position up to which the mirror has it.
+    unsent: BTreeMap<TopicFilter, Option<u64>>,
+    sent: BTreeSet<TopicFilter>,
+    /// Those of `sent` that are to be removed.
+    removed: BTreeSet<TopicFilter>,
+    pending: Option<Pending>,
+    /// What the daemon has sent in full, until the mirror takes it.
+    listed: Vec<TopicFilter>,
+}
+
+impl Selection {
+    /// For a session whose START has named these.
+    pub(super) fn fixed(added: Vec<TopicFilter>) -> Self {
+        let pending = Pending { added, is_resumed: false, has_begun: false };
+        Self { mode: Mode::Fixed, pending: Some(pending), ..Self::default() }
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    pub(super) fn add(&mut self, filter: &TopicFilter, after: Option<u64>) {
+        self.removed.remove(filter);
+        self.unsent.insert(filter.clone(), after);
+    }
+
+    pub(super) fn remove(&mut self, filter: &TopicFilter) {
+        self.unsent.remove(filter);
+        self.listed.retain(|other| other != filter);
+        if let Some(pending) = &mut self.pending {
+            pending.added.retain(|other| other != filter);
+        }
+        if self.sent.contains(filter) {
+            self.removed.insert(filter.clone());
+        }
+    }
+
+    pub(super) fn is_unsent(&self, filter: &TopicFilter) -> bool {
+        self.unsent.contains_key(filter)
+    }
+
+    /// The interests that the daemon has not sent in full yet.
+    pub(super) fn outstanding(&self) -> impl Iterator<Item = &TopicFilter> {
+        self.unsent.keys().chain(self.pending.iter().flat_map(|pending| &pending.added))
+    }
+
+    pub(super) fn poll_step(&mut self) -> Option<Step> {
+        if self.pending.is_some() {
+            return None;
+        }
+        match self.mode {
+            Mode::Fixed => (!self.unsent.is_empty()).then_some(Step::Restart),
+            Mode::Changing => self.next_change().map(Step::Send),
+        }
+    }
+
+    fn next_change(&mut self) -> Option<KeyChange> {
+        if self.unsent.is_empty() && self.removed.is_empty() {
+            return None;
+        }
+        // What can be resumed goes first, since a listing of a key under a resumed prefix is short, and not the reverse.
+        let after = self.unsent.values().copied().max().flatten();
+        let alike = self.unsent.iter().filter(|(_, position)| **position == after);
+        let added: Vec<TopicFilter> = alike.map(|(filter, _)| filter.clone()).take(MAX_CHANGED_KEYS).collect();
+        for filter in &added {
+            self.unsent.remove(filter);
+            self.sent.insert(filter.clone());
+        }
+        // A key that counts as loaded because of a prefix must be added before that prefix is removed.
+        let room = if self.unsent.is_empty() { MAX_CHANGED_KEYS - added.len() } else { 0 };
+        let removed: Vec<TopicFilter> = self.removed.iter().take(room).cloned().collect();
+        for filter in &removed {
+            self.removed.remove(filter);
+            self.sent.remove(filter);
+        }
+        self.pending = Some(Pending { added: added.clone(), is_resumed: after.is_some(), has_begun: false });
+        Some(KeyChange { after, added, removed })
+    }
+
+    /// The change whose answer begins with this update.
+    pub(super) fn begins(&self, update: &Update) -> Option<&Pending> {
+        let is_answer = self.mode == Mode::Fixed || update.progress.follows_change;
+        self.pending.as_ref().filter(|pending| is_answer && !pending.has_begun)
+    }
+
+    pub(super) fn handle_update(&mut self, update: &Update) {
+        let begins = self.begins(update).is_some();
+        let Some(pending) = &mut self.pending else { return };
+        pending.has_begun |= begins;
+        if pending.has_begun && update.is_drained {
+            self.listed.append(&mut pending.added);
+            self.pending = None;
+        }
+    }
+
+    pub(super) fn take_listed(&mut self) -> Vec<TopicFilter> {
+        std::mem::take(&mut self.listed)
+    }
+}

@@ -1,0 +1,214 @@
+use super::*;
+use crate::counts::Cause;
+use crate::identity::Incarnation;
+use crate::subscriber::{Doubt, SILENCE_MS};
+use crate::values::client_record::{CopyProgress, KeyChange, Request};
+use crate::values::entry::{Kind, NEVER, Stamp, Version};
+use crate::values::wire::Horizon;
+use crate::values::{Change, Mode, ReadError, Step};
+
+const TIME: Time = Time { now: Millis(0), unix_ms: 9_000 };
+const DAEMON: Option<Incarnation> = Some(Incarnation(1));
+/// The position of every update.
+const POSITION: u64 = 7;
+
+fn filters(texts: &[&str]) -> Vec<TopicFilter> {
+    texts.iter().map(|text| text.parse().unwrap()).collect()
+}
+
+fn value(key: &str, unix_ms: u64) -> Entry {
+    let stamp = Stamp { version: Version { clock: Version::clock_at(unix_ms), tag: 0 }, at_ms: NEVER };
+    Entry::new(Kind::Bytes, key, "", b"1", None).unwrap().stamped(stamp)
+}
+
+/// What a current daemon says whose mesh began at 1 s.
+fn update(entries: &[Entry]) -> Update {
+    let horizon = Horizon { began_ms: 1_000, lost_ms: 0, purged_ms: 0 };
+    let standing = Standing { doubt: None, is_full: false, horizon, sources: Vec::new() };
+    let progress = CopyProgress { follows_change: true, position: Some(POSITION) };
+    Update { is_drained: true, standing: Some(standing), progress, entries: entries.to_vec() }
+}
+
+fn with_standing(mut update: Update, change: impl FnOnce(&mut Standing)) -> Update {
+    change(update.standing.as_mut().unwrap());
+    update
+}
+
+fn read(view: &mut View, answer: &Update) -> Vec<Entry> {
+    view.handle_read(&"a".parse().unwrap(), answer, TIME).unwrap().values
+}
+
+/// A mirror whose daemon has accepted a token with these rights.
+fn accepted(view: &mut View, readable: &[&str], daemon: Option<Incarnation>) -> MirrorId {
+    let id = view.add_mirror(TIME.now);
+    view.mirror(id).unwrap().handle_rights(&filters(readable));
+    view.mirror(id).unwrap().handle_start(daemon, Mode::Changing, TIME.now);
+    view.handle_update(id, update(&[]), TIME).unwrap();
+    id
+}
+
+fn next_change(view: &mut View, id: MirrorId) -> KeyChange {
+    let Some(Step::Send(change)) = view.mirror(id).unwrap().poll_step() else { panic!("there is no change") };
+    change
+}
+
+/// Watches keys, for which the daemon sends these entries.
+fn watch(view: &mut View, id: MirrorId, keys: &[&str], entries: &[Entry]) -> Reader {
+    let reader = view.open(id, filters(keys), TIME.now).unwrap();
+    next_change(view, id);
+    view.handle_update(id, update(entries), TIME).unwrap();
+    reader
+}
+
+fn load(view: &mut View, id: MirrorId, keys: &[&str], entries: &[Entry]) {
+    let reader = watch(view, id, keys, entries);
+    view.mirror(id).unwrap().close(&reader, TIME.now);
+}
+
+fn get(view: &mut View, id: MirrorId, key: &str) -> Option<Vec<Entry>> {
+    view.get(id, &key.parse().unwrap(), TIME).map(|answer| answer.values)
+}
+
+fn entries(view: &mut View, id: MirrorId, reader: &mut Reader) -> Vec<Change> {
+    let mut changes = view.mirror(id).unwrap().read(reader, usize::MAX).unwrap();
+    changes.retain(|change| matches!(change, Change::Entry(_)));
+    changes
+}
+
+#[test]
+fn a_value_whose_tombstone_is_purged_does_not_return_with_a_doubt() {
+    let mut view = View::default();
+    let behind = |purged_ms| {
+        with_standing(update(&[]), |standing| {
+            standing.doubt = Some(Doubt { cause: Cause::Behind, since_unix_ms: 0 });
+            standing.horizon.purged_ms = purged_ms;
+        })
+    };
+    view.learn(&value("a", 2_000));
+    assert_eq!(read(&mut view, &behind(0)), [value("a", 2_000)], "it may be on its way");
+    assert_eq!(read(&mut view, &behind(3_000)), []);
+}
+
+#[test]
+fn a_read_is_not_older_than_an_earlier_list() {
+    let mut view = View::default();
+    let id = accepted(&mut view, &["*"], DAEMON);
+    load(&mut view, id, &["*"], &[value("a", 3_000)]);
+    view.remove_mirror(id);
+    assert_eq!(read(&mut view, &update(&[value("a", 2_000)])), [value("a", 3_000)]);
+}
+
+#[test]
+fn a_forgotten_value_is_hidden_from_all_but_open_watches_until_a_daemon_has_it_again() {
+    let mut view = View::default();
+    let id = accepted(&mut view, &["*"], DAEMON);
+    let mut early = watch(&mut view, id, &["*"], &[value("a", 2_000)]);
+    assert_eq!(entries(&mut view, id, &mut early).len(), 1);
+
+    let forgetful = |entries| with_standing(update(entries), |standing| standing.horizon.began_ms = 5_000);
+    view.mirror(id).unwrap().handle_start(Some(Incarnation(2)), Mode::Fixed, TIME.now);
+    view.handle_update(id, forgetful(&[]), TIME).unwrap();
+    view.mirror(id).unwrap().handle_start(Some(Incarnation(3)), Mode::Fixed, TIME.now);
+    let mut late = view.open(id, filters(&["a"]), TIME.now).unwrap();
+    assert_eq!(entries(&mut view, id, &mut late), []);
+    assert_eq!(view.mirror(id).unwrap().list(&filters(&["*"]), TIME).unwrap().values, []);
+    assert_eq!(get(&mut view, id, "a"), Some(vec![]));
+    assert_eq!(read(&mut view, &forgetful(&[])), []);
+
+    view.handle_update(id, update(&[value("a", 2_000)]), TIME).unwrap();
+    assert_eq!(entries(&mut view, id, &mut late), [Change::Entry(value("a", 2_000))]);
+    assert_eq!(entries(&mut view, id, &mut early), []);
+}
+
+#[test]
+fn a_frame_after_a_long_silence_does_not_end_the_doubt() {
+    let mut view = View::default();
+    let id = accepted(&mut view, &["*"], DAEMON);
+    load(&mut view, id, &["a"], &[]);
+    let late = Time { now: TIME.now.after(SILENCE_MS), ..TIME };
+    assert_eq!(view.mirror(id).unwrap().handle_pong(late), Err(StaleSession));
+    assert_eq!(view.handle_update(id, update(&[]), late), Err(StaleSession));
+    assert!(view.get(id, &"a".parse().unwrap(), late).unwrap().state.doubt.is_some());
+}
+
+#[test]
+fn a_new_token_inherits_what_it_may_read_and_resumes_that_only_at_the_same_daemon() {
+    for (daemon, after) in [(DAEMON, Some(POSITION)), (Some(Incarnation(2)), None)] {
+        let mut view = View::default();
+        let old = accepted(&mut view, &["*"], DAEMON);
+        load(&mut view, old, &["a*", "secret"], &[value("a", 2_000), value("secret", 2_000)]);
+        let new = accepted(&mut view, &["a*"], daemon);
+        view.inherit(new, old, TIME.now);
+        assert_eq!(get(&mut view, new, "a"), None, "no daemon has said yet whether that is current");
+        assert_eq!(next_change(&mut view, new), KeyChange { after, added: filters(&["a*"]), removed: Vec::new() });
+        view.handle_update(new, update(&[]), TIME).unwrap();
+        assert_eq!(get(&mut view, new, "a"), Some(vec![value("a", 2_000)]));
+        assert_eq!(get(&mut view, new, "secret"), None);
+    }
+}
+
+#[test]
+fn a_mirror_learns_nothing_until_a_daemon_has_accepted_its_token() {
+    let mut view = View::default();
+    let id = view.add_mirror(TIME.now);
+    let _reader = view.open(id, filters(&["a"]), TIME.now);
+    view.learn(&value("a", 2_000));
+    assert_eq!(view.mirrored_entries(), 0);
+}
+
+#[test]
+fn reads_make_way_before_any_watch_ends_and_then_only_the_largest_does() {
+    let mut view = View::default();
+    let id = accepted(&mut view, &["*"], DAEMON);
+    load(&mut view, id, &["r"], &[value("r", 2_000)]);
+    let small = watch(&mut view, id, &["s"], &[value("s", 2_000)]);
+    let large = watch(&mut view, id, &["l*"], &[value("l", 2_000), value("l2", 2_000)]);
+    let watched_bytes = view.mirrored_bytes() - value("r", 2_000).memory();
+    for (max_bytes, error) in [(watched_bytes, None), (watched_bytes - 1, Some(ReadError::TooLarge))] {
+        view.make_room(id, max_bytes, TIME.now);
+        assert_eq!(get(&mut view, id, "r"), None);
+        assert_eq!(view.mirror(id).unwrap().error(&small), None);
+        assert_eq!(view.mirror(id).unwrap().error(&large), error);
+    }
+    assert_eq!(next_change(&mut view, id).removed, filters(&["l*", "r"]));
+}
+
+#[test]
+fn a_change_wakes_only_the_readers_of_its_key() {
+    let mut view = View::default();
+    let id = accepted(&mut view, &["*"], DAEMON);
+    let [one, _other] = ["a", "b"].map(|key| watch(&mut view, id, &[key], &[]));
+    view.take_woken().for_each(drop);
+    view.handle_update(id, update(&[value("a", 2_000)]), TIME).unwrap();
+    assert_eq!(Vec::from_iter(view.take_woken()), [one.id()]);
+}
+
+#[test]
+fn an_older_daemon_is_asked_for_the_prefixes_of_the_token_if_the_keys_are_too_many() {
+    let mut view = View::default();
+    let id = accepted(&mut view, &["a/*", "b/*"], DAEMON);
+    for number in 0..65 {
+        view.open(id, filters(&[&format!("a/{number}")]), TIME.now);
+    }
+    let request = view.mirror(id).unwrap().handle_start(DAEMON, Mode::Fixed, TIME.now);
+    assert_eq!(request, Request::Watch { keys: filters(&["a/*"]) });
+    view.handle_update(id, update(&[value("a/1", 2_000), value("a/unwanted", 2_000)]), TIME).unwrap();
+    assert_eq!(view.mirrored_entries(), 1);
+    view.open(id, filters(&["b/1"]), TIME.now);
+    assert_eq!(view.mirror(id).unwrap().poll_step(), Some(Step::Restart));
+}
+
+#[test]
+fn what_is_unused_leaves_unless_the_mesh_is_away() {
+    for is_away in [false, true] {
+        let mut view = View::default();
+        let id = accepted(&mut view, &["*"], DAEMON);
+        load(&mut view, id, &["a"], &[value("a", 2_000)]);
+        let later = Time { now: TIME.now.after(crate::values::interests::IDLE_MS), ..TIME };
+        if is_away {
+            view.mirror(id).unwrap().handle_timeout(later);
+        }
+        view.mirror(id).unwrap().evict_idle(later.now);
+        assert_eq!(view.mirrored_entries(), u64::from(is_away));
+    }
+}

@@ -1,0 +1,105 @@
+//! A read with `Prefer: wait=SECONDS` (RFC 7240, 4.3), which waits until it would get another answer.
+
+use std::future::pending;
+use std::time::{Duration, SystemTime};
+
+use axum::http::{HeaderMap, header};
+use headers::{ETag, HeaderMapExt, IfNoneMatch};
+use overlay_client::{Topic, Value, ValueError, ValueState, Values};
+use tokio::time::{sleep, timeout};
+
+use super::etag;
+use crate::Sidecar;
+use crate::problem::Problem;
+
+/// The longest time for which a request waits for a change.
+const MAX_WAIT: Duration = Duration::from_secs(3_600);
+
+pub(super) type Lookup = Result<(Option<Value>, ValueState), ValueError>;
+
+/// What an application learns from an answer. A new version or lifetime of the same content is no news.
+#[derive(PartialEq, Eq)]
+enum Gist {
+    /// The tag is None if the key is absent.
+    Known {
+        etag: Option<String>,
+        is_current: bool,
+    },
+    Unknown,
+    Failed,
+}
+
+impl Gist {
+    fn of(lookup: &Lookup) -> Self {
+        match lookup {
+            Ok((value, state)) => Self::Known {
+                etag: value.as_ref().map(|value| etag(value.entry())),
+                is_current: state.doubt().is_none(),
+            },
+            Err(ValueError::Unknown(_)) => Self::Unknown,
+            Err(_) => Self::Failed,
+        }
+    }
+}
+
+/// The time in `Prefer: wait=SECONDS`. Open Policy Agent sends it as a parameter of another preference.
+pub(super) fn wait(headers: &HeaderMap) -> Option<Duration> {
+    let lines = headers.get_all("prefer").iter().filter_map(|line| line.to_str().ok());
+    let mut preferences = lines.flat_map(|line| line.split([',', ';'])).filter_map(|it| it.split_once('='));
+    let (_, seconds) = preferences.find(|(name, _)| name.trim().eq_ignore_ascii_case("wait"))?;
+    Some(Duration::from_secs(seconds.trim().trim_matches('"').parse().ok()?).min(MAX_WAIT))
+}
+
+/// A client waits while it would get 304, or for a first value if it has none.
+pub(super) fn is_worth_waiting(lookup: &Lookup, headers: &HeaderMap) -> bool {
+    match lookup {
+        Ok((Some(value), _)) => {
+            let tags = headers.typed_get::<IfNoneMatch>().zip(etag(value.entry()).parse::<ETag>().ok());
+            tags.is_some_and(|(known, tag)| !known.precondition_passes(&tag))
+        }
+        // Open Policy Agent sends the header without a tag until it has a bundle.
+        Ok((None, _)) => headers.get(header::IF_NONE_MATCH).is_none_or(|tags| tags.is_empty()),
+        Err(error) => matches!(error, ValueError::Unknown(_)),
+    }
+}
+
+/// Returns the first answer that differs from `first`, or the last one when `wait` is over or the sidecar stops.
+pub(super) async fn await_news(
+    sidecar: &Sidecar,
+    values: &Values,
+    key: &Topic,
+    first: &Lookup,
+    wait: Duration,
+) -> Result<Lookup, Problem> {
+    let _permit = sidecar.subscriptions.admit(1)?;
+    let news = timeout(wait, next_answer(values, key, first));
+    match sidecar.subscriptions.stopping.run_until_cancelled(news).await {
+        Some(Ok(news)) => Ok(news),
+        Some(Err(_)) | None => Ok(values.get(key).await),
+    }
+}
+
+async fn next_answer(values: &Values, key: &Topic, first: &Lookup) -> Lookup {
+    let known = Gist::of(first);
+    let mut watch = values.watch(vec![key.into()]).await?;
+    let mut time_left = lifetime(first);
+    loop {
+        tokio::select! {
+            changes = watch.next_batch() => drop(changes?),
+            // While the mesh is away, no daemon says that the value has expired.
+            () = async { if let Some(time) = time_left { sleep(time).await } else { pending().await } } => {}
+        }
+        let lookup = values.get(key).await;
+        if Gist::of(&lookup) != known {
+            return lookup;
+        }
+        time_left = lifetime(&lookup);
+    }
+}
+
+/// How long the value has yet to live, if that is known and not over.
+fn lifetime(lookup: &Lookup) -> Option<Duration> {
+    let (value, _) = lookup.as_ref().ok()?;
+    let time_left = value.as_ref()?.expires()?.duration_since(SystemTime::now()).ok()?;
+    Some(time_left.min(MAX_WAIT))
+}

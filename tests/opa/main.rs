@@ -61,12 +61,6 @@ fn open_policy_agent_long_polls_for_its_bundle() -> Result<()> {
         ]);
         command.current_dir(folder).envs(variables);
     })?;
-    let watchers = || {
-        daemons
-            .iter()
-            .map(|it| Ok(http::metric_sum(&it.metrics()?, "overlay_value_watchers")))
-            .sum::<Result<Option<f64>>>()
-    };
     // The last bundle is large enough to be an object.
     for (version, next_padding) in [(1, Some(0)), (2, Some(300_000)), (3, None)] {
         wait::until_true(&format!("version {version}"), || {
@@ -74,7 +68,6 @@ fn open_policy_agent_long_polls_for_its_bundle() -> Result<()> {
             Ok(http::get(address, "/v1/data/policy/version")
                 .is_ok_and(|it| it.body.contains(&format!("\"result\":{version}"))))
         })?;
-        wait::until_true("its next request to wait at the sidecar", || Ok(watchers()? == Some(1.0)))?;
         next_padding.map(|padding| release(version + 1, padding)).transpose()?;
     }
     ensure!(!agent.log().contains("\"level\":\"error\""), "{}", agent.log());

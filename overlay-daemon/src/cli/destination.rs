@@ -9,6 +9,7 @@ use overlay_service::terminal::escape;
 
 use super::error::CliError;
 use super::output_file::OutputFile;
+use crate::stderr;
 
 /// An open destination. A file changes only in [`Self::finish`].
 pub(super) struct Destination {
@@ -29,6 +30,10 @@ pub(super) fn output_path<'a>(output: Option<&'a Path>, for_folder: &str) -> Res
     let Some(path) = output.filter(|path| path.as_os_str() != "-") else { return Ok(None) };
     if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
         return Err(CliError::Usage(format!("--output names a file: {for_folder}")));
+    }
+    // Other commands take a format after -o.
+    if path.as_os_str() == "json" {
+        stderr::print_line("note: here --output names a file, so the content is written to ./json");
     }
     Ok(Some(path))
 }

@@ -95,12 +95,12 @@ struct Registration {
     audience: Audience,
     accepted: Option<Accepted>,
     feed: Weak<Feed>,
-    health: watch::Sender<Health>,
+    link: Link,
 }
 
 impl Registration {
     fn serves(&self, audience: &Audience) -> bool {
-        self.audience == *audience && !matches!(*self.health.borrow(), Health::Ended(_))
+        self.audience == *audience && !matches!(*self.link.health.borrow(), Health::Ended(_))
     }
 }
 
@@ -171,7 +171,7 @@ impl Cache {
     }
 
     /// Works with the copy of a token that a daemon has accepted, and that has neither expired nor been refused since.
-    pub(super) fn with_copy<T>(
+    pub(super) fn read_copy<T>(
         &self,
         tenant: TenantId,
         token: &blake3::Hash,
@@ -196,6 +196,17 @@ impl Cache {
         let state = self.state();
         let (id, _) = state.feeds.iter().find(|(_, feed)| feed.serves(audience))?;
         Some(state.views.get(&id.tenant)?.takes_reads(id.mirror, max_bytes))
+    }
+
+    /// Whether a watch may use the copy of an audience, whose token is now this one.
+    pub(super) fn takes_watch(&self, audience: &Audience, token: &blake3::Hash, keys: &[TopicFilter]) -> bool {
+        let state = self.state();
+        let Some((id, feed)) = state.feeds.iter().find(|(_, feed)| feed.serves(audience)) else { return true };
+        if feed.accepted.as_ref().is_some_and(|accepted| accepted.hash != *token) {
+            feed.link.nudge.notify_one();
+            return false;
+        }
+        state.views.get(&id.tenant).is_some_and(|view| view.takes_watch(id.mirror, keys))
     }
 
     /// Opens a reader at the feed of an audience. If there is none, the future that `run` returns fills a new one.
@@ -237,12 +248,11 @@ impl Cache {
         run: impl FnOnce(Link) -> F,
     ) -> Arc<Feed> {
         let id = FeedId { tenant: audience.tenant, mirror: state.view(audience.tenant).add_mirror(now) };
-        let health = watch::Sender::new(Health::Connecting(None));
-        let link = Link { id, health: health.clone(), nudge: Arc::default() };
+        let link = Link { id, health: watch::Sender::new(Health::Connecting(None)), nudge: Arc::default() };
         let mut task = JoinSet::new();
         task.spawn(run(link.clone()));
-        let feed = Arc::new(Feed { cache: Arc::clone(self), link, _task: task });
-        state.feeds.insert(id, Registration { audience, accepted: None, feed: Arc::downgrade(&feed), health });
+        let feed = Arc::new(Feed { cache: Arc::clone(self), link: link.clone(), _task: task });
+        state.feeds.insert(id, Registration { audience, accepted: None, feed: Arc::downgrade(&feed), link });
         feed
     }
 
@@ -277,6 +287,7 @@ impl Cache {
         if let Some(feed) = self.state().feeds.get_mut(&id) {
             feed.accepted = None;
         }
+        self.with_mirror(id, |mirror, _| mirror.handle_refusal());
     }
 
     /// Drops what a feed no longer needs, and ends it if that is all. Returns whether it has ended.
@@ -305,7 +316,7 @@ impl Cache {
     fn end_locked(state: &mut State, id: FeedId, error: ValueError) {
         if let Some(feed) = state.feeds.get_mut(&id) {
             feed.accepted = None;
-            feed.health.send_replace(Health::Ended(error));
+            feed.link.health.send_replace(Health::Ended(error));
         }
         if let Some(mirror) = state.view(id.tenant).mirror(id.mirror) {
             mirror.evict_all();

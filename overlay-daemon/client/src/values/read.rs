@@ -68,7 +68,7 @@ impl Values {
     }
 
     fn get_from_copy(&self, key: &Topic, credential: &Credential) -> Option<Answer> {
-        self.cache.with_copy(self.tenant, &credential.hash, |view, mirror, time| view.get(mirror, key, time))
+        self.cache.read_copy(self.tenant, &credential.hash, |view, mirror, time| view.get(mirror, key, time))
     }
 
     async fn get_from_daemon(&self, key: &Topic, began: Instant) -> Result<Answer, ValueError> {
@@ -112,7 +112,7 @@ impl Values {
         let keys = checked_keys(keys)?;
         let credential = self.uses_copy.then(|| Credential::read(&self.token)).transpose()?;
         let copied = credential.and_then(|credential| {
-            self.cache.with_copy(self.tenant, &credential.hash, |view, id, time| view.mirror(id)?.list(&keys, time))
+            self.cache.read_copy(self.tenant, &credential.hash, |view, id, time| view.mirror(id)?.list(&keys, time))
         });
         self.copies.count_read(copied.is_some());
         let answer = match copied {

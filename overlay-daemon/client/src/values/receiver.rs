@@ -170,9 +170,10 @@ impl Receiver {
         };
         let daemon = session.daemon();
         let mut stream = self.start(session, mode)?;
-        let mut better = pin!(self.find_another_daemon(daemon));
-        // It runs while a change of the keys has no answer, since a reader waits for that.
-        let mut quicker = pin!(Fuse::terminated());
+        // Both look for another daemon. This one does so while the mirror is not current.
+        let mut current_daemon = pin!(self.find_another_daemon(daemon));
+        // This one does so while a change of the keys has no answer, since a reader waits for that.
+        let mut answering_daemon = pin!(Fuse::terminated());
         loop {
             tokio::select! {
                 biased;
@@ -184,14 +185,14 @@ impl Receiver {
                 frame = stream.session.next_or_ping() => {
                     let frame = frame.and_then(|frame| frame.map(|frame| check(stream.id, frame)).transpose());
                     if let Some(frame) = frame.inspect_err(|_| self.connector.handle_unavailable(daemon))? {
-                        quicker.set(Fuse::terminated());
+                        answering_daemon.set(Fuse::terminated());
                         self.handle_update(&mut stream, &frame.payload).await?;
                     } else if stream.session.take_answered_ping().is_some() {
                         self.cache.with_mirror(self.link.id, Mirror::handle_pong).ok_or_else(ended)?.map_err(stale)?;
                     }
                 }
-                other = &mut better => return Ok(Next::Move(Box::new(other))),
-                other = &mut quicker => return Ok(Next::Move(Box::new(other))),
+                other = &mut current_daemon => return Ok(Next::Move(Box::new(other))),
+                other = &mut answering_daemon => return Ok(Next::Move(Box::new(other))),
             }
             match self.cache.with_mirror(self.link.id, |mirror, _| mirror.poll_step()).flatten() {
                 Some(Step::Restart) => return Ok(Next::Restart),
@@ -200,7 +201,7 @@ impl Receiver {
                         sleep(Duration::from_millis(1)).await;
                     }
                     stream.session.send(stream.id, Flags::REQ, change.encode())?;
-                    quicker.set(self.replace_silent_daemon(daemon).fuse());
+                    answering_daemon.set(self.replace_silent_daemon(daemon).fuse());
                 }
                 None => {}
             }

@@ -50,9 +50,14 @@ impl Values {
     /// The token doesn't allow to read these keys.
     pub async fn watch(&self, keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
         let keys = checked_keys(keys)?;
-        let is_allowed = |credential: Credential| credential.allows(&keys, self.cache.time().unix_ms);
-        let is_copied = self.uses_copy && Credential::read(&self.token).is_ok_and(is_allowed);
-        let audience = Audience { keys: (!is_copied).then(|| keys.clone()), ..self.copy_audience() };
+        let mut audience = self.copy_audience();
+        let is_copied = |credential: Credential| {
+            credential.allows(&keys, self.cache.time().unix_ms)
+                && self.cache.takes_watch(&audience, &credential.hash, &keys)
+        };
+        if !(self.uses_copy && Credential::read(&self.token).is_ok_and(is_copied)) {
+            audience.keys = Some(keys.clone());
+        }
         let mut watch = self.open(audience, keys)?;
         timeout(self.timeout, watch.begin()).await.unwrap_or(Ok(()))?;
         Ok(watch)
@@ -114,13 +119,28 @@ impl Watch {
     #[doc(hidden)]
     pub async fn next_batch(&mut self) -> Result<Vec<values::Change>, ValueError> {
         loop {
-            let read = self.feed.cache.with_mirror(self.feed.link.id, |it, _| it.read(&mut self.reader, MAX_BATCH));
-            let changes = read.ok_or_else(ended)?.map_err(|error| self.explain(error))?;
+            let changes = self.read()?;
             if !changes.is_empty() {
                 return Ok(changes);
             }
             self.changed().await?;
         }
+    }
+
+    /// Waits until a read of its keys may have another answer, for the sidecar. Any version may change this.
+    #[doc(hidden)]
+    pub async fn skip_changes(&mut self) -> Result<(), ValueError> {
+        // Not every such change is one that a watch is told, such as that the mesh has forgotten a key.
+        if self.read()?.is_empty() {
+            self.changed().await?;
+            self.read()?;
+        }
+        Ok(())
+    }
+
+    fn read(&mut self) -> Result<Vec<values::Change>, ValueError> {
+        let read = self.feed.cache.with_mirror(self.feed.link.id, |mirror, _| mirror.read(&mut self.reader, MAX_BATCH));
+        read.ok_or_else(ended)?.map_err(|error| self.explain(error))
     }
 
     pub(super) fn with_mirror<T>(&self, work: impl FnOnce(&mut Mirror, &Reader, Time) -> T) -> Result<T, ValueError> {
@@ -135,13 +155,13 @@ impl Watch {
         self.health.borrow().clone()
     }
 
-    /// Waits until a daemon sends its keys, or it is known that none does.
+    /// Waits until a daemon has begun to send its keys.
     async fn begin(&mut self) -> Result<(), ValueError> {
         loop {
             if let Health::Ended(error) = self.health() {
                 return Err(error);
             }
-            if self.with_mirror(|mirror, reader, _| mirror.has_begun(reader) || mirror.state(reader).is_some())? {
+            if self.with_mirror(|mirror, reader, _| mirror.has_begun(reader))? {
                 return Ok(());
             }
             self.changed().await?;

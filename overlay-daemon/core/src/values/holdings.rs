@@ -2,7 +2,7 @@
 //!
 //! A daemon may lack a value because that was deleted while the client was away, because it is still on its way, or because
 //! the mesh has forgotten it. Only the first is a deletion. A forgotten value stays for the open watches that have it, and
-//! is hidden from everybody else.
+//! is *hidden* from everybody else.
 
 use super::client_record::Standing;
 use super::entry::{Entry, Kind, NEVER};
@@ -17,7 +17,7 @@ pub(super) struct Holdings {
     /// The entries that the daemon of this session has not sent, or has forgotten.
     unseen: Store,
     /// The entries that a current daemon has lacked, and that can't be on their way.
-    forgotten: Store,
+    hidden: Store,
     /// How often a daemon has had one of those after all.
     revivals: u64,
     /// The tombstones of large values whose object is lost.
@@ -46,8 +46,8 @@ impl Holdings {
         self.revivals
     }
 
-    pub(super) fn is_forgotten(&self, entry: &Entry) -> bool {
-        self.forgotten.get(entry.key_bytes()) == Some(entry)
+    pub(super) fn is_hidden(&self, entry: &Entry) -> bool {
+        self.hidden.get(entry.key_bytes()) == Some(entry)
     }
 
     fn is_purged(&self, entry: &Entry) -> bool {
@@ -66,7 +66,7 @@ impl Holdings {
     }
 
     fn handle_change(&mut self, entry: &Entry, interests: &mut Interests) {
-        self.forgotten.remove(entry.key_bytes());
+        self.hidden.remove(entry.key_bytes());
         self.lost.remove(entry.key_bytes());
         if let Some(until_ms) = entry.lost_until_ms() {
             self.lost.insert(entry.clone());
@@ -95,16 +95,19 @@ impl Holdings {
     pub(super) fn handle_entry(&mut self, entry: &Entry, interests: &mut Interests) {
         let key = entry.key_bytes();
         self.unseen.remove(key);
-        let is_new = self.merge(entry, interests);
+        self.merge(entry, interests);
         // The daemon keeps the tombstone of a lost content until the key changes. It purges any other.
         if entry.kind() == Kind::Forgotten && entry.lost_until_ms().is_none() {
             self.unseen.insert(entry.clone());
-        } else if !is_new && self.store.get(key) == Some(entry) {
-            self.revivals += u64::from(self.forgotten.get(key).is_some());
-            self.handle_change(entry, interests);
-        } else if self.forgotten.remove(key).is_some() {
+            return;
+        }
+        // An earlier daemon lacked the key, and this one has it. For example, a partition has ended.
+        if self.hidden.remove(key).is_some() {
             self.revivals += 1;
             interests.wake(entry.key());
+        }
+        if entry.lost_until_ms().is_some() && self.store.get(key) == Some(entry) {
+            self.handle_change(entry, interests);
         }
     }
 
@@ -135,7 +138,7 @@ impl Holdings {
     /// Takes the entries of `filter` from the mirror of an earlier token.
     pub(super) fn inherit(&mut self, earlier: &Self, filter: &TopicFilter, interests: &mut Interests) {
         self.purged_ms = self.purged_ms.max(earlier.purged_ms);
-        for entry in earlier.store.matching(filter).filter(|entry| !earlier.is_forgotten(entry)) {
+        for entry in earlier.store.matching(filter).filter(|entry| !earlier.is_hidden(entry)) {
             self.merge(entry, interests);
             if earlier.unseen.get(entry.key_bytes()) == Some(entry) {
                 self.unseen.insert(entry.clone());
@@ -152,12 +155,13 @@ impl Holdings {
     }
 
     fn remove(&mut self, key: &[u8]) {
-        for store in [&mut self.store, &mut self.unseen, &mut self.forgotten, &mut self.lost] {
+        for store in [&mut self.store, &mut self.unseen, &mut self.hidden, &mut self.lost] {
             store.remove(key);
         }
     }
 
-    pub(super) fn handle_new_standing(&mut self) {
+    /// The daemon's standing has changed, or it has sent the entries of another interest.
+    pub(super) fn review_soon(&mut self) {
         self.due_ms = 0;
     }
 
@@ -165,7 +169,9 @@ impl Holdings {
     pub(super) fn review(&mut self, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
         if self.due_ms <= unix_ms {
             self.review_lost(unix_ms, interests);
-            for entry in self.unseen.iter().cloned().collect::<Vec<_>>() {
+            // The daemon was not asked for the others yet, so it says nothing by not sending them.
+            let lacked = self.unseen.iter().filter(|entry| interests.is_loaded(entry.key()));
+            for entry in lacked.cloned().collect::<Vec<_>>() {
                 self.review_unseen(&entry, standing, unix_ms, interests);
             }
             let expiries = self.unseen.iter().filter(|entry| expires(entry)).map(|entry| entry.stamp().at_ms);
@@ -210,7 +216,7 @@ impl Holdings {
         } else if standing.doubt.is_some() || standing.may_expect(entry) {
             // It may still come.
         } else if interests.is_watched(entry.key()) {
-            self.forgotten.merge(entry);
+            self.hidden.merge(entry);
         } else {
             self.remove(key);
         }

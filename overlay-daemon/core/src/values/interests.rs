@@ -93,18 +93,27 @@ impl Interests {
         self.by_filter.iter().filter(|(_, interest)| !interest.is_watched())
     }
 
-    /// The widest loaded interest that has all keys of `filter`.
+    /// The narrowest loaded interest that has all keys of `filter`.
     pub(super) fn loaded_cover(&self, filter: &TopicFilter) -> Option<&TopicFilter> {
-        let loaded = self.by_filter.covering(filter).filter(|(_, interest)| interest.progress == Progress::Loaded);
-        loaded.last().map(|(cover, _)| cover)
+        let mut covering = self.by_filter.covering(filter);
+        covering.find(|(_, interest)| interest.progress == Progress::Loaded).map(|(cover, _)| cover)
     }
 
-    /// Notes a use of `filter`. Returns whether its values are loaded.
-    pub(super) fn handle_use(&mut self, filter: &TopicFilter, now: Millis) -> bool {
-        let cover = self.loaded_cover(filter).cloned();
-        let Some(interest) = cover.and_then(|cover| self.by_filter.get_mut(&cover)) else { return false };
-        interest.used_at = now;
-        true
+    /// Whether a daemon has sent all that it had of a key.
+    pub(super) fn is_loaded(&self, key: &str) -> bool {
+        self.by_filter.matching(key).any(|(_, interest)| interest.progress == Progress::Loaded)
+    }
+
+    /// Whether there are so many interests under a prefix that its next key will probably be another one.
+    pub(super) fn is_busy(&self, stem: &str) -> bool {
+        let many = if stem.is_empty() { MANY_UNRELATED_KEYS } else { MANY_KEYS };
+        self.by_filter.len() >= many && self.by_filter.within(stem).nth(many - 1).is_some()
+    }
+
+    pub(super) fn handle_use(&mut self, filter: &TopicFilter, now: Millis) {
+        if let Some(interest) = self.by_filter.get_mut(filter) {
+            interest.used_at = now;
+        }
     }
 
     /// Returns whether the interest is new.
@@ -117,14 +126,17 @@ impl Interests {
         true
     }
 
-    /// Removes an interest. Its readers end with `error`.
-    pub(super) fn remove(&mut self, filter: &TopicFilter, error: ReadError) {
-        let Some(interest) = self.by_filter.remove(filter) else { return };
-        self.watched -= usize::from(interest.is_watched());
-        for reader in interest.readers {
-            self.readers.insert(reader, Some(error));
-            self.woken.insert(reader);
+    /// Ends the readers of an interest.
+    pub(super) fn end_readers(&mut self, filter: &TopicFilter, error: ReadError) {
+        for reader in self.by_filter.get(filter).into_iter().flat_map(|interest| &interest.readers) {
+            self.readers.insert(*reader, Some(error));
+            self.woken.insert(*reader);
         }
+    }
+
+    pub(super) fn remove(&mut self, filter: &TopicFilter) {
+        let was_watched = self.by_filter.remove(filter).is_some_and(|interest| interest.is_watched());
+        self.watched -= usize::from(was_watched);
     }
 
     /// The least progress among these interests.
@@ -209,22 +221,16 @@ impl Interests {
         std::mem::take(&mut self.woken)
     }
 
-    /// The interests that have to leave because there are too many.
+    /// The interests that have to leave because there are too many. Those without values go first, since each read that
+    /// fails in an outage adds one.
     pub(super) fn surplus(&self) -> Vec<TopicFilter> {
         if self.by_filter.len() - self.watched <= MAX_UNWATCHED_KEYS {
             return Vec::new();
         }
-        let mut by_use: Vec<_> = self.unwatched().map(|(filter, interest)| (interest.used_at, filter)).collect();
-        by_use.sort();
-        by_use.truncate(by_use.len() - MAX_UNWATCHED_KEYS / 8 * 7);
-        by_use.into_iter().map(|(_, filter)| filter.clone()).collect()
-    }
-
-    /// Lets every interest count as last used at `at` or earlier.
-    pub(super) fn age(&mut self, at: Millis) {
-        for interest in self.by_filter.values_mut() {
-            interest.used_at = interest.used_at.min(at);
-        }
+        let mut unwatched: Vec<_> = self.unwatched().collect();
+        unwatched.sort_by_key(|(_, interest)| (interest.progress, interest.used_at));
+        unwatched.truncate(unwatched.len() - MAX_UNWATCHED_KEYS / 8 * 7);
+        unwatched.into_iter().map(|(filter, _)| filter.clone()).collect()
     }
 
     /// A prefix did not fit, so reads don't ask for it again for a while.
@@ -244,10 +250,7 @@ impl Interests {
         let shortest = granted.prefix()?.len();
         let separators = text.rmatch_indices(['/', '.', ':']).map(|(index, _)| index + 1);
         let lengths = separators.filter(|length| *length > shortest).chain([shortest]);
-        let busy = lengths.filter_map(|length| text.get(..length)).find(|stem| {
-            let many = if stem.is_empty() { MANY_UNRELATED_KEYS } else { MANY_KEYS };
-            self.by_filter.len() >= many && self.by_filter.within(stem).nth(many - 1).is_some()
-        })?;
+        let busy = lengths.filter_map(|length| text.get(..length)).find(|stem| self.is_busy(stem))?;
         let prefix: TopicFilter = format!("{busy}*").parse().ok()?;
         let is_oversized = self.oversized.iter().any(|(other, at)| prefix.covers(other) && now.since(*at) < IDLE_MS);
         (!is_oversized).then_some(prefix)
@@ -284,14 +287,15 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_used_leave_and_watched_ones_stay() {
+    fn the_least_recently_used_leave_and_watched_and_loaded_ones_stay() {
         let mut interests = Interests::default();
         for number in 0..=MAX_UNWATCHED_KEYS {
             interests.add(&filter(&number.to_string()), Millis(number as u64));
         }
         interests.open(ReaderId(1), &[filter("0")]);
         assert_eq!(interests.surplus(), []);
+        interests.advance(&filter("1"), Progress::Loaded);
         interests.add(&filter("last"), Millis(9_000));
-        assert_eq!(interests.surplus(), Vec::from_iter((1..=257).map(|number| filter(&number.to_string()))));
+        assert_eq!(interests.surplus(), Vec::from_iter((2..=258).map(|number| filter(&number.to_string()))));
     }
 }

@@ -3,6 +3,9 @@
 //!
 //! The shell calls [`Mirror::handle_start`] for each session, passes on its updates and the answers to its pings, and does
 //! what [`Mirror::poll_step`] says.
+//!
+//! Answers use the standing of the last moment at which the mirror was *drained*: its daemon had been told all loaded
+//! interests, and had nothing more to send. So they stay the same while a new session is still loading.
 
 use std::collections::BTreeSet;
 
@@ -68,6 +71,8 @@ pub struct Mirror {
     /// Its doubt, once that time has passed.
     disconnected: Option<Doubt>,
     used_at: Millis,
+    /// When the mirror of a newer token took over from it, unless it has been used since.
+    succeeded_at: Option<Millis>,
 }
 
 impl Mirror {
@@ -82,6 +87,7 @@ impl Mirror {
             doubt_at: now.after(SILENCE_MS),
             disconnected: None,
             used_at: now,
+            succeeded_at: None,
         }
     }
 
@@ -101,18 +107,21 @@ impl Mirror {
     }
 
     fn add_interest(&mut self, filter: &TopicFilter, now: Millis) {
-        let selection = &mut self.session.selection;
-        // A fixed session never removes a prefix, so it goes on sending the keys below that.
-        let is_sent = selection.mode() == Mode::Fixed
-            && self.interests.loaded_cover(filter).is_some_and(|cover| !selection.is_unsent(cover));
-        if self.interests.add(filter, now) && !is_sent {
-            selection.add(filter, None);
+        let is_sent_anyway = self.session.selection.mode() == Mode::Fixed && self.has_fixed_cover(filter);
+        if self.interests.add(filter, now) && !is_sent_anyway {
+            self.session.selection.add(filter, None);
         }
     }
 
-    /// Removes an interest and its values. Its readers end with `error`.
-    fn remove_interest(&mut self, filter: &TopicFilter, error: ReadError) {
-        self.interests.remove(filter, error);
+    /// Whether a fixed session has named a prefix of `filter`. It can't remove that, so it goes on getting those keys.
+    fn has_fixed_cover(&self, filter: &TopicFilter) -> bool {
+        let Some(cover) = self.interests.loaded_cover(filter) else { return false };
+        !self.session.selection.is_unsent(cover)
+    }
+
+    /// Removes an interest and its values.
+    fn remove_interest(&mut self, filter: &TopicFilter) {
+        self.interests.remove(filter);
         self.session.selection.remove(filter);
         self.holdings.evict(filter, &self.interests);
     }
@@ -122,7 +131,8 @@ impl Mirror {
         self.readable = readable.to_vec();
         let forbidden = self.interests.all().filters().filter(|filter| !self.is_readable(filter));
         for filter in forbidden.cloned().collect::<Vec<_>>() {
-            self.remove_interest(&filter, ReadError::Forbidden);
+            self.interests.end_readers(&filter, ReadError::Forbidden);
+            self.remove_interest(&filter);
         }
     }
 
@@ -177,7 +187,7 @@ impl Mirror {
 
     /// Takes over what the mirror of an earlier token has, as far as this token allows it. Call it between the first update
     /// and the first step: the daemon has then accepted this token, and need not send those values again.
-    pub(super) fn inherit(&mut self, earlier: &Self, now: Millis) {
+    pub(super) fn inherit(&mut self, earlier: &mut Self, now: Millis) {
         if self.session.standing.is_none() || self.session.selection.mode() == Mode::Fixed {
             return;
         }
@@ -192,6 +202,7 @@ impl Mirror {
                 self.session.has_caught_up = false;
                 self.session.is_drained = false;
                 self.standing = None;
+                earlier.succeeded_at = Some(now);
             }
         }
     }
@@ -254,7 +265,7 @@ impl Mirror {
         self.session.selection.handle_update(&update);
         if let Some(standing) = update.standing {
             self.session.standing = Some(standing.with_sources(|_| true));
-            self.holdings.handle_new_standing();
+            self.holdings.review_soon();
         }
         if update.is_drained && !self.session.has_caught_up {
             let is_loaded = |filter| self.interests.progress(std::slice::from_ref(filter)) == Progress::Loaded;
@@ -284,6 +295,7 @@ impl Mirror {
         };
         for filter in self.session.selection.take_listed() {
             self.interests.advance(&filter, Progress::Loaded);
+            self.holdings.review_soon();
         }
         self.holdings.review(standing, time.unix_ms, &mut self.interests);
         self.doubt_at = time.now.after(SILENCE_MS);

@@ -101,7 +101,7 @@ impl Selection {
             return None;
         }
         // What can be resumed goes first, since a listing of a key under a resumed prefix is short, and not the reverse.
-        let after = self.unsent.values().copied().max().flatten();
+        let after = self.unsent.values().find_map(|position| *position);
         let alike = self.unsent.iter().filter(|(_, position)| **position == after);
         let added: Vec<TopicFilter> = alike.map(|(filter, _)| filter.clone()).take(MAX_CHANGED_KEYS).collect();
         for filter in &added {

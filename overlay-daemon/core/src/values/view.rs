@@ -81,10 +81,15 @@ impl View {
     pub fn inherit(&mut self, id: MirrorId, earlier_id: MirrorId, now: Millis) {
         let Some(mut earlier) = self.mirrors.remove(&earlier_id) else { return };
         if let Some(mirror) = self.mirrors.get_mut(&id) {
-            mirror.inherit(&earlier, now);
-            earlier.handle_successor(now);
+            mirror.inherit(&mut earlier, now);
         }
         self.mirrors.insert(earlier_id, earlier);
+    }
+
+    /// Whether a watch of these keys may use a mirror.
+    #[must_use]
+    pub fn takes_watch(&self, id: MirrorId, keys: &[TopicFilter]) -> bool {
+        self.mirrors.get(&id).is_some_and(|mirror| mirror.takes_watch(keys))
     }
 
     /// Whether a read may add its key to a mirror, if all mirrors together may take `max_bytes`.

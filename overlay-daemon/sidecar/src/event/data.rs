@@ -2,12 +2,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::Serialize;
+use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::value::RawValue;
 
 use super::attributes::Attributes;
 use crate::format::content_type::{Form, essence};
-use crate::format::readable::Readable;
+use crate::format::readable::{Readable, without_bom};
 
 pub(super) const CONTENT_TYPE: &str = "datacontenttype";
 
@@ -21,15 +21,30 @@ pub enum OctetStream {
     Base64,
 }
 
-/// The member of an event that has its data.
-#[derive(Debug, Serialize)]
+/// The members of an event that have its data.
+#[derive(Debug)]
 pub(super) enum Data {
-    #[serde(rename = "data")]
     Json(Box<RawValue>),
-    #[serde(rename = "data")]
+    /// JSON that was published with a byte order mark, and its exact bytes. CloudEvents allows only one of the two members,
+    /// but programs for version 0.3 read the second.
+    JsonAndBase64(Box<RawValue>, String),
     Text(String),
-    #[serde(rename = "data_base64")]
     Base64(String),
+}
+
+impl Serialize for Data {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut members = serializer.serialize_map(None)?;
+        match self {
+            Self::Json(json) | Self::JsonAndBase64(json, _) => members.serialize_entry("data", json)?,
+            Self::Text(text) => members.serialize_entry("data", text)?,
+            Self::Base64(_) => {}
+        }
+        if let Self::Base64(encoded) | Self::JsonAndBase64(_, encoded) = self {
+            members.serialize_entry("data_base64", encoded)?;
+        }
+        members.end()
+    }
 }
 
 impl Data {
@@ -46,6 +61,9 @@ impl Data {
             return Self::base64(payload);
         }
         match form.and_then(|form| Readable::of(payload, form)) {
+            Some(Readable::Json(json)) if without_bom(payload).len() < payload.len() => {
+                Self::JsonAndBase64(json.to_owned(), STANDARD.encode(payload))
+            }
             Some(Readable::Json(json)) => Self::Json(json.to_owned()),
             Some(Readable::Text(text)) => {
                 if text.as_bytes() != payload {

@@ -57,6 +57,12 @@ fn assert_has(event: &Value, members: &Value) {
 }
 
 #[test]
+fn json_with_a_byte_order_mark_keeps_its_exact_bytes_beside_its_data() {
+    let event = event(&[JSON], b"\xef\xbb\xbf[1]");
+    assert_has(&event, &json!({"data": [1], "data_base64": "77u/WzFd", "datacontenttype": JSON.1}));
+}
+
+#[test]
 fn the_content_type_decides_on_the_form_of_the_data() {
     for (content_type, payload, want) in [
         ("", &b"12"[..], json!({"data": "12", "datacontenttype": "text/plain; charset=utf-8"})),
@@ -65,7 +71,6 @@ fn the_content_type_decides_on_the_form_of_the_data() {
         ("application/cloud+json ; charset=utf-8;", b"[1]", json!({"data": [1]})),
         ("text/plain", b"[1]", json!({"data": "[1]", "datacontenttype": "text/plain"})),
         ("Text/JSON ; a=b", b"[1]", json!({"data": [1], "datacontenttype": "text/json; a=b"})),
-        ("application/json", b"\xef\xbb\xbf[1]", json!({"data": [1], "datacontenttype": "application/json"})),
         ("image/svg+xml", b"<a/>", json!({"data": "<a/>"})),
         ("text/csv; charset=ISO-8859-1", b"\xe9", json!({"data": "é", "datacontenttype": "text/csv; charset=utf-8"})),
         (

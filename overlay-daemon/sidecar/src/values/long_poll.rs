@@ -85,7 +85,7 @@ async fn next_answer(values: &Values, key: &Topic, first: &Lookup) -> Lookup {
     let mut time_left = lifetime(first);
     loop {
         tokio::select! {
-            changes = watch.next_batch() => drop(changes?),
+            skipped = watch.skip_changes() => skipped?,
             // While the mesh is away, no daemon says that the value has expired.
             () = async { if let Some(time) = time_left { sleep(time).await } else { pending().await } } => {}
         }

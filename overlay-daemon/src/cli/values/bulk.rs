@@ -76,7 +76,7 @@ async fn export(command: &[OsString]) -> Result<Vec<u8>, CliError> {
         return Err(failed(format!("has failed ({status})")));
     }
     if output.trim_ascii().is_empty() {
-        return Err(failed("has printed nothing, and not {} for an empty list".to_owned()));
+        return Err(failed("has printed nothing. If the list is really empty, let it print {}".to_owned()));
     }
     Ok(output)
 }

@@ -46,10 +46,10 @@ impl Mirror {
         if self.interests.watched() + keys.iter().filter(|key| !is_watched(key)).count() > MAX_WATCHED_KEYS {
             return None;
         }
-        self.used_at = now;
         for filter in &keys {
             self.add_interest(filter, now);
         }
+        self.handle_use(now);
         self.interests.open(id, &keys);
         Some(Reader { id, keys, cursor: None, skipped: Vec::new(), revivals: 0, told: None })
     }
@@ -57,9 +57,7 @@ impl Mirror {
     /// Ends a reader. Its keys stay for a while, as if they had been read.
     pub fn close(&mut self, reader: &Reader, now: Millis) {
         self.interests.close(reader.id, &reader.keys, now);
-        for filter in self.interests.surplus() {
-            self.remove_interest(&filter, ReadError::TooLarge);
-        }
+        self.evict_surplus();
     }
 
     pub(in crate::values) fn take_woken(&mut self) -> BTreeSet<ReaderId> {
@@ -102,20 +100,20 @@ impl Mirror {
     fn begin_answer(&mut self, keys: &[TopicFilter], time: Time) -> Option<Answer> {
         // The process may have been paused, and its timer not have run since.
         self.handle_timeout(time);
-        self.used_at = time.now;
+        self.handle_use(time.now);
+        let answer = self.empty_answer(keys)?;
         for filter in keys {
-            if !self.interests.handle_use(filter, time.now) {
-                return None;
-            }
+            let cover = self.interests.loaded_cover(filter)?.clone();
+            self.keep(filter, &cover, time.now);
         }
-        self.empty_answer(keys)
+        Some(answer)
     }
 
     /// The value of a key. None if a daemon has to be asked.
     pub(in crate::values) fn get(&mut self, key: &TopicFilter, time: Time) -> Option<Answer> {
         let mut answer = self.begin_answer(std::slice::from_ref(key), time)?;
         let entry = self.store().get(key.as_str().as_bytes());
-        match entry.filter(|entry| !entry.is_tombstone() && !self.holdings.is_forgotten(entry)) {
+        match entry.filter(|entry| !entry.is_tombstone() && !self.holdings.is_hidden(entry)) {
             Some(value) if value.stamp().at_ms > time.unix_ms => answer.values.push(value.clone()),
             // This machine's clock decides that a value has expired only if no daemon can.
             Some(_) if self.disconnected.is_none() => return None,
@@ -129,7 +127,7 @@ impl Mirror {
         let mut answer = self.begin_answer(keys, time)?;
         Cursor::new(keys, self.store()).read(self.store(), |entry| {
             let has_expired = self.disconnected.is_some() && entry.stamp().at_ms <= time.unix_ms;
-            if !entry.is_tombstone() && !has_expired && !self.holdings.is_forgotten(entry) {
+            if !entry.is_tombstone() && !has_expired && !self.holdings.is_hidden(entry) {
                 answer.values.push(entry.clone());
             }
             true
@@ -162,7 +160,7 @@ impl Mirror {
                     return false;
                 }
                 // Nobody is told to drop a value because the mesh has forgotten it.
-                if self.holdings.is_forgotten(entry) {
+                if self.holdings.is_hidden(entry) {
                     reader.skipped.push(entry.clone());
                 } else if entry.kind() != Kind::Forgotten {
                     changes.push(Change::Entry(entry.clone()));
@@ -188,7 +186,7 @@ impl Mirror {
         }
         reader.revivals = self.holdings.revivals();
         for entry in std::mem::take(&mut reader.skipped) {
-            if self.holdings.is_forgotten(&entry) {
+            if self.holdings.is_hidden(&entry) {
                 reader.skipped.push(entry);
             } else if !entry.is_tombstone() && self.store().get(entry.key_bytes()) == Some(&entry) {
                 revived.push(Change::Entry(entry));

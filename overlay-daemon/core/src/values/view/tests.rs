@@ -4,6 +4,7 @@ use crate::identity::Incarnation;
 use crate::subscriber::{Doubt, SILENCE_MS};
 use crate::values::client_record::{CopyProgress, KeyChange, Request};
 use crate::values::entry::{Kind, NEVER, Stamp, Version};
+use crate::values::interests::IDLE_MS;
 use crate::values::wire::Horizon;
 use crate::values::{Change, Mode, ReadError, Step};
 
@@ -204,11 +205,52 @@ fn what_is_unused_leaves_unless_the_mesh_is_away() {
         let mut view = View::default();
         let id = accepted(&mut view, &["*"], DAEMON);
         load(&mut view, id, &["a"], &[value("a", 2_000)]);
-        let later = Time { now: TIME.now.after(crate::values::interests::IDLE_MS), ..TIME };
+        let later = Time { now: TIME.now.after(IDLE_MS), ..TIME };
         if is_away {
             view.mirror(id).unwrap().handle_timeout(later);
         }
         view.mirror(id).unwrap().evict_idle(later.now);
         assert_eq!(view.mirrored_entries(), u64::from(is_away));
     }
+}
+
+#[test]
+fn a_key_that_the_daemon_was_not_asked_for_yet_is_not_taken_for_deleted() {
+    let mut view = View::default();
+    let id = accepted(&mut view, &["*"], DAEMON);
+    let _first = view.open(id, filters(&["b"]), TIME.now);
+    next_change(&mut view, id);
+    let _second = view.open(id, filters(&["a"]), TIME.now);
+    let purged = |entries| with_standing(update(entries), |standing| standing.horizon.purged_ms = 3_000);
+    let old = [value("a", 2_000)];
+    assert_eq!(read(&mut view, &purged(&old)), old);
+    view.handle_update(id, purged(&[]), TIME).unwrap();
+    next_change(&mut view, id);
+    view.handle_update(id, purged(&old), TIME).unwrap();
+    assert_eq!(get(&mut view, id, "a").unwrap(), old);
+}
+
+#[test]
+fn a_list_that_does_not_fit_ends_no_watch() {
+    let mut view = View::default();
+    let id = accepted(&mut view, &["*"], DAEMON);
+    let watch = watch(&mut view, id, &["w*"], &[value("w", 2_000), value("w2", 2_000)]);
+    let list = view.open(id, filters(&["l*"]), TIME.now).unwrap();
+    next_change(&mut view, id);
+    view.handle_update(id, Update { is_drained: false, ..update(&[value("l", 2_000)]) }, TIME).unwrap();
+    view.make_room(id, view.mirrored_bytes() - 1, TIME.now);
+    let mirror = view.mirror(id).unwrap();
+    assert_eq!([mirror.error(&watch), mirror.error(&list)], [None, Some(ReadError::TooLarge)]);
+}
+
+#[test]
+fn reads_of_a_few_keys_do_not_keep_a_prefix_that_was_listed_once() {
+    let mut view = View::default();
+    let id = accepted(&mut view, &["*"], DAEMON);
+    load(&mut view, id, &["*"], &[value("a", 2_000), value("b", 2_000)]);
+    let soon = Time { now: TIME.now.after(1), ..TIME };
+    view.get(id, &"a".parse().unwrap(), soon).unwrap();
+    view.mirror(id).unwrap().evict_idle(TIME.now.after(IDLE_MS));
+    assert_eq!(view.mirrored_entries(), 1);
+    assert_eq!(next_change(&mut view, id), KeyChange { after: None, added: filters(&["a"]), removed: filters(&["*"]) });
 }

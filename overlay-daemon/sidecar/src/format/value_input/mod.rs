@@ -101,7 +101,10 @@ impl Input {
         let example = repeated.and_then(|hash| self.members().flatten().find(|it| hasher.hash_one(&it.key) == hash));
         let warning = example.map(|Member { key, .. }| {
             let key = key.as_str();
-            format!("{key:?} is given more than once, and its last value counts: {members} values have {keys} keys")
+            format!(
+                "{key:?} is given more than once, and its last value counts. Values that were dropped: {}",
+                members - keys
+            )
         });
         Ok(Loaded { set, keys, warning })
     }

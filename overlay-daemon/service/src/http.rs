@@ -2,18 +2,26 @@
 //! sizes, body sizes and times are all bounded by [`Limits`].
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::ready;
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::DefaultBodyLimit;
+use axum::body::HttpBody;
+use axum::extract::{DefaultBodyLimit, Request};
+use axum::http::request::Parts;
+use axum::response::Response;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 mod invalid_head;
@@ -29,6 +37,9 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a client may go on sending after its last answer while the server stops.
 const LAST_LINGER: Duration = Duration::from_millis(200);
+
+/// How many headers hyper accepts by default.
+const HYPER_MAX_HEADERS: usize = 100;
 
 /// The smallest read buffer that hyper accepts.
 const MIN_HEAD_BYTES: usize = 8 * 1_024;
@@ -85,16 +96,43 @@ impl Default for Limits {
     }
 }
 
-/// Serves `router` until `cancel` is triggered, and then closes every connection: idle ones at once, and the others after
+type Shortcut = Arc<dyn Fn(&Parts) -> Option<Response> + Send + Sync>;
+
+/// What answers the requests of a server.
+#[derive(Clone)]
+pub struct Routes {
+    router: Router,
+    shortcut: Option<Shortcut>,
+}
+
+impl Routes {
+    /// `shortcut` sees each request without a body first. Only those that it does not answer reach the router and its
+    /// middleware, which take longer than a simple answer does.
+    pub fn with_shortcut(
+        router: Router,
+        shortcut: impl Fn(&Parts) -> Option<Response> + Send + Sync + 'static,
+    ) -> Self {
+        Self { router, shortcut: Some(Arc::new(shortcut)) }
+    }
+}
+
+impl From<Router> for Routes {
+    fn from(router: Router) -> Self {
+        Self { router, shortcut: None }
+    }
+}
+
+/// Serves `routes` until `cancel` is triggered, and then closes every connection: idle ones at once, and the others after
 /// their answer or [`Limits::drain`]. `on_accept_error` is called for each failed accept.
 pub async fn serve(
     listener: TcpListener,
-    router: Router,
+    routes: impl Into<Routes>,
     limits: Limits,
     on_accept_error: impl Fn(&io::Error),
     cancel: CancellationToken,
 ) {
-    let router = router.layer(DefaultBodyLimit::max(limits.max_body_bytes));
+    let mut routes = routes.into();
+    routes.router = routes.router.layer(DefaultBodyLimit::max(limits.max_body_bytes));
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
     loop {
@@ -119,7 +157,7 @@ pub async fn serve(
         }
         oldest_first.push_back(connections.spawn(serve_connection(
             stream,
-            router.clone(),
+            routes.clone(),
             limits,
             cancel.child_token(),
         )));
@@ -129,10 +167,10 @@ pub async fn serve(
     connections.shutdown().await;
 }
 
-async fn serve_connection(mut stream: TcpStream, router: Router, limits: Limits, cancel: CancellationToken) {
+async fn serve_connection(mut stream: TcpStream, routes: Routes, limits: Limits, cancel: CancellationToken) {
     // The parts of a streamed response must not wait for each other.
     let _ = stream.set_nodelay(true);
-    let answering = answer_requests(&mut stream, router, limits, &cancel);
+    let answering = answer_requests(&mut stream, routes, limits, &cancel);
     match limits.total_timeout {
         Some(total) => tokio::time::timeout(total, answering).await.unwrap_or(()),
         None => answering.await,
@@ -146,7 +184,7 @@ async fn serve_connection(mut stream: TcpStream, router: Router, limits: Limits,
 }
 
 /// Answers the requests of a connection. Errors are the client's, and it is told: they are not logged.
-async fn answer_requests(stream: &mut TcpStream, router: Router, limits: Limits, cancel: &CancellationToken) {
+async fn answer_requests(stream: &mut TcpStream, routes: Routes, limits: Limits, cancel: &CancellationToken) {
     let (max_headers, max_bytes) = (limits.max_headers, limits.max_head_bytes.max(MIN_HEAD_BYTES));
     let mut socket = Socket::new(stream);
     let mut builder = http1::Builder::new();
@@ -154,18 +192,28 @@ async fn answer_requests(stream: &mut TcpStream, router: Router, limits: Limits,
         .timer(TokioTimer::new())
         .header_read_timeout(limits.head_timeout)
         .keep_alive(limits.keep_alive)
-        .max_headers(max_headers)
         .max_buf_size(max_bytes);
-    let (router, tunnel) = (TowerToHyperService::new(router), Tunnel::default());
-    let service = service_fn(|request| {
-        let (request, reading) = unread_body::watch(request);
-        let (answering, tunnel) = (router.call(request), &tunnel);
-        async move {
+    // With any limit but its own, hyper allocates the headers of each request.
+    if max_headers != HYPER_MAX_HEADERS {
+        builder.max_headers(max_headers);
+    }
+    let router = TowerToHyperService::new(routes.router);
+    let tunnel = Tunnel::default();
+    let service = service_fn(|request: Request<Incoming>| {
+        let (head, body) = request.into_parts();
+        let shortcut = routes.shortcut.as_ref().filter(|_| body.is_end_stream());
+        if let Some(response) = shortcut.and_then(|shortcut| shortcut(&head)) {
+            return Either::Left(ready(Ok::<_, Infallible>(response)));
+        }
+        let (request, reading) = unread_body::watch(Request::from_parts(head, body));
+        let answering = router.call(request);
+        let tunnel = &tunnel;
+        Either::Right(Box::pin(async move {
             let mut response = answering.await?;
             reading.announce_close(&mut response);
             response.extensions().get().into_iter().for_each(|far_end| tunnel.adopt(far_end));
-            Ok::<_, std::convert::Infallible>(response)
-        }
+            Ok(response)
+        }))
     });
     let served = {
         let mut connection = pin!(builder.serve_connection(TokioIo::new(&mut socket), service));

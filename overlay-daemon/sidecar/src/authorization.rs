@@ -1,9 +1,9 @@
 //! The capability token of a request.
 
 use axum::extract::FromRequestParts;
-use axum::http::StatusCode;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use overlay_client::{FixedToken, Token};
@@ -21,6 +21,12 @@ pub(super) struct BearerToken {
 }
 
 impl BearerToken {
+    pub(super) fn parse(text: &[u8]) -> Result<Self, Problem> {
+        let unauthorized = |error| Problem::new(StatusCode::UNAUTHORIZED, format!("the header Authorization {error}"));
+        let token = FixedToken::parse(text).map_err(unauthorized)?;
+        Ok(Self { token: Token::Fixed(token), hash: blake3::hash(text) })
+    }
+
     pub(super) fn token(&self) -> Token {
         self.token.clone()
     }
@@ -38,20 +44,20 @@ impl BearerToken {
     }
 }
 
+/// The token in the headers of a request, as it was sent.
+pub(super) fn bearer(headers: &HeaderMap) -> Result<&[u8], Problem> {
+    let value = headers.get(AUTHORIZATION).ok_or_else(|| Problem::no_token(format!("there is no token: {HOW}")))?;
+    let (scheme, token) = value.as_bytes().split_at_checked(7).unwrap_or_default();
+    if !scheme.eq_ignore_ascii_case(b"Bearer ") {
+        return Err(Problem::no_token(format!("this is no bearer token: {HOW}")));
+    }
+    Ok(token)
+}
+
 impl<S: Sync> FromRequestParts<S> for BearerToken {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        let unauthorized = |detail: String| Problem::new(StatusCode::UNAUTHORIZED, detail);
-        let value =
-            parts.headers.get(AUTHORIZATION).ok_or_else(|| Problem::no_token(format!("there is no token: {HOW}")))?;
-        let (scheme, token) = value.as_bytes().split_at_checked(7).unwrap_or_default();
-        if !scheme.eq_ignore_ascii_case(b"Bearer ") {
-            return Err(Problem::no_token(format!("this is no bearer token: {HOW}")));
-        }
-        let hash = blake3::hash(token);
-        let token =
-            FixedToken::parse(token).map_err(|error| unauthorized(format!("the header Authorization {error}")))?;
-        Ok(Self { token: Token::Fixed(token), hash })
+        Self::parse(bearer(&parts.headers)?)
     }
 }

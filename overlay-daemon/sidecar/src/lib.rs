@@ -32,12 +32,12 @@ use axum::routing::{get, post};
 use axum::{Router, middleware};
 use futures::future::{OptionFuture, join};
 use overlay_client::{Client, Endpoint, FixedToken, Token, ValueError};
-use overlay_service::http::{self, Limits, WhenFull};
+use overlay_service::http::{self, Limits, Routes, WhenFull};
 use overlay_service::listen;
 use overlay_service::signals::{Signals, TERMINATION};
 use overlay_transport::DescriptorLimit;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 pub mod format;
@@ -163,7 +163,10 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
         readiness: Arc::new(Readiness::new(Arc::clone(&metrics))),
         metrics,
     });
-    let serving = http::serve(listener, router(Arc::clone(&sidecar), drained.clone()), LIMITS, |_| {}, cancel.clone());
+    let shortcut = values::Shortcut::new(Arc::clone(&sidecar));
+    let router = router(Arc::clone(&sidecar), drained.clone());
+    let routes = Routes::with_shortcut(router, move |request| shortcut.answer(request));
+    let serving = http::serve(listener, routes, LIMITS, |_| {}, cancel.clone());
     let metrics = metrics_listener.map(|listener| {
         http::serve(listener, sidecar.metrics.router(client.clone()), Limits::default(), |_| {}, cancel.clone())
     });
@@ -202,6 +205,17 @@ async fn answer_at_stop(
     }
 }
 
+/// Gives every error the same form, and counts the request.
+async fn finish_answer(State(metrics): State<Arc<Metrics>>, request: Request, next: Next) -> Response {
+    let route = metrics::route(request.uri().path());
+    let began = Instant::now();
+    let response = problem::complete(next.run(request).await).await;
+    if let Some(route) = route {
+        metrics.count_request(route, response.status(), began.elapsed());
+    }
+    response
+}
+
 fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
     let ignore_query = || middleware::from_fn(warning::ignore_query);
     Router::new()
@@ -224,7 +238,6 @@ fn router(sidecar: Arc<Sidecar>, drained: CancellationToken) -> Router {
         .route("/openapi.json", get(async || ([(CONTENT_TYPE, "application/json")], OPENAPI)))
         .fallback(problem::not_found)
         .method_not_allowed_fallback(problem::method_not_allowed)
-        .layer(middleware::map_response(problem::complete))
-        .layer(middleware::from_fn_with_state(Arc::clone(&sidecar.metrics), metrics::observe))
+        .layer(middleware::from_fn_with_state(Arc::clone(&sidecar.metrics), finish_answer))
         .with_state(sidecar)
 }

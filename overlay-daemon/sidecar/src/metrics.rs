@@ -1,13 +1,12 @@
 //! The sidecar's metrics. They have a port of their own, because only the pod may reach that of the application.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
-use axum::middleware::Next;
-use axum::response::Response;
 use axum::routing::get;
 use overlay_client::Client;
 use overlay_core::counts::Cause;
@@ -106,6 +105,22 @@ impl Metrics {
         self.not_current.with_label_values(&[cause.label()])
     }
 
+    /// Counts an answered request of the application.
+    pub(super) fn count_request(&self, route: &str, status: StatusCode, duration: Duration) {
+        let [ok, invalid, denied, throttled, unavailable] = RESULTS;
+        let result = match status.as_u16() {
+            200..=399 => ok,
+            // That a key is absent is an answer.
+            404 if route == "values" => ok,
+            401 | 403 => denied,
+            429 => throttled,
+            500.. => unavailable,
+            _ => invalid,
+        };
+        self.requests.with_label_values(&[route, result]).inc();
+        self.duration.with_label_values(&[route]).observe(duration.as_secs_f64());
+    }
+
     /// Serves `/metrics`.
     pub(super) fn router(&self, client: Client) -> Router {
         let answer = async |State((registry, client)): State<(Registry, Client)>| match render(&registry, &client) {
@@ -120,25 +135,9 @@ fn register<C: Collector + Clone + 'static>(registry: &Registry, metric: C) -> R
     registry.register(Box::new(metric.clone())).map(|()| metric)
 }
 
-/// Middleware that counts and times the application's requests.
-pub(super) async fn observe(State(metrics): State<Arc<Metrics>>, request: Request, next: Next) -> Response {
-    let Some((_, route)) = ROUTES.into_iter().find(|(path, _)| request.uri().path().starts_with(path)) else {
-        return next.run(request).await;
-    };
-    let _timer = metrics.duration.with_label_values(&[route]).start_timer();
-    let response = next.run(request).await;
-    let [ok, invalid, denied, throttled, unavailable] = RESULTS;
-    let result = match response.status().as_u16() {
-        200..=399 => ok,
-        // That a key is absent is an answer.
-        404 if route == "values" => ok,
-        401 | 403 => denied,
-        429 => throttled,
-        500.. => unavailable,
-        _ => invalid,
-    };
-    metrics.requests.with_label_values(&[route, result]).inc();
-    response
+/// The label `route` of a path. None if its requests are not counted.
+pub(super) fn route(path: &str) -> Option<&'static str> {
+    ROUTES.into_iter().find(|(beginning, _)| path.starts_with(beginning)).map(|(_, route)| route)
 }
 
 /// Counts a subscription as open until it is dropped.

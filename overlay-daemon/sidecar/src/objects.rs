@@ -50,6 +50,9 @@ pub(super) struct Conditions {
 
 impl Conditions {
     pub(super) fn of(headers: &HeaderMap, etag: &str) -> Result<Self, Problem> {
+        if ![header::IF_MATCH, header::IF_NONE_MATCH, header::IF_RANGE].iter().any(|name| headers.contains_key(name)) {
+            return Ok(Self { is_known: false, allows_range: true });
+        }
         let tag: ETag = etag.parse().map_err(|_| Problem::bad_request("the name is no entity tag"))?;
         let matches = headers.typed_get::<IfMatch>().is_some_and(|tags| tags.precondition_passes(&tag));
         if headers.contains_key(header::IF_MATCH) && !matches {

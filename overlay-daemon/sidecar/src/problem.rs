@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use axum::Json;
+use axum::body::Body;
 use axum::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
-use axum::http::{HeaderValue, StatusCode, Uri};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use overlay_client::{ObjectError, PublishError, Rejection, SessionError, SubscribeError, ValueError};
 use overlay_service::excerpt::excerpt;
@@ -66,6 +66,25 @@ impl Problem {
 
     pub(super) fn stopping() -> Self {
         Self::unavailable("the sidecar is stopping: repeat the request")
+    }
+
+    /// The answer, with these headers besides its own.
+    pub(super) fn with_headers(self, mut headers: HeaderMap) -> Response {
+        headers.insert(CONTENT_TYPE, MEDIA_TYPE);
+        if let Some(wait) = self.retry_after {
+            let seconds = u64::try_from(wait.as_millis().div_ceil(1_000)).unwrap_or(u64::MAX);
+            headers.insert(RETRY_AFTER, seconds.max(1).into());
+        }
+        if let Some(challenge) = self.challenge {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+        }
+        let mut json = Vec::with_capacity(128 + self.detail.len());
+        // That can't fail: all keys are strings.
+        let _ = serde_json::to_writer(&mut json, &self);
+        let mut response = Response::new(Body::from(json));
+        *response.status_mut() = self.status;
+        *response.headers_mut() = headers;
+        response
     }
 
     pub(super) fn status(&self) -> StatusCode {
@@ -139,18 +158,7 @@ impl From<ValueError> for Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let retry_after = self.retry_after.map(|wait| wait.as_millis().div_ceil(1_000).max(1).to_string());
-        let challenge = self.challenge;
-        let mut response = (self.status, Json(self)).into_response();
-        let headers = response.headers_mut();
-        headers.insert(CONTENT_TYPE, MEDIA_TYPE);
-        if let Some(seconds) = retry_after.and_then(|seconds| HeaderValue::try_from(seconds).ok()) {
-            headers.insert(RETRY_AFTER, seconds);
-        }
-        if let Some(challenge) = challenge {
-            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
-        }
-        response
+        self.with_headers(HeaderMap::new())
     }
 }
 

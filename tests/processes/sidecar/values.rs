@@ -226,6 +226,20 @@ fn plain_clients_get_tags_and_wait_for_changes() -> Result<()> {
 }
 
 #[test]
+fn a_sidecar_that_the_daemons_shut_out_stops_reading_its_copy() -> Result<()> {
+    let app = Application::start("")?;
+    app.expect("PUT", "/values/flags/a", "on", (200, ""))?;
+    app.expect("GET", "/values/flags/a", "", (200, "on"))?;
+    for daemon in &app.daemons {
+        let file = daemon.file("overlay.toml");
+        let config = std::fs::read_to_string(&file)?;
+        overlay_tests::files::replace(&file, config.replace("/client/mesh.sidecar", "/client/other"))?;
+    }
+    wait::until_true("reads to stop", || Ok(app.answer("GET", "/values/flags/a", "")?.0 == 503))?;
+    app.expect("GET", "/values?key=flags/a", "", (503, ""))
+}
+
+#[test]
 fn a_large_value_is_an_object_without_any_right_for_objects() -> Result<()> {
     let app = Application::start("")?;
     let models = [1, 2].map(|byte| vec![byte; 3_000_000]);

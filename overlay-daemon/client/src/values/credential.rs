@@ -9,8 +9,6 @@ use overlay_core::identity::TopicFilter;
 use super::types::ValueError;
 use crate::token::Token;
 
-/// It has no `Debug`, since it has the token.
-#[derive(Clone)]
 pub(super) struct Credential {
     pub(super) token: Bytes,
     /// Hashes are compared in constant time.
@@ -38,4 +36,10 @@ impl Credential {
 
 pub(super) fn has_expired(claims: &Claims, unix_ms: u64) -> bool {
     claims.exp.saturating_mul(1_000) <= unix_ms
+}
+
+impl std::fmt::Debug for Credential {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Credential")
+    }
 }

@@ -21,6 +21,7 @@ use overlay_core::object::ObjectName;
 use overlay_core::values::{Entry, Kind, MAX_CONTENT_BYTES, Scope, Write};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use self::credential::Credential;
 use crate::endpoint::Connector;
 use crate::timeouts;
 use crate::token::Token;
@@ -61,6 +62,8 @@ pub struct Values {
     cache: Arc<Cache>,
     copies: Arc<Copies>,
     uses_copy: bool,
+    /// The token of the copy, if that never changes.
+    fixed_credential: Option<Arc<Credential>>,
     token: Token,
     tenant: TenantId,
     timeout: Duration,
@@ -80,6 +83,7 @@ impl Values {
             cache,
             copies,
             uses_copy: false,
+            fixed_credential: None,
             token,
             tenant,
             timeout: timeouts::PUBLISH,

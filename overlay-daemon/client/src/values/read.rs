@@ -1,5 +1,6 @@
 //! Reads and lists, which a daemon answers or the client's copy.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_core::identity::{Topic, TopicFilter};
@@ -13,6 +14,7 @@ use super::credential::Credential;
 use super::request::MALFORMED;
 use super::types::{Value, ValueError, ValueState};
 use super::watch::{Watch, checked_keys};
+use crate::token::Token;
 
 /// How long the first read of a key waits for the copy to get it. Then it asks a daemon itself.
 const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -35,7 +37,18 @@ impl Values {
     /// ```
     #[must_use]
     pub fn with_copy(self) -> Self {
-        Self { uses_copy: true, ..self }
+        let is_fixed = matches!(self.token, Token::Fixed(_));
+        let fixed = is_fixed.then(|| Credential::read(&self.token).ok()).flatten();
+        Self { uses_copy: true, fixed_credential: fixed.map(Arc::new), ..self }
+    }
+
+    /// The token as it is now, if the copy is used.
+    pub(super) fn copy_credential(&self) -> Result<Option<Arc<Credential>>, ValueError> {
+        match &self.fixed_credential {
+            Some(fixed) => Ok(Some(Arc::clone(fixed))),
+            None if self.uses_copy => Ok(Some(Arc::new(Credential::read(&self.token)?))),
+            None => Ok(None),
+        }
     }
 
     /// What all clones of this client hold in memory, and how often that has answered.
@@ -51,20 +64,28 @@ impl Values {
     /// [`ValueError::Unknown`] if the key has a source and the mesh can't vouch for its absence. Otherwise the token doesn't
     /// allow to read it, or no daemon is available.
     pub async fn get(&self, key: &Topic) -> Result<(Option<Value>, ValueState), ValueError> {
-        let credential = self.uses_copy.then(|| Credential::read(&self.token)).transpose()?;
+        let credential = self.copy_credential()?;
         let copied = credential.as_ref().and_then(|credential| self.get_from_copy(key, credential));
         self.copies.count_read(copied.is_some());
-        let mut answer = match (copied, credential) {
+        let answer = match (copied, credential) {
             (Some(answer), _) => answer,
             // These futures are large, and most reads need neither.
             (None, Some(credential)) => Box::pin(self.get_into_copy(key, &credential)).await?,
             (None, None) => Box::pin(self.get_from_daemon(key, Instant::now())).await?,
         };
-        let value = answer.values.pop();
-        if value.is_none() || answer.state.unknown == Some(Unknown::Full) {
-            require_all_keys(&answer)?;
+        single_value(answer)
+    }
+
+    /// What [`Self::get`] returns, if the copy has that and it is no large value. This is for the sidecar, and any version
+    /// may change it.
+    #[doc(hidden)]
+    pub fn get_small_at_once(&self, key: &Topic) -> Option<Result<(Option<Value>, ValueState), ValueError>> {
+        let answer = self.get_from_copy(key, self.fixed_credential.as_ref()?)?;
+        if answer.values.iter().any(|value| value.object().is_some()) {
+            return None;
         }
-        Ok((value.map(Value), ValueState(answer.state)))
+        self.copies.count_read(true);
+        Some(single_value(answer))
     }
 
     fn get_from_copy(&self, key: &Topic, credential: &Credential) -> Option<Answer> {
@@ -110,8 +131,7 @@ impl Values {
     /// As [`Self::get`].
     pub async fn list(&self, keys: Vec<TopicFilter>) -> Result<(Vec<Value>, ValueState), ValueError> {
         let keys = checked_keys(keys)?;
-        let credential = self.uses_copy.then(|| Credential::read(&self.token)).transpose()?;
-        let copied = credential.and_then(|credential| {
+        let copied = self.copy_credential()?.and_then(|credential| {
             self.cache.read_copy(self.tenant, &credential.hash, |view, id, time| view.mirror(id)?.list(&keys, time))
         });
         self.copies.count_read(copied.is_some());
@@ -149,6 +169,14 @@ async fn await_list(mut watch: Watch) -> Result<Answer, ValueError> {
         }
         watch.changed().await?;
     }
+}
+
+fn single_value(mut answer: Answer) -> Result<(Option<Value>, ValueState), ValueError> {
+    let value = answer.values.pop();
+    if value.is_none() || answer.state.unknown == Some(Unknown::Full) {
+        require_all_keys(&answer)?;
+    }
+    Ok((value.map(Value), ValueState(answer.state)))
 }
 
 /// Fails unless a key that an answer lacks is absent.

@@ -51,11 +51,11 @@ impl Values {
     pub async fn watch(&self, keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
         let keys = checked_keys(keys)?;
         let mut audience = self.copy_audience();
-        let is_copied = |credential: Credential| {
+        let is_copied = |credential: Arc<Credential>| {
             credential.allows(&keys, self.cache.time().unix_ms)
                 && self.cache.takes_watch(&audience, &credential.hash, &keys)
         };
-        if !(self.uses_copy && Credential::read(&self.token).is_ok_and(is_copied)) {
+        if !self.copy_credential()?.is_some_and(is_copied) {
             audience.keys = Some(keys.clone());
         }
         let mut watch = self.open(audience, keys)?;

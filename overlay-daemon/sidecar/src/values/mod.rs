@@ -2,13 +2,14 @@
 //!
 //! | Request | Module |
 //! | --- | --- |
-//! | `GET` and `HEAD /values/KEY` | `read`, and `long_poll` with `Prefer: wait` |
+//! | `GET` and `HEAD /values/KEY` | `read`, and `long_poll` with `Prefer: wait`. `shortcut` answers most before the router |
 //! | `PUT` and `DELETE /values/KEY` | `write` |
 //! | `POST`, `PUT` and `DELETE /values`, `POST /versions` | `bulk` |
 //! | `GET /values?key=KEYS`, with `watch` or without | `watch` |
 
 mod long_poll;
 mod read;
+mod shortcut;
 mod parameters;
 mod write;
 mod bulk;
@@ -16,6 +17,7 @@ mod watch;
 
 use std::time::Duration;
 
+use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use overlay_client::{ValueState, Values};
 use overlay_core::values::Entry;
@@ -26,6 +28,7 @@ use crate::format::time::rfc3339;
 
 pub(super) use bulk::{begin_replace, delete_prefix, fill, replace};
 pub(super) use read::get;
+pub(super) use shortcut::Shortcut;
 pub(super) use watch::list_or_watch;
 pub(super) use write::{delete, set};
 
@@ -45,19 +48,23 @@ fn etag(entry: &Entry) -> String {
         .update(b"\n")
         .update(entry.content())
         .finalize();
-    format!("\"{}\"", &hash.to_hex()[..32])
+    ["\"", &hash.to_hex()[..32], "\""].concat()
 }
 
-fn insert(headers: &mut HeaderMap, name: &'static str, text: Option<String>) {
+const CURRENT: HeaderName = HeaderName::from_static("overlay-current");
+const REMEMBERS_SINCE: HeaderName = HeaderName::from_static("overlay-remembers-since");
+
+fn insert(headers: &mut HeaderMap, name: HeaderName, text: Option<String>) {
     if let Some(value) = text.and_then(|text| HeaderValue::try_from(text).ok()) {
-        headers.insert(HeaderName::from_static(name), value);
+        headers.insert(name, value);
     }
 }
 
 fn state_headers(state: &ValueState) -> HeaderMap {
-    let mut headers = HeaderMap::new();
-    insert(&mut headers, "overlay-current", Some(state.doubt().is_none().to_string()));
-    insert(&mut headers, "overlay-remembers-since", state.state().remembers_since_ms.and_then(rfc3339));
-    insert(&mut headers, "cache-control", Some("no-cache".to_owned()));
+    // A value adds its own, and to grow would cost as much as all of them.
+    let mut headers = HeaderMap::with_capacity(12);
+    headers.insert(CURRENT, HeaderValue::from_static(if state.doubt().is_none() { "true" } else { "false" }));
+    insert(&mut headers, REMEMBERS_SINCE, state.state().remembers_since_ms.and_then(rfc3339));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers
 }

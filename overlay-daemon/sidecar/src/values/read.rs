@@ -2,19 +2,25 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{Path, RawQuery, State};
-use axum::http::{HeaderMap, Method, StatusCode, header};
-use axum::response::{IntoResponse, Response};
-use overlay_client::{Value, ValueError};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::response::Response;
+use overlay_client::{Topic, Value, ValueError, ValueState};
 use overlay_core::values::NEVER;
 
-use super::{READ_TIMEOUT, etag, insert, long_poll, state_headers, values};
+use super::{READ_TIMEOUT, REMEMBERS_SINCE, etag, insert, long_poll, state_headers, values};
 use crate::Sidecar;
 use crate::authorization::BearerToken;
 use crate::format::time::rfc3339;
 use crate::format::value_json;
 use crate::objects::{self, Conditions};
 use crate::problem::Problem;
+
+const VERSION: HeaderName = HeaderName::from_static("overlay-version");
+const EXPIRES: HeaderName = HeaderName::from_static("overlay-expires");
+const OBJECT: HeaderName = HeaderName::from_static("overlay-object");
+const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
 
 pub(crate) async fn get(
     State(sidecar): State<Arc<Sidecar>>,
@@ -37,31 +43,58 @@ pub(crate) async fn get(
         lookup = Box::pin(long_poll::await_news(&sidecar, &values, &key, &lookup, wait)).await?;
     }
     let (value, state) = lookup?;
-    let mut described = state_headers(&state);
-    insert(&mut described, "preference-applied", wait.map(|wait| format!("wait={}", wait.as_secs())));
-    let Some(value) = value else {
-        let since = state.state().remembers_since_ms.and_then(rfc3339).unwrap_or_default();
-        let hint = value_json::folder_hint(key.as_str()).map(|hint| format!(" ({hint}: GET /values?key=flags/*)"));
-        let hint = hint.unwrap_or_default();
-        let detail = format!("the key has no value{hint}. The mesh remembers what was set since {since}");
-        return Ok((described, Problem::new(StatusCode::NOT_FOUND, detail)).into_response());
+    let mut response = match value {
+        None => absent(&key, &state),
+        Some(value) if method == Method::GET && value.object().is_some() => {
+            Box::pin(download(&sidecar, &token, &value, &state, &headers)).await?
+        }
+        Some(value) => present(&value, &state, &headers)?,
     };
+    insert(response.headers_mut(), PREFERENCE_APPLIED, wait.map(|wait| format!("wait={}", wait.as_secs())));
+    Ok(response)
+}
+
+pub(super) fn absent(key: &Topic, state: &ValueState) -> Response {
+    let headers = state_headers(state);
+    let since = headers.get(REMEMBERS_SINCE).and_then(|since| since.to_str().ok()).unwrap_or_default();
+    let hint = value_json::folder_hint(key.as_str()).map(|hint| format!(" ({hint}: GET /values?key=flags/*)"));
+    let detail = ["the key has no value", &hint.unwrap_or_default(), ". The mesh remembers what was set since ", since];
+    Problem::new(StatusCode::NOT_FOUND, detail.concat()).with_headers(headers)
+}
+
+/// The answer with a value. For a large one, it lacks the content.
+pub(super) fn present(value: &Value, state: &ValueState, request: &HeaderMap) -> Result<Response, Problem> {
     let etag = etag(value.entry());
-    let conditions = Conditions::of(&headers, &etag)?;
-    let mut response = match value.object() {
-        _ if conditions.is_known => StatusCode::NOT_MODIFIED.into_response(),
-        Some(_) if method == Method::HEAD => {
-            ([(header::CONTENT_LENGTH, value.size())], [(header::ACCEPT_RANGES, "bytes")]).into_response()
+    let is_known = Conditions::of(request, &etag)?.is_known;
+    let mut headers = value_headers(value, state, etag);
+    let mut response = Response::new(Body::empty());
+    match value.bytes() {
+        _ if is_known => *response.status_mut() = StatusCode::NOT_MODIFIED,
+        Some(bytes) => *response.body_mut() = bytes.into(),
+        None => {
+            headers.insert(header::CONTENT_LENGTH, value.size().into());
+            headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
         }
-        Some(name) => {
-            Box::pin(objects::download(&sidecar, &token, name, conditions.range(&headers))).await.map_err(lost)?
-        }
-        None => value.bytes().unwrap_or_default().into_response(),
-    };
+    }
+    *response.headers_mut() = headers;
+    Ok(response)
+}
+
+/// The answer with the content of a large value, which comes from a daemon.
+async fn download(
+    sidecar: &Sidecar,
+    token: &BearerToken,
+    value: &Value,
+    state: &ValueState,
+    request: &HeaderMap,
+) -> Result<Response, Problem> {
+    let etag = etag(value.entry());
+    let conditions = Conditions::of(request, &etag)?;
+    let Some(name) = value.object().filter(|_| !conditions.is_known) else { return present(value, state, request) };
+    let mut response = objects::download(sidecar, token, name, conditions.range(request)).await.map_err(lost)?;
     if !response.status().is_client_error() {
-        describe(&value, etag, &mut described);
-        response.headers_mut().remove("overlay-expires");
-        response.headers_mut().extend(described);
+        response.headers_mut().remove(EXPIRES);
+        response.headers_mut().extend(value_headers(value, state, etag));
     }
     Ok(response)
 }
@@ -75,14 +108,16 @@ fn lost(problem: Problem) -> Problem {
     }
 }
 
-fn describe(value: &Value, etag: String, headers: &mut HeaderMap) {
-    let at_ms = value.entry().stamp().at_ms;
-    insert(headers, "content-type", Some(value.content_type().unwrap_or("application/octet-stream").to_owned()));
-    insert(headers, "etag", Some(etag));
-    insert(headers, "overlay-version", Some(value.version().to_string()));
-    insert(headers, "overlay-expires", rfc3339(at_ms).filter(|_| at_ms != NEVER));
-    insert(headers, "overlay-object", value.object().map(|name| name.to_string()));
+fn value_headers(value: &Value, state: &ValueState, etag: String) -> HeaderMap {
+    let mut headers = state_headers(state);
+    let content_type = value.content_type().and_then(|text| HeaderValue::from_str(text).ok());
+    headers.insert(header::CONTENT_TYPE, content_type.unwrap_or(HeaderValue::from_static("application/octet-stream")));
+    insert(&mut headers, header::ETAG, Some(etag));
+    insert(&mut headers, VERSION, Some(value.version().to_string()));
+    insert(&mut headers, EXPIRES, Some(value.entry().stamp().at_ms).filter(|at_ms| *at_ms != NEVER).and_then(rfc3339));
+    insert(&mut headers, OBJECT, value.object().map(|name| name.to_string()));
     // Whoever set it chose its type, and it must not run in a browser.
-    insert(headers, "x-content-type-options", Some("nosniff".to_owned()));
-    insert(headers, "content-security-policy", Some("sandbox".to_owned()));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    headers
 }

@@ -211,7 +211,7 @@ async fn finish_answer(State(metrics): State<Arc<Metrics>>, request: Request, ne
     let began = Instant::now();
     let response = problem::complete(next.run(request).await).await;
     if let Some(route) = route {
-        metrics.count_request(route, response.status(), began.elapsed());
+        metrics.count_request(route, &response, began.elapsed());
     }
     response
 }

@@ -7,6 +7,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::response::Response;
 use axum::routing::get;
 use overlay_client::Client;
 use overlay_core::counts::Cause;
@@ -16,6 +17,7 @@ use prometheus::{
 };
 
 use super::feed::Item;
+use super::values::CURRENT;
 
 /// The beginning of a path, and its label `route`. Other requests are not counted.
 const ROUTES: [(&str, &str); 5] = [
@@ -38,6 +40,7 @@ pub(super) struct Metrics {
     not_current: IntGaugeVec,
     messages: IntCounter,
     gaps: IntCounter,
+    reads_not_current: IntCounter,
 }
 
 /// The client counts these itself, so they are made anew for each scrape.
@@ -96,6 +99,10 @@ impl Metrics {
             subscriptions: gauge(Opts::new("overlay_sidecar_subscriptions", "Open subscriptions."))?,
             messages: counter("overlay_sidecar_messages_delivered_total", "Messages sent to subscribers.")?,
             gaps: counter("overlay_sidecar_gaps_total", "Gap events sent to subscribers, who have missed messages.")?,
+            reads_not_current: counter(
+                "overlay_sidecar_value_reads_not_current_total",
+                "Reads and lists of values whose answer said that it is not current.",
+            )?,
             registry,
         })
     }
@@ -106,9 +113,9 @@ impl Metrics {
     }
 
     /// Counts an answered request of the application.
-    pub(super) fn count_request(&self, route: &str, status: StatusCode, duration: Duration) {
+    pub(super) fn count_request(&self, route: &str, response: &Response, duration: Duration) {
         let [ok, invalid, denied, throttled, unavailable] = RESULTS;
-        let result = match status.as_u16() {
+        let result = match response.status().as_u16() {
             200..=399 => ok,
             // That a key is absent is an answer.
             404 if route == "values" => ok,
@@ -119,6 +126,9 @@ impl Metrics {
         };
         self.requests.with_label_values(&[route, result]).inc();
         self.duration.with_label_values(&[route]).observe(duration.as_secs_f64());
+        if route == "values" && response.headers().get(CURRENT).is_some_and(|current| current == "false") {
+            self.reads_not_current.inc();
+        }
     }
 
     /// Serves `/metrics`.

@@ -111,6 +111,8 @@ fn while_the_daemon_is_frozen_the_copy_answers_and_polls_say_that_it_is_not_curr
         ensure!(target.status(&token, &random_revocation())? == 404);
     }
     target.await_copy(&token, random_revocation)?;
+    target.write("PUT", "/values/large", &"x".repeat(100_000))?;
+    target.await_copy(&token, || "/values/large".to_owned())?;
     let poll = target.poll("flags/a", &tag)?;
 
     let daemon = target.mesh.process_of(&target.daemon)?;
@@ -122,6 +124,10 @@ fn while_the_daemon_is_frozen_the_copy_answers_and_polls_say_that_it_is_not_curr
     assert_eq!(target.get_with(&token, "/values/revoked/a", &[])?, (200, "false".into(), "1".into()));
     ensure!(target.status(&token, &random_revocation())? == 503, "a key under a source counts as absent");
     ensure!(target.status(&unseen_token, "/values/flags/a")? == 503, "no daemon has seen this token");
+    ensure!(target.sidecar.send("HEAD", "/values/large", "", &[("authorization", &token)])?.status() == 200);
+    ensure!(target.get_with(&token, "/values/large", &[])?.2.contains("only daemons have the content"));
+    let metrics = http::get(target.sidecar.metrics_address()?, "/metrics")?.body;
+    ensure!(http::metric_sum(&metrics, "overlay_sidecar_value_reads_not_current_total") == Some(4.0), "{metrics}");
     ensure!(target.sidecar.send("GET", "/readyz", "", &[])?.status() == 200);
 
     kill_process(daemon, Signal::CONT)?;

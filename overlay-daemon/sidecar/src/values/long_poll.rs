@@ -42,12 +42,28 @@ impl Gist {
     }
 }
 
-/// The time in `Prefer: wait=SECONDS`. Open Policy Agent sends it as a parameter of another preference.
-pub(super) fn wait(headers: &HeaderMap) -> Option<Duration> {
+/// What follows `Prefer: wait=`. Open Policy Agent sends it as a parameter of another preference.
+fn wait_text(headers: &HeaderMap) -> Option<&str> {
     let lines = headers.get_all("prefer").iter().filter_map(|line| line.to_str().ok());
     let mut preferences = lines.flat_map(|line| line.split([',', ';'])).filter_map(|it| it.split_once('='));
     let (_, seconds) = preferences.find(|(name, _)| name.trim().eq_ignore_ascii_case("wait"))?;
-    Some(Duration::from_secs(seconds.trim().trim_matches('"').parse().ok()?).min(MAX_WAIT))
+    Some(seconds.trim().trim_matches('"'))
+}
+
+/// The time in `Prefer: wait=SECONDS`.
+pub(super) fn wait(headers: &HeaderMap) -> Option<Duration> {
+    Some(Duration::from_secs(wait_text(headers)?.parse().ok()?).min(MAX_WAIT))
+}
+
+/// Why a request that was meant to wait does not, so that its loop would spin.
+pub(super) fn warning(headers: &HeaderMap) -> Option<&'static str> {
+    wait_text(headers)?;
+    if wait(headers).is_none() {
+        return Some("the request did not wait: wait= takes whole seconds without a unit, such as wait=60");
+    }
+    let tags = headers.get(header::IF_NONE_MATCH)?.as_bytes();
+    let lacks_quotes = !tags.is_empty() && tags != b"*" && !tags.contains(&b'"');
+    lacks_quotes.then_some("the request did not wait: If-None-Match takes the ETag with its quotes")
 }
 
 /// A client waits while it would get 304, or for a first value if it has none.

@@ -51,7 +51,7 @@ fn etag(entry: &Entry) -> String {
     ["\"", &hash.to_hex()[..32], "\""].concat()
 }
 
-const CURRENT: HeaderName = HeaderName::from_static("overlay-current");
+pub(super) const CURRENT: HeaderName = HeaderName::from_static("overlay-current");
 const REMEMBERS_SINCE: HeaderName = HeaderName::from_static("overlay-remembers-since");
 
 fn insert(headers: &mut HeaderMap, name: HeaderName, text: Option<String>) {

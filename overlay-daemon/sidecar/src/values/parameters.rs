@@ -40,7 +40,8 @@ impl Parameters {
             match Some(&*name).filter(|name| possible.contains(name)) {
                 Some("ttl") => {
                     let ttl = parse_duration(&value).ok().filter(|ttl| !ttl.is_zero());
-                    let ttl = ttl.ok_or_else(|| wrong(&"must be a number above 0 with a unit, such as 60s or 7d"))?;
+                    let ttl =
+                        ttl.ok_or_else(|| wrong(&"must be a number with a unit, from 1ms to 365d, such as 60s or 7d"))?;
                     own.options = own.options.with_ttl(ttl);
                 }
                 Some("object") => own.object = Some(value.parse().map_err(|error| wrong(&error))?),

@@ -7,20 +7,23 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use overlay_client::{Topic, Value, ValueError, ValueState};
+use overlay_core::counts::Cause;
 use overlay_core::values::NEVER;
+use tokio::time::timeout;
 
 use super::{READ_TIMEOUT, REMEMBERS_SINCE, etag, insert, long_poll, state_headers, values};
-use crate::Sidecar;
 use crate::authorization::BearerToken;
 use crate::format::time::rfc3339;
 use crate::format::value_json;
 use crate::objects::{self, Conditions};
 use crate::problem::Problem;
+use crate::{Sidecar, warning};
 
 const VERSION: HeaderName = HeaderName::from_static("overlay-version");
 const EXPIRES: HeaderName = HeaderName::from_static("overlay-expires");
 const OBJECT: HeaderName = HeaderName::from_static("overlay-object");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
+const ONLY_IN_DAEMONS: &str = "no daemon answers, and only daemons have the content of a large value";
 
 pub(crate) async fn get(
     State(sidecar): State<Arc<Sidecar>>,
@@ -51,6 +54,7 @@ pub(crate) async fn get(
         Some(value) => present(&value, &state, &headers)?,
     };
     insert(response.headers_mut(), PREFERENCE_APPLIED, wait.map(|wait| format!("wait={}", wait.as_secs())));
+    warning::add(&mut response, long_poll::warning(&headers));
     Ok(response)
 }
 
@@ -59,7 +63,12 @@ pub(super) fn absent(key: &Topic, state: &ValueState) -> Response {
     let since = headers.get(REMEMBERS_SINCE).and_then(|since| since.to_str().ok()).unwrap_or_default();
     let hint = value_json::folder_hint(key.as_str()).map(|hint| format!(" ({hint}: GET /values?key=flags/*)"));
     let detail = ["the key has no value", &hint.unwrap_or_default(), ". The mesh remembers what was set since ", since];
-    Problem::new(StatusCode::NOT_FOUND, detail.concat()).with_headers(headers)
+    let mut response = Problem::new(StatusCode::NOT_FOUND, detail.concat()).with_headers(headers);
+    warning::add(
+        &mut response,
+        key.as_str().starts_with('/').then_some("the key begins with '/': is one too many in the URL?"),
+    );
+    response
 }
 
 /// The answer with a value. For a large one, it lacks the content.
@@ -91,7 +100,14 @@ async fn download(
     let etag = etag(value.entry());
     let conditions = Conditions::of(request, &etag)?;
     let Some(name) = value.object().filter(|_| !conditions.is_known) else { return present(value, state, request) };
-    let mut response = objects::download(sidecar, token, name, conditions.range(request)).await.map_err(lost)?;
+    let download = objects::download(sidecar, token, name, conditions.range(request));
+    let is_away = state.state().doubt.is_some_and(|doubt| doubt.cause == Cause::Disconnected);
+    let downloaded = if is_away {
+        timeout(READ_TIMEOUT, download).await.map_err(|_| Problem::unavailable(ONLY_IN_DAEMONS))?
+    } else {
+        download.await
+    };
+    let mut response = downloaded.map_err(lost)?;
     if !response.status().is_client_error() {
         response.headers_mut().remove(EXPIRES);
         response.headers_mut().extend(value_headers(value, state, etag));

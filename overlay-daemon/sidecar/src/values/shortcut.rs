@@ -42,7 +42,7 @@ impl Shortcut {
             Ok((None, state)) => absent(&key, &state),
             Err(error) => Problem::from(error).into_response(),
         };
-        self.sidecar.metrics.count_request("values", response.status(), began.elapsed());
+        self.sidecar.metrics.count_request("values", &response, began.elapsed());
         Some(response)
     }
 

@@ -54,12 +54,17 @@ fn a_doubtful_request_is_served_with_a_warning() -> Result<()> {
         ("GET", &format!("/objects/b3:{}?download", "0".repeat(64)), 403, Some("were ignored")),
         ("GET", "/values?key=flags/&watch", 200, Some("such as flags/*")),
         ("GET", "/values?key=flags/*&watch", 200, None),
+        ("GET", "/values/flags/none", 404, None),
         ("DELETE", "/values/flags/", 204, Some("such as flags/*")),
     ] {
         let response = app.send(method, path, b"", &[])?;
         let text = header(&response, "overlay-warning");
         let is_expected = warning.map_or(text.is_empty(), |warning| text.contains(warning));
         ensure!(response.status() == status && is_expected, "{method} {path}: {response:?}");
+    }
+    for (tag, wait, warning) in [("\"a\"", "wait=1s", "whole seconds"), ("a", "wait=1", "with its quotes")] {
+        let response = app.send("GET", "/values/flags/a", b"", &[("if-none-match", tag), ("prefer", wait)])?;
+        ensure!(header(&response, "overlay-warning").contains(warning), "{response:?}");
     }
     Ok(())
 }

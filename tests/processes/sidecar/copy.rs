@@ -3,7 +3,10 @@
 use std::process::{Command, Stdio};
 
 use overlay_client::{Client, Endpoint, TokenFile, ValueError};
+use overlay_core::frame::{AppProto, Flags, Frame};
+use overlay_core::identity::TenantId;
 use overlay_tests::files::replace;
+use overlay_tests::oap::LocalClient;
 use overlay_tests::{http, local_mesh};
 use rustix::process::{Signal, kill_process};
 
@@ -200,6 +203,66 @@ fn a_token_that_expires_while_the_daemon_is_frozen_reads_nothing() -> Result<()>
         }
     }
     anyhow::bail!("no token has lasted for one read")
+}
+
+/// Opens a copy without the library, and sends each change after the answer to the last. Returns the last status.
+fn change_keys(target: &Target, token: &str, changes: &[String]) -> Result<u16> {
+    let mut client = LocalClient::local(&target.daemon.socket)?;
+    let frame = |flags, payload: Vec<u8>| Frame::new(flags, AppProto::VALUES, TenantId(0), 3, payload.into());
+    let cap = token.trim_start_matches("Bearer ").to_owned().into();
+    client.send(&Frame { cap, ..frame(Flags::REQ | Flags::START, br#"{"op":"copy"}"#.to_vec()) })?;
+    let mut status = client.receive_code()?;
+    for lines in changes {
+        if status == 206 {
+            client.send(&frame(Flags::REQ, [&[0; 8], lines.as_bytes()].concat()))?;
+            status = client.receive_code()?;
+        }
+    }
+    Ok(status)
+}
+
+#[test]
+fn a_daemon_checks_each_key_that_is_added_to_a_copy_and_bounds_them() -> Result<()> {
+    let target = Target::with_source()?;
+    let reader = target.create_token(&["--read", "flags/*"])?;
+    let keys = |numbers: std::ops::Range<usize>| numbers.map(|number| format!("+flags/{number}\n")).collect::<String>();
+    let in_parts = |parts: usize| Vec::from_iter((0..parts).map(|part| keys(part * 250..(part + 1) * 250)));
+    for (changes, status) in [
+        (vec!["+flags/a\n".to_owned(), "-flags/a\n+flags/*\n".to_owned()], 206),
+        (vec!["+flags/a\n".to_owned(), "+secret\n".to_owned()], 403),
+        (vec!["+*\n".to_owned()], 403),
+        (vec!["flags/a\n".to_owned()], 400),
+        (vec![keys(0..251)], 400),
+        (in_parts(65), 206),
+        (in_parts(66), 413),
+    ] {
+        assert_eq!(change_keys(&target, &reader, &changes)?, status, "{:.40}", changes.concat());
+    }
+    assert_eq!(change_keys(&target, &target.create_token(&["--write", "*"])?, &[])?, 403);
+    Ok(())
+}
+
+#[test]
+fn a_watch_works_although_the_daemon_has_no_room_for_the_names_of_its_copy() -> Result<()> {
+    let mesh = Mesh::start(&one_mesh("one", Profile::Micronode, "replicas: 1, values: {memory: 1Mi}"))?;
+    let daemon = mesh.ready()?.remove(0);
+    let target = Target { sidecar: Sidecar::start(&mesh, &daemon, "sidecar")?, mesh, daemon };
+    let token = target.token()?;
+    let key = |number: usize| format!("{number:0250}");
+    // Such a prefix takes 630 bytes, so the daemon refuses one of the last lists.
+    for list in 0..56 {
+        let prefixes = (list * 32..(list + 1) * 32).map(|number| format!("key={}*", key(number)));
+        let path = format!("/values?{}", prefixes.collect::<Vec<_>>().join("&"));
+        ensure!(target.status(&token, &path)? == 200, "list {list}");
+    }
+    let poll = target.poll(&key(7), "")?;
+    target.write("PUT", &format!("/values/{}", key(7)), "first")?;
+    ensure!(poll.answer()?.1.ends_with("first"));
+    // The copy takes no further keys now, so this watch has a stream of its own.
+    let _watch = target.sidecar.send("GET", "/values?key=other&watch", "", &[("authorization", &token)])?;
+    wait::until_true("a second stream", || {
+        Ok(http::metric_sum(&target.daemon.metrics()?, "overlay_value_watchers") == Some(2.0))
+    })
 }
 
 #[tokio::test]

@@ -16,6 +16,8 @@ pub(super) struct Holdings {
     store: Store,
     /// The entries that the daemon of this session has not sent, or has forgotten.
     unseen: Store,
+    /// Those of them that came from another session after the daemon had begun to send their keys.
+    learnt: Store,
     /// The entries that a current daemon has lacked, and that can't be on their way.
     hidden: Store,
     /// How often a daemon has had one of those after all.
@@ -66,6 +68,7 @@ impl Holdings {
     }
 
     fn handle_change(&mut self, entry: &Entry, interests: &mut Interests) {
+        self.learnt.remove(entry.key_bytes());
         self.hidden.remove(entry.key_bytes());
         self.lost.remove(entry.key_bytes());
         if let Some(until_ms) = entry.lost_until_ms() {
@@ -85,6 +88,7 @@ impl Holdings {
         self.unseen.remove(entry.key_bytes());
         if entry.may_be_held() {
             self.unseen.insert(entry.clone());
+            self.learnt.insert(entry.clone());
         }
         if expires(entry) {
             self.due_ms = self.due_ms.min(entry.stamp().at_ms);
@@ -95,6 +99,7 @@ impl Holdings {
     pub(super) fn handle_entry(&mut self, entry: &Entry, interests: &mut Interests) {
         let key = entry.key_bytes();
         self.unseen.remove(key);
+        self.learnt.remove(key);
         self.merge(entry, interests);
         // The daemon keeps the tombstone of a lost content until the key changes. It purges any other.
         if entry.kind() == Kind::Forgotten && entry.lost_until_ms().is_none() {
@@ -131,6 +136,7 @@ impl Holdings {
     pub(super) fn expect(&mut self, filter: &TopicFilter) {
         for entry in self.store.matching(filter).filter(|entry| entry.may_be_held()) {
             self.unseen.insert(entry.clone());
+            self.learnt.remove(entry.key_bytes());
             self.due_ms = 0;
         }
     }
@@ -155,7 +161,7 @@ impl Holdings {
     }
 
     fn remove(&mut self, key: &[u8]) {
-        for store in [&mut self.store, &mut self.unseen, &mut self.hidden, &mut self.lost] {
+        for store in [&mut self.store, &mut self.unseen, &mut self.learnt, &mut self.hidden, &mut self.lost] {
             store.remove(key);
         }
     }
@@ -202,10 +208,14 @@ impl Holdings {
     fn review_unseen(&mut self, entry: &Entry, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
         let key = entry.key_bytes();
         let is_held = self.store.get(key) == Some(entry);
+        // The daemon would have sent a deletion, so a purge shows nothing about such an entry. The values of the client's own
+        // slow replace may well be older than a purge.
+        let is_on_its_way =
+            self.learnt.get(key).is_some() && entry.version().unix_ms() >= standing.horizon.remembers_since_ms();
         let tombstone = if expires(entry) && entry.stamp().at_ms <= unix_ms {
             Some(entry.ended(Kind::Expired, entry.stamp().at_ms))
         } else {
-            standing.rules_out(entry).then(|| entry.ended(Kind::Deleted, unix_ms))
+            (!is_on_its_way && standing.rules_out(entry)).then(|| entry.ended(Kind::Deleted, unix_ms))
         };
         if !is_held {
             self.unseen.remove(key);
@@ -213,7 +223,7 @@ impl Holdings {
             self.unseen.remove(key);
             self.store.insert(tombstone.clone());
             self.handle_change(&tombstone, interests);
-        } else if standing.doubt.is_some() || standing.may_expect(entry) {
+        } else if is_on_its_way || standing.doubt.is_some() || standing.may_expect(entry) {
             // It may still come.
         } else if interests.is_watched(entry.key()) {
             self.hidden.merge(entry);

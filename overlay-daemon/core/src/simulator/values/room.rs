@@ -226,28 +226,36 @@ impl Run {
 
 #[test]
 fn replaces_and_purges_keep_every_answered_write_whatever_fails() {
-    for_each_seed(0..6, |seed| {
-        let mut random = Random::new(!seed);
-        let mut scene = Scene::new(seed, (3 + random.index(3), random.pick(&[2, 6])), limits());
-        let [source, service] = [0, 1].map(|daemon| scene.add(REVOKED, At::First(daemon)));
-        let churner = scene.add("sessions/*", At::First(2));
-        let watcher = scene.add("*", At::First(random.index(3)));
-        let mut run = Run { scene, source, service, churner, original: Vec::new(), sessions: 0 };
-        for _ in 0..4 {
-            (0..random.pick(&[3, 15])).for_each(|_| run.act());
-            run.cause_fault();
-            (0..random.pick(&[2, 6, 15])).for_each(|_| run.act());
-            run.scene.mend();
-        }
-        for _ in 0..2 {
-            run.scene.mend();
-            run.scene.pass(30_000);
-        }
-        run.scene.accept(source, Job::replace(Vec::new(), REVOKED, 0));
-        run.scene.pass(12_000);
-        let content = |entry: &Entry| (entry.key().to_owned(), String::from_utf8_lossy(entry.content()).into_owned());
-        assert_eq!(run.scene.assert_equal(), run.original.iter().map(content).collect());
-        assert!(run.scene.client(watcher).is_synced());
-        assert!(run.scene.checked() > 10, "only {} comparisons", run.scene.checked());
-    });
+    for_each_seed(0..6, with_replaces_and_faults);
+}
+
+/// With this seed, the source's watch hears of a purge after its own slow replace was answered.
+#[test]
+fn a_purge_does_not_delete_the_values_of_a_clients_own_replace() {
+    with_replaces_and_faults(33_086_518_032_010);
+}
+
+fn with_replaces_and_faults(seed: u64) {
+    let mut random = Random::new(!seed);
+    let mut scene = Scene::new(seed, (3 + random.index(3), random.pick(&[2, 6])), limits());
+    let [source, service] = [0, 1].map(|daemon| scene.add(REVOKED, At::First(daemon)));
+    let churner = scene.add("sessions/*", At::First(2));
+    let watcher = scene.add("*", At::First(random.index(3)));
+    let mut run = Run { scene, source, service, churner, original: Vec::new(), sessions: 0 };
+    for _ in 0..4 {
+        (0..random.pick(&[3, 15])).for_each(|_| run.act());
+        run.cause_fault();
+        (0..random.pick(&[2, 6, 15])).for_each(|_| run.act());
+        run.scene.mend();
+    }
+    for _ in 0..2 {
+        run.scene.mend();
+        run.scene.pass(30_000);
+    }
+    run.scene.accept(source, Job::replace(Vec::new(), REVOKED, 0));
+    run.scene.pass(12_000);
+    let content = |entry: &Entry| (entry.key().to_owned(), String::from_utf8_lossy(entry.content()).into_owned());
+    assert_eq!(run.scene.assert_equal(), run.original.iter().map(content).collect());
+    assert!(run.scene.client(watcher).is_synced());
+    assert!(run.scene.checked() > 10, "only {} comparisons", run.scene.checked());
 }

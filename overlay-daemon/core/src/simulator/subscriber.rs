@@ -111,7 +111,9 @@ impl Subscriber {
             }
         }
         let is_used = |number| self.applications.iter().any(|application| application.feed() == Some(number));
-        let unused = self.feeds.extract_if(.., |number, _| !(is_used(*number) || self.is_sidecar && *number == LIVE));
+        let is_kept = |number| is_used(number) || self.is_sidecar && number == LIVE;
+        let numbers: Vec<_> = self.feeds.keys().copied().filter(|number| !is_kept(*number)).collect();
+        let unused = numbers.iter().filter_map(|number| self.feeds.remove_entry(number));
         unused.for_each(|(_, mut feed)| feed.connection.close(network));
     }
 

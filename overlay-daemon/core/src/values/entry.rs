@@ -79,6 +79,7 @@ impl fmt::Display for Version {
 /// A text is not a [`Version`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a version has 32 hexadecimal digits")]
+#[non_exhaustive]
 pub struct InvalidVersion;
 
 impl FromStr for Version {

@@ -18,6 +18,9 @@ pub const LOCAL_SUBJECT: &str = "local";
 pub const MAX_CLAIM_ENTRIES: usize = 64;
 /// Milliseconds by which a token is accepted before its `nbf`, since clocks differ.
 pub const CLOCK_SKEW_MS: u64 = 5_000;
+/// The keys of followers' reports begin with this. An entry of `write` under it is only the right to report: it allows
+/// neither objects nor requests for many keys.
+pub const REPORT_PREFIX: &str = ".overlay/reports/";
 
 /// What a request needs a token for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +39,10 @@ pub enum Action<'a> {
     ReadSome,
     /// Set and delete these values.
     Write(&'a TopicFilter),
-    /// Set any value at all. That includes storing objects, since they are the content of large values.
+    /// Set any value at all.
     WriteSome,
+    /// Set many values at once, and store the objects that are the content of large values.
+    WriteLarge,
     /// Read the state of the daemon.
     Admin,
     /// Send gossip. Needs leave to publish on every topic. In version 1 of the tokens, on any.
@@ -109,6 +114,19 @@ impl ValueRights {
     #[must_use]
     pub fn all() -> Self {
         Self { read: vec![TopicFilter::all()], write: vec![TopicFilter::all()] }
+    }
+
+    /// The entries of `write` that are more than the right to report.
+    fn full_write(&self) -> impl Iterator<Item = &TopicFilter> {
+        self.write.iter().filter(|keys| !keys.as_str().starts_with(REPORT_PREFIX))
+    }
+
+    /// To replace or delete a prefix leaves a note, and all clients share the room for those.
+    fn allows_write(&self, keys: &TopicFilter) -> bool {
+        match keys.prefix() {
+            Some(_) => self.full_write().any(|allowed| allowed.covers(keys)),
+            None => self.write.iter().any(|allowed| allowed.covers(keys)),
+        }
     }
 }
 
@@ -260,13 +278,14 @@ impl Grant {
             Action::Publish(topics) => (&self.claims.publish, topics),
             Action::Subscribe(topics) => (&self.claims.subscribe, topics),
             Action::Read(keys) if covers(&self.claims.values.read, keys) => return Ok(()),
-            Action::Write(keys) if covers(&self.claims.values.write, keys) => return Ok(()),
+            Action::Write(keys) if self.claims.values.allows_write(keys) => return Ok(()),
             Action::WriteSome if !self.claims.values.write.is_empty() => return Ok(()),
+            Action::WriteLarge if self.claims.values.full_write().next().is_some() => return Ok(()),
             Action::ReadSome if !self.claims.values.read.is_empty() => return Ok(()),
             Action::Read(_) | Action::ReadSome => {
                 return no("the token does not allow to read these keys: add them to values.read of its holder");
             }
-            Action::Write(_) | Action::WriteSome => {
+            Action::Write(_) | Action::WriteSome | Action::WriteLarge => {
                 return no("the token does not allow to write these keys: add them to values.write of its holder");
             }
             Action::Get if self.claims.objects.get => return Ok(()),

@@ -9,7 +9,7 @@ use super::registry::MetricsRegistry;
 type Series = (&'static str, &'static str, Figure);
 type Figure = fn(ValueStats) -> u64;
 
-const GAUGES: [Series; 15] = [
+const GAUGES: [Series; 16] = [
     ("overlay_values", "Keys that have a value.", |it| it.values),
     ("overlay_value_tombstones", "Keys that were deleted or have expired, and still count against the limits.", |it| {
         it.tombstones
@@ -24,6 +24,9 @@ const GAUGES: [Series; 15] = [
         |it| it.remembers_since_ms / 1_000,
     ),
     ("overlay_value_tombstone_bytes", "The part of overlay_value_bytes that tombstones take.", |it| it.tombstone_bytes),
+    ("overlay_value_report_bytes", "Bytes that followers' reports take, besides overlay_value_bytes.", |it| {
+        it.report_bytes
+    }),
     ("overlay_value_keys_limit", "The most keys for which the daemon accepts writes.", |it| it.max_keys),
     ("overlay_value_bytes", "Bytes that values take in memory.", |it| it.bytes),
     ("overlay_value_bytes_limit", "The most bytes for which the daemon accepts writes.", |it| it.max_bytes),

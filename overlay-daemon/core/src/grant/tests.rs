@@ -161,3 +161,22 @@ fn gossip_needs_leave_to_publish() {
     assert_eq!([grant(&["*"], 2), grant(&["news"], 2), grant(&[], 2)], [true, false, false]);
     assert_eq!([grant(&["*"], 1), grant(&["news"], 1), grant(&[], 1)], [true, true, false]);
 }
+
+#[test]
+fn the_right_to_report_allows_only_single_keys_under_its_prefix() {
+    let keys = |text: &str| text.parse::<TopicFilter>().unwrap();
+    let allowed = |write: &str| {
+        let values = ValueRights { read: Vec::new(), write: vec![keys(write)] };
+        let claims = Claims { values, ..claims() };
+        let grant = Grant::new(claims, signed_by(), &NODE.parse().unwrap(), &Principal::Local, 150_000).unwrap();
+        let actions = [
+            Action::Write(&keys(".overlay/reports/edge/pod")),
+            Action::Write(&keys(".overlay/reports/shop/pod")),
+            Action::Write(&keys(".overlay/reports/edge/*")),
+            Action::WriteLarge,
+        ];
+        actions.map(|action| grant.permit(action, TenantId(0)).is_ok())
+    };
+    assert_eq!(allowed(".overlay/reports/edge/*"), [true, false, false, false]);
+    assert_eq!(allowed("*"), [true; 4]);
+}

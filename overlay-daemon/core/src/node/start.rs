@@ -57,7 +57,7 @@ impl Node {
         let is_for_value = || match &purpose {
             Purpose::Get(name) | Purpose::Has(name) => self.cx.values.shows_object(*name, grant, start.tenant),
             Purpose::Put(_) | Purpose::Upload(_) | Purpose::Extend(..) | Purpose::Claim(_) | Purpose::Capacity => {
-                grant.permit(Action::WriteSome, start.tenant).is_ok()
+                grant.permit(Action::WriteLarge, start.tenant).is_ok()
             }
             Purpose::Remove(_) | Purpose::List | Purpose::Link { .. } => false,
         };

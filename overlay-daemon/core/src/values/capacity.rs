@@ -5,6 +5,7 @@ use std::ops::{Add, AddAssign};
 
 use super::entry::Entry;
 use super::purge::Watermark;
+use super::reports::is_report;
 use crate::config::ValueLimits;
 use crate::status::{Refusal, Rejection, Status};
 
@@ -12,6 +13,8 @@ use crate::status::{Refusal, Rejection, Status};
 const HARD_CAP: u64 = 2;
 /// A purge frees this part of the limits more than is needed, so that the next writes don't wait for another.
 const PURGE_SHARE: u64 = 8;
+/// Reports may take this part of `values.memory`, in addition to it.
+const REPORT_SHARE: u64 = 4;
 
 pub(super) const NO_ROOM: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "the mesh has no room for the value", 30_000);
@@ -21,30 +24,52 @@ pub(super) const KEPT_FOR_DAEMONS: &str =
 pub(super) const KEPT_FOR_REPLACE: &str =
     ". Keys that were deleted or have expired since a replace began are kept until it ends";
 
-/// A number of entries, and their bytes.
+/// A number of entries, and their bytes. Reports count apart, so that they never take the room of another value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Usage {
     pub(super) keys: u64,
     pub(super) bytes: u64,
+    pub(super) report_bytes: u64,
 }
 
 impl Usage {
     pub(super) fn of(entry: &Entry) -> Self {
-        Self { keys: 1, bytes: entry.memory() }
+        if is_report(entry) {
+            return Self { report_bytes: entry.memory(), ..Self::default() };
+        }
+        Self { keys: 1, bytes: entry.memory(), report_bytes: 0 }
     }
 
     pub(super) fn limit(limits: &ValueLimits) -> Self {
-        Self { keys: limits.max_keys, bytes: limits.memory_bytes }
+        Self { keys: limits.max_keys, bytes: limits.memory_bytes, report_bytes: limits.memory_bytes / REPORT_SHARE }
+    }
+
+    /// All its bytes.
+    pub(super) fn memory(self) -> u64 {
+        self.bytes + self.report_bytes
+    }
+
+    pub(super) fn without_reports(self) -> Self {
+        Self { report_bytes: 0, ..self }
+    }
+
+    /// Combines each part with the same part of `other`.
+    fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            keys: combine(self.keys, other.keys),
+            bytes: combine(self.bytes, other.bytes),
+            report_bytes: combine(self.report_bytes, other.report_bytes),
+        }
     }
 
     fn scaled(self, numerator: u64, denominator: u64) -> Self {
         let scale = |amount: u64| amount.saturating_mul(numerator) / denominator;
-        Self { keys: scale(self.keys), bytes: scale(self.bytes) }
+        Self { keys: scale(self.keys), bytes: scale(self.bytes), report_bytes: scale(self.report_bytes) }
     }
 
     /// By how much it exceeds `other`, in each part.
     pub(super) fn beyond(self, other: Self) -> Self {
-        Self { keys: self.keys.saturating_sub(other.keys), bytes: self.bytes.saturating_sub(other.bytes) }
+        self.zip(other, u64::saturating_sub)
     }
 
     pub(super) fn is_zero(self) -> bool {
@@ -54,10 +79,7 @@ impl Usage {
     /// What is lacking to grow by `growth` within `limit`. A part that does not grow lacks nothing.
     fn lack(self, growth: Self, limit: Self) -> Self {
         let excess = (self + growth).beyond(limit);
-        Self {
-            keys: if growth.keys > 0 { excess.keys } else { 0 },
-            bytes: if growth.bytes > 0 { excess.bytes } else { 0 },
-        }
+        excess.zip(growth, |excess, growth| if growth > 0 { excess } else { 0 })
     }
 }
 
@@ -65,7 +87,7 @@ impl Add for Usage {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        Self { keys: self.keys + other.keys, bytes: self.bytes + other.bytes }
+        self.zip(other, u64::add)
     }
 }
 
@@ -100,7 +122,7 @@ impl Growth {
     pub(super) fn lack(self, used: Usage, limits: &ValueLimits) -> Usage {
         let for_result = used.lack(self.added.beyond(self.removed), Usage::limit(limits));
         let for_all = self.lack_below_hard_cap(used, limits);
-        Usage { keys: for_result.keys.max(for_all.keys), bytes: for_result.bytes.max(for_all.bytes) }
+        for_result.zip(for_all, u64::max)
     }
 
     /// The same for what a peer has accepted.
@@ -111,17 +133,14 @@ impl Growth {
 
 /// Whether peers could send a third more before the hard cap.
 pub(super) fn has_recovered(used: Usage, limits: &ValueLimits) -> bool {
-    used.beyond(Usage::limit(limits).scaled(3 * HARD_CAP, 4)).is_zero()
+    used.without_reports().beyond(Usage::limit(limits).scaled(3 * HARD_CAP, 4)).is_zero()
 }
 
 /// Chooses the oldest tombstones that free `lack` and some more. None if all of them free too little.
 pub(super) fn choose_tombstones(mut tombstones: Vec<&Entry>, lack: Usage, limits: &ValueLimits) -> Option<Watermark> {
     tombstones.sort_unstable_by_key(|tombstone| tombstone.stamp().at_ms);
     let spare = Usage::limit(limits).scaled(1, PURGE_SHARE);
-    let wanted = Usage {
-        keys: if lack.keys > 0 { lack.keys + spare.keys } else { 0 },
-        bytes: if lack.bytes > 0 { lack.bytes + spare.bytes } else { 0 },
-    };
+    let wanted = lack.zip(spare, |lack, spare| if lack > 0 { lack + spare } else { 0 });
     let mut freed = Usage::default();
     let mut watermark = Watermark::default();
     for tombstone in tombstones {
@@ -138,6 +157,9 @@ pub(super) fn choose_tombstones(mut tombstones: Vec<&Entry>, lack: Usage, limits
 pub(super) fn no_room(lack: Usage, limits: &ValueLimits, remark: &str) -> Refusal {
     let detail = if lack.keys > 0 {
         format!(" within its limit of {} keys: raise values.maxKeys{remark}", limits.max_keys)
+    } else if lack.bytes == 0 {
+        let kib = Usage::limit(limits).report_bytes >> 10;
+        format!(" within the {kib} KiB for the reports of followers: raise values.memory{remark}")
     } else {
         format!(" within its limit of {} MiB: raise values.memory{remark}", limits.memory_bytes >> 20)
     };

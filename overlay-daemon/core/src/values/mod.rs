@@ -6,7 +6,7 @@
 //! | Module | Decides |
 //! | --- | --- |
 //! | `entry`, `filters`, `store`, `notes` | what a version is, and in which order readers get entries and notes |
-//! | `purge`, `capacity`, `marks`, `table` | which entry wins, what fits, what ends, and which prefixes are complete |
+//! | `reports`, `purge`, `capacity`, `marks`, `table` | which entry wins, what fits, what ends, and which prefixes are complete |
 //! | `wire`, `peer_record`, `client_record`, `write_record` | what is sent |
 //! | `clock`, `currency`, `tally` | what time it is in the mesh, and whether the daemon is current |
 //! | `inbound`, `outbound`, `replica` | what crosses a link, and when a write is confirmed |
@@ -22,6 +22,7 @@ mod filters;
 mod store;
 mod wire;
 mod notes;
+mod reports;
 mod purge;
 mod capacity;
 mod marks;

@@ -18,6 +18,7 @@ pub struct ValueStats {
     pub max_keys: u64,
     pub bytes: u64,
     pub tombstone_bytes: u64,
+    pub report_bytes: u64,
     pub max_bytes: u64,
     pub watchers: u64,
     pub writes: u64,
@@ -43,6 +44,7 @@ impl ValueStats {
         self.lost_contents += table.lost().len() as u64;
         self.bytes += table.usage().bytes;
         self.tombstone_bytes += counts.tombstone_bytes;
+        self.report_bytes += counts.report_bytes;
         self.returned += counts.returned;
         self.losses += replica.losses();
         self.differing_peers += replica.differing_peers();

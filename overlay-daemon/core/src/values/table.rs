@@ -9,6 +9,7 @@ use super::entry::{Entry, Kind, NEVER, Version};
 use super::marks::{Fill, Unfilled};
 use super::notes::{Note, Notes, PrefixClocks};
 use super::purge::{Purge, Watermark};
+use super::reports::is_report;
 use super::store::Store;
 use super::wire::Horizon;
 use crate::config::ValueLimits;
@@ -50,6 +51,10 @@ pub(super) struct Counts {
     pub(super) without_source: u64,
     pub(super) tombstones: u64,
     pub(super) tombstone_bytes: u64,
+    /// Reports and their tombstones, which none of the counts above includes.
+    pub(super) report_entries: u64,
+    pub(super) report_bytes: u64,
+    pub(super) report_tombstone_bytes: u64,
     /// How often the large values have changed, and the keys whose content is lost.
     pub(super) object_changes: u64,
     pub(super) lost_changes: u64,
@@ -136,11 +141,13 @@ impl Table {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        Usage { keys: self.store.len() as u64, bytes: self.store.bytes() }
+        let Counts { report_entries, report_bytes, .. } = self.counts;
+        Usage { keys: self.store.len() as u64 - report_entries, bytes: self.store.bytes() - report_bytes, report_bytes }
     }
 
     pub(super) fn tombstones(&self) -> Usage {
-        Usage { keys: self.counts.tombstones, bytes: self.counts.tombstone_bytes }
+        let Counts { tombstones, tombstone_bytes, report_tombstone_bytes, .. } = self.counts;
+        Usage { keys: tombstones, bytes: tombstone_bytes, report_bytes: report_tombstone_bytes }
     }
 
     pub(super) fn fill(&self, source: &TopicFilter) -> Fill {
@@ -180,7 +187,8 @@ impl Table {
         let mut growth = Growth::default();
         growth.count(&entry, held);
         if !growth.lack_below_hard_cap(self.usage() + rules.others, rules.limits).is_zero() {
-            return Merged::NoCapacity;
+            // A full daemon would refuse every write. The report's follower soon writes it again.
+            return if is_report(&entry) { Merged::Done } else { Merged::NoCapacity };
         }
         // This daemon would have had the key, unless it was deleted or written during a very long separation.
         let is_old = entry.version().unix_ms() <= self.horizon.purged_ms;
@@ -243,7 +251,12 @@ impl Table {
         if entry.is_mark() {
             return;
         }
-        if entry.is_tombstone() {
+        if is_report(entry) {
+            let tombstone_bytes = if entry.is_tombstone() { entry.memory() } else { 0 };
+            direction.change(&mut self.counts.report_entries, 1);
+            direction.change(&mut self.counts.report_bytes, entry.memory());
+            direction.change(&mut self.counts.report_tombstone_bytes, tombstone_bytes);
+        } else if entry.is_tombstone() {
             direction.change(&mut self.counts.tombstones, 1);
             direction.change(&mut self.counts.tombstone_bytes, entry.memory());
         } else {
@@ -281,7 +294,7 @@ impl Table {
     pub(super) fn handle_limits(&mut self, limits: &ValueLimits) {
         self.due_ms = 0;
         let sourced = limits.sources.iter().flat_map(|source| self.store.matching(source));
-        let with_source = sourced.filter(|entry| !entry.is_tombstone()).count() as u64;
+        let with_source = sourced.filter(|entry| !entry.is_tombstone() && !is_report(entry)).count() as u64;
         self.counts.without_source = self.counts.values.saturating_sub(with_source);
     }
 

@@ -252,7 +252,7 @@ impl Tenants {
         };
         for id in self.ids() {
             let Some((tenant, rules)) = self.with_rules(id, now) else { continue };
-            if tenant.replica.can_purge() && tenant.replica.table.counts().tombstones > 0 {
+            if tenant.replica.can_purge() && !tenant.replica.table.tombstones().is_zero() {
                 tenant.replica.request_purge(watermark, rules);
             }
         }

@@ -12,6 +12,7 @@ use super::entry::{Entry, Kind, MAX_CONTENT_BYTES, Version};
 use super::notes::{Note, PrefixClocks};
 use super::purge::Watermark;
 use super::replica::Replica;
+use super::reports;
 use super::stage::{Clocks, Stage};
 use super::table::Rules;
 use super::versioning::{Decision, OUTDATED, Versioning};
@@ -150,7 +151,7 @@ impl Writer {
 
     /// The bytes of the entries that it has received and not stored.
     pub(super) fn staged_bytes(&self) -> u64 {
-        self.stage.usage().bytes
+        self.stage.usage().memory()
     }
 
     /// Handles a frame of the client. All writers of the daemon have `all_staged` bytes.
@@ -184,6 +185,7 @@ impl Writer {
             let is_allowed = !draft.is_mark() && matches!(draft.kind(), Kind::Bytes | Kind::Object | Kind::Deleted);
             let key: TopicFilter = draft.key().parse().ok().filter(|_| is_allowed).ok_or(MALFORMED)?;
             self.grant.permit(Action::Write(&key), self.tenant).map_err(|no| Refusal(no, format!(": {key}")))?;
+            reports::check_size(draft)?;
             match &self.stage.scope {
                 Scope::Complete(prefix) if !prefix.covers(&key) => return Err(Refusal(OUTSIDE, format!(": {key}"))),
                 Scope::Replace(prefix) if !prefix.covers(&key) => {
@@ -213,10 +215,13 @@ impl Writer {
         for draft in self.check_batch(payload, replica, rules)? {
             self.stage.push(draft);
         }
+        if self.stage.drafts().len() > 1 && self.grant.permit(Action::WriteLarge, self.tenant).is_err() {
+            return Err(reports::ONE_AT_A_TIME.into());
+        }
         // A mesh that is above its limits still takes a write that replaces what it has.
         let max_bytes = rules.limits.memory_bytes.max(replica.table.usage().bytes);
         if self.staged_bytes() > max_bytes {
-            return Ok(Effect::Exceeds(Usage { keys: 0, bytes: self.staged_bytes() - max_bytes }));
+            return Ok(Effect::Exceeds(Usage { bytes: self.staged_bytes() - max_bytes, ..Usage::default() }));
         }
         // Of large writes that don't fit together, the smaller one yields.
         let is_large = self.staged_bytes() > 2 * MAX_CONTENT_BYTES as u64;

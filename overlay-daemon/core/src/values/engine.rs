@@ -318,7 +318,7 @@ impl Engine {
     /// The bytes that values take, with those of writes that are not stored yet and the names of copied keys.
     #[must_use]
     pub fn memory(&self) -> u64 {
-        self.tenants.usage().bytes + self.tenants.staged_bytes() + self.tenants.copied_bytes()
+        self.tenants.usage().memory() + self.tenants.staged_bytes() + self.tenants.copied_bytes()
     }
 
     /// The present figures.

@@ -83,6 +83,7 @@ pub use message::{Headers, OutgoingMessage};
 pub use objects::{ObjectError, ObjectInfo, ObjectReader, ObjectWriter, Objects, PutOptions};
 pub use overlay_core::application::ApplicationName;
 pub use overlay_core::config::{KeyExchange, Tls};
+pub use overlay_core::grant::REPORT_PREFIX;
 pub use overlay_core::identity::{SpiffeId, TenantId, Topic, TopicFilter};
 pub use overlay_core::message::MessageId;
 pub use overlay_core::object::{InvalidObjectName, ObjectName};

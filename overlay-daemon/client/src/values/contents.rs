@@ -39,14 +39,21 @@ impl Values {
         Err(error.into())
     }
 
-    /// Stores content that a value is about to name. It awaits that value for 15 minutes.
-    pub(super) async fn upload(&self, source: impl AsyncRead, options: &SetOptions) -> Result<ObjectInfo, ValueError> {
+    /// Stores content that a value is about to name. It awaits that value for 15 minutes. Of the options, only the content
+    /// type and the size count. See [`ValueSet::insert_object`](super::ValueSet::insert_object).
+    ///
+    /// # Errors
+    /// As [`Self::set_from`].
+    pub async fn upload(&self, source: impl AsyncRead, options: &SetOptions) -> Result<ObjectInfo, ValueError> {
         let put = PutOptions::default().with_size(options.size).with_content_type(&options.content_type);
         Ok(self.objects().upload(source, put).await?)
     }
 
-    /// Keeps an object that a value is about to name. None if the mesh does not have it.
-    pub(super) async fn lease(&self, name: ObjectName) -> Result<Option<ObjectInfo>, ValueError> {
+    /// Keeps an object that a value is about to name, for 15 minutes. None if the mesh does not have it.
+    ///
+    /// # Errors
+    /// The token doesn't allow to write values, or no daemon is available.
+    pub async fn lease(&self, name: ObjectName) -> Result<Option<ObjectInfo>, ValueError> {
         Ok(self.objects().claim(name).await?)
     }
 }

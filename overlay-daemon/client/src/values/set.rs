@@ -6,6 +6,7 @@ use overlay_core::values::{Drafts, Entry, Kind, MAX_CONTENT_BYTES, Scope, Versio
 
 use super::types::{SetOptions, ValueError};
 use super::{Values, contents};
+use crate::objects::ObjectInfo;
 
 /// Values for [`Values::set_all`] or [`Values::replace`]. It takes little more memory than their keys and contents. Of two
 /// equal keys, the last counts.
@@ -19,6 +20,15 @@ impl ValueSet {
     /// The content is larger, or the content type is not valid.
     pub fn insert(&mut self, key: &Topic, content_type: &str, content: &[u8]) -> Result<(), ValueError> {
         self.push(Kind::Bytes, key, content_type, content)
+    }
+
+    /// Adds a value whose content is an object from [`Values::upload`] or [`Values::lease`]. Unlike [`Values::add`], these
+    /// can run side by side, and need no content in memory.
+    ///
+    /// # Errors
+    /// The content type is not valid.
+    pub fn insert_object(&mut self, key: &Topic, content_type: &str, object: &ObjectInfo) -> Result<(), ValueError> {
+        self.push(Kind::Object, key, content_type, &Entry::object_content(object.name, object.size))
     }
 
     pub(super) fn push(

@@ -16,6 +16,7 @@ mod shutdown;
 mod amnesia;
 mod sidecar;
 mod objects;
+mod files;
 mod completion;
 mod examples;
 mod by_hand;

@@ -11,37 +11,45 @@ use super::locate::{Environment, LocateError, read_token};
 
 /// Connects to a daemon on this machine, elsewhere, or through the sidecar of `OVERLAY_URL`. Also returns the file with the token for it.
 pub(super) async fn connect(args: &TargetArgs) -> Result<(Client, TokenFile), CliError> {
-    if args.remote.connect.is_empty() {
-        let environment = Environment::of_process();
-        return match (connect_local(&args.local).await, &environment.url) {
-            (Err(CliError::Locate(LocateError::NoneFound(_) | LocateError::SeveralFound(_))), Some(url)) => {
-                let token_file = environment.token_file(&args.local, None)?;
-                read_token(&token_file)?;
-                let client = Client::sidecar(url, token_file.clone());
-                client.connect().await?;
-                Ok((client, token_file))
-            }
-            (connected, _) => connected,
-        };
-    }
-    let token_file = Environment::of_process().token_file(&args.local, None)?;
-    let audience = UnverifiedClaims::of(&read_token(&token_file)?).aud;
-    let endpoint = Endpoint::Mesh(mesh(&args.remote, audience)?);
-    let client = Client::new(endpoint, token_file.clone());
-    client.connect().await?;
-    Ok((client, token_file))
+    open(locate(args)?).await
 }
 
 /// Connects to a daemon on this machine.
 pub(super) async fn connect_local(args: &SocketArgs) -> Result<(Client, TokenFile), CliError> {
-    let environment = Environment::of_process();
-    let socket = environment.socket(args)?;
-    let token_file = environment.token_file(args, Some(&socket))?;
-    let client = Client::new(Endpoint::Unix(socket), token_file.clone());
-    // Connect first: if there is no daemon, a missing token is not the error to report.
+    open(locate_local(args)?).await
+}
+
+async fn open((client, token_file): (Client, TokenFile)) -> Result<(Client, TokenFile), CliError> {
+    // Connect first: if there is no daemon on this machine, a missing token is not the error to report.
     client.connect().await?;
     read_token(&token_file)?;
     Ok((client, token_file))
+}
+
+/// The client of [`connect`], before it has connected.
+pub(super) fn locate(args: &TargetArgs) -> Result<(Client, TokenFile), CliError> {
+    let environment = Environment::of_process();
+    if args.remote.connect.is_empty() {
+        return match (locate_local(&args.local), &environment.url) {
+            (Err(LocateError::NoneFound(_) | LocateError::SeveralFound(_)), Some(url)) => {
+                let token_file = environment.token_file(&args.local, None)?;
+                read_token(&token_file)?;
+                Ok((Client::sidecar(url, token_file.clone()), token_file))
+            }
+            (located, _) => Ok(located?),
+        };
+    }
+    let token_file = environment.token_file(&args.local, None)?;
+    let audience = UnverifiedClaims::of(&read_token(&token_file)?).aud;
+    let endpoint = Endpoint::Mesh(mesh(&args.remote, audience)?);
+    Ok((Client::new(endpoint, token_file.clone()), token_file))
+}
+
+fn locate_local(args: &SocketArgs) -> Result<(Client, TokenFile), LocateError> {
+    let environment = Environment::of_process();
+    let socket = environment.socket(args)?;
+    let token_file = environment.token_file(args, Some(&socket))?;
+    Ok((Client::new(Endpoint::Unix(socket), token_file.clone()), token_file))
 }
 
 /// The daemons elsewhere. If the command line doesn't say who they must be, the token's `audience` does.

@@ -63,7 +63,7 @@ pub enum Command {
     /// Receive the messages of one or more topics
     #[command(alias = "subscribe")]
     Sub(Box<SubscribeArgs>),
-    /// Set, get and watch the current value of keys
+    /// Set, get and watch the current value of keys, or sync and follow files
     #[command(subcommand, alias = "values")]
     Value(Box<ValueCommand>),
     /// Store files in the mesh as objects, and print their names

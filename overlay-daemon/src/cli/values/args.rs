@@ -87,9 +87,9 @@ Examples:
 
 Exit code: 0 the prefix is replaced; 1 it is not, or may not be; 2 wrong usage.";
 
-/// The commands of `overlay-daemon value`.
+/// The commands of `overlay-daemon value` for keys and their contents.
 #[derive(Debug, Subcommand)]
-pub enum ValueCommand {
+pub enum KeyCommand {
     /// Set the value of a key
     #[command(alias = "put", override_usage = SET_USAGE, after_long_help = SET_HELP)]
     Set(SetArgs),

@@ -4,39 +4,59 @@ mod args;
 mod read;
 mod write;
 mod bulk;
+mod files;
 
 use std::io;
 use std::path::Path;
 
+use clap::Subcommand;
 use overlay_client::{TopicFilter, printable};
 use overlay_sidecar::format::value_json::folder_hint;
 
 use super::connect::connect;
 use super::error::CliError;
 use crate::stderr;
-use args::{DeleteArgs, FillArgs, GetArgs, ListArgs, ReplaceArgs, SetArgs, WatchArgs};
+use args::{DeleteArgs, FillArgs, GetArgs, KeyCommand, ListArgs, ReplaceArgs, SetArgs, WatchArgs};
+use files::FileCommand;
 
-pub use args::ValueCommand;
+/// The commands of `overlay-daemon value`.
+#[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant)] // parsed once per process
+pub enum ValueCommand {
+    /// Those for keys and their contents.
+    #[command(flatten)]
+    Keys(KeyCommand),
+    /// Those for files.
+    #[command(flatten)]
+    Files(FileCommand),
+}
 
 pub(super) async fn run(command: ValueCommand) -> Result<(), CliError> {
-    let (ValueCommand::Set(SetArgs { common, .. })
-    | ValueCommand::Get(GetArgs { common, .. })
-    | ValueCommand::List(ListArgs { common, .. })
-    | ValueCommand::Watch(WatchArgs { common, .. })
-    | ValueCommand::Delete(DeleteArgs { common, .. })
-    | ValueCommand::Fill(FillArgs { common, .. })
-    | ValueCommand::Replace(ReplaceArgs { common, .. })) = &command;
+    match command {
+        ValueCommand::Keys(command) => run_for_keys(command).await,
+        ValueCommand::Files(command) => files::run(command).await,
+    }
+}
+
+async fn run_for_keys(command: KeyCommand) -> Result<(), CliError> {
+    let (KeyCommand::Set(SetArgs { common, .. })
+    | KeyCommand::Get(GetArgs { common, .. })
+    | KeyCommand::List(ListArgs { common, .. })
+    | KeyCommand::Watch(WatchArgs { common, .. })
+    | KeyCommand::Delete(DeleteArgs { common, .. })
+    | KeyCommand::Fill(FillArgs { common, .. })
+    | KeyCommand::Replace(ReplaceArgs { common, .. })) = &command;
     let (client, token_file) = connect(&common.target).await?;
     let values = client.with_tenant(common.tenant).values().with_timeout(common.timeout);
     client.close().await;
     let done = match command {
-        ValueCommand::Set(args) => write::set(&values, args).await,
-        ValueCommand::Get(args) => read::get(&values, args).await,
-        ValueCommand::List(args) => read::list(&values, args).await,
-        ValueCommand::Watch(args) => read::watch(&values, args).await,
-        ValueCommand::Delete(args) => write::delete(&values, args).await,
-        ValueCommand::Fill(args) => bulk::fill(&values, args).await,
-        ValueCommand::Replace(args) => bulk::replace(&values, args).await,
+        KeyCommand::Set(args) => write::set(&values, args).await,
+        KeyCommand::Get(args) => read::get(&values, args).await,
+        KeyCommand::List(args) => read::list(&values, args).await,
+        KeyCommand::Watch(args) => read::watch(&values, args).await,
+        KeyCommand::Delete(args) => write::delete(&values, args).await,
+        KeyCommand::Fill(args) => bulk::fill(&values, args).await,
+        KeyCommand::Replace(args) => bulk::replace(&values, args).await,
     };
     done.map_err(|error| error.with_token_file(&token_file))
 }

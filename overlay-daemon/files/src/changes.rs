@@ -1,0 +1,82 @@
+//! A watch that is opened again whenever it ends.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use overlay_client::{Change, TopicFilter, ValueError, Values, Watch};
+use tokio::time::sleep;
+
+use crate::retry::Backoff;
+
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(crate) enum Event {
+    Change(Change),
+    /// The watch has ended. The next one begins with all values again.
+    Interrupted(ValueError),
+}
+
+/// The changes of some keys, for as long as it exists.
+pub(crate) struct Changes {
+    results: BoxStream<'static, Result<Change, ValueError>>,
+    was_accepted: bool,
+}
+
+struct Watcher {
+    values: Values,
+    keys: Vec<TopicFilter>,
+    watch: Option<Watch>,
+    pause: Duration,
+    backoff: Backoff,
+}
+
+impl Watcher {
+    async fn next(&mut self) -> Result<Change, ValueError> {
+        let mut watch = match self.watch.take() {
+            Some(watch) => watch,
+            None => {
+                if !self.pause.is_zero() {
+                    sleep(self.pause).await;
+                }
+                self.pause = self.backoff.next_pause();
+                self.values.watch(self.keys.clone()).await?
+            }
+        };
+        let change = watch.next().await?;
+        self.watch = Some(watch);
+        Ok(change)
+    }
+}
+
+impl Changes {
+    pub(crate) fn new(values: Values, keys: Vec<TopicFilter>) -> Self {
+        let backoff = Backoff::up_to(LONGEST_PAUSE);
+        let watcher = Watcher { values, keys, watch: None, pause: Duration::ZERO, backoff };
+        let results = stream::unfold(watcher, |mut watcher| async move { Some((watcher.next().await, watcher)) });
+        Self { results: results.boxed(), was_accepted: false }
+    }
+
+    /// Waits for the next event. Cancel safe.
+    ///
+    /// # Errors
+    /// The very first watch is refused, which shows a mistake in the setup. A later refusal may pass, for example with the
+    /// next token.
+    pub(crate) async fn next(&mut self) -> Result<Event, ValueError> {
+        let ended = || Err(ValueError::Unavailable("the watch has ended".to_owned()));
+        match self.results.next().await.unwrap_or_else(ended) {
+            Ok(change) => {
+                self.was_accepted |= matches!(&change, Change::State(state) if state.remembers_since().is_some());
+                Ok(Event::Change(change))
+            }
+            Err(error) if !self.was_accepted && is_mistake(&error) => Err(error),
+            Err(error) => Ok(Event::Interrupted(error)),
+        }
+    }
+}
+
+/// Whether the request or its token is wrong, so that a retry won't help.
+pub(crate) fn is_mistake(error: &ValueError) -> bool {
+    matches!(error, ValueError::Rejected(rejection) if matches!(rejection.code, 400 | 401 | 403))
+}

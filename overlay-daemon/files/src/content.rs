@@ -1,0 +1,79 @@
+//! How files are told apart as values: by the name of their content, and by their content type.
+
+use std::path::Path;
+
+use overlay_client::{ObjectName, Value};
+
+/// The content type of a folder. Its content is a tar archive that has only files and folders.
+pub const FOLDER_TYPE: &str = "application/vnd.overlay.folder.v1+tar";
+/// What the content types of all versions of that format begin with.
+const ANY_FOLDER_TYPE: &str = "application/vnd.overlay.folder.";
+/// The content type of an executable file ends with this.
+const EXECUTABLE: &str = "; executable=true";
+
+/// The permissions of a file. Anybody may read it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Plain,
+    /// Folders have this one too.
+    Executable,
+}
+
+impl Mode {
+    pub(crate) fn of_bits(bits: u32) -> Self {
+        if bits & 0o100 == 0 { Self::Plain } else { Self::Executable }
+    }
+
+    pub(crate) fn bits(self) -> u32 {
+        match self {
+            Self::Plain => 0o644,
+            Self::Executable => 0o755,
+        }
+    }
+}
+
+/// What a value becomes on a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    File(Mode),
+    Folder,
+}
+
+impl Form {
+    /// # Errors
+    /// The value is a folder in a later format.
+    pub(crate) fn of(value: &Value) -> Result<Self, String> {
+        match value.content_type().unwrap_or_default() {
+            FOLDER_TYPE => Ok(Self::Folder),
+            later if later.starts_with(ANY_FOLDER_TYPE) => {
+                Err(format!("the folder has the format {later}, which needs a later version of the follower"))
+            }
+            file if file.ends_with(EXECUTABLE) => Ok(Self::File(Mode::Executable)),
+            _ => Ok(Self::File(Mode::Plain)),
+        }
+    }
+}
+
+/// The content type of a file, by its extension.
+pub(crate) fn file_type(name: &Path, mode: Mode) -> String {
+    let media_type = match mime_guess::from_path(name).first_raw() {
+        Some("text/x-yaml") => "application/yaml", // RFC 9512
+        Some(known) => known,
+        None => "application/octet-stream",
+    };
+    match mode {
+        Mode::Plain => media_type.to_owned(),
+        Mode::Executable => format!("{media_type}{EXECUTABLE}"),
+    }
+}
+
+/// The BLAKE3 hash of a value's content, whether that is an object or not.
+pub(crate) fn content_name(value: &Value) -> ObjectName {
+    value.object().unwrap_or_else(|| ObjectName::of(&value.bytes().unwrap_or_default()))
+}
+
+/// The first eight digits of a content's name, for people.
+#[must_use]
+pub fn short_name(name: ObjectName) -> String {
+    name.0.iter().take(4).map(|byte| format!("{byte:02x}")).collect()
+}

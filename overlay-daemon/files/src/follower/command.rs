@@ -1,0 +1,120 @@
+//! Runs the user's shell commands. What they need to know is in their environment, and never in their text.
+
+use std::ffi::OsString;
+use std::io;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+use super::failure::Failure;
+
+/// The exit code with which a command asks for another attempt: `EX_TEMPFAIL` of sysexits(3).
+const TRY_AGAIN: i32 = 75;
+/// So much of the end of a command's output is kept.
+const MAX_OUTPUT_BYTES: usize = 4_096;
+/// The most that a pipe holds, unless root has enlarged it.
+const MAX_PIPE_BYTES: usize = 1 << 20;
+
+/// One run of a command.
+pub(super) struct ShellCommand<'a> {
+    /// What messages call it. Its text may have a secret.
+    pub(super) label: &'static str,
+    pub(super) script: &'a str,
+    pub(super) environment: Vec<(&'static str, OsString)>,
+    pub(super) limit: Duration,
+}
+
+/// A shell that is killed with all its children if it is dropped before it has ended.
+struct ProcessGroup(Child);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        if let Some(leader) = self.0.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+            let _has_ended = kill_process_group(leader, Signal::KILL);
+        }
+    }
+}
+
+impl ShellCommand<'_> {
+    /// Runs it. The reason of a failure has the end of its output.
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let label = self.label;
+        let mut output = Vec::new();
+        let status = match timeout(self.limit, self.run_to_end(&mut output)).await {
+            Ok(Ok(status)) if status.success() => return Ok(()),
+            Ok(Ok(status)) => status,
+            Ok(Err(error)) => return Err(Failure::Refused(format!("{label} cannot be run by /bin/sh: {error}"))),
+            Err(_) => return Err(Failure::Refused(format!("{label} did not end within {:?}", self.limit))),
+        };
+        let output = String::from_utf8_lossy(&output);
+        let lines: Vec<&str> = output.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        let words = if lines.is_empty() { status.to_string() } else { lines.join("; ") };
+        Err(match status.code() {
+            Some(TRY_AGAIN) => Failure::NotReady(format!("{label} asks for another attempt: {words}")),
+            _ => Failure::Refused(format!("{label} failed: {words}")),
+        })
+    }
+
+    async fn run_to_end(&self, output: &mut Vec<u8>) -> io::Result<ExitStatus> {
+        let (reader, writer) = io::pipe()?;
+        let mut reader = pipe::Receiver::from_owned_fd(reader.into())?;
+        let mut group = self.spawn(writer)?;
+        let mut buffer = [0; MAX_OUTPUT_BYTES];
+        let status = loop {
+            tokio::select! {
+                status = group.0.wait() => break status?,
+                Ok(count @ 1..) = reader.read(&mut buffer) => keep_end(output, &buffer[..count]),
+            }
+        };
+        // A process that the command has left running may hold the pipe open for ever, so nothing more is awaited.
+        for _ in 0..MAX_PIPE_BYTES / MAX_OUTPUT_BYTES {
+            let Ok(count @ 1..) = rustix::io::read(&reader, &mut buffer) else { break };
+            keep_end(output, &buffer[..count]);
+        }
+        Ok(status)
+    }
+
+    fn spawn(&self, output: io::PipeWriter) -> io::Result<ProcessGroup> {
+        let mut command = Command::new("/bin/sh");
+        command.arg("-c").arg(self.script).envs(self.environment.iter().cloned()).process_group(0);
+        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        command.spawn().map(ProcessGroup)
+    }
+}
+
+fn keep_end(output: &mut Vec<u8>, more: &[u8]) {
+    output.extend_from_slice(more);
+    output.drain(..output.len().saturating_sub(MAX_OUTPUT_BYTES));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn run(script: &str, limit: Duration) -> Result<(), Failure> {
+        let environment = vec![("OVERLAY_KEY", "$(exit 9)".into())];
+        ShellCommand { label: "the check", script, environment, limit }.run().await
+    }
+
+    #[tokio::test]
+    async fn a_failure_has_the_end_of_the_output() {
+        let long = Duration::from_secs(300);
+        let failure = run("seq 100000; echo \"$OVERLAY_KEY\" >&2; exit 1", long).await.unwrap_err();
+        assert!(
+            matches!(&failure, Failure::Refused(text) if text.ends_with("100000; $(exit 9)") && text.len() < 6_000)
+        );
+        assert!(matches!(run("exit 75", long).await, Err(Failure::NotReady(_))));
+        assert!(run("true", long).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_command_that_hangs_is_refused() {
+        let failure = run("tail -f /dev/null", Duration::from_millis(10)).await.unwrap_err();
+        assert_eq!(failure.to_string(), "the check did not end within 10ms");
+    }
+}

@@ -1,0 +1,56 @@
+//! Streams a value's content to the thread that writes it.
+
+use std::io::{self, Read};
+
+use bytes::{Buf, Bytes};
+use futures::TryStreamExt;
+use overlay_client::{Value, ValueError, Values};
+use tokio::sync::mpsc;
+
+use super::failure::Failure;
+use crate::blocking::blocking;
+
+/// Pieces that wait for the disk. Each has at most 64 KiB.
+const QUEUED_PIECES: usize = 16;
+
+/// The content of a value, for a thread that may block. It fails if the download ends early.
+pub(super) struct Content {
+    pieces: mpsc::Receiver<Bytes>,
+    piece: Bytes,
+    missing: u64,
+}
+
+impl Read for Content {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.piece.is_empty() && self.missing > 0 {
+            self.piece = self.pieces.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?;
+            self.missing = self.missing.saturating_sub(self.piece.len() as u64);
+        }
+        let count = buffer.len().min(self.piece.len());
+        self.piece.copy_to_slice(&mut buffer[..count]);
+        Ok(count)
+    }
+}
+
+/// Downloads a value, and returns what `write` makes of it. The client has verified every piece that `write` gets.
+pub(super) async fn download(
+    values: &Values,
+    value: &Value,
+    write: impl FnOnce(Content) -> Result<u64, Failure> + Send + 'static,
+) -> Result<u64, Failure> {
+    let (sender, pieces) = mpsc::channel(QUEUED_PIECES);
+    let content = Content { pieces, piece: Bytes::new(), missing: value.size() };
+    let (received, written) = tokio::join!(receive(values, value, sender), blocking(move || write(content)));
+    received.map_err(|error| Failure::NotReady(format!("cannot download it: {error}")))?;
+    written
+}
+
+async fn receive(values: &Values, value: &Value, sender: mpsc::Sender<Bytes>) -> Result<(), ValueError> {
+    let mut pieces = values.content(value).await?;
+    while let Some(piece) = pieces.try_next().await? {
+        if sender.send(piece).await.is_err() {
+            break; // The writer has ended, and says why.
+        }
+    }
+    Ok(())
+}

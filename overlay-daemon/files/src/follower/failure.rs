@@ -1,0 +1,40 @@
+//! What can go wrong with a follower, and with one version.
+
+use std::io;
+
+use overlay_client::ValueError;
+
+/// Why a follower ends.
+#[derive(Debug, thiserror::Error)]
+pub enum FollowError {
+    /// The path cannot be used.
+    #[error("{0}")]
+    Path(String),
+    /// The mesh refuses the watch.
+    #[error(transparent)]
+    Value(#[from] ValueError),
+    /// The one version that was asked for is refused.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Why a version was not applied.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// The version is bad. It gets no other attempt until it is set again.
+    #[error("{0}")]
+    Refused(String),
+    /// The mesh or the program is not ready, which is expected to pass.
+    #[error("{0}")]
+    NotReady(String),
+    /// The volume does not take it. It is tried again, but somebody probably has to help.
+    #[error("cannot write the files: {0}")]
+    Volume(#[from] io::Error),
+}
+
+impl Failure {
+    pub(super) fn is_lack_of_space(&self) -> bool {
+        let kinds = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
+        matches!(self, Self::Volume(error) if kinds.contains(&error.kind()))
+    }
+}

@@ -1,0 +1,88 @@
+//! Keeps a file or a folder equal to a key.
+//!
+//! A version takes these steps: it is downloaded beside the present one, checked, installed by one rename, and confirmed by
+//! the program. If the program refuses it, the last good version is put back. What a restart needs of that is on the disk.
+//!
+//! | Module | Does |
+//! | --- | --- |
+//! | `options`, `failure` | what the user asks for, and what can go wrong |
+//! | `tracker` | which value is wanted |
+//! | `disk`, `layout`, `file_layout`, `folder_layout` | where the versions are, and how they are switched |
+//! | `unpack`, `download` | how a value becomes a candidate |
+//! | `command`, `notify` | how a candidate is checked, and how the program is told |
+//! | `volume`, `applier` | the order of these steps |
+//! | `journal`, `reporter` | what the log and the mesh are told |
+
+mod failure;
+mod notify;
+mod options;
+mod tracker;
+mod disk;
+mod layout;
+mod file_layout;
+mod folder_layout;
+mod unpack;
+mod download;
+mod command;
+mod volume;
+mod journal;
+mod applier;
+mod reporter;
+
+use overlay_client::Values;
+use tokio::sync::watch;
+
+use crate::log::Log;
+use applier::{Applier, Until};
+use reporter::Reporter;
+use tracker::Wanted;
+
+pub use failure::FollowError;
+pub use notify::{InvalidUrl, NotifyUrl};
+pub use options::{FollowOptions, Limits, Reload, ReportOptions};
+
+/// Keeps one path equal to one key. A process may run many side by side.
+#[derive(Clone, Debug)]
+pub struct Follower {
+    /// The mesh.
+    pub values: Values,
+    /// What is followed, and how.
+    pub options: FollowOptions,
+    /// Gets a line for each version and each problem.
+    pub log: Log,
+}
+
+impl Follower {
+    /// Follows the key until `stop` is ready, and then removes its report.
+    ///
+    /// # Errors
+    /// The path cannot be used, or the token doesn't allow to read the key. Every later failure is logged and reported.
+    pub async fn run(&self, report: &ReportOptions, stop: impl Future<Output = ()>) -> Result<(), FollowError> {
+        let mut applier = Applier::open(&self.values, &self.options, &self.log).await?;
+        let wanted = watch::Sender::new(Wanted::default());
+        let mut reporter = Reporter::new(&self.values, &self.options, report, &self.log);
+        let outcomes = applier.outcomes();
+        let ended = tokio::select! {
+            error = tracker::track(&self.values, &self.options, &self.log, &wanted) => Err(error.into()),
+            ended = applier.run(wanted.subscribe(), Until::Stopped) => ended,
+            never = reporter.run(outcomes, wanted.subscribe()) => match never {},
+            () = stop => Ok(()),
+        };
+        reporter.withdraw().await;
+        ended
+    }
+
+    /// Waits until the path has the key's content. If the mesh can't tell what that is, a version from an earlier run will do.
+    /// It writes no report.
+    ///
+    /// # Errors
+    /// As [`Self::run`], or the content is refused.
+    pub async fn once(&self) -> Result<(), FollowError> {
+        let mut applier = Applier::open(&self.values, &self.options, &self.log).await?;
+        let wanted = watch::Sender::new(Wanted::default());
+        tokio::select! {
+            error = tracker::track(&self.values, &self.options, &self.log, &wanted) => Err(error.into()),
+            ended = applier.run(wanted.subscribe(), Until::FirstVersion) => ended,
+        }
+    }
+}

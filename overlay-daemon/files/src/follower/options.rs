@@ -1,0 +1,64 @@
+//! What the user of a follower asks for.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use overlay_client::{Token, Topic};
+
+use super::notify::NotifyUrl;
+
+/// What is followed, and how.
+#[derive(Clone, Debug)]
+pub struct FollowOptions {
+    /// The key.
+    pub key: Topic,
+    /// The file or folder, as an absolute path. If it is a folder or ends with `/`, and the value is a file, that file is put
+    /// into it under the last part of the key.
+    pub path: PathBuf,
+    /// A shell command that sees each version first, at `$OVERLAY_CANDIDATE`.
+    pub check: Option<String>,
+    /// How the program is told of a new version.
+    pub reload: Option<Reload>,
+    /// How long a command or a notification may take.
+    pub reload_timeout: Duration,
+    /// What a version may take.
+    pub limits: Limits,
+}
+
+impl FollowOptions {
+    /// Follows `key` without a check, and tells nobody.
+    #[must_use]
+    pub fn new(key: Topic, path: PathBuf) -> Self {
+        let limits = Limits { bytes: 1 << 30, files: 100_000 };
+        Self { key, path, check: None, reload: None, reload_timeout: Duration::from_secs(60), limits }
+    }
+}
+
+/// How a program is told of a new version.
+#[derive(Clone, Debug)]
+pub enum Reload {
+    /// By a shell command.
+    Exec(String),
+    /// By a POST.
+    Notify(NotifyUrl),
+}
+
+/// What one version may take.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The bytes of all its files.
+    pub bytes: u64,
+    /// The number of its files and folders.
+    pub files: u64,
+}
+
+/// How a follower reports.
+#[derive(Clone, Debug)]
+pub struct ReportOptions {
+    /// Its name in a status, such as that of its pod. It has no `/`.
+    pub name: String,
+    /// The client's token, whose right to report names the application.
+    pub token: Token,
+    /// For how long it still counts after it was killed.
+    pub ttl: Duration,
+}

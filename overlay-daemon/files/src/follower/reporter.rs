@@ -1,0 +1,127 @@
+//! Writes a follower's report: when it changes, before it expires, and after the mesh has forgotten it.
+
+use std::convert::Infallible;
+use std::time::{Duration, SystemTime};
+
+use overlay_client::{SetOptions, Topic, ValueError, Values};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::options::{FollowOptions, ReportOptions};
+use super::tracker::Wanted;
+use crate::changes::is_mistake;
+use crate::log::Log;
+use crate::report::{Author, FORMAT, Outcome, Report, application_of, report_right};
+use crate::retry::Backoff;
+
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// How long a follower that stops tries to remove its report.
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Reporter<'a> {
+    values: &'a Values,
+    following: &'a FollowOptions,
+    options: &'a ReportOptions,
+    log: &'a Log,
+    /// The key of the report that the mesh may have.
+    written: Option<Topic>,
+    /// See [`Report::since_ms`].
+    since_ms: Option<u64>,
+    has_warned: bool,
+}
+
+impl<'a> Reporter<'a> {
+    pub(super) fn new(
+        values: &'a Values,
+        following: &'a FollowOptions,
+        options: &'a ReportOptions,
+        log: &'a Log,
+    ) -> Self {
+        Self { values, following, options, log, written: None, since_ms: None, has_warned: false }
+    }
+
+    pub(super) async fn run(
+        &mut self,
+        mut outcomes: watch::Receiver<Outcome>,
+        mut wanted: watch::Receiver<Wanted>,
+    ) -> Infallible {
+        let mut remembers_since = next_memory(&mut wanted, None).await;
+        let mut backoff = Backoff::up_to(LONGEST_PAUSE);
+        loop {
+            let outcome = outcomes.borrow_and_update().clone();
+            let pause = match self.write(outcome).await {
+                Ok(()) => {
+                    backoff.reset();
+                    self.renewal_interval()
+                }
+                // The tracker says so if the mesh is away.
+                Err(ValueError::Unavailable(_) | ValueError::Unconfirmed(_)) => backoff.next_pause(),
+                Err(error) => {
+                    self.warn_once(&error);
+                    self.renewal_interval()
+                }
+            };
+            tokio::select! {
+                Ok(()) = outcomes.changed() => {}
+                next = next_memory(&mut wanted, remembers_since) => {
+                    remembers_since = next;
+                    self.since_ms = None;
+                }
+                () = sleep(pause) => {}
+            }
+        }
+    }
+
+    /// One renewal may fail before the report expires. The jitter spreads those of followers that started together.
+    fn renewal_interval(&self) -> Duration {
+        self.options.ttl.mul_f64(0.33 + 0.12 * fastrand::f64())
+    }
+
+    async fn write(&mut self, outcome: Outcome) -> Result<(), ValueError> {
+        // The next token may have other rights.
+        let token = self.options.token.read().map_err(|error| ValueError::Invalid(error.to_string()))?;
+        let author = Author { application: &application_of(&token), name: &self.options.name };
+        let key = author.report_key(&self.following.key, &self.following.path);
+        let key = key.ok_or_else(|| ValueError::Invalid("its name can't be a part of a key".to_owned()))?;
+        let report = Report { format: FORMAT, key: self.following.key.to_string(), outcome, since_ms: self.since_ms };
+        let content = serde_json::to_vec(&report).map_err(|error| ValueError::Invalid(error.to_string()))?;
+        let options = SetOptions::default().with_content_type("application/json").with_ttl(self.options.ttl);
+        self.written = Some(key.clone());
+        let value = self.values.set(&key, &content, options).await?;
+        self.since_ms.get_or_insert(value.version().unix_ms());
+        self.has_warned = false;
+        Ok(())
+    }
+
+    fn warn_once(&mut self, error: &ValueError) {
+        if is_mistake(error) {
+            self.written = None;
+        }
+        if std::mem::replace(&mut self.has_warned, true) {
+            return;
+        }
+        let cause = match error {
+            ValueError::Rejected(rejection) if rejection.code == 403 => {
+                format!("add '{}' to values.write of its token", report_right("APPLICATION"))
+            }
+            error => error.to_string(),
+        };
+        self.log.warn(format!("this follower cannot report, so 'value status' does not know it: {cause}"));
+    }
+
+    /// Removes the report, so that no status waits for this follower. If that fails, the report expires.
+    pub(super) async fn withdraw(&mut self) {
+        if let Some(key) = self.written.take() {
+            let _ = timeout(WITHDRAW_TIMEOUT, self.values.delete(&key, SetOptions::default())).await;
+        }
+    }
+}
+
+/// Waits until the mesh remembers since another time than `known`, and returns that.
+async fn next_memory(wanted: &mut watch::Receiver<Wanted>, known: Option<SystemTime>) -> Option<SystemTime> {
+    let changed = wanted.wait_for(|wanted| wanted.remembers_since != known).await.map(|it| it.remembers_since);
+    match changed {
+        Ok(remembers_since) => remembers_since,
+        Err(_) => std::future::pending().await,
+    }
+}

@@ -1,0 +1,162 @@
+//! The value in which a follower says what it has applied.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use overlay_client::{ObjectName, REPORT_PREFIX, Topic, TopicFilter};
+use serde::{Deserialize, Serialize};
+
+use crate::content::short_name;
+
+/// For how long a follower counts after its last report.
+pub const DEFAULT_REPORT_TTL: Duration = Duration::from_secs(60);
+/// The version of [`Report`]. Members may be added without a new one.
+pub(crate) const FORMAT: u32 = 1;
+/// The application of a follower whose token names none.
+const DEFAULT_APPLICATION: &str = "default";
+/// Even with the longest key, and with every character escaped, a report then stays within the daemon's 2 KiB.
+const MAX_REASON_BYTES: usize = 400;
+/// So much of a long reason's beginning is kept. The rest is its end, where programs sum up.
+const REASON_HEAD_BYTES: usize = 150;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) format: u32,
+    /// The key that is followed.
+    pub(crate) key: String,
+    #[serde(flatten)]
+    pub(crate) outcome: Outcome,
+    /// The mesh's time of the follower's first report since the mesh last forgot. That report itself has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) since_ms: Option<u64>,
+}
+
+/// What a follower has achieved.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    /// The last content that was in place, and that the program has accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) applied: Option<ObjectName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) problem: Option<Problem>,
+}
+
+/// Why a follower has not applied a value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Problem {
+    /// The value's version. Content that is set again gets another attempt, so an old refusal must not count for it.
+    pub(crate) version: String,
+    pub(crate) kind: ProblemKind,
+    pub(crate) reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ProblemKind {
+    Refused,
+    /// The follower expects the problem to pass.
+    #[serde(other)]
+    Pending,
+}
+
+impl Report {
+    /// None if the content is no report. Of a later format, only the key is read.
+    pub(crate) fn decode(content: &[u8]) -> Option<Self> {
+        #[derive(Deserialize)]
+        struct Head {
+            format: u32,
+            key: String,
+        }
+        let Head { format, key } = serde_json::from_slice(content).ok()?;
+        if format != FORMAT {
+            return Some(Self { format, key, outcome: Outcome::default(), since_ms: None });
+        }
+        serde_json::from_slice(content).ok()
+    }
+}
+
+/// Makes one short line of a reason.
+pub(crate) fn shorten(reason: &str) -> String {
+    let words = reason.split(|it: char| it.is_whitespace() || it.is_control()).filter(|word| !word.is_empty());
+    let line = words.collect::<Vec<_>>().join(" ");
+    if line.len() <= MAX_REASON_BYTES {
+        return line;
+    }
+    let tail_start = line.len() - (MAX_REASON_BYTES - REASON_HEAD_BYTES);
+    let head = (0..=REASON_HEAD_BYTES).rev().find_map(|end| line.get(..end)).unwrap_or_default();
+    let tail = (tail_start..line.len()).find_map(|start| line.get(start..)).unwrap_or_default();
+    format!("{head} … {tail}")
+}
+
+/// All reports. Whoever asks for a status needs the right to read them.
+#[must_use]
+pub fn report_keys() -> String {
+    format!("{REPORT_PREFIX}*")
+}
+
+/// The entry of `values.write` that lets the followers of an application report.
+#[must_use]
+pub fn report_right(application: &str) -> String {
+    format!("{REPORT_PREFIX}{application}/*")
+}
+
+/// The application for which a token may report. Only the daemon verifies the token.
+pub(crate) fn application_of(token: &[u8]) -> String {
+    #[derive(Default, Deserialize)]
+    struct Claims {
+        #[serde(default)]
+        write: Vec<TopicFilter>,
+    }
+    let payload = token.split(|byte| *byte == b'.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
+    let claims: Claims = payload.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+    let named = claims.write.iter().find_map(|keys| keys.as_str().strip_prefix(REPORT_PREFIX)?.strip_suffix("/*"));
+    named.unwrap_or(DEFAULT_APPLICATION).to_owned()
+}
+
+/// Who has written a report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Author<'a> {
+    pub(crate) application: &'a str,
+    pub(crate) name: &'a str,
+}
+
+impl<'a> Author<'a> {
+    /// The key of its report. A follower that restarts gets the same one, and one with another key or path does not.
+    pub(crate) fn report_key(self, key: &Topic, path: &Path) -> Option<Topic> {
+        let subject = [key.as_str().as_bytes(), path.as_os_str().as_bytes()].join(&0);
+        let suffix = short_name(ObjectName::of(&subject));
+        format!("{REPORT_PREFIX}{}/{}/{suffix}", self.application, self.name).parse().ok()
+    }
+
+    pub(crate) fn of_report_key(report_key: &'a str) -> Option<Self> {
+        let (author, _suffix) = report_key.strip_prefix(REPORT_PREFIX)?.rsplit_once('/')?;
+        let (application, name) = author.rsplit_once('/')?;
+        Some(Self { application, name })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_report_fits_and_keeps_both_ends_of_its_reason() {
+        let reason = shorten(&format!("first\n\x1b{}é last\n", "\"".repeat(5_000)));
+        assert!(reason.starts_with("first \"") && reason.ends_with("é last"), "{reason}");
+        let problem = Problem { version: "0".repeat(32), kind: ProblemKind::Refused, reason };
+        let outcome = Outcome { applied: Some(ObjectName::of(b"")), problem: Some(problem) };
+        let report = Report { format: FORMAT, key: "\"".repeat(255), outcome, since_ms: Some(u64::MAX) };
+        let encoded = serde_json::to_vec(&report).unwrap();
+        assert!(encoded.len() <= 2_048);
+        assert_eq!(Report::decode(&encoded), Some(report));
+    }
+
+    #[test]
+    fn a_later_format_claims_no_content() {
+        let later = format!(r#"{{"format": 2, "key": "conf", "applied": "{}"}}"#, ObjectName::of(b""));
+        assert_eq!(Report::decode(later.as_bytes()).unwrap().outcome, Outcome::default());
+    }
+}

@@ -1,0 +1,51 @@
+//! Why a sync fails.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use overlay_client::ValueError;
+
+/// Why keys were not made equal to their original.
+#[derive(Debug, thiserror::Error)]
+pub enum SyncError {
+    /// A file or folder cannot be read.
+    #[error("cannot read {}: {source}", path.display())]
+    Read {
+        /// Its path.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The original does not exist.
+    #[error("{} does not exist. If it stands for a folder without files, add --allow-empty", .0.display())]
+    Missing(PathBuf),
+    /// The original has no files.
+    #[error("{} has no files. To remove all files from the mesh too, add --allow-empty", .0.display())]
+    Empty(PathBuf),
+    /// The original has changed while it was read.
+    #[error("{} has changed while it was read. Try again when it is complete, or use a copy", .0.display())]
+    Changed(PathBuf),
+    /// The original can't be had, or can't be expressed as these keys.
+    #[error("{0}")]
+    Invalid(String),
+    /// The mesh has not accepted the values.
+    #[error(transparent)]
+    Value(#[from] ValueError),
+}
+
+impl SyncError {
+    pub(super) fn reading(path: &Path) -> impl Fn(io::Error) -> Self + '_ {
+        move |source| Self::Read { path: path.to_owned(), source }
+    }
+
+    /// Wraps it, so that it passes through readers and writers unchanged.
+    pub(super) fn into_io(self) -> io::Error {
+        io::Error::other(self)
+    }
+}
+
+impl From<io::Error> for SyncError {
+    fn from(error: io::Error) -> Self {
+        error.downcast().unwrap_or_else(|error| Self::Invalid(format!("cannot pack the files: {error}")))
+    }
+}

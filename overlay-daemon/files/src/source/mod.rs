@@ -1,0 +1,24 @@
+//! Makes a key or a prefix equal to an original: a path, or files in memory.
+//!
+//! ```no_run
+//! use overlay_files::Log;
+//! use overlay_files::source::{Empty, PathOriginal, Source};
+//!
+//! # async fn example(values: overlay_client::Values) -> Result<(), Box<dyn std::error::Error>> {
+//! let source = Source { values, keys: "edge/conf".parse()?, ttl: None, log: Log::new(|_| ()) };
+//! source.sync(&mut PathOriginal::new("conf".into(), Empty::Refuse)).await?;
+//! # Ok(())
+//! # }
+//! ```
+
+mod error;
+mod snapshot;
+mod original;
+mod body;
+mod publish;
+mod schedule;
+
+pub use error::SyncError;
+pub use original::{Empty, Original, PathOriginal};
+pub use publish::{Source, Synced};
+pub use snapshot::Snapshot;

@@ -1,0 +1,206 @@
+//! One sync: read the original, upload what the mesh lacks, and write the keys in one request.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use overlay_client::{ObjectInfo, ObjectName, SetOptions, Topic, TopicFilter, ValueError, ValueSet, Values};
+use tokio::sync::mpsc;
+use tokio_util::io::StreamReader;
+
+use super::body::{Body, Digest};
+use super::error::SyncError;
+use super::original::Original;
+use super::snapshot::{Item, Shape, Snapshot};
+use crate::blocking::blocking;
+use crate::content::short_name;
+use crate::log::Log;
+
+/// How often the original is read if it changes meanwhile, or if the mesh forgets something.
+const MAX_READINGS: usize = 5;
+/// The most bytes of the small values of one sync, which are in memory together.
+const MAX_INLINE_BYTES: usize = 256 << 20;
+const PARALLEL_UPLOADS: usize = 8;
+/// Pieces that wait between the thread that reads files and their upload.
+const QUEUED_PIECES: usize = 4;
+
+/// Writes an original to a key, or to the keys of a prefix.
+#[derive(Clone, Debug)]
+pub struct Source {
+    /// The mesh.
+    pub values: Values,
+    /// A key takes a file, or a folder as one archive. A prefix takes a folder, with a key for each file.
+    pub keys: TopicFilter,
+    /// The values' lifetime. The default is the longest that the mesh allows.
+    pub ttl: Option<Duration>,
+    /// Gets warnings and progress.
+    pub log: Log,
+}
+
+/// What a sync has written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Synced {
+    /// The key or the prefix.
+    pub keys: TopicFilter,
+    /// The name of the key's content. A prefix has none.
+    pub content: Option<ObjectName>,
+    /// The number of files.
+    pub files: usize,
+    /// The bytes of the large values that the mesh did not have.
+    pub uploaded_bytes: u64,
+}
+
+impl fmt::Display for Synced {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plural = if self.files == 1 { "" } else { "s" };
+        match self.content {
+            Some(content) => write!(f, "{} is {}, with {} file{plural}", self.keys, short_name(content), self.files)?,
+            None => write!(f, "{} has {} key{plural}", self.keys, self.files)?,
+        }
+        if self.uploaded_bytes > 0 {
+            write!(f, ". {} KiB were uploaded", self.uploaded_bytes >> 10)?;
+        }
+        Ok(())
+    }
+}
+
+/// A value that is about to be written.
+struct Draft {
+    key: Topic,
+    body: Body,
+    digest: Digest,
+}
+
+/// Counts the bytes of the large values of one sync.
+struct Meter {
+    total: u64,
+    done: AtomicU64,
+    uploaded: AtomicU64,
+}
+
+impl Meter {
+    fn advance(&self, bytes: u64, log: &Log) {
+        log.progress(self.done.fetch_add(bytes, Ordering::Relaxed) + bytes, self.total);
+    }
+}
+
+impl Source {
+    /// Makes the keys equal to the original, once.
+    ///
+    /// # Errors
+    /// The original cannot be read, or the mesh does not accept it. Unless the error is [`ValueError::Unconfirmed`], no key has
+    /// changed.
+    pub async fn sync(&self, original: &mut impl Original) -> Result<Synced, SyncError> {
+        for _ in 1..MAX_READINGS {
+            match self.attempt(original).await {
+                Err(SyncError::Changed(_) | SyncError::Value(ValueError::Outdated(_))) => {}
+                ended => return ended,
+            }
+        }
+        self.attempt(original).await
+    }
+
+    async fn attempt(&self, original: &mut impl Original) -> Result<Synced, SyncError> {
+        let version = match self.keys.prefix() {
+            Some(_) => Some(self.values.begin_replace(&self.keys).await?),
+            None => None,
+        };
+        let snapshot = original.read().await?;
+        let files = snapshot.count_files();
+        let keys = self.keys.clone();
+        let drafts = blocking(move || read_drafts(&keys, &snapshot)).await?;
+        let content = drafts.first().filter(|_| version.is_none()).map(|draft| draft.digest.name);
+
+        let (set, uploaded_bytes) = self.collect(drafts).await?;
+        let options = self.ttl.into_iter().fold(SetOptions::default(), SetOptions::with_ttl);
+        match version {
+            Some(version) => self.values.replace(&self.keys, version, &set, options).await?,
+            None => self.values.set_all(&set, None, options).await?,
+        }
+        Ok(Synced { keys: self.keys.clone(), content, files, uploaded_bytes })
+    }
+
+    /// Returns the values, and the number of bytes that were uploaded for them.
+    async fn collect(&self, drafts: Vec<Draft>) -> Result<(ValueSet, u64), SyncError> {
+        let mut set = ValueSet::default();
+        let mut large = Vec::new();
+        for draft in drafts {
+            match &draft.digest.inline {
+                Some(content) => set.insert(&draft.key, &draft.body.content_type(), content)?,
+                None => large.push(draft),
+            }
+        }
+        let total = large.iter().map(|draft| draft.digest.size).sum();
+        let meter = Meter { total, done: AtomicU64::new(0), uploaded: AtomicU64::new(0) };
+        let mut stored = stream::iter(large).map(|draft| self.store(draft, &meter)).buffer_unordered(PARALLEL_UPLOADS);
+        while let Some((draft, object)) = stored.try_next().await? {
+            set.insert_object(&draft.key, &draft.body.content_type(), &object)?;
+        }
+        Ok((set, meter.uploaded.load(Ordering::Relaxed)))
+    }
+
+    /// Uploads a large value's content, unless the mesh has it.
+    async fn store(&self, draft: Draft, meter: &Meter) -> Result<(Draft, ObjectInfo), SyncError> {
+        if let Some(object) = self.values.lease(draft.digest.name).await? {
+            meter.advance(object.size, &self.log);
+            return Ok((draft, object));
+        }
+        let (sender, mut receiver) = mpsc::channel(QUEUED_PIECES);
+        let pieces = stream::poll_fn(move |context| receiver.poll_recv(context));
+        let pieces = pieces.inspect_ok(|piece: &bytes::Bytes| meter.advance(piece.len() as u64, &self.log));
+        let options = SetOptions::default().with_content_type(draft.body.content_type()).with_size(draft.digest.size);
+        let body = draft.body.clone();
+        let reading = blocking(move || body.send(&sender));
+        let (read, uploaded) = tokio::join!(reading, self.values.upload(StreamReader::new(pieces), &options));
+        read?;
+        let object = uploaded?;
+        if object.name != draft.digest.name {
+            return Err(SyncError::Changed(draft.key.as_str().into()));
+        }
+        meter.uploaded.fetch_add(object.size, Ordering::Relaxed);
+        Ok((draft, object))
+    }
+}
+
+/// Reads every file once. It blocks.
+fn read_drafts(keys: &TopicFilter, snapshot: &Snapshot) -> Result<Vec<Draft>, SyncError> {
+    let mut drafts = Vec::new();
+    let mut inline_bytes = 0;
+    for (key, body) in bodies(keys, &snapshot.shape)? {
+        let digest = body.digest()?;
+        inline_bytes += digest.inline.as_ref().map_or(0, Vec::len);
+        if inline_bytes > MAX_INLINE_BYTES {
+            return Err(SyncError::Invalid("the small files have more than 256 MiB: sync them to one key".to_owned()));
+        }
+        drafts.push(Draft { key, body, digest });
+    }
+    snapshot.verify()?;
+    Ok(drafts)
+}
+
+fn bodies(keys: &TopicFilter, shape: &Shape) -> Result<Vec<(Topic, Body)>, SyncError> {
+    let items = match (keys.topic(), shape) {
+        (Some(key), Shape::File(file)) => return Ok(vec![(key, Body::File(file.clone()))]),
+        (Some(key), Shape::Folder(items)) => return Ok(vec![(key, Body::Archive(items.as_slice().into()))]),
+        (None, Shape::File(file)) => {
+            let name = file.name.display();
+            return Err(SyncError::Invalid(format!(
+                "{name} is a file, and {keys} takes a folder: name one key for it"
+            )));
+        }
+        (None, Shape::Folder(items)) => items,
+    };
+    let prefix = keys.prefix().unwrap_or_default();
+    let mut bodies = Vec::new();
+    for item in items {
+        let Item::File(file) = item else { continue };
+        let Some(key) = file.name.to_str().and_then(|name| format!("{prefix}{name}").parse().ok()) else {
+            let rule = "a key has at most 255 bytes of UTF-8, without control characters and '*'";
+            let name = &file.name;
+            return Err(SyncError::Invalid(format!("rename {name:?}, or sync the folder to one key: {rule}")));
+        };
+        bodies.push((key, Body::File(file.clone())));
+    }
+    Ok(bodies)
+}

@@ -1,0 +1,133 @@
+//! A source that keeps running. It syncs when the original changes, when the mesh has forgotten, and before its values expire.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::{Duration, SystemTime};
+
+use overlay_client::{Change, REPORT_PREFIX, TopicFilter, Unknown, Value, ValueState};
+use tokio::time::Instant;
+
+use super::error::SyncError;
+use super::original::Original;
+use super::publish::Source;
+use crate::changes::{Changes, Event, is_mistake};
+use crate::log::LastWarning;
+use crate::retry::{Backoff, wait_until};
+
+const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+/// If the keys are still unknown this long after a sync, they have become unknown again.
+const UNKNOWN_RETRY: Duration = Duration::from_secs(10);
+/// Values with a tiny lifetime are not renewed more often than this.
+const SHORTEST_RENEWAL: Duration = Duration::from_millis(250);
+
+/// When the next sync is due, if the original stays as it is.
+#[derive(Debug, Default)]
+struct Schedule {
+    due: Option<Instant>,
+    /// When to sync again, for as long as the keys are unknown.
+    unknown_due: Option<Instant>,
+    remembers_since: Option<SystemTime>,
+}
+
+impl Schedule {
+    fn next(&self) -> Option<Instant> {
+        self.due.into_iter().chain(self.unknown_due).min()
+    }
+
+    fn sync_by(&mut self, time: Instant) {
+        self.due = Some(self.due.map_or(time, |due| due.min(time)));
+    }
+
+    fn handle_attempt(&mut self, now: Instant) {
+        self.due = None;
+        self.unknown_due = self.unknown_due.map(|_| now + UNKNOWN_RETRY);
+    }
+
+    /// Renews a value at half its lifetime. Both ends of that are times of the mesh, so this machine's clock may be wrong.
+    fn handle_value(&mut self, value: &Value, now: Instant) {
+        let written = SystemTime::UNIX_EPOCH + Duration::from_millis(value.version().unix_ms());
+        let lifetime = value.expires().and_then(|expires| expires.duration_since(written).ok());
+        if let Some(time) = lifetime.and_then(|lifetime| now.checked_add(SHORTEST_RENEWAL.max(lifetime / 2))) {
+            self.sync_by(time);
+        }
+    }
+
+    fn handle_state(&mut self, state: &ValueState, keys: &TopicFilter, now: Instant) {
+        if state.remembers_since() > self.remembers_since {
+            self.remembers_since = state.remembers_since();
+            self.sync_by(now);
+        }
+        let needs_source = match state.unknown() {
+            Some(Unknown::Unfilled(prefix)) => keys.covers(prefix),
+            Some(Unknown::LostContent(_)) => true,
+            _ => false,
+        };
+        self.unknown_due = needs_source.then(|| self.unknown_due.unwrap_or(now));
+    }
+}
+
+impl Source {
+    /// Keeps the keys equal to the original until the future is dropped. The token must also allow to read them.
+    ///
+    /// What somebody else writes or deletes stays until the next sync, so that two sources never fight.
+    ///
+    /// # Errors
+    /// The mesh refuses the token or the request before any sync has worked. Every other failure is logged and retried.
+    pub async fn keep_synced(&self, original: &mut impl Original) -> Result<Infallible, SyncError> {
+        let mut changes = Changes::new(self.values.clone(), vec![self.keys.clone()]);
+        let mut schedule = Schedule::default();
+        let mut backoff = Backoff::up_to(LONGEST_PAUSE);
+        let mut warning = LastWarning::default();
+        let mut has_synced = false;
+        loop {
+            self.wait_until_due(original, &mut changes, &mut schedule).await?;
+            let synced = self.sync(original).await;
+            schedule.handle_attempt(Instant::now());
+            match synced {
+                Ok(synced) => {
+                    has_synced = true;
+                    backoff.reset();
+                    warning.clear();
+                    self.log.info(synced.to_string());
+                }
+                Err(SyncError::Value(error)) if !has_synced && is_mistake(&error) => return Err(error.into()),
+                Err(error) => {
+                    warning.raise(&self.log, format!("{} is not synced, and is tried again: {error}", self.keys));
+                    schedule.sync_by(Instant::now() + backoff.next_pause());
+                }
+            }
+        }
+    }
+
+    async fn wait_until_due(
+        &self,
+        original: &mut impl Original,
+        changes: &mut Changes,
+        schedule: &mut Schedule,
+    ) -> Result<(), SyncError> {
+        // The first sync comes after the first state. So the mesh can't forget it unnoticed.
+        let may_sync = schedule.remembers_since.is_some();
+        let mut changed = pin!(original.changed());
+        let mut warning = LastWarning::default();
+        loop {
+            let event = tokio::select! {
+                () = &mut changed, if may_sync => return Ok(()),
+                () = wait_until(schedule.next()), if schedule.remembers_since.is_some() => return Ok(()),
+                event = changes.next() => event?,
+            };
+            match event {
+                Event::Change(Change::Set(value)) if !value.key().starts_with(REPORT_PREFIX) => {
+                    schedule.handle_value(&value, Instant::now());
+                }
+                Event::Change(Change::State(state)) => {
+                    schedule.handle_state(&state, &self.keys, Instant::now());
+                    if let Some(doubt) = state.doubt() {
+                        warning.raise(&self.log, format!("{} may be missing in the mesh: {doubt}", self.keys));
+                    }
+                }
+                Event::Change(_) => {}
+                Event::Interrupted(error) => warning.raise(&self.log, format!("cannot watch {}: {error}", self.keys)),
+            }
+        }
+    }
+}

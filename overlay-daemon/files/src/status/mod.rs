@@ -1,0 +1,11 @@
+//! Which follower has applied which content.
+//!
+//! A [`Survey`] watches some keys and all reports. It gives a [`KeyStatus`] for each key, which judges whether a [`Goal`] is
+//! reached.
+
+mod key_status;
+mod settling;
+mod survey;
+
+pub use key_status::{FollowerState, FollowerStatus, Goal, KeyStatus, Verdict};
+pub use survey::Survey;

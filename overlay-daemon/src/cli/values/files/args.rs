@@ -1,0 +1,240 @@
+//! Arguments of the commands for files, with their help texts.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use overlay_client::{ObjectName, TenantId, Topic, TopicFilter};
+use overlay_files::follower::NotifyUrl;
+use overlay_sidecar::format::time::parse_duration;
+use overlay_sidecar::format::value_json::{key, keys};
+
+use crate::cli::args::{StatusFormat, TargetArgs};
+
+const SYNC_HELP: &str = "\
+A key takes a file, or a folder as one archive, which followers switch at once. A prefix takes a
+folder, with a key for each file, and loses its other keys. Links are followed. '.git' and names that
+begin with '..' are left out. Large content that the mesh has is not uploaded again.
+
+For a key, the name of its content is printed, which 'value status --content' takes.
+
+Examples:
+  overlay-daemon value sync ./conf edge/conf
+  overlay-daemon value sync ./flags 'flags/*' --watch
+
+Exit code: 0 the keys are set, or --watch was stopped; 1 they are not, or may not be; 2 wrong usage.";
+
+const FOLLOW_HELP: &str = "\
+A version appears whole or not at all. The last good one stays if the next is refused, if the key is
+absent or unknown, if the mesh is away, and if the volume is full.
+
+The commands run in /bin/sh. They get OVERLAY_KEY, OVERLAY_PATH and OVERLAY_CONTENT, and the check
+also OVERLAY_CANDIDATE. The exit code 75 asks for another attempt, and any other but 0 refuses the
+version. 'value status' shows the end of their output.
+
+Examples:
+  overlay-daemon value follow edge/conf /etc/nginx/live --once
+  overlay-daemon value follow edge/conf /etc/nginx/live \\
+      --check 'nginx -t -c $OVERLAY_CANDIDATE/nginx.conf' --exec 'nginx -s reload'
+  overlay-daemon value follow conf/prometheus /etc/prometheus --notify http://localhost:9090/-/reload
+
+Exit code: 0 it was stopped, or --once has a version; 1 the path or the token can't be used, or
+--once has failed; 2 wrong usage.";
+
+const STATUS_HELP: &str = "\
+A follower counts only for content that it has reported. One that was killed counts until its report
+expires, by default for up to 60 s, so only --expect notices one that is missing. The token must
+allow to read the key and '.overlay/reports/*'.
+
+Examples:
+  overlay-daemon value status edge/conf
+  content=$(overlay-daemon value sync ./conf edge/conf) &&
+      overlay-daemon value status edge/conf --wait --expect 12 --content \"$content\"
+
+Exit code: 0 the status is shown or, with --wait, all have applied the content; 1 one has refused it,
+the time is over, or there is no connection; 2 wrong usage.";
+
+/// The commands of `overlay-daemon value` for files.
+#[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant)] // parsed once per process
+pub enum FileCommand {
+    /// Make a key equal to a file or folder, or a prefix equal to the files of a folder
+    #[command(after_long_help = SYNC_HELP)]
+    Sync(SyncArgs),
+    /// Keep a file or folder equal to a key
+    #[command(after_long_help = FOLLOW_HELP)]
+    Follow(FollowArgs),
+    /// Show which followers have applied a key's content
+    #[command(after_long_help = STATUS_HELP)]
+    Status(StatusArgs),
+}
+
+/// The mesh of a command for files.
+#[derive(Debug, Args)]
+pub(super) struct MeshArgs {
+    /// The tenant: 0, a UUID, a ULID or 32 hexadecimal digits
+    #[arg(long, default_value = "0", value_name = "TENANT")]
+    pub(super) tenant: TenantId,
+    #[command(flatten)]
+    pub(super) target: TargetArgs,
+}
+
+/// Arguments of `overlay-daemon value sync`.
+#[derive(Debug, Args)]
+pub struct SyncArgs {
+    /// The file or folder
+    #[arg(value_name = "PATH")]
+    pub(super) path: PathBuf,
+    /// The key, or a prefix such as 'flags/*'
+    #[arg(value_name = "KEYS", value_parser = keys)]
+    pub(super) keys: TopicFilter,
+    /// Keep running: sync each change, after the mesh has forgotten, and before the values expire. The token must also
+    /// allow to read the keys
+    #[arg(long, short = 'w')]
+    pub(super) watch: bool,
+    /// Accept a folder that is missing or has no files
+    #[arg(long)]
+    pub(super) allow_empty: bool,
+    /// Allow the prefix '*', which covers every key of the mesh
+    #[arg(long)]
+    pub(super) all: bool,
+    /// The values' lifetime [default: the mesh's values.maxLifetime, which is 30d with amnesia]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(super) ttl: Option<Duration>,
+    /// How long to try while no daemon can answer. With --watch, another attempt follows
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = parse_duration)]
+    pub(super) timeout: Duration,
+    /// Show only warnings and errors
+    #[arg(long, short = 'q')]
+    pub(super) quiet: bool,
+    #[command(flatten)]
+    pub(super) mesh: MeshArgs,
+}
+
+/// Arguments of `overlay-daemon value follow`.
+#[derive(Debug, Args)]
+pub struct FollowArgs {
+    /// The key, such as edge/conf
+    #[arg(id = "followed", value_name = "KEY", value_parser = one_key)]
+    pub(super) key: Topic,
+    /// The file or folder. If it is a folder and the value is a file, that gets the last part of the key as its name
+    #[arg(value_name = "PATH")]
+    pub(super) path: PathBuf,
+    /// A shell command that sees each version first, at $OVERLAY_CANDIDATE, and may refuse it
+    #[arg(long, value_name = "COMMAND", value_parser = script)]
+    pub(super) check: Option<String>,
+    /// A shell command that tells the program of a new version. If it fails, the last good version is put back
+    #[arg(long, value_name = "COMMAND", value_parser = script)]
+    pub(super) exec: Option<String>,
+    /// The same with a POST to this URL on loopback
+    #[arg(long, value_name = "URL", conflicts_with = "exec")]
+    pub(super) notify: Option<NotifyUrl>,
+    /// How long --check, --exec and --notify may each take
+    #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = parse_duration)]
+    pub(super) command_timeout: Duration,
+    /// End when the first version is there. If the mesh can't tell the content, files of an earlier run will do
+    #[arg(long)]
+    pub(super) once: bool,
+    /// How long --once waits [default: without a limit]
+    #[arg(long, requires = "once", value_name = "DURATION", value_parser = parse_duration)]
+    pub(super) timeout: Option<Duration>,
+    /// Refuse a version whose files have more bytes together
+    #[arg(long, default_value = "1Gi", value_name = "SIZE", value_parser = size)]
+    pub(super) max_size: u64,
+    /// Refuse a version with more files and folders
+    #[arg(long, default_value_t = 100_000, value_name = "N")]
+    pub(super) max_files: u64,
+    /// The follower's name in 'value status' [default: the host's name, which in a pod is the pod's]
+    #[arg(long, value_name = "NAME", value_parser = follower_name)]
+    pub(super) name: Option<String>,
+    /// For how long 'value status' counts this follower after it was killed. It reports two or three times in that time
+    #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = report_ttl)]
+    pub(super) report_ttl: Duration,
+    /// Show only warnings and errors
+    #[arg(long, short = 'q')]
+    pub(super) quiet: bool,
+    #[command(flatten)]
+    pub(super) mesh: MeshArgs,
+}
+
+/// Arguments of `overlay-daemon value status`.
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// The key, such as edge/conf
+    #[arg(id = "followed", value_name = "KEY", value_parser = one_key)]
+    pub(super) key: Topic,
+    /// Wait until all followers have applied the present content, or one refuses it
+    #[arg(long, short = 'w')]
+    pub(super) wait: bool,
+    /// Wait for at least so many followers
+    #[arg(long, requires = "wait", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) expect: Option<u32>,
+    /// Wait for this content, as 'value sync' has printed it
+    #[arg(long, requires = "wait", value_name = "NAME")]
+    pub(super) content: Option<ObjectName>,
+    /// When to give up [default: 5m with --wait, else 10s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(super) timeout: Option<Duration>,
+    /// The output format. With --wait, the table is left out, and only its summary is shown
+    #[arg(long, short = 'o', value_enum, default_value = "table", value_name = "FORMAT")]
+    pub(super) output: StatusFormat,
+    #[command(flatten)]
+    pub(super) mesh: MeshArgs,
+}
+
+fn one_key(text: &str) -> Result<Topic, String> {
+    if text.ends_with('*') {
+        return Err("must be one key, and no prefix. To have many files in one key, sync their folder to it".to_owned());
+    }
+    key(text)
+}
+
+/// An unset variable must not turn a check into one that accepts everything.
+fn script(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("must not be empty") } else { Ok(text.to_owned()) }
+}
+
+fn follower_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = (1..=128).contains(&text.len()) && !text.contains(|it: char| it.is_control() || "/*".contains(it));
+    is_valid.then(|| text.to_owned()).ok_or("must have 1 to 128 bytes, without '/', '*' and control characters")
+}
+
+fn report_ttl(text: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_secs(3)..=Duration::from_secs(3_600);
+    parse_duration(text).ok().filter(|ttl| allowed.contains(ttl)).ok_or("must be 3s to 1h")
+}
+
+/// Reads a size as Kubernetes writes it, or with a `B` at its end.
+fn size(text: &str) -> Result<u64, &'static str> {
+    const RULE: &str = "must be a whole number of bytes, such as 65536, 512Ki, 200M or 2Gi";
+    let digits = text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len());
+    let (number, unit) = text.split_at(digits);
+    let factor: u64 = match unit.strip_suffix('B').unwrap_or(unit) {
+        "" => 1,
+        "k" | "K" => 1_000,
+        "M" => 1_000_000,
+        "G" => 1_000_000_000,
+        "T" => 1_000_000_000_000,
+        "Ki" => 1 << 10,
+        "Mi" => 1 << 20,
+        "Gi" => 1 << 30,
+        "Ti" => 1 << 40,
+        _ => return Err(RULE),
+    };
+    number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor)).ok_or(RULE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_read_with_their_units() {
+        for (text, bytes) in [("7", 7), ("512Ki", 512 << 10), ("200MB", 200_000_000), ("2GiB", 2 << 30)] {
+            assert_eq!(size(text), Ok(bytes), "{text}");
+        }
+        for text in ["", "Mi", "-1", "1.5Gi", "1m", "99999999Ti"] {
+            assert!(size(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! What the commands for files run in: their client, their log, and the signals that stop them.
+
+use std::io::{self, IsTerminal};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use indicatif::{HumanBytes, ProgressBar};
+use overlay_client::{TokenFile, Values};
+use overlay_files::{Log, Notice};
+use overlay_service::signals::{Signals, TERMINATION};
+use tokio::time::Instant;
+
+use super::args::MeshArgs;
+use crate::cli::connect::{connect, locate};
+use crate::cli::error::CliError;
+use crate::cli::progress::Progress;
+use crate::stderr;
+
+/// Where there is no terminal, an upload prints a line this often.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+impl MeshArgs {
+    /// The values of a mesh that answers now, and the file with the token for them.
+    pub(super) async fn connect(&self) -> Result<(Values, TokenFile), CliError> {
+        let (client, token_file) = connect(&self.target).await?;
+        let values = client.with_tenant(self.tenant).values();
+        client.close().await;
+        Ok((values, token_file))
+    }
+
+    /// The same for a command that outlasts the mesh, and so may begin before it.
+    pub(super) async fn connect_or_warn(&self) -> Result<(Values, TokenFile), CliError> {
+        match self.connect().await {
+            Err(error @ CliError::Connect(_)) => {
+                let (client, token_file) = locate(&self.target)?;
+                stderr::print_line(format_args!("warning: waiting for the mesh: {error}"));
+                Ok((client.with_tenant(self.tenant).values(), token_file))
+            }
+            connected => connected,
+        }
+    }
+}
+
+pub(super) fn catch_termination() -> Result<Signals, CliError> {
+    Signals::catch(&TERMINATION).map_err(|error| CliError::Failed(format!("cannot catch signals: {error}")))
+}
+
+/// A log on standard error.
+pub(super) fn log(is_quiet: bool) -> Log {
+    let upload = Mutex::new(None);
+    Log::new(move |notice| {
+        let mut upload = upload.lock().unwrap_or_else(PoisonError::into_inner);
+        if !matches!(notice, Notice::Progress { done, total } if done < total) {
+            *upload = None;
+        }
+        match notice {
+            Notice::Warning(text) => stderr::print_line(format_args!("warning: {text}")),
+            Notice::Info(text) if !is_quiet => stderr::print_line(text),
+            Notice::Progress { done, total } if !is_quiet && done < total => {
+                upload.get_or_insert_with(Upload::new).show(done, total);
+            }
+            Notice::Info(_) | Notice::Progress { .. } => {}
+        }
+    })
+}
+
+/// The progress of an upload: a bar on a terminal, and lines in the log of a pipeline.
+enum Upload {
+    Bar(ProgressBar),
+    Lines { last: Instant },
+}
+
+impl Upload {
+    fn new() -> Self {
+        if io::stderr().is_terminal() {
+            Self::Bar(Progress::new(false).bar("uploading".to_owned(), Some(0)))
+        } else {
+            Self::Lines { last: Instant::now() }
+        }
+    }
+
+    fn show(&mut self, done: u64, total: u64) {
+        match self {
+            Self::Bar(bar) => {
+                bar.set_length(total);
+                bar.set_position(done);
+            }
+            Self::Lines { last } if last.elapsed() >= PROGRESS_INTERVAL => {
+                *last = Instant::now();
+                stderr::print_line(format_args!("uploaded {} of {}", HumanBytes(done), HumanBytes(total)));
+            }
+            Self::Lines { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! `overlay-daemon value sync`, `follow` and `status`. The crate `overlay-files` does the work.
+
+mod args;
+mod context;
+mod sync;
+mod follow;
+mod status;
+
+use crate::cli::error::CliError;
+
+pub(super) use args::FileCommand;
+
+pub(super) async fn run(command: FileCommand) -> Result<(), CliError> {
+    match command {
+        FileCommand::Sync(args) => sync::run(args).await,
+        FileCommand::Follow(args) => follow::run(args).await,
+        FileCommand::Status(args) => status::run(args).await,
+    }
+}

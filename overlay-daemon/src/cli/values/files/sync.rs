@@ -1,0 +1,54 @@
+//! `overlay-daemon value sync`.
+
+use overlay_client::{TokenFile, Values};
+use overlay_files::source::{Empty, PathOriginal, Source, SyncError};
+
+use super::args::SyncArgs;
+use super::context::{catch_termination, log};
+use crate::cli::error::CliError;
+use crate::cli::stdout;
+use crate::cli::values::{confirm_all, note_folder};
+use crate::stderr;
+
+pub(super) async fn run(args: SyncArgs) -> Result<(), CliError> {
+    confirm_all(&args.keys, args.all)?;
+    note_folder(args.keys.as_str());
+    if !args.watch {
+        return once(&args).await;
+    }
+    let mut signals = catch_termination()?;
+    tokio::select! {
+        ended = watch(&args) => ended,
+        () = signals.next() => Ok(()),
+    }
+}
+
+async fn once(args: &SyncArgs) -> Result<(), CliError> {
+    let (values, token_file) = args.mesh.connect().await?;
+    let synced = source(args, values).sync(&mut original(args)).await.map_err(|error| explain(error, &token_file))?;
+    if !args.quiet {
+        stderr::print_line(&synced);
+    }
+    synced.content.map_or(Ok(()), |name| stdout::print(format!("{name}\n").as_bytes()))
+}
+
+async fn watch(args: &SyncArgs) -> Result<(), CliError> {
+    let (values, token_file) = args.mesh.connect_or_warn().await?;
+    let Err(error) = source(args, values).keep_synced(&mut original(args)).await;
+    Err(explain(error, &token_file))
+}
+
+fn source(args: &SyncArgs, values: Values) -> Source {
+    Source { values: values.with_timeout(args.timeout), keys: args.keys.clone(), ttl: args.ttl, log: log(args.quiet) }
+}
+
+fn original(args: &SyncArgs) -> PathOriginal {
+    PathOriginal::new(args.path.clone(), if args.allow_empty { Empty::Allow } else { Empty::Refuse })
+}
+
+fn explain(error: SyncError, token_file: &TokenFile) -> CliError {
+    match error {
+        SyncError::Value(error) => CliError::Value(error).with_token_file(token_file),
+        error => CliError::Failed(error.to_string()),
+    }
+}

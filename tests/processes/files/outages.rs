@@ -1,0 +1,199 @@
+//! Daemons, sidecars and followers are killed.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use overlay_client::UnverifiedClaims;
+use overlay_tests::control_plane::free_ports;
+use overlay_tests::local_mesh;
+use rustix::process::{Signal, kill_process};
+
+use super::*;
+
+#[test]
+fn files_outlast_the_whole_mesh_and_a_watching_source_brings_them_back() -> Result<()> {
+    let site = Site::start(r#"replicas: 3, values: {sources: ["flags/*"]}"#)?;
+    let large = "large".repeat(40_000);
+    site.write("conf/large", &large)?;
+    site.write("flags/a", "on")?;
+    let _sources =
+        [site.spawn("conf", "sync conf edge/conf --watch")?, site.spawn("flags", "sync flags flags/* --watch")?];
+    let early = site.follow("early", "edge/conf", &["--exec", "printf x >> reloads"])?;
+    site.wait_for_followers("edge/conf", "applied", 1)?;
+    let version = fs::read_link(site.path("early/live/..data"))?;
+
+    let processes = site.daemons.iter().map(|daemon| site.mesh.process_of(daemon)).collect::<Result<Vec<_>>>()?;
+    for signal in [Signal::STOP, Signal::KILL] {
+        for process in &processes {
+            kill_process(*process, signal)?;
+        }
+    }
+    let _late = site.follow("late", "edge/conf", &[])?;
+    site.wait_for_file("late/live/large", &large)?;
+    wait::until_true("the flag", || Ok(site.run("get flags/a").is_ok_and(|flag| flag == "on")))?;
+    wait::until_true("the whole prefix", || Ok(site.run("list flags/*").is_ok()))?;
+    site.wait_for_followers("edge/conf", "applied", 2)?;
+    ensure!(
+        fs::read_link(site.path("early/live/..data"))? == version && site.read("early/reloads")? == "x",
+        "{}",
+        early.log()
+    );
+    Ok(())
+}
+
+const VERSIONS: usize = 100;
+const FOLLOWERS: usize = 4;
+const FILES: usize = 8;
+/// Each follower's own record of what its program has accepted. The program refuses every seventh version.
+const RELOAD: &str =
+    r#"test $(($(head -n 1 live/0) % 7)) != 3 && echo "$OVERLAY_CONTENT $(head -n 1 live/0)" >> accepted"#;
+
+/// A follower and its sidecar.
+struct Pod {
+    name: String,
+    address: String,
+    sidecar: Process,
+    follower: Process,
+}
+
+impl Pod {
+    fn start(site: &Site, name: String) -> Result<Self> {
+        let address = format!("127.0.0.1:{}", free_ports::<1>()?[0]);
+        fs::create_dir(site.path(&name))?;
+        let sidecar = Self::start_sidecar(site, &name, &address)?;
+        let follower = Self::start_follower(site, &name, &address)?;
+        Ok(Self { name, address, sidecar, follower })
+    }
+
+    fn start_sidecar(site: &Site, name: &str, address: &str) -> Result<Process> {
+        let identity = UnverifiedClaims::of(&fs::read(&site.token_file)?).aud.context("no audience")?;
+        Process::start("sidecar", &built("overlay-daemon")?, &site.path(&format!("{name}/sidecar.log")), |command| {
+            command.args(["sidecar", "--listen", address, "--identity", identity.as_str()]);
+            command.args(site.daemons.iter().map(|daemon| format!("--connect={}", daemon.address)));
+            for (option, file) in [("--certificate", "tls.crt"), ("--key", "tls.key"), ("--ca", "ca.crt")] {
+                command.arg(option).arg(site.token_file.with_file_name(file));
+            }
+        })
+    }
+
+    fn start_follower(site: &Site, name: &str, address: &str) -> Result<Process> {
+        Process::start(name, &built("overlay-daemon")?, &site.path(&format!("{name}.log")), |command| {
+            site.in_pod(command).env("OVERLAY_URL", format!("http://{address}")).current_dir(site.path(name));
+            command.args(["value", "follow", "edge/conf", "live", "--name", name, "--exec", RELOAD]);
+        })
+    }
+}
+
+fn content_of(version: usize) -> String {
+    format!("{version}\n").repeat(10_000)
+}
+
+/// Reads the present version's folder, and returns its number. None if there is none, or it was removed meanwhile.
+fn read_version(live: &Path) -> Result<Option<usize>> {
+    let Ok(folder) = fs::canonicalize(live.join("..data")) else { return Ok(None) };
+    let contents: std::io::Result<BTreeSet<String>> =
+        (0..FILES).map(|file| fs::read_to_string(folder.join(file.to_string()))).collect();
+    let Ok(contents) = contents else {
+        ensure!(!folder.exists(), "{} lacks a file", folder.display());
+        return Ok(None);
+    };
+    let version = contents.first().and_then(|text| text.lines().next()).context("an empty file")?.parse()?;
+    ensure!(contents == BTreeSet::from([content_of(version)]), "{} is a mixture", folder.display());
+    Ok(Some(version))
+}
+
+/// Returns how many claims of the status the followers' own records have confirmed.
+fn check_status(site: &Site, synced: &[String]) -> Result<usize> {
+    let Ok(status) = site.status("edge/conf") else { return Ok(0) };
+    let mut claims = 0;
+    for follower in status["followers"].as_array().context("no followers")? {
+        let Some(content) = follower["content"].as_str() else { continue };
+        let version = synced.iter().position(|name| name == content).context("a content that was never synced")?;
+        let accepted = site.read(&format!("{}/accepted", follower["name"].as_str().context("no name")?))?;
+        ensure!(accepted.contains(&format!("{content} {version}\n")), "{follower} has not applied version {version}");
+        ensure!(follower["state"] != "applied" || status["content"] == content, "{status}");
+        claims += 1;
+    }
+    Ok(claims)
+}
+
+fn kill_something(site: &Site, pods: &mut [Pod], random: &mut fastrand::Rng) -> Result<()> {
+    let pod = &mut pods[random.usize(..FOLLOWERS)];
+    match random.u8(..10) {
+        0..=4 => {
+            pod.follower.check()?;
+            pod.follower.kill()?;
+            pod.follower = Pod::start_follower(site, &pod.name, &pod.address)?;
+        }
+        5..=6 => {
+            pod.sidecar.kill()?;
+            pod.sidecar = Pod::start_sidecar(site, &pod.name, &pod.address)?;
+        }
+        7 => {
+            if let Ok(process) = site.mesh.process_of(&site.daemons[random.usize(..site.daemons.len())]) {
+                local_mesh::kill(process)?;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn sync_and_kill(site: &Site, pods: &mut [Pod], random: &mut fastrand::Rng) -> Result<()> {
+    let mut synced = Vec::new();
+    let mut claims = 0;
+    for version in 0..VERSIONS {
+        for file in 0..FILES {
+            site.write(&format!("conf/{file}"), content_of(version))?;
+        }
+        let sync = || {
+            Ok(site.run("sync conf edge/conf").map_or_else(|error| Poll::Pending(format!("{error:#}")), Poll::Ready))
+        };
+        synced.push(wait::until("a sync", sync)?.trim().to_owned());
+        if random.bool() {
+            claims += check_status(site, &synced)?;
+        }
+        kill_something(site, pods, random)?;
+        claims += check_status(site, &synced)?;
+    }
+    ensure!(claims >= VERSIONS, "only {claims} claims were checked");
+    println!("{claims} claims of the status were checked");
+    // The last kills may have taken both copies of the last version.
+    let _source = site.spawn("source", "sync conf edge/conf --watch")?;
+    site.wait_for_followers("edge/conf", "applied", FOLLOWERS)?;
+    site.run(&format!("status edge/conf --wait --expect {FOLLOWERS} --content {}", synced[VERSIONS - 1])).map(drop)
+}
+
+#[test]
+#[ignore = "takes minutes: tests/run files"]
+fn no_reader_finds_a_mixture_while_everything_is_killed_at_random() -> Result<()> {
+    let seed = std::env::var("OVERLAY_SEED").map_or(Ok(1), |seed| seed.parse())?;
+    let site = Site::start("replicas: 3")?;
+    let mut pods = (0..FOLLOWERS).map(|index| Pod::start(&site, format!("pod-{index}"))).collect::<Result<Vec<_>>>()?;
+    let folders: Vec<PathBuf> = pods.iter().map(|pod| site.path(&format!("{}/live", pod.name))).collect();
+    let is_over = AtomicBool::new(false);
+    let read = || {
+        let mut seen = BTreeSet::new();
+        while !is_over.load(Ordering::Relaxed) {
+            for folder in &folders {
+                seen.extend(read_version(folder)?);
+            }
+        }
+        Ok::<_, anyhow::Error>(seen.len())
+    };
+    let (ended, seen) = thread::scope(|scope| {
+        let reader = scope.spawn(read);
+        let ended = sync_and_kill(&site, &mut pods, &mut fastrand::Rng::with_seed(seed));
+        is_over.store(true, Ordering::Relaxed);
+        (ended, reader.join())
+    });
+    let seen = seen.ok().context("the reader has panicked")??;
+    ended.with_context(|| format!("seed {seed}"))?;
+    ensure!(seen >= VERSIONS / 4, "the reader has seen only {seen} versions");
+    println!("the reader has seen {seen} versions");
+    for folder in &folders {
+        ensure!(read_version(folder)? == Some(VERSIONS - 1));
+    }
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! Reports, the right to write them, and `value status`.
+
+use overlay_client::{Client, SetOptions, TokenFile};
+
+use super::*;
+
+#[test]
+fn a_killed_follower_holds_a_status_up_until_its_report_expires() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    site.run("set edge/file 1")?;
+    let nobody = site.fail("status edge/file --wait --timeout 1s")?;
+    ensure!(nobody.contains("no follower of edge/file has reported"), "{nobody}");
+    let _survivor = site.follow("survivor", "edge/file", &[])?;
+    let mut victim = site.follow("victim", "edge/file", &["--report-ttl", "5s"])?;
+    site.wait_for_followers("edge/file", "applied", 2)?;
+    victim.kill()?;
+
+    site.run("set edge/file 2")?;
+    let summary = site.run("status edge/file --wait")?;
+    ensure!(summary.starts_with("1 of 1 has applied"), "{summary}");
+    let missing = site.fail("status edge/file --wait --expect 2 --timeout 1s")?;
+    ensure!(missing.contains("only 1 of 2 followers have reported"), "{missing}");
+    Ok(())
+}
+
+#[test]
+fn a_follower_without_the_right_to_report_warns_once_and_goes_on() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    let mut create = Command::new(built("overlay-operator")?);
+    create.args(["token", "create", "--read", "edge/*", "--file"]).arg(site.mesh.folder().join("mesh.yaml"));
+    site.write("token", objects::output(create.env("XDG_RUNTIME_DIR", site.mesh.folder()))?)?;
+    let follower = site.spawn("follower", "follow edge/file live --token-file token")?;
+    wait_for_log(&follower, "cannot report")?;
+    for content in ["1", "2", "3"] {
+        site.run(&format!("set edge/file {content}"))?;
+        site.wait_for_file("live", content)?;
+    }
+    ensure!(follower.log().matches(".overlay/reports/APPLICATION/*").count() == 1, "{}", follower.log());
+    ensure!(site.fail("status edge/file --token-file token")?.contains("'.overlay/reports/*'"));
+    Ok(())
+}
+
+#[test]
+fn the_right_to_report_allows_nothing_else_and_takes_no_room_from_values() -> Result<()> {
+    let site = Site::start("replicas: 3, values: {memory: 1Mi, maxKeys: 100}")?;
+    site.write("small", vec![b'x'; 2_049])?;
+    site.write("large", vec![b'x'; 100_000])?;
+    site.write("two.json", r#"{".overlay/reports/edge/a": 1, ".overlay/reports/edge/b": 1}"#)?;
+    for (words, cause) in [
+        ("value set .overlay/reports/shop/a 1", "403"),
+        ("value set .overlay/reports/edge/a --file small", "at most 2 KiB"),
+        ("value set .overlay/reports/edge/a --file large", "403"),
+        ("value fill two.json", "one key in a request"),
+        ("value delete .overlay/reports/edge/*", "403"),
+        ("put large", "403"),
+    ] {
+        let error =
+            failure(&site.in_pod(&mut Command::new(built("overlay-daemon")?)).args(words.split(' ')).output()?)?;
+        ensure!(error.contains(cause), "{words}: {error}");
+    }
+
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let values =
+            Client::sidecar(&site.sidecar_url, TokenFile { label: "token", path: site.token_file.clone() }).values();
+        let key = |number: usize| format!(".overlay/reports/edge/{number:0200}").parse();
+        let mut count = 0;
+        let refusal = loop {
+            match values.set(&key(count)?, &[0; 2_000], SetOptions::default()).await {
+                Ok(_) => count += 1,
+                Err(error) => break error.to_string(),
+            }
+        };
+        ensure!(count == 111 && refusal.contains("256 KiB for the reports"), "{count}: {refusal}");
+        // The tombstones of followers that are gone make way too.
+        for number in 0..count {
+            values.delete(&key(number)?, SetOptions::default()).await?;
+        }
+        for number in count..2 * count {
+            values.set(&key(number)?, &[0; 2_000], SetOptions::default()).await?;
+        }
+        Ok(())
+    })?;
+    for number in 0..100 {
+        site.write(&format!("full/{number}"), vec![0; 10_200])?;
+    }
+    site.run("sync full full/*").map(drop)
+}

@@ -1,0 +1,77 @@
+//! `value sync`.
+
+use std::os::unix::fs::symlink;
+
+use super::*;
+
+#[test]
+fn a_prefix_gets_exactly_the_files_of_a_folder() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    site.write("flags/a.json", "true")?;
+    site.write("flags/team/b.yaml", "on: true")?;
+    site.write("flags/large.bin", vec![7; 200_000])?;
+    site.write("flags/.git/HEAD", "ref")?;
+    let sync = || Ok::<_, anyhow::Error>(String::from_utf8(site.value("sync flags flags/*")?.output()?.stderr)?);
+    let first = sync()?;
+    ensure!(first == "flags/* has 3 keys. 195 KiB were uploaded\n", "{first}");
+    let listed = site.run("list flags/*")?;
+    ensure!(
+        listed.contains("application/json")
+            && listed.contains("flags/team/b.yaml")
+            && listed.contains("application/yaml")
+    );
+
+    fs::remove_file(site.path("flags/a.json"))?;
+    let second = sync()?;
+    ensure!(second == "flags/* has 2 keys\n", "{second}");
+    ensure!(!site.run("list flags/*")?.contains("a.json"));
+
+    fs::create_dir_all(site.path("empty/folder"))?;
+    site.write("odd/a*b", "")?;
+    fs::create_dir(site.path("dangling"))?;
+    symlink("gone", site.path("dangling/link"))?;
+    for (path, cause) in [
+        ("empty", "--allow-empty"),
+        ("missing", "does not exist"),
+        ("flags/large.bin", "takes a folder"),
+        ("odd", "rename \"a*b\""),
+        ("dangling", "a link to something that does not exist"),
+    ] {
+        let error = site.fail(&format!("sync {path} flags/*"))?;
+        ensure!(error.contains(cause), "{error}");
+    }
+    ensure!(site.run("list flags/* -o json")?.lines().count() == 2);
+    site.run("sync empty flags/* --allow-empty")?;
+    ensure!(site.run("list flags/* -o json")?.is_empty());
+    Ok(())
+}
+
+#[test]
+fn a_watch_follows_a_switched_link_and_renews_its_values() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    let check_out = |revision: &str| {
+        site.write(&format!("{revision}/flags/{revision}"), revision)?;
+        symlink(revision, site.path("next"))?;
+        Ok::<_, anyhow::Error>(fs::rename(site.path("next"), site.path("current"))?)
+    };
+    let wait_for_key = |key: &str| {
+        wait::until(key, || {
+            let listed = site.run("list flags/* -o json")?;
+            Ok(match serde_json::from_str::<Value>(&listed) {
+                Ok(only) if only["key"] == key => Poll::Ready(only),
+                _ => Poll::Pending(listed),
+            })
+        })
+    };
+    let mut source = site.spawn("sync", "sync current/flags flags/* --watch")?;
+    wait_for_log(&source, "does not exist")?;
+    check_out("one")?;
+    wait_for_key("flags/one")?;
+    check_out("two")?;
+    wait_for_key("flags/two")?;
+    ensure!(source.stop()?.success());
+
+    let source = site.spawn("renew", "sync current/flags flags/* --watch --ttl 2s")?;
+    wait::until_true("two renewals", || Ok(source.log().matches("has 1 key").count() >= 3))?;
+    wait_for_key("flags/two").map(drop)
+}

@@ -57,26 +57,31 @@ fn rust_survives_a_killed_daemon() -> Result<()> {
 fn every_replica_runs_a_new_model() -> Result<()> {
     let mesh = Mesh::start_file(&source("../mesh.yaml"))?;
     let daemons = mesh.ready()?;
-    let python = |role: &str, files: &[&str]| {
-        let files = files.iter().map(|file| source(&format!("../model/{file}")));
-        start(role, &Vec::from_iter(["python3".into()].into_iter().chain(files)), &mesh, &daemons)
+    let program = programs::built("overlay-daemon")?;
+    let start_pod = |name: String| {
+        let folder = mesh.folder().join(format!("{name}-model"));
+        let follow = [program.clone(), "value".into(), "follow".into(), "models/prod".into(), folder.clone()];
+        let follower = start(&format!("{name}-follower"), &follow, &mesh, &daemons)?;
+        let replica = start(&name, &["python3".into(), source("../model/replica.py"), folder], &mesh, &daemons)?;
+        Ok::<_, anyhow::Error>((replica, follower))
     };
-    let mut replicas = vec![python("first", &["replica.py"])?];
-    for (model, ending) in [("v1.json", "scores 1\n"), ("v2.json", "scores -3\n"), ("v1.json", "scores 1\n")] {
-        let release = python(&format!("release-{}", replicas.len()), &["release.py", model])?;
-        let runs_it = |replica: &Process| {
+    let mut pods = vec![start_pod("first".to_owned())?];
+    for (model, ending) in [("v1", "scores 1\n"), ("v2", "scores -3\n"), ("v1", "scores 1\n")] {
+        let mut sync = objects::command(&daemons[0].socket, &["value", "sync"])?;
+        objects::output(sync.arg(source(&format!("../model/{model}"))).arg("models/prod"))?;
+        let runs_it = |(replica, follower): &(Process, Process)| {
             wait::until(ending, || {
                 Ok(if replica.log().ends_with(ending) {
                     Poll::Ready(())
                 } else {
-                    Poll::Pending(replica.log() + &release.log())
+                    Poll::Pending(replica.log() + &follower.log())
                 })
             })
         };
-        runs_it(&replicas[0])?;
-        replicas.push(python(&format!("replica-{}", replicas.len()), &["replica.py"])?);
-        replicas.iter().try_for_each(runs_it)?;
-        ensure!(replicas.last().is_some_and(|late| late.log().matches("running").count() == 1));
+        runs_it(&pods[0])?;
+        pods.push(start_pod(format!("replica-{}", pods.len()))?);
+        pods.iter().try_for_each(runs_it)?;
+        ensure!(pods.last().is_some_and(|(late, _)| late.log().matches("running").count() == 1));
     }
     Ok(())
 }

@@ -9,28 +9,42 @@ spec:
       labels: {app: model-replica, overlay.rustyonions.io/sidecar: mesh}
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
+      # The replica starts once it has a model.
+      initContainers:
+        - name: first-model
+          image: ghcr.io/rustyonions/overlay-daemon:0.4.0
+          args: [value, follow, models/prod, /model, --once]
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+          volumeMounts: [{name: model, mountPath: /model}]
       containers:
         - name: replica
           image: docker.io/library/python:3.13-slim
-          command: [python, /app/replica.py]
+          command: [python, /app/replica.py, /model]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-          volumeMounts: [{name: app, mountPath: /app}]
-      volumes: [{name: app, configMap: {name: model-example}}]
+          volumeMounts: [{name: app, mountPath: /app}, {name: model, mountPath: /model, readOnly: true}]
+        - name: follow
+          image: ghcr.io/rustyonions/overlay-daemon:0.4.0
+          args: [value, follow, models/prod, /model]
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+          volumeMounts: [{name: model, mountPath: /model}]
+      volumes: [{name: app, configMap: {name: model-example}}, {name: model, emptyDir: {}}]
 ---
-apiVersion: batch/v1
-kind: Job
-metadata: {name: model-release}
+# Keeps the original in the mesh. A real model comes from a volume that is larger than a ConfigMap.
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: model-source}
 spec:
+  strategy: {type: Recreate}
+  selector: {matchLabels: {app: model-source}}
   template:
     metadata:
-      labels: {app: model-release, overlay.rustyonions.io/sidecar: mesh}
+      labels: {app: model-source, overlay.rustyonions.io/sidecar: mesh}
     spec:
-      restartPolicy: OnFailure
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
-        - name: release
-          image: docker.io/library/python:3.13-slim
-          command: [python, /app/release.py, /app/v1.json]
+        - name: sync
+          image: ghcr.io/rustyonions/overlay-daemon:0.4.0
+          args: [value, sync, /original, models/prod, --watch]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-          volumeMounts: [{name: app, mountPath: /app}]
-      volumes: [{name: app, configMap: {name: model-example}}]
+          volumeMounts: [{name: original, mountPath: /original}]
+      volumes: [{name: original, configMap: {name: model-original}}]

@@ -2,4 +2,6 @@
 resources: [app.yaml]
 configMapGenerator:
   - name: model-example
-    files: [replica.py, release.py, v1.json, v2.json]
+    files: [replica.py]
+  - name: model-original
+    files: [v1/weights.json]

@@ -4,14 +4,16 @@
 #   docker build -f deploy/Dockerfile --target overlay-daemon   -t ghcr.io/rustyonions/overlay-daemon:0.4.0 .
 #
 # Each contains its program and the shared libraries (see deploy/rootfs), and runs as a user that is not root. The
-# operator's image also has the daemon, for `overlay-operator local`.
+# operator's image also has the daemon, for `overlay-operator local`. The daemon's image also has /static/overlay-daemon,
+# which needs no libraries, for `COPY --from` into other images.
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --profile lto --locked -p overlay-daemon \
     && cargo build --release --locked -p overlay-operator \
     && deploy/rootfs /rootfs/overlay-daemon target/lto/overlay-daemon \
-    && deploy/rootfs /rootfs/overlay-operator target/release/overlay-operator target/lto/overlay-daemon
+    && deploy/rootfs /rootfs/overlay-operator target/release/overlay-operator target/lto/overlay-daemon \
+    && deploy/static lto /rootfs/overlay-daemon/static/overlay-daemon
 
 FROM scratch AS overlay-daemon
 COPY --from=build /rootfs/overlay-daemon /

@@ -73,6 +73,11 @@ jobs:
             deploy/package program target/dist "$program" "$ARCH" "target/$program"
           done
           docker save --output "target/images-$ARCH.tar" "$REGISTRY"/overlay-{daemon,operator}:"$VERSION-$ARCH"
+      - name: Run the static program in other images
+        run: |
+          for image in alpine:3 debian:stable-slim; do
+            docker run --rm --volume "$PWD/target/overlay-daemon/static:/static:ro" "$image" /static/overlay-daemon --version
+          done
       - name: Run a mesh with the programs
         run: |
           PATH=$PWD/target/overlay-daemon/usr/bin:$PWD/target/overlay-operator/usr/bin:$PATH

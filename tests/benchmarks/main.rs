@@ -7,6 +7,7 @@ mod codec;
 mod dialect;
 mod fanout;
 mod figures;
+mod files;
 mod fleet;
 mod floor;
 mod gossip;
@@ -105,6 +106,11 @@ enum Row {
         #[arg(long, value_enum, value_delimiter = ',', value_name = "TABLE,...", default_values_t = values::TABLES)]
         tables: Vec<values::Table>,
     },
+    /// A file and folders to 12 followers, beside consul-template and rsync, and what 1,000 followers cost a mesh
+    ///
+    /// It needs consul, consul-template, rsync and curl in the PATH. conda-forge has Consul, and
+    /// `go install github.com/hashicorp/consul-template@v0.41.1` builds the second.
+    Files(files::Options),
     /// One object to all daemons at once, with a rate and beside nginx: time, copies, latency of messages
     Objects,
     /// 10,000 sessions that come and go for ten minutes: memory, rejections, readiness, latency
@@ -175,6 +181,7 @@ fn bench(arguments: &Arguments) -> Result<()> {
         Some(Row::Sidecars(options)) => sidecars::rows(options, scale),
         Some(Row::Applications { only }) => applications::rows(scale, &only),
         Some(Row::Values { tables }) => values::rows(scale, &tables),
+        Some(Row::Files(options)) => files::rows(options, scale),
         Some(Row::Objects) => objects::rows(scale),
         Some(Row::Latency) => latency::rows(&cores, scale),
         Some(Row::Idle) => idle::rows(&cores, scale),

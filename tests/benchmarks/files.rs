@@ -1,0 +1,109 @@
+//! From `value sync` to the last of 12 followers, beside consul-template and rsync, and what many followers cost a mesh. All
+//! programs share all cores.
+
+mod arrival;
+mod pods;
+mod consul;
+mod rsync;
+mod crowd;
+
+use std::fs;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Args, value_parser};
+use overlay_tests::objects::write_file;
+
+use crate::Scale;
+use crate::figures::{Figures, Grouped, print_head};
+use consul::Consul;
+use pods::Pods;
+use rsync::Rsync;
+
+const FILE_BYTES: usize = 100 << 10;
+/// Versions of the file in each round.
+const VERSIONS: u32 = 20;
+/// consul-template asks at most every 120 ms, so a shorter pause between versions would slow it down.
+const PAUSE: Duration = Duration::from_millis(300);
+const LARGE_FILES: u64 = 20;
+
+#[derive(Clone, Copy, Args)]
+pub(crate) struct Options {
+    /// Followers of each system
+    #[arg(long, default_value_t = 12, value_name = "N", value_parser = value_parser!(u8).range(1..=100))]
+    followers: u8,
+    /// Size of the large folder
+    #[arg(long, default_value_t = 200, value_name = "N", value_parser = value_parser!(u64).range(1..=800))]
+    megabytes: u64,
+    /// Small files in the largest folder of those. The other one has a tenth
+    #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = value_parser!(u32).range(10..=100_000))]
+    files: u32,
+    /// Followers whose cost is measured
+    #[arg(long, default_value_t = 1_000, value_name = "N", value_parser = value_parser!(u32).range(1..=2_000))]
+    crowd: u32,
+}
+
+pub(crate) fn rows(options: Options, scale: Scale) -> Result<()> {
+    let followers = usize::from(options.followers);
+    let pods = Pods::start(followers)?;
+    println!();
+    print_head(&["content", "system", &format!("ms until the last of {followers} has it")]);
+    one_file(&pods, followers, scale)?;
+
+    let rsync = Rsync::start(followers)?;
+    folder(&format!("{} MB in {LARGE_FILES} files", options.megabytes), &pods, &rsync, scale, |folder, round| {
+        // The size decides the bytes, so no two files are the same.
+        let size = |file: u64| options.megabytes * 1_000_000 / LARGE_FILES + round * LARGE_FILES + file;
+        (0..LARGE_FILES).try_for_each(|file| write_file(&folder.join(file.to_string()), size(file)).map(drop))
+    })?;
+    for count in [options.files / 10, options.files] {
+        folder(&format!("{} files of 1 KiB", Grouped(count.into())), &pods, &rsync, scale, |folder, round| {
+            (0..count)
+                .try_for_each(|file| Ok(fs::write(folder.join(file.to_string()), format!("{round:512}{file:512}"))?))
+        })?;
+    }
+    drop(pods);
+    crowd::rows(options.crowd, scale)
+}
+
+fn one_file(pods: &Pods, followers: usize, scale: Scale) -> Result<()> {
+    let consul = Consul::start(followers)?;
+    let following = pods.follow("file")?;
+    let original = tempfile::NamedTempFile::new()?;
+    let mut ours = Figures::new();
+    let mut theirs = Figures::new();
+    for round in 0..scale.repeat {
+        let mut our_round = Figures::new();
+        let mut their_round = Figures::new();
+        for version in 0..scale.count(VERSIONS) {
+            let content = format!("{round:8}{version:8}").repeat(FILE_BYTES / 16);
+            fs::write(&original, content)?;
+            sleep(PAUSE);
+            our_round.push(following.sync_ms(original.path())?);
+            sleep(PAUSE);
+            their_round.push(consul.put_ms(original.path())?);
+        }
+        ours.push(our_round.median());
+        theirs.push(their_round.median());
+    }
+    println!("| a file of 100 KiB | overlay-daemon | {ours:.1} |");
+    println!("| a file of 100 KiB | consul-template, with three Consul servers | {theirs:.1} |");
+    Ok(())
+}
+
+/// In each round, all files are new, and both systems write into empty folders.
+fn folder(name: &str, pods: &Pods, rsync: &Rsync, scale: Scale, fill: impl Fn(&Path, u64) -> Result<()>) -> Result<()> {
+    let mut ours = Figures::new();
+    let mut theirs = Figures::new();
+    for round in 0..scale.repeat {
+        let original = tempfile::tempdir_in(rsync.root())?;
+        fill(original.path(), round.into())?;
+        ours.push(pods.follow(&format!("folder-{:x}", fastrand::u64(..)))?.sync_ms(original.path())?);
+        theirs.push(rsync.fetch_ms(original.path())?);
+    }
+    println!("| {name} | overlay-daemon | {ours:.0} |");
+    println!("| {name} | rsync, from one server without encryption | {theirs:.0} |");
+    Ok(())
+}

@@ -100,7 +100,8 @@ async fn execute(args: &Args) -> Result<(), RotateError> {
     let kinds = if is_leaked { [KeyKind::TokenRoot, KeyKind::Ca] } else { KeyKind::ALL };
     let mut has_written = false;
     for kind in kinds.into_iter().filter(|kind| args.only.is_none_or(|only| only == *kind)) {
-        let (name, now) = (kind.secret(), SystemTime::now());
+        let name = kind.secret();
+        let now = SystemTime::now();
         let mut secret = read(&api, name).await?;
         if let Command::Rotate { .. } = args.command {
             if kind == KeyKind::Ca && !Ca::is_generated(text(&secret, TLS_CERTIFICATE)) {

@@ -288,12 +288,15 @@ mod tests {
 
     /// Dials an accept loop over QUIC.
     async fn dial(shutdown: Shutdown, session_runtime: Handle) -> Result<(), DialError> {
-        let (keys, clock) = (Arc::new(keys(&TestCa::new(), KeyExchange::RequireHybrid)), Clock::start());
+        let keys = Arc::new(keys(&TestCa::new(), KeyExchange::RequireHybrid));
+        let clock = Clock::start();
         let current = keys.current();
         let any_port = "127.0.0.1:0".parse().unwrap();
         let listener = QuicListener::bind(any_port, current.quic().unwrap(), CONFIG, clock).unwrap();
-        let (address, endpoints) = (listener.local_addr().unwrap().to_string(), QuicEndpoints::default());
-        let (hub, idle_writers) = (mpsc::channel(1).0, mpsc::channel(1).0);
+        let address = listener.local_addr().unwrap().to_string();
+        let endpoints = QuicEndpoints::default();
+        let hub = mpsc::channel(1).0;
+        let idle_writers = mpsc::channel(1).0;
         let metrics = Arc::new(Metrics::new(true, "").unwrap());
         let context = SessionContext::new(hub, idle_writers, keys.verifier(), CONFIG.into(), clock, metrics);
         let runtimes = SessionRuntimes { hub: session_runtime.clone(), workers: session_runtime };

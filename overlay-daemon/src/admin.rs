@@ -114,7 +114,9 @@ async fn readyz(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> R
         reason: &condition.reason,
         since_ms: condition.since_ms,
     });
-    let (ready, joined, conditions) = (report.ready, report.has_joined, conditions.collect());
+    let ready = report.ready;
+    let joined = report.has_joined;
+    let conditions = conditions.collect();
     let running = admin.running.borrow().clone();
     let version = env!("CARGO_PKG_VERSION");
     let body = Json(Readyz { ready, config: &running.config, peers: &running.peers, conditions, version, joined });

@@ -199,9 +199,11 @@ mod tests {
     /// lifted.
     #[test]
     fn amnesia_denies_every_write_but_sockets() {
-        let (memory, disk) = (tempfile::tempdir_in("/dev/shm").unwrap(), tempfile::tempdir().unwrap());
+        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let disk = tempfile::tempdir().unwrap();
         fs::write(memory.path().join("existing"), "x").unwrap();
-        let (socket, disk) = (memory.path().join("overlay.sock"), disk.path().to_owned());
+        let socket = memory.path().join("overlay.sock");
+        let disk = disk.path().to_owned();
         fs::create_dir_all(&disk).unwrap();
         let existing = memory.path().join("existing");
         let confined = thread::spawn(move || {

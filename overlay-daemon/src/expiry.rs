@@ -90,7 +90,8 @@ mod tests {
 
     /// The times of all warnings, in hours before the end, for a credential that is read `read` hours before it.
     fn warnings(read: u64) -> Vec<i64> {
-        let (mut warnings, end) = (Warnings::default(), 1_000_000 * HOUR_MS);
+        let mut warnings = Warnings::default();
+        let end = 1_000_000 * HOUR_MS;
         let times = (end - read * HOUR_MS..=end + 30 * HOUR_MS).step_by(HOUR_MS as usize / 4);
         let due = times.filter(|now| warnings.is_due(end, *now));
         due.map(|now| (end as i64 - now as i64) / HOUR_MS as i64).collect()

@@ -62,7 +62,8 @@ impl ReadinessMonitor {
 
     /// Checks after each heartbeat, and when the drain begins. Runs until it is dropped.
     pub async fn run(self: Arc<Self>) {
-        let (mut heartbeat, mut draining) = (self.sources.heartbeat.clone(), self.sources.draining.clone());
+        let mut heartbeat = self.sources.heartbeat.clone();
+        let mut draining = self.sources.draining.clone();
         loop {
             tokio::select! {
                 Ok(()) = heartbeat.changed() => {}
@@ -98,7 +99,8 @@ impl ReadinessMonitor {
 
 impl Sources {
     fn observe(&self) -> Observations {
-        let (heartbeat, now) = (*self.heartbeat.borrow(), self.clock.now());
+        let heartbeat = *self.heartbeat.borrow();
+        let now = self.clock.now();
         let expired = self.keys.current().not_after_ms() <= self.clock.unix_ms();
         Observations {
             // Every listener is bound before this runs, and the process ends if an accept loop does.

@@ -128,7 +128,8 @@ impl Runtimes {
 /// Starts a runtime without work stealing on a thread of its own. It runs until the guard is dropped. Nobody waits for
 /// the thread, so that a daemon whose hub hangs can exit.
 fn start_hub_thread() -> io::Result<(Handle, DropGuard)> {
-    let (runtime, stop) = (Builder::new_current_thread().enable_all().build()?, CancellationToken::new());
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let stop = CancellationToken::new();
     let started = (runtime.handle().clone(), stop.clone().drop_guard());
     thread::Builder::new().name("hub".into()).spawn(move || {
         runtime.block_on(stop.cancelled());

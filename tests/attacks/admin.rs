@@ -65,7 +65,8 @@ fn unusual_request(admin: SocketAddr, line: &str) -> Result<()> {
 fn cause_every_rejection(target: &Target) -> Result<()> {
     let reasons = ["protocol", "auth", "size", "quota"];
     let counts = || reasons.iter().map(|reason| target.rejected(reason)).collect::<Result<Vec<_>>>();
-    let (before, token) = (counts()?, target.local_token()?);
+    let before = counts()?;
+    let token = target.local_token()?;
     let mut client = LocalClient::local(&target.socket())?;
     for (corr_id, flags) in [(3, Flags::default()), (0, Flags::START), (5, Flags::EVENT), (7, Flags::COMP)] {
         client.send(&request(corr_id, flags, Bytes::from_static(b"odd")))?;
@@ -99,7 +100,8 @@ fn a3_the_number_of_series_is_constant(profile: Profile) -> Result<()> {
         config.overlay.per_peer_inflight = INFLIGHT;
     })?;
     let honest = HonestClient::start(&target)?;
-    let (before, opened) = (target.series_count()?, target.metric("session_open_total")?);
+    let before = target.series_count()?;
+    let opened = target.metric("session_open_total")?;
     for n in 0..clients {
         let id = format!("spiffe://overlay.test/ns/test-{n}/client/client-{n}");
         let (mut client, _) = target.tls_options(&id)?.open_session(target.address)?;

@@ -44,7 +44,8 @@ impl<'a> MemoryBound<'a> {
     }
 
     fn check(&self) -> Result<()> {
-        let (max, resident) = (self.idle_kib + budget() / 1024 * 5 / 4, self.target.resident_kib()?);
+        let max = self.idle_kib + budget() / 1024 * 5 / 4;
+        let resident = self.target.resident_kib()?;
         ensure!(resident <= max, "{resident} KiB are resident, more than {max} KiB");
         Ok(())
     }
@@ -73,7 +74,8 @@ fn m1_memory_stays_within_its_budget(profile: Profile) -> Result<()> {
     let limit = format!("--data={0}:{0}", 8 * budget());
     let target = Target::start_limited(profile, &[&limit], limit_memory)?;
     let honest = HonestClient::start(&target)?;
-    let (memory, log_lines) = (MemoryBound::new(&target)?, target.process.log().lines().count());
+    let memory = MemoryBound::new(&target)?;
+    let log_lines = target.process.log().lines().count();
     let publish = Operation::publish("t".parse()?);
     let mut clients = Vec::new();
 
@@ -114,7 +116,8 @@ fn m1_memory_stays_within_its_budget(profile: Profile) -> Result<()> {
         clients.extend(open_session(&target, &subscribe).ok());
     }
     ensure!(clients.len() >= count / 4, "only {} of {count} subscribed", clients.len());
-    let (mut accepted, mut shed) = (0, 0);
+    let mut accepted = 0;
+    let mut shed = 0;
     for n in 0..2_000 {
         let message = Publish::message(Bytes::from(vec![1; 60_000])).encode();
         publisher.send(&request(3, Flags::default(), message))?;
@@ -140,8 +143,10 @@ fn m1_memory_stays_within_its_budget(profile: Profile) -> Result<()> {
 /// their sessions end.
 fn m1_subscriptions_count_against_the_memory_budget(profile: Profile) -> Result<()> {
     let target = Target::start(profile, limit_memory)?;
-    let (memory, token) = (MemoryBound::new(&target)?, target.local_token()?);
-    let (mut accepted, mut rejected) = (0, 0);
+    let memory = MemoryBound::new(&target)?;
+    let token = target.local_token()?;
+    let mut accepted = 0;
+    let mut rejected = 0;
     let sessions = scale(10, 100);
     let mut clients = (0..sessions).map(|_| LocalClient::local(&target.socket())).collect::<Result<Vec<_>>>()?;
     for (session, client) in clients.iter_mut().enumerate() {

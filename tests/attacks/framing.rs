@@ -69,7 +69,8 @@ fn stall_after_headers<S: Read + Write>(
 ) -> Result<()> {
     const MAX_KIB_EACH: usize = 64;
     let honest = HonestClient::start(&target)?;
-    let (before, timeouts) = (target.resident_kib()?, target.rejected("timeout")?);
+    let before = target.resident_kib()?;
+    let timeouts = target.rejected("timeout")?;
     let mut stalled = Vec::with_capacity(count);
     for _ in 0..count {
         let mut client = open_session(&target)?;
@@ -102,7 +103,10 @@ fn flood(client: LocalClient, mut frames: impl FnMut(u64) -> Vec<Frame>) -> Resu
     let start = now();
     let mut reader = client.stream.try_clone()?;
     let answers = thread::spawn(move || -> Result<(usize, usize)> {
-        let (mut accepted, mut rejected, mut read, mut chunk) = (0, 0, BytesMut::new(), [0; 64 * 1024]);
+        let mut accepted = 0;
+        let mut rejected = 0;
+        let mut read = BytesMut::new();
+        let mut chunk = [0; 64 * 1024];
         loop {
             while let Some(frame) = codec::decode(&mut read)? {
                 *(if frame.code == 200 { &mut accepted } else { &mut rejected }) += 1;
@@ -114,7 +118,8 @@ fn flood(client: LocalClient, mut frames: impl FnMut(u64) -> Vec<Frame>) -> Resu
         }
     });
     let mut writer = client.stream.try_clone()?;
-    let (mut sent, mut round) = (0, 0);
+    let mut sent = 0;
+    let mut round = 0;
     loop {
         let mut bytes = Vec::new();
         for _ in 0..100 {
@@ -138,7 +143,8 @@ fn f6_a_flood_of_empty_frames_ends_the_session(profile: Profile) -> Result<()> {
     let empty = |flags, corr_id| Frame::new(flags, AppProto::CONTROL, TenantId(0), corr_id, Bytes::new());
     let target = Target::start(profile, |_| {})?;
     let honest = HonestClient::start(&target)?;
-    let (publish, token) = (Operation::publish("t".parse()?), target.local_token()?);
+    let publish = Operation::publish("t".parse()?);
+    let token = target.local_token()?;
     type MakeFrames = Box<dyn FnMut(u64) -> Vec<Frame> + Send>;
     let kinds: [(&str, MakeFrames); 4] = [
         ("pings", Box::new(move |n| vec![empty(Flags::REQ, 5 + 2 * n)])),
@@ -171,7 +177,8 @@ fn f7_a_flood_of_streams_is_rate_limited_and_ends_the_session(profile: Profile) 
         config.overlay.per_peer_inflight = 32;
     })?;
     let honest = HonestClient::start(&target)?;
-    let (publish, token) = (Operation::publish("t".parse()?), target.local_token()?);
+    let publish = Operation::publish("t".parse()?);
+    let token = target.local_token()?;
     let flood = flood(LocalClient::local(&target.socket())?, |round| {
         let corr_id = 3 + 2 * round;
         vec![start(corr_id, &publish, token.clone()), request(corr_id, Flags::END, Bytes::new())]
@@ -194,7 +201,8 @@ fn f7_open_streams_and_uploads_are_bounded(profile: Profile) -> Result<()> {
         config.overlay.rps = 10_000;
     })?;
     let honest = HonestClient::start(&target)?;
-    let (publish, token) = (Operation::publish("t".parse()?), target.local_token()?);
+    let publish = Operation::publish("t".parse()?);
+    let token = target.local_token()?;
     let mut client = LocalClient::local(&target.socket())?;
     let codes: Result<Vec<u16>> = (1..=300).map(|n| client.start(2 * n + 1, &publish, token.clone())).collect();
     let open_streams = codes?.iter().filter(|code| **code == 200).count();

@@ -35,7 +35,8 @@ fn connect_silently(target: &Target, count: usize) -> Result<Vec<TcpStream>> {
 /// whole handshake. Honest handshakes beside them succeed.
 fn t1_one_deadline_ends_silent_and_slow_handshakes(profile: Profile) -> Result<()> {
     let target = Target::start(profile, |config| config.overlay.max_pending = scale(512, 4_096) as u32)?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let client_hello = options.client_hello()?;
     let attack = || anyhow::Ok((connect_silently(&target, scale(1_000, 10_000))?, connect_silently(&target, 100)?));
     // First without a timeout that a busy machine could miss: the attack keeps nobody out.
@@ -99,9 +100,11 @@ fn t2_close_notify_after_the_client_hello_ends_the_connection() -> Result<()> {
 /// with TLS 1.2, and with no ALPN or another one.
 fn t4_only_hybrid_tls13_with_the_right_alpn_is_accepted(profile: Profile) -> Result<()> {
     let target = Target::start(profile, |_| {})?;
-    let (honest, accepted) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let accepted = target.tls_options(CLIENT)?;
     let is_counted = |reject: &dyn Fn() -> Result<()>| -> Result<()> {
-        let (rejected, opened) = (target.rejected("tls")?, target.metric("session_open_total")?);
+        let rejected = target.rejected("tls")?;
+        let opened = target.metric("session_open_total")?;
         reject()?;
         wait::until_true("the rejection to be counted", || Ok(target.rejected("tls")? == rejected + 1.0))?;
         ensure!(target.metric("session_open_total")? == opened, "a session was opened");
@@ -209,7 +212,8 @@ fn forged_chain(length: usize) -> Result<Vec<CertificateDer<'static>>> {
 fn t5_expensive_certificates_are_rejected() -> Result<()> {
     const ATTEMPTS: usize = 20;
     let target = Target::start(Profile::Macronode, |_| {})?;
-    let (honest, accepted) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let accepted = target.tls_options(CLIENT)?;
     let valid_key = Arc::clone(&accepted.certificate.as_ref().context("no certificate")?.key);
     let with = |chain: Vec<CertificateDer<'static>>, key: Arc<dyn SigningKey>| TlsOptions {
         certificate: Some(Arc::new(CertifiedKey::new(chain, key))),
@@ -297,7 +301,8 @@ fn t7_simultaneous_handshakes_are_limited() -> Result<()> {
 fn t10_early_data_is_rejected() -> Result<()> {
     const EARLY_DATA: u16 = 42;
     let target = Target::start(Profile::Macronode, |config| config.overlay.handshake_timeout_ms = TIMEOUT_MS)?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let mut config = options.config()?;
     config.enable_early_data = true;
     let config = Arc::new(config);

@@ -58,13 +58,15 @@ impl HonestClient {
     /// Connects to the daemon and publishes until [`Self::finish`]. Call it before the attack.
     pub(crate) fn start(daemon: &Daemon) -> Result<Self> {
         let (mut client, _) = daemon.tls_options(ID)?.open_session(daemon.address)?;
-        let (token, topic) = (daemon.token(ID)?, "honest".parse::<Topic>()?);
+        let token = daemon.token(ID)?;
+        let topic = "honest".parse::<Topic>()?;
         let subscribe = Operation::subscribe(vec![(&topic).into()]);
         for (stream, operation) in [(SUBSCRIBE_STREAM, subscribe), (PUBLISH_STREAM, Operation::publish(topic))] {
             let code = client.start(stream, &operation, token.clone())?;
             ensure!(code == 200, "{operation:?} got {code}");
         }
-        let (counters, stop) = (Arc::<Mutex<Counters>>::default(), Arc::<AtomicBool>::default());
+        let counters = Arc::<Mutex<Counters>>::default();
+        let stop = Arc::<AtomicBool>::default();
         let worker = Worker {
             client,
             counters: Arc::clone(&counters),
@@ -172,7 +174,8 @@ struct Worker {
 
 impl Worker {
     fn run(mut self) -> Result<()> {
-        let (mut due, mut deadline) = (now(), None);
+        let mut due = now();
+        let mut deadline = None;
         loop {
             let at = now();
             if self.stop.load(Ordering::Relaxed) {

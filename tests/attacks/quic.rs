@@ -89,7 +89,8 @@ fn t1_incomplete_quic_handshakes_make_room_for_others() -> Result<()> {
         config.overlay.max_handshakes_in_flight = 4;
         config.overlay.handshake_timeout_ms = TIMEOUT_MS;
     })?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let mut incomplete = Vec::new();
     for n in 0..scale(200, 5_000) {
         let mut attacker = attacker(&target, &options)?;
@@ -118,7 +119,8 @@ fn t7_simultaneous_quic_handshakes_are_limited() -> Result<()> {
         config.overlay.max_handshakes_in_flight = 4;
         config.overlay.handshake_timeout_ms = TIMEOUT_MS;
     })?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let mut attackers = Vec::new();
     for _ in 0..scale(300, 5_000) {
         let mut attacker = attacker(&target, &options)?;
@@ -142,7 +144,8 @@ fn t7_simultaneous_quic_handshakes_are_limited() -> Result<()> {
 #[test]
 fn t8_malformed_transport_parameters_are_rejected() -> Result<()> {
     let target = start_target(|_| {})?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let whole = transport_parameters();
     let mut malformed: Vec<Vec<u8>> = (0..whole.len()).map(|end| whole[..end].to_vec()).collect();
     for id in [0x01, 0x03, 0x04, 0x05, 0x08, 0x0a, 0x0b, 0x0e] {
@@ -183,7 +186,8 @@ fn t8_malformed_transport_parameters_are_rejected() -> Result<()> {
 #[test]
 fn t8_repeated_initials_are_not_amplified() -> Result<()> {
     let target = start_target(|config| config.overlay.handshake_timeout_ms = TIMEOUT_MS)?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let timeouts = target.rejected("timeout")?;
     // One client is silent after its ClientHello, to which the daemon repeats its answer.
     let mut silent = attacker(&target, &options)?;
@@ -215,7 +219,8 @@ fn t8_repeated_initials_are_not_amplified() -> Result<()> {
 #[test]
 fn t8_invalid_datagrams_are_not_amplified() -> Result<()> {
     let target = start_target(|_| {})?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let mut attackers = Vec::new();
     for first in [0x00, 0x40, 0x7f, 0x80, 0xc0, 0xd0, 0xe0, 0xf0, 0xff] {
         for version in [[0; 4], [0, 0, 0, 1], [0x0a; 4], [0xff, 0, 0, 29]] {
@@ -233,7 +238,8 @@ fn t8_invalid_datagrams_are_not_amplified() -> Result<()> {
     }
     // The daemon handles datagrams in order: it has answered those above before this.
     open_honest_session(&target, &options)?;
-    let (mut sent, mut received) = (0, 0);
+    let mut sent = 0;
+    let mut received = 0;
     for attacker in &mut attackers {
         attacker.discard(PEEK)?;
         attacker.check_amplification()?;
@@ -251,7 +257,8 @@ fn t8_clients_must_prove_their_address_under_load() -> Result<()> {
         config.overlay.max_handshakes_in_flight = 2;
         config.overlay.handshake_timeout_ms = TIMEOUT_MS;
     })?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let mut stalled = Vec::new();
     for _ in 0..2 {
         let mut attacker = attacker(&target, &options)?;
@@ -283,7 +290,8 @@ fn t8_clients_must_prove_their_address_under_load() -> Result<()> {
 fn t9_fragmented_streams_are_bounded_and_closed() -> Result<()> {
     const OVERHEAD_KIB: u64 = 8 * 1024;
     let target = start_target(|_| {})?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let count = scale(32, 256);
     let mut attackers = (0..count).map(|_| open_session(&target, &options)).collect::<Result<Vec<_>>>()?;
     let max = target.resident_kib()? + QUIC_WINDOW_BYTES / 1_024 * count as u64 + OVERHEAD_KIB;
@@ -311,7 +319,8 @@ fn t9_fragmented_streams_are_bounded_and_closed() -> Result<()> {
 #[test]
 fn t9_a_stream_without_its_next_byte_is_idle() -> Result<()> {
     let target = start_target(|config| config.overlay.idle_timeout_ms = TIMEOUT_MS)?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let (mut attacker, start) = open_session(&target, &options)?;
     let mut n = 0;
     wait::until_true("the session to be closed", || {
@@ -328,7 +337,8 @@ fn t9_a_stream_without_its_next_byte_is_idle() -> Result<()> {
 #[test]
 fn t9_data_beyond_the_limits_closes_the_connection() -> Result<()> {
     let target = start_target(|_| {})?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let second_stream = |_| [&[0x0a, 4, 1][..], b"x"].concat();
     let beyond_window = |start| QuicAttacker::stream_frame(start + QUIC_WINDOW_BYTES + 1, b"x");
     let last_offset = |_| QuicAttacker::stream_frame((1 << 62) - 2, b"x");
@@ -346,14 +356,16 @@ fn t9_data_beyond_the_limits_closes_the_connection() -> Result<()> {
 #[test]
 fn t10_early_data_over_quic_is_rejected() -> Result<()> {
     let target = start_target(|config| config.overlay.handshake_timeout_ms = TIMEOUT_MS)?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let mut config = options.config()?;
     config.resumption = Resumption::in_memory_sessions(8);
     let open_session = |stream| Client::new(stream).hello().map(drop);
     let can_send = quic::can_send_early_data(config, target.listener(Transport::Quic)?, open_session, DEADLINE)?;
     ensure!(!can_send, "the daemon issued a ticket");
 
-    let (opened, timeouts) = (target.metric("session_open_total")?, target.rejected("timeout")?);
+    let opened = target.metric("session_open_total")?;
+    let timeouts = target.rejected("timeout")?;
     let mut early = attacker(&target, &options)?;
     let client_hello = early.client_hello();
     let frame = QuicAttacker::stream_frame(0, &codec::encoded(&hello())?);
@@ -374,7 +386,8 @@ fn t10_early_data_over_quic_is_rejected() -> Result<()> {
 #[test]
 fn m1_quic_sessions_fit_their_reservation() -> Result<()> {
     let target = start_target(|_| {})?;
-    let (options, address) = (target.tls_options(CLIENT)?, target.listener(Transport::Quic)?);
+    let options = target.tls_options(CLIENT)?;
+    let address = target.listener(Transport::Quic)?;
     let count = scale(100, 2_000);
     let reserved = || target.metric("overlay_memory_bytes");
     // What remains without sessions is the daemon's table of origins.

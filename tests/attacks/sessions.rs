@@ -76,16 +76,19 @@ fn read_all(mut client: TlsClient, received: &Arc<AtomicUsize>) -> JoinHandle<Re
 /// S1, I-2, I-5: subscribers that read nothing, or a byte now and then, are closed by the write timeout.
 /// Subscribers of the same topic and of others get every message.
 fn s1_slow_readers_are_closed_and_others_get_every_message(profile: Profile) -> Result<()> {
-    let (slow, messages) = (scale(3, 100), 120);
+    let slow = scale(3, 100);
+    let messages = 120;
     let healthy = [(BULK, 9, messages), (NEWS, scale(3, 891), messages / NEWS_INTERVAL)];
     let target = Target::start(profile, |config| {
         config.overlay.write_timeout_ms = TIMEOUT_MS;
         config.gossip.lane_depth_frames = 4_096;
         allow_thousands_of_sessions(config);
     })?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let timeouts = target.rejected("timeout")?;
-    let (mut stopped, mut trickling) = (Vec::new(), Vec::new());
+    let mut stopped = Vec::new();
+    let mut trickling = Vec::new();
     for n in 0..slow {
         if n % 2 == 0 { &mut stopped } else { &mut trickling }.push(subscribe(&target, &options, BULK)?);
     }
@@ -155,7 +158,8 @@ fn s2_half_closed_and_silent_sessions_release_their_descriptors(profile: Profile
         config.overlay.handshake_timeout_ms = TIMEOUT_MS;
         allow_thousands_of_sessions(config);
     })?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
     let mut clients = Vec::new();
     for _ in 0..scale(20, 500) {
         let half_closed = subscribe(&target, &options, "honest")?;
@@ -178,7 +182,8 @@ fn s3_a_daemon_without_descriptors_stays_alive_and_recovers(profile: Profile) ->
     let honest = HonestClient::start(&target)?;
     let log_lines = target.process.log().lines().count();
     let errors = || target.metric("overlay_accept_errors_total");
-    let (errors_before, start) = (errors()?, now());
+    let errors_before = errors()?;
+    let start = now();
     let is_alive = || -> Result<()> {
         ensure!(http::get(target.admin, "/healthz")?.status == 200, "/healthz");
         Ok(())
@@ -207,7 +212,8 @@ fn s3_a_daemon_without_descriptors_stays_alive_and_recovers(profile: Profile) ->
         drop(connections);
         Ok(errors()? > errors_with_admin)
     })?;
-    let (errors, elapsed) = (errors()? - errors_before, start.elapsed());
+    let errors = errors()? - errors_before;
+    let elapsed = start.elapsed();
     ensure!(errors <= allowed(100.0, 100.0, elapsed), "{errors} accept errors in {elapsed:?}");
     let log_lines = target.process.log().lines().count() - log_lines;
     ensure!(log_lines < 100, "the log grew by {log_lines} lines:\n{}", target.process.log_tail());
@@ -218,10 +224,14 @@ fn s3_a_daemon_without_descriptors_stays_alive_and_recovers(profile: Profile) ->
 
 /// S4: connections that are closed at any stage leave no descriptor, session or series behind.
 fn s4_short_connections_leave_nothing_behind(profile: Profile) -> Result<()> {
-    let (rounds, connections, handshakes) = (scale(3, 24), scale(1_000, 75_000), scale(100, 4_200));
+    let rounds = scale(3, 24);
+    let connections = scale(1_000, 75_000);
+    let handshakes = scale(100, 4_200);
     let target = Target::start(profile, |_| {})?;
-    let (honest, options) = (HonestClient::start(&target)?, target.tls_options(CLIENT)?);
-    let (config, client_hello) = (Arc::new(options.config()?), options.client_hello()?);
+    let honest = HonestClient::start(&target)?;
+    let options = target.tls_options(CLIENT)?;
+    let config = Arc::new(options.config()?);
+    let client_hello = options.client_hello()?;
     let series = target.series_count()?;
     for _ in 0..rounds {
         for n in 0..connections {

@@ -63,7 +63,8 @@ impl Target {
         honest.finish(row)?;
         self.assert_alive()?;
         if is_soak() {
-            let (peak, settled) = (self.process.peak_kib()?, self.process.settled_kib()?);
+            let peak = self.process.peak_kib()?;
+            let settled = self.process.settled_kib()?;
             println!("{row}: resident KiB: {} before, {peak} at most, {settled} after", self.idle_kib);
         }
         Ok(())
@@ -87,7 +88,8 @@ impl Target {
 /// Opens some sessions over every transport, so that memory which only the first ones take is not
 /// counted as left behind.
 fn warm_up(daemon: &Daemon) -> Result<()> {
-    let (options, topic) = (daemon.tls_options(CLIENT)?, "warm-up".parse::<Topic>()?);
+    let options = daemon.tls_options(CLIENT)?;
+    let topic = "warm-up".parse::<Topic>()?;
     for _ in 0..20 {
         options.open_session(daemon.address)?;
         if let Ok(address) = daemon.listener(Transport::Quic) {

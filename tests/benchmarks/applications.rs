@@ -66,7 +66,8 @@ pub(crate) fn rows(scale: Scale, kinds: &[Kind]) -> Result<()> {
 async fn round(kind: Kind, scale: Scale) -> Result<[f64; 4]> {
     if kind == Kind::OverlayDaemon {
         let mut fleet = Fleet::start(3, RAISED_SPEC)?;
-        let (sidecars, http) = (fleet.start_sidecars(1 + SUBSCRIBERS, true)?, Http(fleet.token()));
+        let sidecars = fleet.start_sidecars(1 + SUBSCRIBERS, true)?;
+        let http = Http(fleet.token());
         let subscribe = |sidecar: &_| http.events(*sidecar, "/messages?topic=news", "\"current\":true");
         let subscribers = try_join_all(sidecars[1..].iter().map(subscribe)).await?;
         let publishers =
@@ -99,18 +100,22 @@ async fn measure(
     scale: Scale,
 ) -> Result<[f64; 4]> {
     let cpu_us = || processes.iter().map(|id| Ok(cpu_time(*id)?.as_secs_f64() * 1e6)).sum::<Result<f64>>();
-    let (single, each) = (scale.count(SINGLE_MESSAGES) as usize, scale.count(MESSAGES_OF_EACH) as usize);
+    let single = scale.count(SINGLE_MESSAGES) as usize;
+    let each = scale.count(MESSAGES_OF_EACH) as usize;
     publishers[0].one_by_one(&mut subscribers, 50, BYTES).await?;
     let before = cpu_us()?;
     let latencies = publishers[0].one_by_one(&mut subscribers, single, BYTES).await?;
-    let (between, began, total) = (cpu_us()?, now(), PUBLISHERS * each);
+    let between = cpu_us()?;
+    let began = now();
+    let total = PUBLISHERS * each;
     let callers = PUBLISHERS / publishers.len();
     let publishing = try_join_all(publishers.iter_mut().enumerate().map(|(index, connection)| {
         let numbers = index * callers * each..(index + 1) * callers * each;
         connection.send_all(numbers.map(|number| payload(number, BYTES)), callers)
     }));
     let (_, sums) = try_join(publishing, try_join_all(subscribers.iter_mut().map(|it| it.sum_of(total)))).await?;
-    let (rate, after) = (total as f64 / began.elapsed().as_secs_f64(), cpu_us()?);
+    let rate = total as f64 / began.elapsed().as_secs_f64();
+    let after = cpu_us()?;
     ensure!(
         sums.iter().all(|sum| *sum == total * (total - 1) / 2),
         "a subscriber got other messages than were published"

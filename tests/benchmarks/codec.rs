@@ -24,7 +24,8 @@ pub(crate) fn rows(scale: Scale) -> Result<()> {
     let payload = Bytes::from(vec![7; FRAME_BYTES - HEADER_LEN]);
     let frame = codec::encoded(&Frame::new(Flags::EVENT, AppProto::PUBSUB, TenantId(0), 3, payload))?;
     for buffered in BUFFERED {
-        let (mut ours, mut theirs) = (Figures::new(), Figures::new());
+        let mut ours = Figures::new();
+        let mut theirs = Figures::new();
         let wire = frame.repeat(buffered);
         for _ in 0..scale.repeat.max(5) {
             ours.push(each(&wire, buffered, |buffer| Ok(codec::decode(buffer)?.is_some()))?);

@@ -17,7 +17,8 @@ impl Figures {
     }
 
     pub(crate) fn median(&self) -> f64 {
-        let (low, high) = (self.0.len().saturating_sub(1) / 2, self.0.len() / 2);
+        let low = self.0.len().saturating_sub(1) / 2;
+        let high = self.0.len() / 2;
         (self.0.get(low).copied().unwrap_or(f64::NAN) + self.0.get(high).copied().unwrap_or(f64::NAN)) / 2.0
     }
 
@@ -31,7 +32,8 @@ impl Figures {
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digits = f.precision().unwrap_or(2);
-        let (min, max) = (self.0.first().unwrap_or(&f64::NAN), self.0.last().unwrap_or(&f64::NAN));
+        let min = self.0.first().unwrap_or(&f64::NAN);
+        let max = self.0.last().unwrap_or(&f64::NAN);
         write!(f, "{:.digits$} ({:.digits$}–{:.digits$})", Grouped(self.median()), Grouped(*min), Grouped(*max))
     }
 }

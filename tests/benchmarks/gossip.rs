@@ -122,9 +122,12 @@ fn row(name: &str, after: &str, mesh: &dyn Mesh, scale: Scale, publishers: u8) -
     let span = scale.time(SPAN);
     let mut load = warm_up(mesh, publishers)?;
     // In this order: asking for duplicates costs CPU time and bytes. The load uses Unix sockets, which are not counted.
-    let (duplicates, cpu, wire) = (mesh.duplicates()?, cpu_of(mesh)?, loopback_bytes()?);
+    let duplicates = mesh.duplicates()?;
+    let cpu = cpu_of(mesh)?;
+    let wire = loopback_bytes()?;
     let paced = load.run(PACED, span)?;
-    let (wire, cpu) = (loopback_bytes()? - wire, cpu_of(mesh)? - cpu);
+    let wire = loopback_bytes()? - wire;
+    let cpu = cpu_of(mesh)? - cpu;
     let duplicates = mesh.duplicates()?.saturating_sub(duplicates);
     let saturated = load.run(SATURATED, span)?;
     drop(load);

@@ -75,8 +75,11 @@ fn round(reach: &Reach, process: u32, span: Duration) -> Result<Round> {
     }
     let total = u64::from(MESSAGES_PER_SECOND) * span.as_millis() as u64 / 1_000;
     let between = Duration::from_secs(1) / MESSAGES_PER_SECOND;
-    let (began, before) = (now(), cpu_time(process)?);
-    let (mut sent, mut buffer, mut events) = (0, read_buffer(), Vec::with_capacity(16));
+    let began = now();
+    let before = cpu_time(process)?;
+    let mut sent = 0;
+    let mut buffer = read_buffer();
+    let mut events = Vec::with_capacity(16);
     let mut latencies = Vec::with_capacity(total as usize * SUBSCRIBERS);
     while latencies.len() < total as usize * SUBSCRIBERS {
         ensure!(

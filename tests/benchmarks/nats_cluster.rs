@@ -33,7 +33,9 @@ pub(crate) struct NatsCluster {
 
 impl NatsCluster {
     pub(crate) fn start(security: Security) -> Result<Self> {
-        let (authority, program, ports) = (Authority::new()?, servers::nats_program()?, free_ports::<3>()?);
+        let authority = Authority::new()?;
+        let program = servers::nats_program()?;
+        let ports = free_ports::<3>()?;
         let routes: Vec<String> = ports.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
         let start = |port| {
             servers::nats_with(&program, &authority, |folder| {
@@ -81,7 +83,8 @@ impl NatsCluster {
 
     /// Calls the API of JetStream, again and again while the cluster has no leader.
     async fn call(&self, subject: &str, request: &Value) -> Result<()> {
-        let (began, request) = (now(), request.to_string());
+        let began = now();
+        let request = request.to_string();
         loop {
             let mut wire = self.subscribe(0, "answers").await?;
             wire.send(format!("PUB $JS.API.{subject} answers {}\r\n{request}\r\n", request.len())).await?;

@@ -40,7 +40,8 @@ impl Spread {
     fn round(&mut self, daemons: &[Daemon], size: u64, fetch: fn(&[Daemon], ObjectName) -> Result<f64>) -> Result<()> {
         let source = &daemons[0];
         let sent = || http::sample(&source.metrics()?, "overlay_object_transferred_bytes_total", "tx");
-        let (name, before) = (objects::put(&source.socket, size)?, sent()?);
+        let name = objects::put(&source.socket, size)?;
+        let before = sent()?;
         let (seconds, p99_ms) = with_messages(daemons, || fetch(&daemons[1..], name))?;
         self.seconds.push(seconds);
         self.p99_ms.push(p99_ms);
@@ -77,7 +78,8 @@ fn to_daemons(daemons: &[Daemon], name: ObjectName) -> Result<f64> {
         }
         anyhow::Ok(())
     };
-    let (runtime, started) = (tokio::runtime::Builder::new_current_thread().enable_all().build()?, wait::now());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let started = wait::now();
     runtime.block_on(futures::future::try_join_all(daemons.iter().map(fetch)))?;
     Ok(started.elapsed().as_secs_f64())
 }
@@ -99,7 +101,9 @@ fn run_all(commands: impl Iterator<Item = Result<Command>>) -> Result<f64> {
 fn with_a_rate(scale: Scale) -> Result<()> {
     let size = u64::from(scale.count(200_000_000));
     let (_mesh, daemons) = start(&format!("replicas: 16, cache: {{rate: '{RATE}'}}"))?;
-    let (mut fetched, mut read, mut quiet) = (Spread::default(), Spread::default(), Figures::new());
+    let mut fetched = Spread::default();
+    let mut read = Spread::default();
+    let mut quiet = Figures::new();
     for _ in 0..scale.repeat {
         let pause = || {
             std::thread::sleep(scale.time(Duration::from_secs(5)));
@@ -118,8 +122,11 @@ fn with_a_rate(scale: Scale) -> Result<()> {
 
 fn without_a_rate(scale: Scale) -> Result<()> {
     const SIZE: u64 = 64 << 20;
-    let ((_mesh, daemons), server) = (start("replicas: 12")?, https::Server::start(SIZE)?);
-    let (mut fetched, mut read, mut nginx) = (Spread::default(), Spread::default(), Spread::default());
+    let (_mesh, daemons) = start("replicas: 12")?;
+    let server = https::Server::start(SIZE)?;
+    let mut fetched = Spread::default();
+    let mut read = Spread::default();
+    let mut nginx = Spread::default();
     for _ in 0..scale.repeat {
         fetched.round(&daemons, SIZE, to_daemons)?;
         read.round(&daemons, SIZE, to_clients)?;

@@ -46,10 +46,13 @@ pub(crate) fn rows(count: u32, idle: Duration) -> Result<()> {
 /// Only the second figure is steady: Kubernetes' own work on the StatefulSets falls into either phase.
 fn with_operator(nodes: &[Value], idle: Duration) -> Result<([f64; 2], Vec<Value>)> {
     let plane = ControlPlane::start()?;
-    let (operator, admin) = (Operator::install(&plane)?, plane.admin());
-    let (process, began) = (operator.process()?, wait::now());
+    let operator = Operator::install(&plane)?;
+    let admin = plane.admin();
+    let process = operator.process()?;
+    let began = wait::now();
     let totals = || {
-        let (seconds, cpu) = (began.elapsed().as_secs_f64(), process.cpu_time()?.as_secs_f64());
+        let seconds = began.elapsed().as_secs_f64();
+        let cpu = process.cpu_time()?.as_secs_f64();
         anyhow::Ok([seconds, cpu, operator.metric(RECONCILIATIONS)?, operator.metric(WRITES)?])
     };
     let mut before = totals()?;

@@ -144,7 +144,8 @@ impl Servers {
         cores.start_servers(|| {
             let daemon = daemon()?;
             let authority = &daemon.authority;
-            let (floor, nats) = (floor(authority)?, nats(&nats_program()?, authority)?);
+            let floor = floor(authority)?;
+            let nats = nats(&nats_program()?, authority)?;
             let oap = Dialect::Oap(daemon.token(CLIENT)?);
             Ok(Self {
                 to_floor: Reach::new("floor", floor.address, Dialect::Floor, authority)?,

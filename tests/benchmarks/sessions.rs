@@ -62,7 +62,8 @@ pub(crate) fn rows(cores: &Cores, scale: Scale) -> Result<()> {
     })?;
     let oap = Dialect::Oap(daemon.token(CLIENT)?);
     let reach = Reach::new("overlay-daemon", daemon.address, oap, &daemon.authority)?;
-    let (seen, over) = (Mutex::new(Observed::default()), AtomicBool::new(false));
+    let seen = Mutex::new(Observed::default());
+    let over = AtomicBool::new(false);
     println!(
         "\n{} sessions, {CHURN} of them replaced each second, pings every {PING:?}, default limits",
         scale.count(SESSIONS)
@@ -107,9 +108,12 @@ fn line(daemon: &Daemon, crowd: &Crowd<'_>, seen: &Mutex<Observed>, when: &str) 
     seen.latencies.sort_by(f64::total_cmp);
     let part = |before: Duration, after: Duration| (after - before).as_secs_f64() * 100.0;
     let mut used = crowd.used.lock().map_err(|_| anyhow!("a thread panicked"))?;
-    let (at, server, own) = (now(), daemon.cpu_time()?, cpu_time(std::process::id())?);
+    let at = now();
+    let server = daemon.cpu_time()?;
+    let own = cpu_time(std::process::id())?;
     let elapsed = used.0.elapsed().as_secs_f64();
-    let (server_part, own_part) = (part(used.1, server) / elapsed, part(used.2, own) / elapsed);
+    let server_part = part(used.1, server) / elapsed;
+    let own_part = part(used.2, own) / elapsed;
     *used = (at, server, own);
     println!(
         "| {when} | {} | {} | {} | {} | {:.1} | {} of {} | {:.1}, {:.1} | {server_part:.0}, {own_part:.0} |",
@@ -162,7 +166,8 @@ fn measure_latency(reach: &Reach, seen: &Mutex<Observed>, over: &AtomicBool) -> 
     while !over.load(Ordering::Relaxed) {
         let sent = now();
         link.send(&message)?;
-        let (mut answered, mut came) = (false, false);
+        let mut answered = false;
+        let mut came = false;
         while !answered || !came {
             let frame = await_frame(&mut link)?;
             anyhow::ensure!(frame.code == 200 || frame.flags.has(Flags::EVENT), "the other client got {}", frame.code);

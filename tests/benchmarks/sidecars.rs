@@ -55,7 +55,8 @@ pub(crate) struct Options {
 pub(crate) fn rows(options: Options, scale: Scale) -> Result<()> {
     let count = |whole| scale.count(whole).max(1) as usize;
     if options.sidecars > 0 {
-        let (sidecars, processes) = (count(options.sidecars), count(options.processes.min(options.sidecars)));
+        let sidecars = count(options.sidecars);
+        let processes = count(options.processes.min(options.sidecars));
         let clients = sidecars - processes;
         println!(
             "\n{sidecars} sidecars: {processes} processes, and {clients} sessions of their client library in the load generator"
@@ -174,10 +175,13 @@ impl Run {
 
     /// Measures from the start of `load` until everybody has its messages.
     fn measure(&mut self, title: &str, load: impl FnOnce(&mut Self) -> Result<()>) -> Result<Column> {
-        let (earlier, before, began) = (self.published.len(), Activity::of(&self.fleet)?, now());
+        let earlier = self.published.len();
+        let before = Activity::of(&self.fleet)?;
+        let began = now();
         load(self)?;
         let completed = self.subscribers.wait_for(self.published.len())?;
-        let (elapsed, activity) = (began.elapsed(), Activity::of(&self.fleet)?.since(&before));
+        let elapsed = began.elapsed();
+        let activity = Activity::of(&self.fleet)?.since(&before);
         let times = self.published.iter().zip(completed).skip(earlier);
         let mut latencies_ms: Vec<f64> = times.map(|(from, to)| (to - *from).as_secs_f64() * 1e3).collect();
         latencies_ms.sort_by(f64::total_cmp);

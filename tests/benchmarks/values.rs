@@ -69,7 +69,8 @@ pub(crate) fn rows(scale: Scale, tables: &[Table]) -> Result<()> {
 }
 
 fn watches(runtime: &Runtime, scale: Scale) -> Result<()> {
-    let (mut rounds, values) = (KINDS.map(|_| Vec::new()), values(KEYS));
+    let mut rounds = KINDS.map(|_| Vec::new());
+    let values = values(KEYS);
     for _ in 0..scale.repeat {
         for ((_, kind), rounds) in KINDS.iter().zip(&mut rounds) {
             rounds.push(runtime.block_on(round(*kind, &values, scale))?);
@@ -114,7 +115,8 @@ async fn round(kind: Kind, values: &[(String, String)], scale: Scale) -> Result<
     match kind {
         Kind::Sidecars(count) => {
             let mut fleet = Fleet::start(3, RAISED_SPEC)?;
-            let (sidecars, http) = (fleet.start_sidecars(1 + count, true)?, Http(fleet.token()));
+            let sidecars = fleet.start_sidecars(1 + count, true)?;
+            let http = Http(fleet.token());
             let watch = |index| http.events(sidecars[1 + index % count], "/values?key=one/*&watch", "\"synced\"");
             let watchers = try_join_all((0..WATCHERS).map(watch)).await?;
             let write_ms =
@@ -165,13 +167,18 @@ fn costs(runtime: &Runtime, scale: Scale) -> Result<()> {
     ]);
     for count in [1, KEYS / 10, KEYS] {
         let mut fleet = Fleet::start(3, RAISED_SPEC)?;
-        let (sidecar, values, began) = (fleet.start_sidecars(1, true)?[0], values(count), now());
+        let sidecar = fleet.start_sidecars(1, true)?[0];
+        let values = values(count);
+        let began = now();
         runtime.block_on(fill(&Http(fleet.token()), sidecar, &values))?;
-        let (fill_ms, (restart_ms, process)) = (began.elapsed().as_secs_f64() * 1e3, restart(&fleet, count)?);
+        let fill_ms = began.elapsed().as_secs_f64() * 1e3;
+        let (restart_ms, process) = restart(&fleet, count)?;
         let usage = || anyhow::Ok([cpu_time(process)?.as_secs_f64() * 1e6, loopback_bytes()? as f64]);
-        let (before, idle) = (usage()?, scale.time(IDLE));
+        let before = usage()?;
+        let idle = scale.time(IDLE);
         std::thread::sleep(idle);
-        let (after, kib) = (usage()?, proc_field(&format!("/proc/{process}/status"), "RssAnon:")? as f64);
+        let after = usage()?;
+        let kib = proc_field(&format!("/proc/{process}/status"), "RssAnon:")? as f64;
         let [cpu, bytes] = [0, 1].map(|index| (after[index] - before[index]) / idle.as_secs_f64());
         let row = [count as f64, (count * (16 + BYTES)) as f64 / 1_024.0, fill_ms, restart_ms, kib, cpu, bytes];
         println!("| {} |", row.map(|figure| Grouped(figure).to_string()).join(" | "));
@@ -181,7 +188,8 @@ fn costs(runtime: &Runtime, scale: Scale) -> Result<()> {
 
 /// Kills the last daemon. Returns the milliseconds from the start of the next one until that has all keys, and its process.
 fn restart(fleet: &Fleet, count: usize) -> Result<(f64, u32)> {
-    let (daemon, mesh) = (&fleet.daemons()[2], fleet.mesh());
+    let daemon = &fleet.daemons()[2];
+    let mesh = fleet.mesh();
     let old = mesh.process_of(daemon)?;
     local_mesh::kill(old)?;
     let mut began = now();

@@ -149,7 +149,8 @@ impl Sender {
             let mut latencies = Vec::new();
             for number in 0..count {
                 sleep(Duration::from_millis(8)).await;
-                let (text, sent_at) = (payload(number, bytes), now());
+                let text = payload(number, bytes);
+                let sent_at = now();
                 self.send(&text).await?;
                 let (_, at) =
                     *arrivals.subscribe().wait_for(|(deliveries, _)| *deliveries == (number + 1) * total).await?;

@@ -33,7 +33,8 @@ fn is_refused(world: &World, namespace: &str, pod: &Value) -> Result<()> {
 }
 
 pub(crate) fn pods_get_the_credentials_of_their_service_account(world: &World) -> Result<()> {
-    let (namespace, entry) = ("named", "applications: [{serviceAccount: cart, publish: [a]}]");
+    let namespace = "named";
+    let entry = "applications: [{serviceAccount: cart, publish: [a]}]";
     world.apply_node(namespace, "open", &format!("{{replicas: 0, sidecar: {{subscribe: [a], {entry}}}}}"))?;
     world.apply_node(namespace, "closed", &format!("{{replicas: 0, sidecar: {{{entry}}}}}"))?;
     world.admin().run(&["create", "serviceaccount", "-n", namespace, "cart"])?;
@@ -50,7 +51,8 @@ pub(crate) fn pods_of_another_namespace_ask_for_their_secret(world: &World) -> R
     world.admin().run(&["create", "serviceaccount", "-n", "spoke", "cart"])?;
     let entry = "applications: [{serviceAccount: cart, namespace: spoke, publish: [a]}]";
     world.apply_node("hub", "mesh", &format!("{{replicas: 0, sidecar: {{publish: [a], {entry}}}}}"))?;
-    let (name, app) = ("mesh.hub-sidecar.cart", pod_of("cart", "mesh.hub"));
+    let name = "mesh.hub-sidecar.cart";
+    let app = pod_of("cart", "mesh.hub");
     let exists = || Ok(world.admin().get("spoke", "secret", name)?.is_some());
     assert_eq!(secret_of(world, "spoke", &app)?, name);
     is_refused(world, "spoke", &pod("app", "mesh.hub"))?;

@@ -183,16 +183,20 @@ pub(crate) fn users_get_access_through_their_roles(world: &World) -> Result<()> 
     let namespace = "users";
     world.namespace(namespace)?;
     for role in ["view", "edit", "admin"] {
-        let (clusterrole, user) = (format!("--clusterrole={role}"), format!("--user={role}"));
+        let clusterrole = format!("--clusterrole={role}");
+        let user = format!("--user={role}");
         world.admin().run(&["create", "rolebinding", role, "-n", namespace, &clusterrole, &user])?;
     }
     let can = |user: &str, verb: &str, subresource: &str| {
-        let (user, subresource) = (format!("--as={user}"), format!("--subresource={subresource}"));
+        let user = format!("--as={user}");
+        let subresource = format!("--subresource={subresource}");
         let resource = "overlaynodes.overlay.rustyonions.io";
         let question = ["auth", "can-i", "-n", namespace, verb, resource, &user, &subresource];
         Ok(world.admin().try_run(&question, None)?.stdout.trim() == "yes")
     };
-    let (everybody, editors, nobody) = (["view", "edit", "admin"], ["edit", "admin"], []);
+    let everybody = ["view", "edit", "admin"];
+    let editors = ["edit", "admin"];
+    let nobody = [];
     for (verb, subresource, allowed) in [
         ("get", "", &everybody[..]),
         ("list", "", &everybody),
@@ -242,7 +246,8 @@ pub(crate) fn optional_objects_depend_on_values(world: &World) -> Result<()> {
 
     let set = "monitoring.enabled=true,monitoring.interval=30s,monitoring.labels.release=prometheus,metrics.service.create=false";
     let all = documents(world, &["--set", set])?;
-    let (pods, operator) = (find(&all, "PodMonitor").context("none")?, find(&all, "ServiceMonitor").context("none")?);
+    let pods = find(&all, "PodMonitor").context("none")?;
+    let operator = find(&all, "ServiceMonitor").context("none")?;
     for monitor in [&pods, &operator] {
         assert_eq!(
             (&monitor["apiVersion"], &monitor["metadata"]["labels"]["release"]),

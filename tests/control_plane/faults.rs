@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use crate::world::{World, find_condition};
 
 pub(crate) fn a_restarted_operator_writes_nothing(world: &World) -> Result<()> {
-    let (namespace, name) = ("restart", "steady");
+    let namespace = "restart";
+    let name = "steady";
     world.apply_node(namespace, name, "{replicas: 2}")?;
     world.settled(namespace, name)?;
     let exit = world.operator.borrow_mut().stop()?;
@@ -26,7 +27,8 @@ pub(crate) fn a_restarted_operator_writes_nothing(world: &World) -> Result<()> {
 }
 
 pub(crate) fn a_name_conflict_stalls(world: &World) -> Result<()> {
-    let (namespace, name) = ("conflict", "taken");
+    let namespace = "conflict";
+    let name = "taken";
     world.namespace(namespace)?;
     world.admin().run(&["create", "configmap", "-n", namespace, "taken-config", "--from-literal=mine=yes"])?;
     let foreign = world.admin().must_get(namespace, "configmap", "taken-config")?;
@@ -55,7 +57,8 @@ pub(crate) fn a_name_conflict_stalls(world: &World) -> Result<()> {
 
 /// Following such advice would break the cluster.
 pub(crate) fn nobody_is_advised_to_delete_objects_of_kubernetes(world: &World) -> Result<()> {
-    let (namespace, name) = ("default", "kubernetes");
+    let namespace = "default";
+    let name = "kubernetes";
     world.admin().must_get(namespace, "service", name)?;
     world.apply_node(namespace, name, "{replicas: 1}")?;
     let node = world.condition(namespace, name, "Stalled", ("True", "NameConflict"))?;
@@ -67,7 +70,8 @@ pub(crate) fn nobody_is_advised_to_delete_objects_of_kubernetes(world: &World) -
 
 /// So that a user can resolve them all at once.
 pub(crate) fn all_name_conflicts_are_reported(world: &World) -> Result<()> {
-    let (namespace, name) = ("conflicts", "twice");
+    let namespace = "conflicts";
+    let name = "twice";
     world.namespace(namespace)?;
     world.admin().run(&["create", "configmap", "-n", namespace, "twice-config"])?;
     world.admin().run(&["create", "service", "clusterip", "-n", namespace, "twice-peers", "--tcp=80"])?;
@@ -80,7 +84,8 @@ pub(crate) fn all_name_conflicts_are_reported(world: &World) -> Result<()> {
 
 /// Without new tokens, the running daemons would fail within a day.
 pub(crate) fn a_stalled_mesh_still_gets_tokens(world: &World) -> Result<()> {
-    let (namespace, name) = ("conflicts", "stalled");
+    let namespace = "conflicts";
+    let name = "stalled";
     world.apply_node(namespace, name, "{replicas: 1}")?;
     world.settled(namespace, name)?;
     world.admin().run(&["create", "configmap", "-n", namespace, "somebody"])?;
@@ -101,7 +106,8 @@ pub(crate) fn a_stalled_mesh_still_gets_tokens(world: &World) -> Result<()> {
 
 /// Fields of others are kept. An event tells whoever has changed ours.
 pub(crate) fn changed_objects_are_restored(world: &World) -> Result<()> {
-    let (namespace, name) = ("changed", "drift");
+    let namespace = "changed";
+    let name = "drift";
     world.apply_node(namespace, name, "{replicas: 1}")?;
     world.settled(namespace, name)?;
     let others = r#"{"metadata":{"annotations":{"example.com/note":"kept"}}}"#;
@@ -128,7 +134,8 @@ pub(crate) fn changed_objects_are_restored(world: &World) -> Result<()> {
 
 /// Also fields that the operator doesn't set. The annotation of `kubectl rollout restart` stays.
 pub(crate) fn added_fields_are_removed(world: &World) -> Result<()> {
-    let (namespace, name) = ("changed", "added");
+    let namespace = "changed";
+    let name = "added";
     world.apply_node(namespace, name, "{replicas: 1}")?;
     let before = world.settled(namespace, name)?;
     world.admin().run(&["rollout", "restart", "-n", namespace, "statefulset/added"])?;
@@ -162,7 +169,8 @@ pub(crate) fn added_fields_are_removed(world: &World) -> Result<()> {
 }
 
 pub(crate) fn renewal_needs_no_configuration_and_says_when_it_stops(world: &World) -> Result<()> {
-    let (namespace, name) = ("renewal", "mesh");
+    let namespace = "renewal";
+    let name = "mesh";
     world.apply_node(namespace, name, "{replicas: 1, tls: {source: SelfManaged}}")?;
     // Each new generation is reconciled at once.
     let stall = |replicas: u32| {
@@ -188,7 +196,8 @@ pub(crate) fn renewal_needs_no_configuration_and_says_when_it_stops(world: &Worl
 /// A new CA would separate running daemons from new ones. The operator reports the missing Secret
 /// instead, and continues when it is restored.
 pub(crate) fn a_missing_ca_is_not_replaced(world: &World) -> Result<()> {
-    let (namespace, name) = ("lost-ca", "orphan");
+    let namespace = "lost-ca";
+    let name = "orphan";
     world.apply_node(namespace, name, "{replicas: 1}")?;
     world.condition(namespace, name, "TrustReady", ("True", "Issued"))?;
     let mut ca = world.admin().must_get(OPERATOR_NAMESPACE, "secret", "overlay-ca")?;

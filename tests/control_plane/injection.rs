@@ -49,7 +49,8 @@ fn agreed(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
 
 /// Checks that `pod` is in `class` with and without a sidecar, and that the sidecar has these resources.
 fn fits(world: &World, namespace: &str, pod: &Value, class: &str, resources: &str) -> Result<()> {
-    let (without, with) = (unlabelled(world, namespace, pod)?, agreed(world, namespace, pod)?);
+    let without = unlabelled(world, namespace, pod)?;
+    let with = agreed(world, namespace, pod)?;
     assert_eq!([&without["status"]["qosClass"], &with["status"]["qosClass"]], [class, class], "{pod}");
     assert_eq!(with["spec"]["resources"], without["spec"]["resources"], "{pod}");
     assert_eq!(with["spec"]["initContainers"][0]["resources"], yaml(resources)?, "{pod}");
@@ -86,8 +87,10 @@ pub(crate) fn pods_stay_in_their_class(world: &World) -> Result<()> {
     assert_eq!(asked_for["spec"]["initContainers"][0]["resources"]["limits"], json!({ "memory": "64Mi" }));
 
     // The containers leave no room in the pod's requests.
-    let (whole, half) = ("{cpu: 1, memory: 1Gi}", "{cpu: 500m, memory: 512Mi}");
-    let (halves, zero) = (format!("{{requests: {half}}}"), "{requests: {cpu: '0', memory: '0'}}");
+    let whole = "{cpu: 1, memory: 1Gi}";
+    let half = "{cpu: 500m, memory: 512Mi}";
+    let halves = format!("{{requests: {half}}}");
+    let zero = "{requests: {cpu: '0', memory: '0'}}";
     for (pod_level, containers, class, sidecar) in [
         (format!("{{limits: {whole}}}"), "{}", "Guaranteed", "{}"),
         (format!("{{limits: {whole}}}"), &halves, "Guaranteed", zero),

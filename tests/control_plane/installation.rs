@@ -30,7 +30,8 @@ pub(crate) fn metrics_name_a_mesh_that_is_not_ready(world: &World) -> Result<()>
 }
 
 pub(crate) fn a_second_one_does_not_run(world: &World) -> Result<()> {
-    let (program, log) = (programs::built("overlay-operator")?, world.plane.folder().join("second.log"));
+    let program = programs::built("overlay-operator")?;
+    let log = world.plane.folder().join("second.log");
     let mut second = Process::start("a second operator", &program, &log, |command| {
         command
             .args(["run", "--admin-addr=127.0.0.1:0", "--daemon-image=d:1"])

@@ -90,7 +90,8 @@ pub(crate) fn inject_keeps_what_kubectl_reads(world: &World) -> Result<()> {
     {
         let output = inject(world, "default", &input)?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let (before, after) = (by_kubectl(&input)?, by_kubectl(&String::from_utf8(output.stdout)?)?);
+        let before = by_kubectl(&input)?;
+        let after = by_kubectl(&String::from_utf8(output.stdout)?)?;
         let difference = before.lines().zip(after.lines()).find(|(before, after)| before != after);
         ensure!(before == after && before.contains("apiVersion"), "{difference:?}");
     }

@@ -241,7 +241,8 @@ pub(crate) fn check(folder: &Path, peers: &str) -> Result<(bool, String)> {
 /// `overlay-operator token create --namespace` signs with the installation's token root: the keys in
 /// the OverlayNode's Secret verify the token. Errors name the option and the cause.
 pub(crate) fn token_create_uses_the_installations_root(world: &World) -> Result<()> {
-    let (namespace, name) = ("tokens", "mesh");
+    let namespace = "tokens";
+    let name = "mesh";
     world.apply_node(namespace, name, "{replicas: 1, auth: {clients: [{name: collector, publish: [news]}]}}")?;
     world.settled(namespace, name)?;
     let node = world.admin().run(&["get", "-n", namespace, "overlaynode", name, "-o", "yaml"])?;
@@ -251,7 +252,8 @@ pub(crate) fn token_create_uses_the_installations_root(world: &World) -> Result<
 
     let minted = create(world.admin(), operator::NAMESPACE, &["--client", "collector"])?;
     ensure!(minted.status.success() && minted.stderr.is_empty(), "{minted:?}");
-    let (token, keys) = (world.plane.folder().join("minted"), world.plane.folder().join("token-keys.json"));
+    let token = world.plane.folder().join("minted");
+    let keys = world.plane.folder().join("token-keys.json");
     fs::write(&token, &minted.stdout)?;
     let template = r#"-o=go-template={{index .data "token-keys.json" | base64decode}}"#;
     let own = world.admin().run(&["get", "-n", namespace, "secret", &format!("{name}-token"), template])?;
@@ -302,7 +304,8 @@ fn inspect(token: &Path, keys: &Path) -> Result<(bool, String)> {
 
 /// A drained node evicts the next daemon when the previous one is ready again elsewhere.
 pub(crate) fn a_drain_evicts_one_daemon_at_a_time(world: &World) -> Result<()> {
-    let (namespace, name) = ("drained", "mesh");
+    let namespace = "drained";
+    let name = "mesh";
     world.apply_node(namespace, name, "{replicas: 3}")?;
     let set = world.settled(namespace, name)?[&format!("StatefulSet/{name}")].clone();
     let spread = set["spec"]["template"]["spec"]["topologySpreadConstraints"].as_array().context("no constraints")?;
@@ -338,7 +341,8 @@ pub(crate) fn a_drain_evicts_one_daemon_at_a_time(world: &World) -> Result<()> {
 
 /// OpenShift rejects pods that set a user id outside the range of their namespace.
 pub(crate) fn openshift_assigns_the_users_of_pods(world: &World) -> Result<()> {
-    let (namespace, name) = ("openshift", "mesh");
+    let namespace = "openshift";
+    let name = "mesh";
     let security = |children: &BTreeMap<String, Value>| {
         children[&format!("StatefulSet/{name}")]["spec"]["template"]["spec"]["securityContext"].clone()
     };
@@ -426,7 +430,8 @@ fn quiet_writes(world: &World) -> Result<f64> {
 }
 
 pub(crate) fn kubectl_scale_works(world: &World) -> Result<()> {
-    let (namespace, name) = ("scale", "scaled");
+    let namespace = "scale";
+    let name = "scaled";
     world.apply_node(namespace, name, "{replicas: 2}")?;
     world.settled(namespace, name)?;
     for replicas in [4_u64, 1] {
@@ -448,7 +453,8 @@ pub(crate) fn kubectl_scale_works(world: &World) -> Result<()> {
 }
 
 pub(crate) fn objects_are_deleted_with_their_overlay_node(world: &World) -> Result<()> {
-    let (namespace, name) = ("collected", "gone");
+    let namespace = "collected";
+    let name = "gone";
     world.apply_node(namespace, name, "{replicas: 2}")?;
     world.settled(namespace, name)?;
     world.admin().run(&["delete", "-n", namespace, "overlaynode", name, "--timeout=30s"])?;
@@ -462,7 +468,8 @@ pub(crate) fn objects_are_deleted_with_their_overlay_node(world: &World) -> Resu
 /// Gossip settings reach running pods through their volumes, and an annotation triggers the kubelet.
 /// The drain delay needs a restart.
 pub(crate) fn only_some_changes_restart_pods(world: &World) -> Result<()> {
-    let (namespace, name) = ("live", "mesh");
+    let namespace = "live";
+    let name = "mesh";
     let annotations = || -> Result<Vec<Value>> {
         let text = world.admin().run(&["get", "pods", "-n", namespace, "-o", "json"])?;
         let pods: Value = serde_json::from_str(&text)?;
@@ -487,7 +494,8 @@ pub(crate) fn only_some_changes_restart_pods(world: &World) -> Result<()> {
     world.apply_node(namespace, name, "{replicas: 2}")?;
     world.settled(namespace, name)?;
     annotated("the pods to be annotated", &[])?;
-    let (set, first) = (generation()?, annotations()?);
+    let set = generation()?;
+    let first = annotations()?;
     world.apply_node(namespace, name, "{replicas: 2, gossip: {fanout: 2}}")?;
     annotated("the pods to be annotated again", &first)?;
     let config = world.admin().must_get(namespace, "configmap", "mesh-config")?;

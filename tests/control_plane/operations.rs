@@ -14,7 +14,8 @@ pub(crate) fn every_alert_has_a_runbook_and_a_test(world: &World) -> Result<()> 
         serde_yaml::from_str::<Value>(&text)?["spec"]["groups"][0]["rules"].as_array().cloned().context("no rules")
     };
     let read = |file| std::fs::read_to_string(programs::repository().join(file));
-    let (runbook, tests) = (read("charts/overlay-operator/RUNBOOK.md")?, read("tests/alerts.yaml")?);
+    let runbook = read("charts/overlay-operator/RUNBOOK.md")?;
+    let tests = read("tests/alerts.yaml")?;
     let alerts = render("runbookUrl=book")?;
     assert_eq!(alerts.len(), runbook.matches("\n## ").count());
     ensure!(alerts[0]["expr"].as_str().is_some_and(|text| text.contains("leader{namespace=")), "{}", alerts[0]);
@@ -32,7 +33,8 @@ pub(crate) fn every_alert_has_a_runbook_and_a_test(world: &World) -> Result<()> 
 }
 
 pub(crate) fn a_paused_mesh_only_gets_credentials(world: &World) -> Result<()> {
-    let (namespace, name) = ("paused", "mesh");
+    let namespace = "paused";
+    let name = "mesh";
     world.apply_node(namespace, name, "{replicas: 1, paused: true}")?;
     world.condition(namespace, name, "Ready", ("False", "Paused"))?;
     ensure!(world.children(namespace, name)?.is_empty());
@@ -87,7 +89,9 @@ pub(crate) fn the_client_service_can_be_exposed(world: &World) -> Result<()> {
 
 /// On a control plane of its own, because the default image concerns all meshes.
 pub(crate) fn meshes_are_upgraded_in_turn(_: &World) -> Result<()> {
-    let (world, namespace, meshes) = (World::start()?, "upgrades", ["a", "b", "c", "d", "e"]);
+    let world = World::start()?;
+    let namespace = "upgrades";
+    let meshes = ["a", "b", "c", "d", "e"];
     for name in meshes {
         world.apply_node(namespace, name, "{replicas: 1}")?;
         world.settled(namespace, name)?;

@@ -28,7 +28,8 @@ pub(crate) fn the_operator_writes_only_its_own_objects(world: &World) -> Result<
         "metadata": { "name": "t", "labels": labels, "annotations": { "kubernetes.io/service-account.name": "default" } },
     });
     let secret = |name: &str, labels| json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": name, "labels": labels } });
-    let (apply, foreign) = ("apply --server-side --validate=false -f - -n own", "belongs to no OverlayNode");
+    let apply = "apply --server-side --validate=false -f - -n own";
+    let foreign = "belongs to no OverlayNode";
     for (command, input, refusal) in [
         ("get -n own secret mesh-token", None, "cannot get"),
         (apply, Some(secret("theirs", labels.clone())), foreign),

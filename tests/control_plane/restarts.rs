@@ -12,7 +12,8 @@ fn report(world: &World, ordinal: usize, ready: &str) -> Result<()> {
     let daemon = json!({ "name": "overlay-daemon", "state": { "running": {} } });
     let conditions = json!([{ "type": "Ready", "status": ready }]);
     let status = json!({ "status": { "phase": "Running", "conditions": conditions, "containerStatuses": [daemon] } });
-    let (pod, status) = (format!("pod/mesh-{ordinal}"), status.to_string());
+    let pod = format!("pod/mesh-{ordinal}");
+    let status = status.to_string();
     world
         .admin()
         .run(&["patch", "-n", NAMESPACE, &pod, "--subresource=status", "--type=merge", "-p", &status])

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use crate::world::{World, find_condition};
 
 pub(crate) fn an_exceeded_quota_is_reported_while_it_lasts(world: &World) -> Result<()> {
-    let (namespace, name) = ("quota", "full");
+    let namespace = "quota";
+    let name = "full";
     world.namespace(namespace)?;
     world.admin().run(&["create", "quota", "-n", namespace, "none", "--hard=pods=0"])?;
     wait::until_true("the quota to be enforced", || {
@@ -23,7 +24,8 @@ pub(crate) fn an_exceeded_quota_is_reported_while_it_lasts(world: &World) -> Res
 }
 
 pub(crate) fn rejected_pods_are_reported(world: &World) -> Result<()> {
-    let (namespace, name) = ("refused", "unwanted");
+    let namespace = "refused";
+    let name = "unwanted";
     // Without Pod Security, so that the probe pod reaches the policy.
     world.admin().run(&["create", "namespace", namespace])?;
     world.admin().apply("default", &policy(namespace).to_string())?;

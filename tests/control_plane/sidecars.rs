@@ -192,7 +192,8 @@ pub(crate) fn clients_come_and_go_with_their_entry(world: &World) -> Result<()> 
 
 /// The Secret appears with the field, follows its topics, and disappears with it.
 pub(crate) fn credentials_come_and_go_with_the_field(world: &World) -> Result<()> {
-    let (namespace, secret) = ("sidecar-secrets", "mesh-sidecar");
+    let namespace = "sidecar-secrets";
+    let secret = "mesh-sidecar";
     world.apply_node(namespace, "mesh", SPEC)?;
     let read = || anyhow::Ok(world.admin().get(namespace, "secret", secret)?.unwrap_or_default());
     let created = read()?;
@@ -218,7 +219,8 @@ pub(crate) fn credentials_come_and_go_with_the_field(world: &World) -> Result<()
 
 /// An application that is applied before its mesh gets its sidecar without anybody's help.
 pub(crate) fn pods_that_get_none_are_refused(world: &World) -> Result<()> {
-    let (namespace, app) = ("together", pod("app", "mesh"));
+    let namespace = "together";
+    let app = pod("app", "mesh");
     world.namespace(namespace)?;
     let refusal = wait::until("the policy to be in force", || {
         Ok(admitted(world, namespace, &app).err().map_or(wait::Poll::Pending(String::new()), wait::Poll::Ready))

@@ -11,7 +11,9 @@ use crate::world::World;
 
 /// A quota keeps its pods from being created, which would slow down the other cases.
 pub(crate) fn the_largest_mesh_with_the_longest_names_fits(world: &World) -> Result<()> {
-    let (namespace, name, admin) = (&"n".repeat(63), &"m".repeat(48), world.admin());
+    let namespace = &"n".repeat(63);
+    let name = &"m".repeat(48);
+    let admin = world.admin();
     let node = &format!("overlaynode/{name}");
     let scale = |replicas| admin.try_run(&["scale", "-n", namespace, node, "--replicas", replicas], None);
     let report_daemons = |version: &str| {
@@ -39,7 +41,8 @@ pub(crate) fn the_largest_mesh_with_the_longest_names_fits(world: &World) -> Res
     assert_eq!(admin.must_get(namespace, "statefulset", name)?["spec"]["replicas"], 1_000);
 
     let config = admin.must_get(namespace, "configmap", &format!("{name}-config"))?;
-    let (folder, peers) = (world.plane.folder().join("largest"), format!("peers-{name}-999.toml"));
+    let folder = world.plane.folder().join("largest");
+    let peers = format!("peers-{name}-999.toml");
     fs::create_dir_all(&folder)?;
     for file in ["overlay.toml", &peers] {
         fs::write(folder.join(file), config["data"][file].as_str().context("a file is missing")?)?;
@@ -52,7 +55,8 @@ pub(crate) fn the_largest_mesh_with_the_longest_names_fits(world: &World) -> Res
 /// The operator reads all pods, and annotates each with the new configuration.
 pub(crate) fn thousand_pods_are_told_of_a_change(world: &World) -> Result<()> {
     const HASHES: &str = r"jsonpath={.items[*].metadata.annotations.overlay\.rustyonions\.io/config-hash}";
-    let (namespace, name) = (&"p".repeat(63), &"m".repeat(48));
+    let namespace = &"p".repeat(63);
+    let name = &"m".repeat(48);
     let mut seen = BTreeSet::new();
     for level in ["info", "debug"] {
         let spec = format!("{{replicas: 1000, sidecar: {{subscribe: [news]}}, logging: {{level: {level}}}}}");

@@ -179,7 +179,8 @@ pub(crate) fn cert_manager_issues_and_renews_the_ca(_: &World) -> Result<()> {
     let script = programs::repository().join("tests/kubernetes/build");
     let built = Command::new(script).arg("cert-manager").stderr(Stdio::inherit()).output()?;
     ensure!(built.status.success(), "cert-manager cannot be built: see above");
-    let (folder, world) = (PathBuf::from(String::from_utf8(built.stdout)?.trim()), &start()?);
+    let folder = PathBuf::from(String::from_utf8(built.stdout)?.trim());
+    let world = &start()?;
     world.admin().run(&["apply", "--server-side", "-f", &folder.join("crds").canonicalize()?.to_string_lossy()])?;
     let log = world.plane.folder().join("cert-manager.log");
     let _running = Process::start("cert-manager", &folder.join("cert-manager"), &log, |command| {
@@ -191,7 +192,8 @@ pub(crate) fn cert_manager_issues_and_renews_the_ca(_: &World) -> Result<()> {
     wait::until_true("its CRDs", || Ok(world.admin().apply(NAMESPACE, example).is_ok()))?;
     wait::until_true("the CA", || Ok(world.admin().get(NAMESPACE, "secret", "overlay-ca")?.is_some()))?;
     world.apply_node("trust", "mesh", SPEC)?;
-    let (before, first) = (phases(world, "Stable", "Stable")?, Snapshot::take(world)?);
+    let before = phases(world, "Stable", "Stable")?;
+    let first = Snapshot::take(world)?;
     ensure!(trust(world, "rotate")?.contains("let cert-manager renew it"));
 
     // What `cmctl renew` does.

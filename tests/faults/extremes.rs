@@ -43,7 +43,8 @@ fn are_refused_or_reported(world: &World, is_chosen: fn(&str) -> bool, stride: u
     }
     let before = world.writes().len();
 
-    let (mut accepted, mut ignored) = (0, Vec::new());
+    let mut accepted = 0;
+    let mut ignored = Vec::new();
     for (field, spec) in &specs {
         let mut spec = spec.clone();
         spec["replicas"] = spec.get("replicas").cloned().unwrap_or(0.into());

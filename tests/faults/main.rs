@@ -167,7 +167,8 @@ fn a_start_on_an_older_view_undoes_nothing(scenario: &Scenario) -> Result<()> {
 /// Not even if the reads fail that would show them.
 fn foreign_objects_are_not_adopted(scenario: &Scenario) -> Result<()> {
     let world = &scenario.world;
-    let (labels, containers) = (json!({ "a": "b" }), json!([{ "name": "a", "image": "a" }]));
+    let labels = json!({ "a": "b" });
+    let containers = json!([{ "name": "a", "image": "a" }]);
     let template = json!({ "metadata": { "labels": labels }, "spec": { "containers": containers } });
     for (resource, name, spec) in [
         ("serviceaccounts", "mesh", json!(null)),

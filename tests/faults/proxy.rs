@@ -89,7 +89,8 @@ impl Proxy {
     pub(crate) fn start(upstream: SocketAddr) -> Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
-        let (address, state) = (listener.local_addr()?, watch::Sender::default());
+        let address = listener.local_addr()?;
+        let state = watch::Sender::default();
         let shared = state.clone();
         runtime.spawn(async move {
             let mut calls = JoinSet::new();

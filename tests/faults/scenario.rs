@@ -52,13 +52,15 @@ pub(crate) struct Scenario {
 
 impl Scenario {
     pub(crate) fn record() -> Result<Self> {
-        let (world, mut expected) = (World::start()?, Vec::new());
+        let world = World::start()?;
+        let mut expected = Vec::new();
         world.reset(State::default())?;
         for (index, step) in STEPS.into_iter().enumerate() {
             world.proxy.state.send_modify(|state| state.step = index);
             step(&world)?;
             world.until("the step to be done", || {
-                let (writes, was_done) = (world.writes(), is_rolled_out(&world)?);
+                let writes = world.writes();
+                let was_done = is_rolled_out(&world)?;
                 world.reconcile()?;
                 Ok((!was_done || world.writes() != writes).then(|| format!("{:?}", writes.last())))
             })?;

@@ -29,7 +29,8 @@ pub(crate) fn take(api: &Api, namespace: &str) -> Result<Snapshot> {
     let mut snapshot = Snapshot::new();
     for resource in RESOURCES {
         for object in api.get(&path(namespace, resource))?["items"].as_array().into_iter().flatten() {
-            let (metadata, data) = (&object["metadata"], &object["data"]);
+            let metadata = &object["metadata"];
+            let data = &object["data"];
             let Some(name) = metadata["name"].as_str().filter(|name| name.starts_with("mesh")) else { continue };
             let content = match resource {
                 "overlaynodes" => status(&object["status"]),

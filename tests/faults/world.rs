@@ -34,7 +34,8 @@ impl World {
         let plane = ControlPlane::start()?;
         let mut operator = Operator::install(&plane)?;
         plane.admin().run(&["create", "namespace", NAMESPACE])?;
-        let (api, upstream) = (Api::start(&plane, plane.admin())?, Api::start(&plane, operator.identity())?);
+        let api = Api::start(&plane, plane.admin())?;
+        let upstream = Api::start(&plane, operator.identity())?;
         let proxy = Proxy::start(upstream.address)?;
         let config = json!({
             "current-context": "proxy", "contexts": [{ "name": "proxy", "context": { "cluster": "proxy" } }],

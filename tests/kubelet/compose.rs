@@ -11,7 +11,8 @@ use crate::world::{APPS, World};
 pub(crate) fn its_services_work_together(world: &World) -> Result<()> {
     applications::load_image(world)?;
     let file: Value = serde_yaml::from_str(&std::fs::read_to_string(World::file("deploy/compose.yaml"))?)?;
-    let (mesh, app) = (&file["services"]["mesh"], &file["services"]["app"]);
+    let mesh = &file["services"]["mesh"];
+    let app = &file["services"]["app"];
     let text = |value: &Value| value.as_str().map(str::to_owned).context("a text is missing");
     let mounts = |service: &Value| {
         let volume = text(&service["volumes"][0])?;

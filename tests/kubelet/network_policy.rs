@@ -21,7 +21,8 @@ pub(crate) fn it_admits_every_connection_and_nothing_else(world: &World) -> Resu
     wait::until("every rule to be used", || {
         let pods: Value = serde_json::from_str(&world.kubectl("get pods -A -o json")?)?;
         let pod = |ip: &str| items(&pods["items"]).find(|pod| pod["status"]["podIP"] == ip);
-        let (connections, mut unused) = (connections(world)?, Vec::new());
+        let connections = connections(world)?;
+        let mut unused = Vec::new();
         for policy in &policies {
             let rules = rules(policy);
             for (from, to, port) in connections.iter().filter_map(|(from, to, port)| Some((pod(from)?, pod(to)?, port)))

@@ -182,7 +182,8 @@ pub(crate) fn a_deleted_pod_rejoins_under_traffic(world: &World) -> Result<()> {
     ensure!(publisher.wait()?.success(), "pub");
     // A repaired message may arrive after later ones.
     sent.push("last".to_owned());
-    let (got, sent) = (subscriber.lines(sent.len())?, BTreeSet::from_iter(sent));
+    let got = subscriber.lines(sent.len())?;
+    let sent = BTreeSet::from_iter(sent);
     let distinct = BTreeSet::from_iter(got.iter().cloned());
     let missing: Vec<&String> = sent.difference(&distinct).take(5).collect();
     ensure!(missing.is_empty(), "of {} messages these never arrived: {missing:?}; others arrived twice", sent.len());

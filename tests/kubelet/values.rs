@@ -23,7 +23,8 @@ fn start_pod(world: &World, name: &str) -> Result<()> {
 }
 
 fn run(world: &World, pod: &str, arguments: &str, input: &str) -> Result<String> {
-    let (file, mut command) = (world.cluster.folder().join("values"), world.admin().command());
+    let file = world.cluster.folder().join("values");
+    let mut command = world.admin().command();
     std::fs::write(&file, input)?;
     command.args(["exec", "-i", "-n", NAMESPACE, pod, "-c", "app", "--", "overlay-daemon"]).args(arguments.split(' '));
     output(command.stdin(std::fs::File::open(file)?))

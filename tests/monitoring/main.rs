@@ -44,8 +44,8 @@ fn start() -> Result<World> {
 
 /// Installs or upgrades the chart with monitoring, for these further `namespaces` and with these further `values`.
 fn install(world: &World, namespaces: &[&str], values: &str) -> Result<()> {
-    let (chart, namespaces) =
-        (World::file("charts/overlay-operator"), [&[APPS, BILLING], namespaces].concat().join(","));
+    let chart = World::file("charts/overlay-operator");
+    let namespaces = [&[APPS, BILLING], namespaces].concat().join(",");
     let values = format!("monitoring.enabled=true,monitoring.interval=2s,namespaces={{{namespaces}}},{values}");
     let upgrade = ["upgrade", "--install", "overlay-operator", &chart, "-n", SYSTEM, "--wait", "--set", &values];
     world.cluster.helm(&upgrade).map(drop)

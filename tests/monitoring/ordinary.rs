@@ -96,7 +96,8 @@ impl Logs {
             for line in world.kubectl(&format!("get pods -A -l {label} {running} -o {columns}"))?.lines() {
                 let [uid, namespace, pod] = line.split_whitespace().collect::<Vec<_>>()[..] else { continue };
                 if !self.0.contains_key(uid) {
-                    let (kubectl, log) = (world.admin().command(), world.cluster.folder().join(format!("{uid}.log")));
+                    let kubectl = world.admin().command();
+                    let log = world.cluster.folder().join(format!("{uid}.log"));
                     let process = Process::start("kubectl logs", Path::new(kubectl.get_program()), &log, |command| {
                         command.args(kubectl.get_args());
                         command.args(["logs", "--follow", "--prefix", "-n", namespace, pod, "-c", container]);

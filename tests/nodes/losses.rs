@@ -51,7 +51,8 @@ fn spec(profile: Profile, replicas: u32) -> String {
 /// Runs a round on a whole mesh with new applications, and mends the nodes after it.
 fn under_load(world: &World, name: &str, round: impl FnOnce(&Load<'_>) -> Result<Vec<String>>) -> Result<Vec<String>> {
     wait_until_whole(world)?;
-    let (began, load) = (wait::now(), Load::start(world, name)?);
+    let began = wait::now();
+    let load = Load::start(world, name)?;
     let faults = round(&load).with_context(|| format!("{name}: {}", world.state(APPS)))?;
     println!("       {name} ({:.0?}): {}", began.elapsed(), if faults.is_empty() { "ok" } else { "FAILED" });
     faults.iter().for_each(|fault| println!("         {fault}"));

@@ -15,11 +15,11 @@ use overlay_tests::{http, programs, wait};
 #[test]
 fn open_policy_agent_long_polls_for_its_bundle() -> Result<()> {
     let built = output(Command::new(programs::repository().join("tests/kubernetes/build")).arg("opa"))?;
-    let (opa, mesh) = (
-        Path::new(built.trim()).join("opa"),
-        Mesh::start_file(&programs::repository().join("deploy/examples/mesh.yaml"))?,
-    );
-    let (daemons, ready, folder) = (mesh.ready()?, mesh.event("ready")?, mesh.folder());
+    let opa = Path::new(built.trim()).join("opa");
+    let mesh = Mesh::start_file(&programs::repository().join("deploy/examples/mesh.yaml"))?;
+    let daemons = mesh.ready()?;
+    let ready = mesh.event("ready")?;
+    let folder = mesh.folder();
     let [url, token_file] = ["url", "token_file"].map(|name| ready["sidecars"][0][name].as_str().context("no sidecar"));
     let release = |version: u32, padding: usize| {
         let noise: String = std::iter::repeat_with(fastrand::alphanumeric).take(padding).collect();
@@ -47,10 +47,8 @@ fn open_policy_agent_long_polls_for_its_bundle() -> Result<()> {
         .replace("min_delay_seconds: 1, max_delay_seconds: 2", "min_delay_seconds: 86400, max_delay_seconds: 86400");
     ensure!(slow != config);
     fs::write(folder.join("opa.yaml"), slow)?;
-    let (address, variables) = (
-        SocketAddr::from(([127, 0, 0, 1], free_ports::<1>()?[0])),
-        [("OVERLAY_URL", url?), ("OVERLAY_TOKEN_FILE", token_file?)],
-    );
+    let address = SocketAddr::from(([127, 0, 0, 1], free_ports::<1>()?[0]));
+    let variables = [("OVERLAY_URL", url?), ("OVERLAY_TOKEN_FILE", token_file?)];
     let mut agent = Process::start("opa", &opa, &folder.join("opa.log"), |command| {
         command.args([
             "run",

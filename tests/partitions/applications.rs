@@ -40,7 +40,9 @@ impl Publisher {
     /// Sends a new message with `padding` more bytes. Returns its id if it is accepted.
     pub(crate) fn try_publish(&mut self, padding: usize) -> Result<Option<MessageId>> {
         self.last.number += 1;
-        let (id, topic, epoch) = (self.last, self.topic, self.client.epoch);
+        let id = self.last;
+        let topic = self.topic;
+        let epoch = self.client.epoch;
         let index = {
             let mut requests = lock(&self.requests);
             requests.push(Request { id, topic, sent_at: epoch.elapsed(), accepted_at: None });
@@ -80,7 +82,8 @@ struct Connection {
 
 impl Subscriber {
     pub(crate) fn start(client: Client, sidecar: SocketAddr, topics: &'static [&'static str]) -> Result<Self> {
-        let (subscribed_at, events) = (Duration::ZERO, Records::default());
+        let subscribed_at = Duration::ZERO;
+        let events = Records::default();
         let mut subscriber = Self { client, topics, subscribed_at, events, connections: 0, connection: None };
         subscriber.connect(sidecar)?;
         subscriber.subscribed_at = subscriber.client.epoch.elapsed();
@@ -99,7 +102,9 @@ impl Subscriber {
         let request = format!("GET /messages?topic={} HTTP/1.0\r\n{headers}\r\n", self.topics.join("&topic="));
         stream.write_all(request.as_bytes())?;
         self.connections += 1;
-        let (answer, number, epoch) = (BufReader::new(stream.try_clone()?), self.connections, self.client.epoch);
+        let answer = BufReader::new(stream.try_clone()?);
+        let number = self.connections;
+        let epoch = self.client.epoch;
         let events = Arc::clone(&self.events);
         let reader = thread::spawn(move || read_events(answer, number, epoch, &events));
         self.connection = Some(Connection { stream, reader });

@@ -20,7 +20,8 @@ fn partitioned() -> Content {
 fn a_subscriber_is_told_of_a_partition_and_then_gets_what_it_missed() -> Result<()> {
     World::run(|world| {
         let [a, b, c, d, e] = world.mesh.daemons;
-        let (near, far) = (world.mesh.add_sidecar(&[a])?, world.mesh.add_sidecar(&[c, d, e])?);
+        let near = world.mesh.add_sidecar(&[a])?;
+        let far = world.mesh.add_sidecar(&[c, d, e])?;
         world.subscribe(far, &[TOPIC])?;
         wait_for_monitoring(world, far, false)?;
         let logged = world.mesh.process(far)?.log().len();
@@ -58,7 +59,8 @@ fn a_subscriber_is_told_of_a_partition_and_then_gets_what_it_missed() -> Result<
 fn a_sidecar_leaves_an_isolated_daemon_and_reports_a_message_that_died_with_its_holders() -> Result<()> {
     World::run(|world| {
         let [a, b, c, d, e] = world.mesh.daemons;
-        let (near, far) = (world.mesh.add_sidecar(&[a])?, world.mesh.add_sidecar(&[e])?);
+        let near = world.mesh.add_sidecar(&[a])?;
+        let far = world.mesh.add_sidecar(&[e])?;
         world.subscribe(far, &[TOPIC])?;
         let mut publisher = world.publisher(near, TOPIC);
         world.wait_for_message(publisher.publish()?)?;

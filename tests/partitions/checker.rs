@@ -80,7 +80,9 @@ struct Checker<'a> {
 
 impl<'a> Checker<'a> {
     fn new(history: &'a History) -> Self {
-        let (mut deliveries, mut gaps, mut while_current) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
+        let mut deliveries = BTreeMap::<_, Vec<_>>::new();
+        let mut gaps = Vec::new();
+        let mut while_current = Vec::new();
         let mut current_connection = None;
         for (index, event) in history.events.iter().enumerate() {
             match event.content {
@@ -112,7 +114,8 @@ impl<'a> Checker<'a> {
     fn check_completeness(&mut self, until: Duration) {
         for request in self.history.requests.iter().filter(|request| request.sent_at > self.history.subscribed_at) {
             let Some(accepted_at) = request.accepted_at else { continue };
-            let (delivery, gap) = (self.deliveries_of(request.id).first().copied(), self.gap_for(request));
+            let delivery = self.deliveries_of(request.id).first().copied();
+            let gap = self.gap_for(request);
             match (delivery, gap) {
                 (Some(_), _) => self.verdict.counts.delivered += 1,
                 (None, Some(_)) => self.verdict.counts.reported += 1,
@@ -133,7 +136,9 @@ impl<'a> Checker<'a> {
     /// which a gap has come.
     fn check_deliveries(&mut self) {
         let requests: BTreeMap<_, _> = self.history.requests.iter().map(|request| (request.id, request)).collect();
-        let (mut seen, mut highest, mut highest_on_connection) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+        let mut seen = BTreeSet::new();
+        let mut highest = BTreeMap::new();
+        let mut highest_on_connection = BTreeMap::new();
         for (index, event) in self.history.events.iter().enumerate() {
             let Content::Message(id) = event.content else { continue };
             let Some(request) = requests.get(&id) else {

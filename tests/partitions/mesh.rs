@@ -135,7 +135,8 @@ impl Mesh {
     pub(crate) fn launch(&mut self, host: Host) -> Result<()> {
         let member = self.members.iter_mut().find(|member| member.host == host).context("no such member")?;
         ensure!(member.process.is_none(), "{} runs already", member.name);
-        let (folder, log) = (self.folder.join(&member.name), self.folder.join(format!("{}.log", member.name)));
+        let folder = self.folder.join(&member.name);
+        let log = self.folder.join(format!("{}.log", member.name));
         let started = self.network.start(host, &member.name, &programs::built("overlay-daemon")?, &log, |command| {
             command.args(&member.arguments).current_dir(folder);
         })?;

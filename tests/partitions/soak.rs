@@ -71,11 +71,13 @@ fn variable(name: &str) -> Result<Option<u64>> {
 fn run(world: &mut World, rng: Rng, duration: Duration) -> Result<()> {
     let daemons = world.mesh.daemons;
     let mut sidecar = || world.mesh.add_sidecar(&daemons);
-    let (publishing, subscribing) = ([sidecar()?, sidecar()?, sidecar()?], [sidecar()?, sidecar()?, sidecar()?]);
+    let publishing = [sidecar()?, sidecar()?, sidecar()?];
+    let subscribing = [sidecar()?, sidecar()?, sidecar()?];
     subscribing.into_iter().zip(SUBSCRIPTIONS).try_for_each(|(sidecar, topics)| world.subscribe(sidecar, topics))?;
     thread::scope(|scope| {
         let steady = publishing.map(|sidecar| {
-            let ((stop, stopped), publisher) = (sync_channel(0), world.publisher(sidecar, BUSY));
+            let (stop, stopped) = sync_channel(0);
+            let publisher = world.publisher(sidecar, BUSY);
             (stop, scope.spawn(move || publish_steadily(publisher, &stopped)))
         });
         let result = Soak { world, rng, publishing, subscribing }.strike_for(duration);
@@ -112,7 +114,8 @@ impl Soak<'_> {
     fn strike_for(&mut self, duration: Duration) -> Result<()> {
         self.world.publisher(self.publishing[0], RARE).publish()?;
         self.world.settle()?;
-        let (began, mut deck) = (self.world.now(), Vec::new());
+        let began = self.world.now();
+        let mut deck = Vec::new();
         while self.world.now() - began < duration {
             if deck.is_empty() {
                 deck = FAULTS.to_vec();
@@ -153,9 +156,12 @@ impl Soak<'_> {
 
     /// Lets a fault last. A new publisher sends its only message at the start, and a subscriber reconnects on the way.
     fn hold(&mut self, seconds: Range<u64>) -> Result<()> {
-        let (began, length) = (self.world.now(), Duration::from_secs(self.rng.u64(seconds)));
-        let (reconnect_at, subscriber) = (length.mul_f64(self.rng.f64()), self.rng.usize(..SUBSCRIPTIONS.len()));
-        let (publishing, subscribing) = (self.pick(&self.publishing.clone()), self.pick(&self.subscribing.clone()));
+        let began = self.world.now();
+        let length = Duration::from_secs(self.rng.u64(seconds));
+        let reconnect_at = length.mul_f64(self.rng.f64());
+        let subscriber = self.rng.usize(..SUBSCRIPTIONS.len());
+        let publishing = self.pick(&self.publishing.clone());
+        let subscribing = self.pick(&self.subscribing.clone());
         self.world.say(&format!("  for {length:?}; subscriber {subscriber} will reconnect at {subscribing:?}"));
         self.world.publisher(publishing, RARE).try_publish(0)?;
         self.wait_for_time(began + reconnect_at)?;
@@ -257,7 +263,8 @@ impl Soak<'_> {
     }
 
     fn leave(&mut self) -> Result<()> {
-        let (subscriber, sidecar) = (self.rng.usize(..SUBSCRIPTIONS.len()), self.pick(&self.subscribing.clone()));
+        let subscriber = self.rng.usize(..SUBSCRIPTIONS.len());
+        let sidecar = self.pick(&self.subscribing.clone());
         self.world.subscribers[subscriber].disconnect()?;
         self.hold(SHORT)?;
         self.world.subscribers[subscriber].connect(service(sidecar))

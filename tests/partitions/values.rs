@@ -42,8 +42,8 @@ fn state(replica: &Process) -> (bool, BTreeSet<usize>) {
 
 impl Revocations {
     fn add_replica(&mut self, world: &mut World, daemons: &[Host]) -> Result<()> {
-        let (sidecar, log) =
-            (world.mesh.add_sidecar(daemons)?, self.folder.path().join(self.replicas.len().to_string()));
+        let sidecar = world.mesh.add_sidecar(daemons)?;
+        let log = self.folder.path().join(self.replicas.len().to_string());
         // Debian's Python has httpx.
         let replica = world.mesh.network.start(sidecar, "replica", Path::new("/usr/bin/python3"), &log, |command| {
             command.arg(programs::repository().join("deploy/examples/revocations/replica.py"));
@@ -106,7 +106,8 @@ impl Revocations {
 fn no_replica_trusts_its_list_without_a_revoked_key() -> Result<()> {
     World::run(|world| {
         let all @ [a, b, c, d, e] = world.mesh.daemons;
-        let (folder, sidecar) = (tempfile::tempdir()?, world.mesh.add_sidecar(&[a, b])?);
+        let folder = tempfile::tempdir()?;
+        let sidecar = world.mesh.add_sidecar(&[a, b])?;
         fs::write(folder.path().join("token"), &world.mesh.token)?;
         let mut list = Revocations { replicas: Vec::new(), folder, sidecar, accepted: Vec::new(), checks: 0 };
         let have = |count: usize| move |states: &[(bool, usize)]| states.iter().all(|state| *state == (true, count));

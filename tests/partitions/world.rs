@@ -53,7 +53,8 @@ impl World {
 
     pub(crate) fn publisher(&mut self, sidecar: Host, topic: &'static str) -> Publisher {
         self.publishers += 1;
-        let (last, requests) = (MessageId { publisher: self.publishers, number: 0 }, Arc::clone(&self.requests));
+        let last = MessageId { publisher: self.publishers, number: 0 };
+        let requests = Arc::clone(&self.requests);
         Publisher { client: self.client.clone(), sidecar: mesh::service(sidecar), topic, last, requests }
     }
 
@@ -113,7 +114,8 @@ impl World {
         let counts = self.wait_until("the subscriptions to settle", |world| {
             let mut counts = Vec::new();
             for (index, history) in world.histories().enumerate() {
-                let (verdict, state) = (checker::check(&history, until), world.subscribers[index].state());
+                let verdict = checker::check(&history, until);
+                let state = world.subscribers[index].state();
                 if !verdict.violations.is_empty() || state != Some(Content::Current) {
                     let violations = describe(&verdict.violations);
                     return Ok(Poll::Pending(format!("subscriber {index} is {state:?}, with {violations}")));

@@ -89,7 +89,8 @@ fn exercise(daemon: &Daemon) -> Result<Vec<Vec<u8>>> {
 
 /// Publishes a large and a small message over the Unix socket, and causes rejections.
 fn publish_locally(daemon: &Daemon, token: &Bytes, forged: &Bytes) -> Result<()> {
-    let (large, token_file) = (CANARY.repeat(20_000), daemon.folder().join("client"));
+    let large = CANARY.repeat(20_000);
+    let token_file = daemon.folder().join("client");
     fs::write(&token_file, token)?;
     let command = |arguments: &[&str]| {
         let mut command = Command::new(programs::built("overlay-daemon")?);
@@ -120,7 +121,8 @@ fn publish_locally(daemon: &Daemon, token: &Bytes, forged: &Bytes) -> Result<()>
 
 /// Replaces the certificate and key of a daemon, waits until it uses them, and returns the new key in PEM.
 fn replace_certificate(daemon: &Daemon) -> Result<Vec<u8>> {
-    let ((certificate, key), reloads) = (daemon.authority.leaf_pem(NODE)?, key_reloads(daemon)?);
+    let (certificate, key) = daemon.authority.leaf_pem(NODE)?;
+    let reloads = key_reloads(daemon)?;
     replace(&daemon.folder().join("tls.crt"), certificate)?;
     replace(&daemon.folder().join("tls.key"), &key)?;
     wait::until_true("the new key to be used", || Ok(key_reloads(daemon)? > reloads))?;
@@ -169,12 +171,14 @@ fn open_for_writing(daemon: &Daemon) -> Result<BTreeSet<PathBuf>> {
 fn n2_nothing_is_written_to_disk(profile: Profile) -> Result<()> {
     // The system writes the access time of a new program when it is first read.
     Command::new(programs::built("overlay-daemon")?).arg("--version").output()?;
-    let (start_time, watcher) = (SystemTime::now(), WriteWatcher::start()?);
+    let start_time = SystemTime::now();
+    let watcher = WriteWatcher::start()?;
     let mut daemon = start(profile)?;
     let mut expected = files_in(daemon.folder())?;
     let secrets = exercise(&daemon)?;
     expected.insert(daemon.folder().join("client")); // written by this test
-    let (amnesia, confined) = (amnesia(profile), u8::from(profile == Profile::Micronode));
+    let amnesia = amnesia(profile);
+    let confined = u8::from(profile == Profile::Micronode);
     let confined = format!("overlay_confined{{measure=\"landlock\",amnesia=\"{amnesia}\"}} {confined}\n");
     ensure!(daemon.metrics()?.contains(&confined), "not {confined}");
     let log = BTreeSet::from([daemon.folder().join("log")]);
@@ -250,7 +254,8 @@ fn memory(daemon: &Daemon) -> Result<Vec<Vec<u8>>> {
     let mut regions = Vec::new();
     for line in maps.lines().filter(|line| line.split(' ').nth(1).is_some_and(|mode| mode.starts_with("rw"))) {
         let (from, to) = line.split(' ').next().and_then(|range| range.split_once('-')).context("a range")?;
-        let (from, to) = (u64::from_str_radix(from, 16)?, u64::from_str_radix(to, 16)?);
+        let from = u64::from_str_radix(from, 16)?;
+        let to = u64::from_str_radix(to, 16)?;
         let mut region = vec![0; usize::try_from(to - from)?];
         if memory.read_exact_at(&mut region, from).is_ok() {
             regions.push(region);
@@ -284,7 +289,8 @@ fn n2_memory_contains_no_replaced_key(profile: Profile) -> Result<()> {
     }
     let mut sessions = Vec::new();
     for (_, transport) in Transport::ALL {
-        let (options, address) = (daemon.tls_options(NODE)?, daemon.listener(transport)?);
+        let options = daemon.tls_options(NODE)?;
+        let address = daemon.listener(transport)?;
         sessions.push(options.open_session_over(transport, address)?.0);
     }
     exercise(&daemon)?;

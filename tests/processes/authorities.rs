@@ -101,7 +101,8 @@ fn a_session_ends_when_its_ca_leaves_the_trust_bundle() -> Result<()> {
     let target = Target::start()?;
     let next = Authority::new()?;
     let [certificate, key] = leaf(&next, Duration::from_secs(3_600))?;
-    let (old_bundle, first) = (target.trust_bundle()?, target.peer_sessions()?);
+    let old_bundle = target.trust_bundle()?;
+    let first = target.peer_sessions()?;
     target.write_trust(&[("ca.crt", &format!("{old_bundle}{}", next.ca_pem()))])?;
     target.write_trust(&[("tls.crt", &certificate), ("tls.key", &key)])?;
     ensure!(target.peer_sessions()? == first, "the session ended too early");
@@ -116,7 +117,8 @@ fn a_session_is_replaced_before_its_certificate_expires() -> Result<()> {
     const LIFETIME: Duration = Duration::from_secs(40);
     let target = Target::start()?;
     let authority = Authority::new()?;
-    let (old_bundle, first) = (target.trust_bundle()?, target.peer_sessions()?);
+    let old_bundle = target.trust_bundle()?;
+    let first = target.peer_sessions()?;
     target.write_trust(&[("ca.crt", &format!("{old_bundle}{}", authority.ca_pem()))])?;
     let expires = SystemTime::now() + LIFETIME;
     let [certificate, key] = leaf(&authority, LIFETIME)?;

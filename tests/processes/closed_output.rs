@@ -55,7 +55,9 @@ fn exit_codes_do_not_depend_on_the_reader() -> Result<()> {
     let toml = "[overlay]\nlisten = \"127.0.0.1:9500\"\n[tls]\ncertificate = \"c\"\nkey = \"k\"\nca = \"a\"\n\
                 [token]\nkeys = \"t\"\nfile = \"p\"\n[unix]\nsocket = \"s\"\n";
     fs::write(path("overlay.toml"), toml)?;
-    let (config, manifest, missing) = (path("overlay.toml"), path("mesh.yaml"), path("missing"));
+    let config = path("overlay.toml");
+    let manifest = path("mesh.yaml");
+    let missing = path("missing");
     for (program, arguments, code) in [
         ("overlay-daemon", &["check", "--config", &config][..], 0),
         ("overlay-daemon", &["check", "--config", &config, "--files"], 1),
@@ -88,7 +90,9 @@ fn the_operator_runs_on_when_nobody_reads_its_log() -> Result<()> {
     );
     fs::write(&kubeconfig, text)?;
     let [port] = free_ports()?;
-    let (program, log, output) = (programs::built("overlay-operator")?, folder.path().join("log"), closed()?);
+    let program = programs::built("overlay-operator")?;
+    let log = folder.path().join("log");
+    let output = closed()?;
     let mut operator = Process::start("overlay-operator", &program, Path::new(&log), |command| {
         command.args(["run", "--admin-addr", &format!("127.0.0.1:{port}")]).stderr(output);
         command.env("KUBECONFIG", &kubeconfig).env_remove("KUBERNETES_SERVICE_HOST");

@@ -183,7 +183,8 @@ fn start(role: &str, command: &[PathBuf], mesh: &Mesh, daemons: &[Daemon]) -> Re
     let ready = mesh.event("ready")?;
     let sidecar = &ready["sidecars"][0];
     let [url, token] = ["url", "token_file"].map(|key| sidecar[key].as_str().context("no sidecar"));
-    let (url, token) = (url?, Path::new(token?));
+    let url = url?;
+    let token = Path::new(token?);
     let addresses: Vec<String> = daemons.iter().map(|daemon| daemon.address.to_string()).collect();
     let (program, arguments) = command.split_first().context("no program")?;
     Process::start(role, program, &mesh.folder().join(role), |process| {

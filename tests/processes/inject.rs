@@ -36,7 +36,8 @@ fn deployment(outer: Value, inner: Value) -> Value {
 
 #[test]
 fn a_label_without_effect_gets_a_warning() -> Result<()> {
-    let (none, label) = (|| json!({}), || json!({ "labels": { LABEL: "mesh" } }));
+    let none = || json!({});
+    let label = || json!({ "labels": { LABEL: "mesh" } });
     let job = json!({ "jobTemplate": { "metadata": label(), "spec": deployment(none(), none())["spec"] } });
     let by_hand = json!({ "containers": [{ "name": "overlay-sidecar" }] });
     for (manifest, part) in [

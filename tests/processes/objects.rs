@@ -56,10 +56,13 @@ fn an_object_reaches_daemons_that_are_no_peers(profile: Profile) -> Result<()> {
 #[test]
 fn the_commands_deal_with_several_objects_and_explain_failures() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("one", Profile::Micronode, "replicas: 1, cache: {memory: 1Mi}"))?;
-    let (socket, folder) = (mesh.ready()?.remove(0).socket, tempfile::tempdir()?);
+    let socket = mesh.ready()?.remove(0).socket;
+    let folder = tempfile::tempdir()?;
     let run = |line: &str| output(command(&socket, &Vec::from_iter(line.split(' ')))?.current_dir(&folder));
     let write = |file: &str, size| objects::write_file(&folder.path().join(file), size);
-    let (a, empty, absent) = (write("a", 600_000)?, write("empty", 0)?, write("b", 600_001)?);
+    let a = write("a", 600_000)?;
+    let empty = write("empty", 0)?;
+    let absent = write("b", 600_001)?;
     write("huge", 2 << 20)?;
     ensure!(run("put a empty - --content-type a/b")? == format!("{a}  a\n{empty}  empty\n{empty}  -\n"));
     let has = run(&format!("has {a}"))?;
@@ -99,7 +102,8 @@ fn the_commands_deal_with_several_objects_and_explain_failures() -> Result<()> {
 #[test]
 fn a_file_that_changes_while_it_is_put_is_not_stored() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("one", Profile::Micronode, "replicas: 1"))?;
-    let (socket, path) = (mesh.ready()?.remove(0).socket, mesh.folder().join("checkpoint"));
+    let socket = mesh.ready()?.remove(0).socket;
+    let path = mesh.folder().join("checkpoint");
     fs::write(&path, vec![0; 8 << 20])?;
     let file = fs::File::options().write(true).open(&path)?;
     let mut put = command(&socket, &["put"])?.arg(&path).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;

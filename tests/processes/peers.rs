@@ -65,7 +65,8 @@ fn wait_for_problem(daemon: &Daemon, level: &str, peer: &str, text: &str) -> Res
 /// Both have the same identity, and each calls the other something else than it does itself.
 fn peers_find_each_other_by_address_and_report_their_loss(profile: Profile) -> Result<()> {
     let authority = Arc::new(Authority::new()?);
-    let (left, mut right) = (start(profile, &authority, "left")?, start(profile, &authority, "right")?);
+    let left = start(profile, &authority, "left")?;
+    let mut right = start(profile, &authority, "right")?;
     add_peers(&left, "left", &[("far", &right, Transport::Tcp)])?;
     add_peers(&right, "right", &[("away", &left, Transport::Tcp)])?;
     for (daemon, peer) in [(&left, "far"), (&right, "away")] {
@@ -93,8 +94,10 @@ fn peers_find_each_other_by_address_and_report_their_loss(profile: Profile) -> R
 
 /// TLS 1.3: the handshake succeeds for the side that dialed, and the alert comes later.
 fn a_refused_certificate_is_reported_by_the_daemon_that_dialed(profile: Profile) -> Result<()> {
-    let (trusted, unknown) = (Arc::new(Authority::new()?), Arc::new(Authority::new()?));
-    let (target, dialer) = (start(profile, &trusted, "target")?, start(profile, &unknown, "dialer")?);
+    let trusted = Arc::new(Authority::new()?);
+    let unknown = Arc::new(Authority::new()?);
+    let target = start(profile, &trusted, "target")?;
+    let dialer = start(profile, &unknown, "dialer")?;
     // The dialer accepts the target, and not the other way round.
     replace(&dialer.folder().join("ca.crt"), format!("{}{}", unknown.ca_pem(), trusted.ca_pem()))?;
     wait::until_true("the dialer to trust the target", || Ok(dialer.metric("overlay_key_reloads_total")? > 0.0))?;

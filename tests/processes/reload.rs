@@ -73,7 +73,8 @@ impl Target {
 
 fn limits_change_and_no_session_ends(profile: Profile) -> Result<()> {
     let target = Target::start(profile)?;
-    let (old, session) = (target.running_hash("config")?, target.peer_session()?);
+    let old = target.running_hash("config")?;
+    let session = target.peer_session()?;
     let rate = match profile {
         Profile::Micronode => 200,
         Profile::Macronode => 500,
@@ -121,7 +122,8 @@ fn a_removed_peer_drains_and_can_return(profile: Profile) -> Result<()> {
 /// SIGHUP reads the files again and counts the same failure once more.
 fn settings_that_need_a_restart_are_counted_once(profile: Profile) -> Result<()> {
     let target = Target::start(profile)?;
-    let (old, session) = (target.running_hash("config")?, target.peer_session()?);
+    let old = target.running_hash("config")?;
+    let session = target.peer_session()?;
     target.edit_config("delay_ms = 0", "delay_ms = 7")?;
     target.wait_for_failed_reloads(1.0)?;
     ensure!(target.running_hash("config")? == old, "a setting that needs a restart is reported as running");

@@ -72,7 +72,8 @@ fn status_shows_each_session_and_its_queue(profile: Profile) -> Result<()> {
             ensure!([200, 429, 503].contains(&code), "a message got {code}");
         }
         let report = report(&daemon)?;
-        let (session, messages) = (session_of(&report, CLIENT)?, &report["messages"]);
+        let session = session_of(&report, CLIENT)?;
+        let messages = &report["messages"];
         let is_kept = number(&messages["held"])? > 0 && number(&messages["bytes"])? > MESSAGE_BYTES as u64;
         Ok(if is_kept && number(&session["queued_frames"])? > 0 && number(&session["lag_ms"])? > 0 {
             Poll::Ready(session)
@@ -118,7 +119,8 @@ fn the_log_says_why_each_session_ended(profile: Profile) -> Result<()> {
     let opened = lines_with("session opened");
     ensure!(opened.len() == 2 && opened.iter().all(|line| line["identity"] == CLIENT), "{opened:?}");
     let session = |line: &Value| line["span"]["session"].clone();
-    let (first, second) = (session(opened[0]), session(opened[1]));
+    let first = session(opened[0]);
+    let second = session(opened[1]);
     ensure!(first.is_u64() && second.is_u64() && first != second, "{opened:?}");
     let rejected = lines_with("framing error");
     ensure!(rejected.len() == 1 && session(rejected[0]) == first && rejected[0]["code"] == 413, "{rejected:?}");

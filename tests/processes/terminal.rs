@@ -63,7 +63,8 @@ fn values_and_objects_neither_overwrite_nor_reorder_a_line() -> Result<()> {
     let mesh = Mesh::start(&one_mesh("one", Profile::Micronode, "replicas: 1"))?;
     let socket = mesh.ready()?.remove(0).socket;
     let run = |arguments: &[&str]| objects::output(objects::command(&socket, arguments)?.current_dir(mesh.folder()));
-    let (key, content) = ("key\u{202e}", "a\rb\u{202e}c");
+    let key = "key\u{202e}";
+    let content = "a\rb\u{202e}c";
     fs::write(mesh.folder().join("object"), content)?;
     let name = run(&["put", "object"])?;
     run(&["value", "set", key, content])?;

@@ -125,10 +125,12 @@ fn k1_an_expired_token_ends_its_stream(profile: Profile) -> Result<()> {
 /// K1: only streams whose token was signed with the removed key end. The session goes on, also for tokens of
 /// the other key.
 fn k1_a_removed_key_ends_the_streams_of_its_tokens(profile: Profile) -> Result<()> {
-    let (target, other) = (Target::start(profile)?, Target::start(profile)?);
+    let target = Target::start(profile)?;
+    let other = Target::start(profile)?;
     let daemon = &target.daemons[0];
     let keys_file = daemon.file("trust/token-keys.json");
-    let (removed, kept) = (daemon.token()?, other.daemons[0].token()?);
+    let removed = daemon.token()?;
+    let kept = other.daemons[0].token()?;
     let kept_keys = fs::read_to_string(other.daemons[0].file("trust/token-keys.json"))?;
     let mut command = target.subscribe(daemon, &daemon.file("token"), &["--timeout", "10m"])?;
     let mut subscriber = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
@@ -175,8 +177,10 @@ fn merge_keys(one: &str, other: &str) -> Result<String> {
 fn streams_outlive_their_first_tokens(profile: Profile) -> Result<()> {
     const TTL: &str = "40s";
     let target = Target::start(profile)?;
-    let (first, second) = (&target.daemons[0], &target.daemons[1]);
-    let (file, expiring) = (target.mesh.folder().join("client-token"), target.mesh.folder().join("expiring-token"));
+    let first = &target.daemons[0];
+    let second = &target.daemons[1];
+    let file = target.mesh.folder().join("client-token");
+    let expiring = target.mesh.folder().join("expiring-token");
     let create = |ttl: &str| -> Result<(String, String)> {
         let client = target.create_token(&["--subscribe", "news", "--ttl", ttl])?;
         let peer = target.create_token(&["--publish", "*", "--ttl", ttl, "--principal", NODE])?;
@@ -204,7 +208,8 @@ fn t6_broken_trust_files_change_nothing(profile: Profile) -> Result<()> {
     let daemon = &target.daemons[0];
     let failed = || http::sample(&daemon.metrics()?, "overlay_key_reloads_total", "result=\"failed\"");
     for name in ["tls.crt", "tls.key", "ca.crt", "token-keys.json"] {
-        let (path, before) = (daemon.file("trust").join(name), failed()?);
+        let path = daemon.file("trust").join(name);
+        let before = failed()?;
         let valid = fs::read(&path)?;
         fs::write(&path, "broken")?;
         kill_process(target.mesh.process_of(daemon)?, Signal::HUP)?;

@@ -236,7 +236,8 @@ fn every_start_needs_a_token_for_this_client(case: Case) -> Result<()> {
 /// Small messages and messages of 60 KiB, to two sessions.
 fn messages_arrive_complete_and_in_order(case: Case) -> Result<()> {
     let target = Target::start(case)?;
-    let (mut publisher, mut other) = (target.subscriber()?, target.subscriber()?);
+    let mut publisher = target.subscriber()?;
+    let mut other = target.subscriber()?;
     for (number, size) in (0_u32..).zip([0, 1, 1_000, 60_000, 7, 60_000, 60_000, 2]) {
         let payload = Bytes::from([&number.to_be_bytes()[..], &vec![7; size]].concat());
         publish(&mut publisher, payload.clone())?;
@@ -296,7 +297,8 @@ fn s1_a_reader_that_stops_is_closed(case: Case) -> Result<()> {
         config.overlay.write_timeout_ms = 30_000;
         config.tor.write_timeout_ms = 30_000;
     })?;
-    let (mut stopped, mut healthy) = (target.client()?, target.subscriber()?);
+    let mut stopped = target.client()?;
+    let mut healthy = target.subscriber()?;
     let subscribe = Operation::subscribe(vec!["news".parse()?]);
     ensure!(stopped.start(3, &subscribe, target.daemon.token(CLIENT)?)? == 200);
     let timeouts = target.daemon.rejected("timeout")?;
@@ -340,7 +342,8 @@ fn t6_sessions_outlive_changed_keys(case: Case) -> Result<()> {
         let label = format!("result=\"{result}\"");
         http::sample(&target.daemon.metrics()?, "overlay_key_reloads_total", &label)
     };
-    let (reloaded, failed) = (reloads("ok")?, reloads("failed")?);
+    let reloaded = reloads("ok")?;
+    let failed = reloads("failed")?;
     let (certificate, key) = target.daemon.authority.leaf_pem(NODE)?;
     replace(&folder.join("tls.crt"), "no certificate")?;
     wait::until_true("the broken file to be counted", || Ok(reloads("failed")? > failed))?;
@@ -359,7 +362,8 @@ fn accepted_messages_are_delivered_after_sigterm(case: Case) -> Result<()> {
     for number in 0..40_u32 {
         publish(&mut client, Bytes::from([&number.to_be_bytes()[..], &[7; 8_000]].concat()))?;
     }
-    let (mut accepted, mut delivered) = (0, 0);
+    let mut accepted = 0;
+    let mut delivered = 0;
     while let Some(frame) = client.receive()? {
         if frame.flags.has(Flags::RESP) {
             if frame.code == 200 && frame.corr_id == 5 && !frame.flags.has(Flags::END) {

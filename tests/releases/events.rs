@@ -30,7 +30,8 @@ fn requests_become_the_same_events_with_the_same_ids() -> Result<()> {
         let mesh = Mesh::start_file(&file.with_file_name("manifests/example.yaml"))?;
         let sidecar = &mesh.event("ready")?["sidecars"][0];
         let [url, token] = ["url", "token_file"].map(|name| sidecar[name].as_str().context(name));
-        let (url, token) = (url?, format!("Bearer {}", fs::read_to_string(token?)?.trim()));
+        let url = url?;
+        let token = format!("Bearer {}", fs::read_to_string(token?)?.trim());
         let agent: Agent = Agent::config_builder().proxy(None).timeout_global(Some(DEADLINE)).build().into();
         let subscription = agent.get(format!("{url}/messages?topic=events")).header("authorization", &token);
         let response = subscription.header("accept", "application/x-ndjson").call()?;

@@ -35,7 +35,8 @@ use serde_json::{Value, json};
 /// Runs a command to its end, and returns its standard output.
 fn run(command: &mut Command) -> Result<String> {
     let output = command.stdin(Stdio::null()).output()?;
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?}: {}\n{out}{err}", output.status);
     Ok(out.into_owned())
 }
@@ -64,7 +65,8 @@ fn certificates_and_tokens_are_accepted() -> Result<()> {
         let tls = Tls { certificate: file("tls.crt"), key: file("tls.key"), ca: file("ca.crt"), key_exchange };
         let token = Token { keys: file("token-keys.json"), file: file("peer") };
         let keys = Keys::load(&tls, &token, unix_ms).map_err(|errors| anyhow::anyhow!("{errors:?}"))?;
-        let (time, all) = (Time { now: Millis(0), unix_ms }, TopicFilter::all());
+        let time = Time { now: Millis(0), unix_ms };
+        let all = TopicFilter::all();
         let local = fs::read_to_string(release.join("token"))?;
         let daemon = Principal::Certificate(keys.current().identity().clone());
         let peer = keys.current().peer_tokens().current;

@@ -165,7 +165,8 @@ impl ControlPlane {
 
 fn start_etcd(programs: &Kubernetes, at: &Path, client: u16, peer: u16) -> Result<Process> {
     Process::start("etcd", &programs.program("etcd"), &at.join("etcd.log"), |command| {
-        let (client, peer) = (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
+        let client = format!("http://127.0.0.1:{client}");
+        let peer = format!("http://127.0.0.1:{peer}");
         command
             .arg(format!("--data-dir={}", at.join("etcd").display()))
             .args(["--unsafe-no-fsync", "--log-level=warn"])

@@ -103,9 +103,11 @@ impl Daemon {
             Ok(found.map_or_else(|| Poll::Pending(process.log_tail()), Poll::Ready))
         })?;
         let find = |name: &str| listening[name].as_str().map(|text| text.parse().map(reachable)).transpose();
-        let (quic, onion) = (find("quic")?, find("onion")?);
+        let quic = find("quic")?;
+        let onion = find("onion")?;
         let required = |name: &str| find(name)?.with_context(|| format!("no {name} in {listening}"));
-        let (address, admin) = (required("address")?, required("admin")?);
+        let address = required("address")?;
+        let admin = required("admin")?;
         let daemon = Self { process, folder, home, authority, address, quic, onion, admin };
         wait::until_true("the daemon to be ready", || Ok(daemon.is_ready()))?;
         Ok(daemon)

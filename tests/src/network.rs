@@ -30,7 +30,8 @@ impl Namespace {
         let mut keeper = Process::start("unshare", Path::new("unshare"), Path::new("/dev/null"), |command| {
             command.args(["--net", "sleep", "infinity"]).stderr(Stdio::inherit());
         })?;
-        let (inherited, path) = (fs::read_link("/proc/thread-self/ns/net")?, Self::path_of(&keeper));
+        let inherited = fs::read_link("/proc/thread-self/ns/net")?;
+        let path = Self::path_of(&keeper);
         wait::until_true("a network namespace", || {
             keeper.check().context("only root may create network namespaces")?;
             Ok(fs::read_link(&path).is_ok_and(|namespace| namespace != inherited))
@@ -128,7 +129,9 @@ impl Network {
     }
 
     fn connect(&self, host: Host) -> Result<Namespace> {
-        let (namespace, link, gateway) = (Namespace::new()?, host.link(), host.gateway());
+        let namespace = Namespace::new()?;
+        let link = host.link();
+        let gateway = host.gateway();
         self.router.ip(&[
             format!("link add name {link} type veth peer name uplink netns {}", namespace.keeper.id()),
             format!("address add {gateway}/30 dev {link}"),

@@ -80,7 +80,8 @@ impl Operator {
     /// Another replica of the Deployment. It is not started yet.
     pub fn another(&self, pod: &str) -> Result<Self> {
         let [port] = free_ports()?;
-        let (mine, its) = (format!(":{}", self.address.port()), format!(":{port}"));
+        let mine = format!(":{}", self.address.port());
+        let its = format!(":{port}");
         let admin = |argument: &String| match argument.strip_prefix("--admin-addr=") {
             Some(_) => argument.replace(&mine, &its),
             None => argument.clone(),
@@ -125,7 +126,8 @@ impl Operator {
     pub fn start_as(&mut self, role: &str) -> Result<()> {
         self.spawn()?;
         let mut process = self.process.take().context("the operator is not running")?;
-        let (address, role) = (self.address, format!("\"role\":\"{role}\""));
+        let address = self.address;
+        let role = format!("\"role\":\"{role}\"");
         wait::until("the operator to be ready", || {
             process.check()?;
             Ok(match http::get(address, "/readyz") {

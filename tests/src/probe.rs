@@ -13,7 +13,8 @@ use crate::wait;
 /// milliseconds they took, sorted. Fails if one is lost or repeated.
 pub fn beside<T: Send>(from: &Path, to: &Path, work: impl FnOnce() -> Result<T> + Send) -> Result<(T, Vec<f64>)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (publisher, subscriber) = (Client::local(from).with_publish_timeout(wait::DEADLINE), Client::local(to));
+    let publisher = Client::local(from).with_publish_timeout(wait::DEADLINE);
+    let subscriber = Client::local(to);
     let mut subscription = runtime.block_on(subscriber.subscribe(vec!["probe".parse()?]))?;
     let mut send = async |number: usize| {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -27,7 +28,8 @@ pub fn beside<T: Send>(from: &Path, to: &Path, work: impl FnOnce() -> Result<T> 
         }
     };
     std::thread::scope(|scope| {
-        let (working, mut latencies) = (scope.spawn(work), Vec::new());
+        let working = scope.spawn(work);
+        let mut latencies = Vec::new();
         while latencies.is_empty() || !working.is_finished() {
             latencies.push(runtime.block_on(send(latencies.len()))?);
         }

@@ -146,7 +146,8 @@ impl QuicAttacker {
 
     fn derive_initial_keys(&mut self) -> Result<()> {
         let keys = || anyhow::Ok(suite()?.keys(&self.daemon_id, Side::Client, Version::V1));
-        let (initial, early) = (keys()?, keys()?);
+        let initial = keys()?;
+        let early = keys()?;
         self.keys.insert(PacketType::Initial, initial);
         // Without a ticket there are no keys for early data: any will do.
         self.keys.insert(PacketType::ZeroRtt, early);
@@ -195,7 +196,8 @@ impl QuicAttacker {
     /// There are no keys for this packet type yet.
     pub fn datagram(&mut self, packet_type: PacketType, mut frames: Vec<u8>) -> Result<Vec<u8>> {
         let next = self.next_packet_number.entry(packet_type).or_default();
-        let (number, encoded_number) = (*next, u32::try_from(*next)?.to_be_bytes());
+        let number = *next;
+        let encoded_number = u32::try_from(*next)?.to_be_bytes();
         *next += 1;
         let mut header = self.header(packet_type);
         if packet_type == PacketType::Initial {
@@ -327,7 +329,8 @@ impl QuicAttacker {
     /// The datagram cannot be opened, or TLS rejects it.
     pub fn try_receive(&mut self, limit: Duration) -> Result<Vec<Received>> {
         let Some(mut datagram) = self.receive_datagram(limit)? else { return Ok(vec![Received::Nothing]) };
-        let (mut received, mut rest) = (Vec::new(), &mut datagram[..]);
+        let mut received = Vec::new();
+        let mut rest = &mut datagram[..];
         while !rest.is_empty() {
             let length = self.handle_packet(rest, &mut received)?;
             rest = rest.split_at_mut(length).1;

@@ -87,7 +87,8 @@ impl Network {
             relays.push(start_tor(root, &authority.name, &torrc)?);
         }
         for n in 0..RELAYS {
-            let ([or_port], name) = (free_ports()?, format!("relay{n}"));
+            let [or_port] = free_ports()?;
+            let name = format!("relay{n}");
             let own = format!("Nickname {name}\nOrPort 127.0.0.1:{or_port}\n");
             relays.push(start_tor(root, &name, &format!("{common_torrc}{RELAY_TORRC}{own}"))?);
         }
@@ -101,7 +102,8 @@ impl Network {
         let [socks] = free_ports()?;
         let client = Client::start(root, &common_torrc, "client", loopback(socks))?;
         let mut network = Self { client, services: services.transpose()?, relays, folder, common_torrc };
-        let (services, client) = (network.services.as_mut(), &mut network.client.process);
+        let services = network.services.as_mut();
+        let client = &mut network.client.process;
         for process in network.relays.iter_mut().chain(services).chain([client]) {
             wait_until_bootstrapped(process)?;
         }
@@ -251,7 +253,8 @@ struct Authority {
 impl Authority {
     /// Generates the keys.
     fn new(root: &Path, n: usize) -> Result<Self> {
-        let ([or_port, dir_port], name) = (free_ports()?, format!("authority{n}"));
+        let [or_port, dir_port] = free_ports()?;
+        let name = format!("authority{n}");
         let data = private_folder(&root.join(&name))?;
         let keys = private_folder(&data.join("keys"))?;
         let certificate = keys.join("authority_certificate");

@@ -66,7 +66,9 @@ impl WriteWatcher {
     /// The kernel dropped events, or the watch missed a file that this process wrote as a check.
     pub fn finish(self, process: u32) -> Result<BTreeSet<PathBuf>> {
         // A new process closes the files that another thread was writing here when it was forked.
-        let (mut written, mut closed, mut ours) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let mut written = BTreeSet::new();
+        let mut closed = BTreeSet::new();
+        let mut ours = BTreeSet::new();
         let check = tempfile::NamedTempFile::new()?;
         fs::write(check.path(), "check")?;
         loop {

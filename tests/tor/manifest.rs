@@ -22,7 +22,9 @@ pub(crate) fn a_manifest_can_name_a_peer_over_tor(world: &World) -> Result<()> {
     let identity = "spiffe://overlay.local/ns/default/overlaynode/mesh".parse()?;
     let mesh = Peer { identity, ..unreachable_peer("mesh-0")? };
     let elsewhere = world.start_daemon(Profile::Micronode, FOURTH, vec![mesh], |config| {
-        let (certificate, key, ca) = (trust("tls.crt"), trust("tls.key"), trust("ca.crt"));
+        let certificate = trust("tls.crt");
+        let key = trust("tls.key");
+        let ca = trust("ca.crt");
         config.tls = Tls { certificate, key, ca, key_exchange: KeyExchange::RequireHybrid };
         config.token = Token { keys: trust("token-keys.json"), file: trust("peer") };
         config.tor.listen = Some(world.fourth);
@@ -45,7 +47,8 @@ pub(crate) fn a_manifest_can_name_a_peer_over_tor(world: &World) -> Result<()> {
 
 /// Runs the manifest. Returns the operator, and the socket of its daemon.
 fn run_manifest(world: &World, folder: &Path) -> Result<(Process, PathBuf)> {
-    let (socks, onion) = (world.network.client().socks, world.fourth_peer()?.address);
+    let socks = world.network.client().socks;
+    let onion = world.fourth_peer()?.address;
     let manifest = format!(
         "apiVersion: overlay.rustyonions.io/v1alpha1
 kind: OverlayNode
@@ -57,7 +60,8 @@ spec:
   peers: {{static: [{{name: {FOURTH}, address: \"{onion}\", transport: Tor}}]}}
 "
     );
-    let (file, events) = (folder.join("mesh.yaml"), folder.join("events"));
+    let file = folder.join("mesh.yaml");
+    let events = folder.join("events");
     fs::write(&file, manifest)?;
     let output = File::create(&events)?;
     let program = programs::built("overlay-operator")?;

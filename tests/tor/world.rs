@@ -41,7 +41,8 @@ impl World {
         let ports: [u16; NAMES.len() + 1] = free_ports()?;
         let addresses = ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let network = Network::start(&addresses)?;
-        let (authority, fourth) = (Arc::new(Authority::new()?), addresses[NAMES.len()]);
+        let authority = Arc::new(Authority::new()?);
+        let fourth = addresses[NAMES.len()];
         let mut world = Self { daemons: Vec::new(), fourth, network, authority };
         let profiles = [Profile::Macronode, Profile::Micronode].into_iter().cycle();
         for ((name, address), profile) in NAMES.iter().zip(addresses).zip(profiles) {

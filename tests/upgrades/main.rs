@@ -177,7 +177,8 @@ fn upgrade_and_rollback_lose_nothing(release: &Release) -> Result<()> {
         world.until("the logs to be full", || {
             let pod =
                 |words: &str| world.kubectl(&format!("logs -n {APPS} {} -c app {words}", applications::PUBLISHERS[0]));
-            let (first, recent) = (pod("--limit-bytes=30").ok(), pod("--limit-bytes=30 --since=125s").ok());
+            let first = pod("--limit-bytes=30").ok();
+            let recent = pod("--limit-bytes=30 --since=125s").ok();
             let is_full = first.as_ref().is_some_and(|first| first.len() >= 30) && recent.is_some() && first != recent;
             Ok(if is_full { Poll::Ready(()) } else { Poll::Pending(String::new()) })
         })?;

@@ -100,7 +100,8 @@ fn keep_running(world: &World, pod: &'static str, state: &Mutex<State>) -> Resul
 }
 
 fn run(world: &World, pod: &'static str, Pod { uid, image, .. }: &Pod, state: &Mutex<State>) -> Result<()> {
-    let (output, image) = (world.cluster.folder().join(uid), image.clone());
+    let output = world.cluster.folder().join(uid);
+    let image = image.clone();
     let errors = output.with_extension("errors");
     let mut subscribe = world.exec(APPS, pod, &["sub", TOPIC]);
     subscribe.stdin(Stdio::null()).stdout(fs::File::create(&output)?).stderr(fs::File::create(&errors)?);
@@ -138,7 +139,8 @@ fn stop(mut child: Child) -> Result<()> {
 
 /// Pending while a subscriber that runs lacks the last messages.
 fn check(runs: &[Run], unordered: Option<&str>) -> Result<Poll<()>> {
-    let (mut faults, mut pending) = (Vec::new(), None);
+    let mut faults = Vec::new();
+    let mut pending = None;
     for (index, run) in runs.iter().enumerate() {
         let mut received: BTreeMap<usize, Vec<u64>> = BTreeMap::new();
         for line in fs::read_to_string(&run.output)?.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')) {

@@ -140,7 +140,8 @@ impl JsonSchema for Duration {
 /// The schema of a duration from `MIN` to `MAX` milliseconds.
 pub(super) fn within<const MIN: u64, const MAX: u64>(generator: &mut SchemaGenerator) -> Schema {
     let mut schema = Duration::json_schema(generator);
-    let (low, high) = (Duration::from_millis(MIN), Duration::from_millis(MAX));
+    let low = Duration::from_millis(MIN);
+    let high = Duration::from_millis(MAX);
     let examples = if MAX > 24 * 3_600_000 { "90m or 168h" } else { "500ms, 10s or 1m30s" };
     schema.insert(
         "x-kubernetes-validations".into(),

@@ -111,7 +111,8 @@ fn descriptions_state_the_defaults_of_both_profiles() {
         let node = OverlayNode::new("mesh", OverlayNodeSpec { profile, ..OverlayNodeSpec::default() });
         serde_json::to_value(crate::build::effective(&node, None).limits).unwrap()
     };
-    let (micronode, macronode) = (limits(Profile::Micronode), limits(Profile::Macronode));
+    let micronode = limits(Profile::Micronode);
+    let macronode = limits(Profile::Macronode);
     for (field, effective) in [
         ("limits/properties/maxSessions", "maxSessions"),
         ("limits/properties/maxHandshakesInFlight", "maxHandshakesInFlight"),
@@ -122,7 +123,8 @@ fn descriptions_state_the_defaults_of_both_profiles() {
         ("gossip/properties/dedupe/properties/entries", "dedupeEntries"),
     ] {
         let text = spec.pointer(&format!("/properties/{field}/description")).and_then(Value::as_str).unwrap();
-        let (small, large) = (&micronode[effective], &macronode[effective]);
+        let small = &micronode[effective];
+        let large = &macronode[effective];
         let want = if small == large {
             format!("Default: {small}.")
         } else {

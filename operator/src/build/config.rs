@@ -75,7 +75,8 @@ pub fn daemon_config(node: &OverlayNode, layout: &Layout) -> DaemonConfig {
 }
 
 fn limits(node: &OverlayNode, out: &mut config::Overlay) {
-    let (spec, limits) = (&node.spec, &node.spec.limits);
+    let spec = &node.spec;
+    let limits = &node.spec.limits;
     out.amnesia = spec.amnesia;
     out.tenants.clear();
     for tenant in &spec.auth.tenants {
@@ -199,7 +200,8 @@ fn transport(transport: PeerTransport) -> Transport {
 pub fn effective(node: &OverlayNode, image: Option<String>) -> Effective {
     // None of these settings depends on the layout.
     let config = daemon_config(node, &Layout::pod(node, TlsSource::SelfManaged));
-    let (overlay, gossip) = (&config.overlay, &config.gossip);
+    let overlay = &config.overlay;
+    let gossip = &config.gossip;
     Effective {
         min_peers: i32::try_from(config.readiness.min_peers).unwrap_or(i32::MAX),
         key_exchange: node.spec.tls.key_exchange,

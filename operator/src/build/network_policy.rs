@@ -19,7 +19,8 @@ const OPERATOR: [(&str, &str); 2] =
 
 /// The NetworkPolicy NAME, if the spec asks for one.
 pub(super) fn network_policy(inputs: &Inputs<'_>) -> Option<NetworkPolicy> {
-    let (node, name) = (inputs.node, names::name(inputs.node));
+    let node = inputs.node;
+    let name = names::name(inputs.node);
     let spec = node.spec.network_policy.as_ref()?;
     let prometheus = || vec![pods(Some("monitoring"), [("app.kubernetes.io/name", "prometheus")])];
     let mut observers = spec.monitoring.clone().unwrap_or_else(prometheus);

@@ -60,7 +60,8 @@ fn fixed(mut pod: PodSpec) -> PodSpec {
     pod.service_account.clone_from(&pod.service_account_name);
     (pod.host_network, pod.host_pid, pod.host_ipc) = (Some(false), Some(false), Some(false));
     let shared = pod.security_context.get_or_insert_default();
-    let (user, seccomp) = (shared.run_as_user, shared.seccomp_profile.clone());
+    let user = shared.run_as_user;
+    let seccomp = shared.seccomp_profile.clone();
     let app_armor = Some(AppArmorProfile { type_: "RuntimeDefault".to_owned(), localhost_profile: None });
     shared.app_armor_profile.clone_from(&app_armor);
     shared.sysctls.get_or_insert_default();

@@ -117,7 +117,8 @@ fn for_users(
     let mut applications = Vec::new();
     for (user, name) in sidecar_users(node).filter_map(|user| Some((user, user.name()?))) {
         let mut own = SidecarStatus { volumes: volumes(user), ..status.clone() };
-        let (with_shared, env) = (hash(&(&name, &own))?, settings(user.octet_stream()));
+        let with_shared = hash(&(&name, &own))?;
+        let env = settings(user.octet_stream());
         own.container.env = Some(env.clone());
         let sidecar = (env != shared).then_some(ApplicationSidecar { hash: hash(&(&name, &own))?, env });
         applications.push(ApplicationStatus { name, pods: 0, hash: with_shared, volumes: own.volumes, sidecar });

@@ -13,7 +13,8 @@ pub(super) const VOLUME: &str = "objects";
 pub(super) const DISK: &str = "ephemeral-storage";
 
 pub(super) fn volume(storage: &Storage) -> Volume {
-    let (named, size) = (Volume { name: VOLUME.to_owned(), ..Default::default() }, volume_size(storage));
+    let named = Volume { name: VOLUME.to_owned(), ..Default::default() };
+    let size = volume_size(storage);
     let Some(class) = &storage.storage_class_name else {
         return Volume { empty_dir: Some(EmptyDirVolumeSource { medium: None, size_limit: Some(size) }), ..named };
     };

@@ -58,7 +58,8 @@ pub fn memory_advice(limit: &str, budget: u64) -> Option<String> {
 /// so the limit of a container from `podOverrides` also bounds the daemon.
 fn disk(node: &OverlayNode) -> Option<String> {
     let storage = node.spec.storage.as_ref().filter(|storage| storage.storage_class_name.is_none())?;
-    let (Quantity(size), source) = (volume_size(storage), TlsSource::SelfManaged);
+    let Quantity(size) = volume_size(storage);
+    let source = TlsSource::SelfManaged;
     let config = daemon_config(node, &Layout::pod(node, source));
     let pod = pod_template(node, &config, "", None, source, false).ok()?.spec?;
     let sidecars = pod.init_containers.iter().flatten().filter(|container| container.restart_policy.is_some());

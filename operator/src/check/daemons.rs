@@ -21,7 +21,8 @@ const HEAD_START: Duration = Duration::from_millis(500);
 /// the pod's node. No policy can name it, since its address as pods see it depends on the network plugin. A forwarded
 /// port begins inside the pod, so no policy applies to it. The caller must set a timeout.
 pub(super) async fn metrics(client: &Client, namespace: &str, pod: &str) -> Option<String> {
-    let (mut proxied, forwarded) = (pin!(by_proxy(client, namespace, pod)), by_port(client, namespace, pod));
+    let mut proxied = pin!(by_proxy(client, namespace, pod));
+    let forwarded = by_port(client, namespace, pod);
     match timeout(HEAD_START, &mut proxied).await {
         Ok(Some(text)) => Some(text),
         Ok(None) => forwarded.await,
@@ -35,7 +36,8 @@ pub(super) async fn metrics(client: &Client, namespace: &str, pod: &str) -> Opti
 
 async fn by_proxy(client: &Client, namespace: &str, pod: &str) -> Option<String> {
     let request = get(&format!("/api/v1/namespaces/{namespace}/pods/{pod}:{ADMIN_PORT}/proxy/metrics")).ok()?;
-    let (body, mut text) = (client.request_stream(request).await.ok()?, String::new());
+    let body = client.request_stream(request).await.ok()?;
+    let mut text = String::new();
     Box::pin(body).take(MAX_BYTES as u64).read_to_string(&mut text).await.ok()?;
     Some(text)
 }

@@ -81,7 +81,8 @@ impl Operator {
 
 /// An option of `overlay-operator run`, from the arguments or the environment.
 fn option<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
-    let (flag, variable) = (format!("--{name}"), format!("OVERLAY_{}", name.to_uppercase().replace('-', "_")));
+    let flag = format!("--{name}");
+    let variable = format!("OVERLAY_{}", name.to_uppercase().replace('-', "_"));
     let words = container.args.iter().flatten().flat_map(|argument| argument.splitn(2, '='));
     let of_environment = || container.env.iter().flatten().find(|entry| entry.name == variable)?.value.as_deref();
     words.skip_while(|word| *word != flag).nth(1).or_else(of_environment)

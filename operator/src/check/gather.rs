@@ -50,8 +50,10 @@ pub(super) async fn gather(client: &Client, target: Target) -> Known<Facts> {
     let operator = operators.iter().flatten().max_by_key(|operator| operator.ready);
     let namespace = operator.map(|operator| operator.namespace.as_str()).or(given).unwrap_or(DEFAULT_NAMESPACE);
     let lease = operator.and_then(|operator| operator.lease.as_deref()).unwrap_or(labels::OPERATOR);
-    let (leases, secrets) = (api::<Lease>(client, Some(namespace)), api::<Secret>(client, Some(namespace)));
-    let (now, lease) = (Timestamp::now(), send(leases.get(lease)).await);
+    let leases = api::<Lease>(client, Some(namespace));
+    let secrets = api::<Secret>(client, Some(namespace));
+    let now = Timestamp::now();
+    let lease = send(leases.get(lease)).await;
 
     let workloads = if target.as_operator.is_none() { Some(workloads(client, target.namespace).await) } else { None };
     let of_deployment = operator.map(|operator| (Some(operator.account.as_str()), &operator.managed));
@@ -118,7 +120,8 @@ async fn injects(client: &Client) -> Known<bool> {
 
 fn ca_expiry(secret: &Secret) -> Result<Timestamp, TrustError> {
     let ca = Ca::from_pem(text(secret, TLS_CERTIFICATE), text(secret, TLS_KEY))?;
-    let (expiry, now) = (LeafInfo::parse(ca.cert_pem())?.not_after, SystemTime::now());
+    let expiry = LeafInfo::parse(ca.cert_pem())?.not_after;
+    let now = SystemTime::now();
     if now < expiry {
         try_ca(&ca, now)?;
     }

@@ -18,7 +18,8 @@ const CA_NOTICE: SignedDuration = SignedDuration::from_hours(21 * 24);
 const REINSTALL: &str = "run `helm upgrade --install` with your values, or apply install.yaml";
 
 pub(super) fn cluster(facts: &Facts, report: &mut Report) {
-    let (version, (major, minor)) = (&facts.kubernetes, OLDEST_KUBERNETES);
+    let version = &facts.kubernetes;
+    let (major, minor) = OLDEST_KUBERNETES;
     if minor_version(version) >= Some(OLDEST_KUBERNETES) {
         report.ok(format!("Kubernetes {version}"));
     } else {
@@ -32,7 +33,8 @@ pub(super) fn crd(facts: &Facts, report: &mut Report) {
         return report.error("the cluster does not know OverlayNodes", format!("{REINSTALL}; {APPLY}"));
     }
     let Some(served) = report.known("read the schema of OverlayNode", &facts.schema) else { return };
-    let (own, version) = (crd_json().unwrap_or_default(), env!("CARGO_PKG_VERSION"));
+    let own = crd_json().unwrap_or_default();
+    let version = env!("CARGO_PKG_VERSION");
     let missing = missing_fields(&own["spec"]["versions"][0]["schema"]["openAPIV3Schema"], served);
     if missing.is_empty() {
         report.ok(format!("the CRD has every field of version {version}"));

@@ -147,7 +147,8 @@ pub(super) fn meshes(facts: &Facts, workloads: &Workloads, report: &mut Report) 
 }
 
 fn mesh(facts: &Facts, node: &OverlayNode, daemons: Option<&Vec<Member>>, report: &mut Report) {
-    let (id, namespace) = (id(node), names::namespace(node));
+    let id = id(node);
+    let namespace = names::namespace(node);
     let manages = |managed: &[String]| managed.is_empty() || managed.iter().any(|name| name == namespace);
     if facts.operators.as_ref().is_ok_and(|all| !all.is_empty() && !all.iter().any(|one| manages(&one.managed))) {
         if facts.ignores_other_installations {

@@ -83,7 +83,8 @@ fn questions(namespace: &str, &(group, resources, verbs, name): &Rule) -> Vec<(S
 }
 
 async fn is_allowed(client: &Client, subject: &Subject<'_>, question: ResourceAttributes) -> Known<bool> {
-    let (params, namespace) = (PostParams::default(), subject.namespace);
+    let params = PostParams::default();
+    let namespace = subject.namespace;
     let status = if let Some(account) = subject.account {
         let mut review = SubjectAccessReview::default();
         let groups = ["authenticated", "serviceaccounts", &format!("serviceaccounts:{namespace}")];

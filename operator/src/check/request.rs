@@ -50,7 +50,8 @@ pub(super) async fn list<K, T>(api: Api<K>, labels: &str, keep: impl Fn(K) -> Op
 where
     K: Clone + DeserializeOwned + Debug,
 {
-    let (mut params, mut all) = (ListParams::default().labels(labels).limit(PAGE), Vec::new());
+    let mut params = ListParams::default().labels(labels).limit(PAGE);
+    let mut all = Vec::new();
     while all.len() < MAX_OBJECTS {
         let page = match send(api.list(&params)).await {
             Err(Unknown::NotFound) => return Ok(all),

@@ -35,7 +35,8 @@ pub(super) async fn templates(client: &Client, namespace: Option<&str>) -> Known
 
 /// None for a workload that creates no pods with the label.
 fn template(workload: &DynamicObject, kind: &str, path: &str) -> Option<Member> {
-    let (spec, template) = (&workload.data["spec"], workload.data.pointer(path)?);
+    let spec = &workload.data["spec"];
+    let template = workload.data.pointer(path)?;
     let mut conditions = workload.data["status"]["conditions"].as_array().into_iter().flatten();
     let has_ended = conditions.any(|c| c["status"] == "True" && (c["type"] == "Complete" || c["type"] == "Failed"));
     if has_ended || spec["replicas"] == 0 || spec["suspend"] == true || workload.metadata.deletion_timestamp.is_some() {

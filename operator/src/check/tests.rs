@@ -172,7 +172,8 @@ fn each_fault_is_one_finding() {
         (|f| f.deleted_namespaces = vec!["left".into()], Warning, "are deleted: left"),
     ];
     for (fault, level, text) in cases {
-        let (mut facts, mut report) = (healthy(), Report::default());
+        let mut facts = healthy();
+        let mut report = Report::default();
         fault(&mut facts);
         judge(&facts, &mut report);
         let found: Vec<_> = report.findings().iter().filter(|finding| finding.level != Level::Ok).collect();
@@ -183,7 +184,8 @@ fn each_fault_is_one_finding() {
 
 #[test]
 fn enough_memory_and_a_removed_peer_of_an_older_daemon_are_no_fault() {
-    let (mut facts, mut report) = (healthy(), Report::default());
+    let mut facts = healthy();
+    let mut report = Report::default();
     limit_memory(&mut facts, "160Mi");
     let peers = "overlay_inflight{peer=\"mesh-1\"} 0\noverlay_inflight{peer=\"other\"} 0";
     serve(&mut facts, &format!("overlay_peers_configured 2\noverlay_peers_connected 1\n{peers}"));
@@ -193,7 +195,8 @@ fn enough_memory_and_a_removed_peer_of_an_older_daemon_are_no_fault() {
 
 #[test]
 fn a_rotation_is_shown_and_is_no_fault() {
-    let (mut facts, mut report) = (healthy(), Report::default());
+    let mut facts = healthy();
+    let mut report = Report::default();
     node(&mut facts).status.as_mut().unwrap().trust.get_or_insert_default().ca.phase =
         crate::api::RotationPhase::Retiring;
     judge(&facts, &mut report);

@@ -67,7 +67,8 @@ pub(super) fn remove_traces(pod: &mut Value) {
 /// None in practice: every field can be written as JSON.
 pub(super) fn add(pod: &mut Value, sidecar: &SidecarStatus) -> Result<(), serde_json::Error> {
     annotate(pod, &sidecar.hash);
-    let (env, mounts) = (serde_json::to_value(&sidecar.env)?, serde_json::to_value(&sidecar.volume_mounts)?);
+    let env = serde_json::to_value(&sidecar.env)?;
+    let mounts = serde_json::to_value(&sidecar.volume_mounts)?;
     for_each_container(pod, |container| {
         // Kubernetes expands $(OVERLAY_URL) only in later variables.
         put(container, "env", "name", list(&env), Position::First);
@@ -158,7 +159,8 @@ mod tests {
             "initContainers": [{ "name": "i" }], "volumes": [{ "name": "w" }],
         }));
         add(&mut pod, &sidecar()).unwrap();
-        let (env, mounts) = (json!({ "name": "E", "value": "1" }), json!([{ "name": "v", "mountPath": "/v" }]));
+        let env = json!({ "name": "E", "value": "1" });
+        let mounts = json!([{ "name": "v", "mountPath": "/v" }]);
         assert_eq!(
             pod["spec"],
             json!({

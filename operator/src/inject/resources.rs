@@ -51,7 +51,8 @@ pub(super) fn is_chosen(resources: &Resources) -> bool {
 pub(super) fn fit(resources: &mut ResourceRequirements, is_chosen: bool, spec: &Value, ranges: &[LimitRangeItem]) {
     let containers = || ["containers", "initContainers"].into_iter().filter_map(|kind| spec[kind].as_array()).flatten();
     let of_type = |kind| ranges.iter().filter(|range| range.type_ == kind).collect::<Vec<_>>();
-    let (pod_ranges, ranges) = (of_type("Pod"), of_type("Container"));
+    let pod_ranges = of_type("Pod");
+    let ranges = of_type("Container");
     let others = RESOURCES
         .map(|resource| containers().map(|other| Amounts::of(other, resource.name, &ranges)).collect::<Vec<_>>());
     let has_pod_level = ["requests", "limits"]

@@ -87,7 +87,8 @@ impl<'a> Contents<'a> {
         if value["kind"] == "Namespace" && mesh(value).is_some() {
             self.labelled_namespaces.push(owner.title.clone());
         }
-        let (labels_its_pods, before) = (is_resource(value) && contains_label(&value["spec"]), self.pods.len());
+        let labels_its_pods = is_resource(value) && contains_label(&value["spec"]);
+        let before = self.pods.len();
         match value {
             Value::Object(fields) => fields.values_mut().for_each(|field| self.search(field, location, owner)),
             Value::Array(items) => items.iter_mut().for_each(|item| self.search(item, location, owner)),
@@ -106,7 +107,8 @@ impl<'a> Contents<'a> {
 impl Owner {
     /// The owner of what is inside `value`.
     fn enter(&self, value: &Value, location: &str, is_pod: bool) -> Self {
-        let (mut owner, metadata) = (self.clone(), &value["metadata"]);
+        let mut owner = self.clone();
+        let metadata = &value["metadata"];
         if let Some(kind) = value["kind"].as_str() {
             let name = metadata["name"].as_str().or(metadata["generateName"].as_str()).unwrap_or_default();
             (owner.title, owner.name) = (format!("{location}: {kind} {name}"), name.to_owned());

@@ -49,7 +49,8 @@ struct TokenFiles {
 
 impl Credentials {
     pub(super) fn new(now: SystemTime) -> Result<Self, CredentialsError> {
-        let (ca, root) = (Ca::generate(now)?, TokenRoot::generate()?);
+        let ca = Ca::generate(now)?;
+        let root = TokenRoot::generate()?;
         Ok(Self { ca, root, files: Vec::new(), sidecars: Vec::new(), renew_at: now })
     }
 
@@ -78,7 +79,8 @@ impl Credentials {
             }
             replace_private(config_file, config)?;
             replace_private(peers_file, peers)?;
-            let (identity, tenants) = (identity.clone(), spec.auth.tenants.clone());
+            let identity = identity.clone();
+            let tenants = spec.auth.tenants.clone();
             files.push(TokenFiles { identity, tenants, trust: trust.clone(), local: token.clone() });
         }
         for sidecar in sidecars {
@@ -177,7 +179,8 @@ mod tests {
             let files = files.chain(sidecars.iter().map(|sidecar| sidecar.token.clone()));
             files.map(|file| key.verify(&std::fs::read_to_string(file).unwrap()).unwrap().exp).collect()
         };
-        let (first, due) = (expiries(), tokens.renew_at());
+        let first = expiries();
+        let due = tokens.renew_at();
         assert!(due > began && due.duration_since(began).unwrap() <= TOKEN_LIFETIME / 2, "{due:?}");
         tokens.renew(due).unwrap();
         let third = TOKEN_LIFETIME.as_secs() / 3;

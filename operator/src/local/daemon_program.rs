@@ -34,7 +34,8 @@ struct Locations<'a> {
 /// Searches with this process' path and environment.
 pub(super) fn find() -> Result<PathBuf, NotFound> {
     let this = env::current_exe().ok();
-    let (variable, path) = (env::var_os(VARIABLE), env::var_os("PATH"));
+    let variable = env::var_os(VARIABLE);
+    let path = env::var_os("PATH");
     let locations = Locations {
         beside: this.as_deref().and_then(Path::parent),
         variable: variable.as_deref(),

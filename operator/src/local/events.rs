@@ -79,7 +79,8 @@ mod tests {
     /// Scripts parse these lines, so their format must not change.
     #[test]
     fn events_have_a_fixed_format() {
-        let (namespace, name) = ("default", "mesh-0");
+        let namespace = "default";
+        let name = "mesh-0";
         let daemon = ReadyDaemon {
             namespace,
             name,

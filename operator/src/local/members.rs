@@ -58,13 +58,16 @@ impl Members {
     /// Makes these the programs that run. Returns the ids of the new ones.
     pub(super) fn handle_programs(&mut self, programs: Vec<Program>) -> std::ops::Range<usize> {
         let namespaces = programs.iter().map(Program::namespace).collect::<BTreeSet<_>>().len();
-        let (mut earlier, first) = (std::mem::take(&mut self.all), self.next_id);
+        let mut earlier = std::mem::take(&mut self.all);
+        let first = self.next_id;
         for program in programs {
             let name = program.name();
             let label = if namespaces > 1 { format!("{}/{name}", program.namespace()) } else { name.to_owned() };
             let Some(index) = earlier.iter().position(|member| member.program.directory() == program.directory())
             else {
-                let (id, lifecycle, requests) = (self.next_id, Lifecycle::new(), watch::Sender::new(Request::Run));
+                let id = self.next_id;
+                let lifecycle = Lifecycle::new();
+                let requests = watch::Sender::new(Request::Run);
                 self.all.push(Member { id, program, lifecycle, label, requests, edit: Edit::None });
                 self.next_id += 1;
                 continue;

@@ -77,7 +77,8 @@ async fn try_run(args: Args) -> Result<ExitCode, LocalError> {
     let program = daemon_program::find()?;
     // From here on a signal stops the run in order.
     let signals = StopSignals::catch().map_err(LocalError::Signals)?;
-    let (mut output, timeout) = (output(&args), args.ready_timeout);
+    let mut output = output(&args);
+    let timeout = args.ready_timeout;
     let stop = match args.command.as_slice() {
         [] if args.exit_when_ready => StopCondition::Ready(timeout),
         [] => StopCondition::Signal,

@@ -193,7 +193,8 @@ mod tests {
 
     /// Writes the same things in any format. Returns standard output and standard error.
     fn run(format: OutputFormat, logs: Logs) -> (String, String) {
-        let (mut out, mut err) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut err = Vec::new();
         let mut output = Output::new(format, logs, &mut out, &mut err);
         output.report("mesh-0 exited early", Some(&STARTED));
         output.report("all are ready", Some(&ready()));

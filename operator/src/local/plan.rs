@@ -165,7 +165,8 @@ pub(super) fn sidecars(
         let Some(first) = replicas.peek() else {
             continue;
         };
-        let (namespace, mesh) = (user.namespace(), first.identity.clone());
+        let namespace = user.namespace();
+        let mesh = first.identity.clone();
         let name = user.secret();
         // Named after the mesh, so that the next run finds it if this one is killed.
         let application = user.name().map(|name| format!(".{}", name.replace('/', "_"))).unwrap_or_default();

@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn a_port_depends_only_on_its_owner_and_stays_while_that_uses_it() {
-        let (sidecar, mut crowded) = (Path::new("sidecar"), Ports::new());
+        let sidecar = Path::new("sidecar");
+        let mut crowded = Ports::new();
         let port = Ports::new().get(sidecar, 0).unwrap();
         crowded.get(Path::new("mesh"), 0).unwrap();
         assert_eq!(crowded.get(sidecar, 0).unwrap(), port);

@@ -100,6 +100,7 @@ impl Program {
 }
 
 fn run_arguments(daemon: &Daemon) -> Vec<OsString> {
-    let (config, peers) = (daemon.config_file.clone().into(), daemon.peers_file.clone().into());
+    let config = daemon.config_file.clone().into();
+    let peers = daemon.peers_file.clone().into();
     vec!["run".into(), "--config".into(), config, "--peers".into(), peers]
 }

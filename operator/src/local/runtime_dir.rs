@@ -120,7 +120,8 @@ impl RuntimeDir {
 
     fn lock_nodes(&mut self, nodes: &[OverlayNode]) -> Result<(), RuntimeDirError> {
         for node in nodes {
-            let (namespace, name) = (names::namespace(node), names::name(node));
+            let namespace = names::namespace(node);
+            let name = names::name(node);
             let path = self.root.join(format!("{namespace}.{name}.lock"));
             if self.locks.iter().any(|(locked, _)| *locked == path) {
                 continue;

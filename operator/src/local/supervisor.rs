@@ -211,10 +211,12 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
     }
 
     fn handle_programs(&mut self, programs: Vec<Program>) {
-        let (new, count) = (self.members.handle_programs(programs), self.members.all.len());
+        let new = self.members.handle_programs(programs);
+        let count = self.members.all.len();
         for member in self.members.all.iter().filter(|member| new.contains(&member.id)) {
-            let (calm, results, mut requests) =
-                (self.calm.subscribe(), self.results.clone(), member.requests.subscribe());
+            let calm = self.calm.subscribe();
+            let results = self.results.clone();
+            let mut requests = member.requests.subscribe();
             let probing = probe::watch((member.id, count), member.program.probe(), calm, results);
             self.probes.spawn(async move {
                 tokio::select! {

@@ -49,7 +49,8 @@ pub fn token_root(node: &OverlayNode) -> Result<(TokenRoot, SpiffeId), TokenRoot
 }
 
 fn token_root_in(root: &Path, node: &OverlayNode) -> Result<(TokenRoot, SpiffeId), TokenRootError> {
-    let (namespace, name) = (names::namespace(node), names::name(node));
+    let namespace = names::namespace(node);
+    let name = names::name(node);
     let path = runtime_dir::token_root_path(root, namespace, name);
     let not_running = || TokenRootError::NotRunning { node: format!("{namespace}/{name}"), path: path.clone() };
     let read = |path: &Path| match std::fs::read_to_string(path) {

@@ -44,7 +44,8 @@ fn rewrite(text: &str, error: &ScanError) -> Option<String> {
 
 /// Takes what follows an opening double quote, and returns it with that quote.
 fn unescape_apostrophes(rest: &str) -> String {
-    let (mut out, mut chars) = (String::from('"'), rest.chars());
+    let mut out = String::from('"');
+    let mut chars = rest.chars();
     while let Some(c) = chars.next() {
         match c {
             '\\' => match chars.next() {

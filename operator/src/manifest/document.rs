@@ -51,7 +51,9 @@ pub(super) struct Reader {
 impl Reader {
     /// The OverlayNodes in a file, or all errors of all its documents.
     pub(super) fn manifests(&mut self, bytes: &[u8], source: &str) -> Result<Vec<Manifest>, Vec<ManifestError>> {
-        let (mut manifests, mut errors, mut passed_over) = (Vec::new(), Vec::new(), Vec::new());
+        let mut manifests = Vec::new();
+        let mut errors = Vec::new();
+        let mut passed_over = Vec::new();
         self.for_each_document(bytes, source, |number, document| match document {
             Ok(root) => {
                 for item in items(&root) {

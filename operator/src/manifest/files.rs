@@ -37,7 +37,8 @@ struct Source {
 /// Returns all errors of all manifests. If a file cannot be read, returns the errors of reading only.
 pub fn load(inputs: &[PathBuf]) -> Result<Vec<Manifest>, Vec<ManifestError>> {
     let sources = read_all(inputs, io::stdin().lock())?;
-    let (mut manifests, mut errors) = (Vec::new(), Vec::new());
+    let mut manifests = Vec::new();
+    let mut errors = Vec::new();
     let mut names = BTreeMap::new();
     let mut reader = Reader::default();
     for source in &sources {
@@ -101,7 +102,8 @@ fn check_unique(
     manifest: &Manifest,
     source: &str,
 ) -> Result<(), ManifestError> {
-    let (namespace, name) = (names::namespace(&manifest.node), names::name(&manifest.node));
+    let namespace = names::namespace(&manifest.node);
+    let name = names::name(&manifest.node);
     if let Some(first) = names.get(&(namespace.to_owned(), name.to_owned())) {
         return Err(ManifestError {
             source: source.to_owned(),
@@ -116,12 +118,14 @@ fn check_unique(
 }
 
 fn read_all(inputs: &[PathBuf], mut standard_input: impl Read) -> Result<Vec<Source>, Vec<ManifestError>> {
-    let (mut sources, mut errors) = (Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut errors = Vec::new();
     let mut add = |source: Result<Source, ManifestError>| match source {
         Ok(source) => sources.push(source),
         Err(error) => errors.push(error),
     };
-    let (mut standard_input_read, mut left) = (false, MAX_BYTES);
+    let mut standard_input_read = false;
+    let mut left = MAX_BYTES;
     for input in inputs {
         if input.as_os_str() == STANDARD_INPUT {
             add(match standard_input_read {

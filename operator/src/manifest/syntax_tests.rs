@@ -9,7 +9,9 @@ const MESH: &str = "apiVersion: overlay.rustyonions.io/v1alpha1\nkind: OverlayNo
 
 /// The objects, and all errors and warnings.
 fn read(bytes: impl AsRef<[u8]>) -> (Vec<Value>, Vec<String>) {
-    let (mut reader, mut objects, mut messages) = (Reader::default(), Vec::new(), Vec::new());
+    let mut reader = Reader::default();
+    let mut objects = Vec::new();
+    let mut messages = Vec::new();
     for document in reader.objects(bytes.as_ref(), "f") {
         match document {
             Ok(object) => objects.push(object.value),

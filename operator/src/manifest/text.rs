@@ -42,7 +42,8 @@ pub(super) fn decode(bytes: &[u8], warnings: &mut Vec<Remark>) -> String {
 /// Splits `text` into its documents: JSON objects in a row, then YAML between lines of `---`. Skips documents without
 /// content.
 pub(super) fn split(text: &str) -> Vec<RawDocument<'_>> {
-    let (mut documents, mut first_line) = (Vec::new(), 1);
+    let mut documents = Vec::new();
+    let mut first_line = 1;
     let mut rest = text.trim_start_matches(BYTE_ORDER_MARK);
     while let Some(length) = json_object_length(rest) {
         let (object, after) = rest.split_at(length);
@@ -51,7 +52,8 @@ pub(super) fn split(text: &str) -> Vec<RawDocument<'_>> {
         documents.push(RawDocument { text, first_line: last_line - line_feeds(text.as_bytes()) });
         (rest, first_line) = (after, last_line);
     }
-    let (mut start, mut at) = (0, 0);
+    let mut start = 0;
+    let mut at = 0;
     for (number, line) in (first_line..).zip(rest.split_inclusive('\n')) {
         let end = at + line.len();
         if is_separator(line) {
@@ -98,7 +100,8 @@ pub(super) fn is_false_space(c: char) -> bool {
 pub(super) fn false_space(text: &str) -> Option<String> {
     let text = text.trim_matches(' ');
     let (_, found) = text.char_indices().find(|&(at, c)| {
-        let (before, after) = (&text[..at], &text[at + c.len_utf8()..]);
+        let before = &text[..at];
+        let after = &text[at + c.len_utf8()..];
         let is_after_indicator = before.ends_with(':') || before.ends_with(": ") || before == "-";
         is_false_space(c) && (at == 0 || after.is_empty() || is_after_indicator || after.starts_with('#'))
     })?;

@@ -168,7 +168,8 @@ impl<'a> Document<'a> {
 
     /// Later fields replace earlier ones, also those that `<<` merges.
     fn map(&mut self, depth: usize) -> Result<Content, Remark> {
-        let (mut fields, mut written) = (BTreeMap::new(), BTreeSet::new());
+        let mut fields = BTreeMap::new();
+        let mut written = BTreeSet::new();
         loop {
             let (key, line) = match self.next()? {
                 (Event::MappingEnd, _) => return Ok(Content::Map(fields)),

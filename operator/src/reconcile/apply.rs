@@ -40,7 +40,8 @@ pub(super) async fn apply_changes(
     desired: &[DesiredObject],
     pods: &mut PodCounts,
 ) -> Result<(), Problem> {
-    let (namespace, uid) = (names::namespace(node), node.uid().unwrap_or_default());
+    let namespace = names::namespace(node);
+    let uid = node.uid().unwrap_or_default();
     let owner = Owner { name: names::name(node), uid: &uid };
     let failed = |object: &DesiredObject, error| Problem::request_failed(object.kind.as_str(), &object.name, &error);
     let read = |from_cache: bool| {
@@ -182,7 +183,8 @@ impl Writer {
 
     /// Tells whoever has changed `field` of an owned object why it changed back.
     async fn report_reverted(&self, node: &OverlayNode, object: &DesiredObject, field: &str) {
-        let (kind, name) = (object.kind.as_str(), &object.name);
+        let kind = object.kind.as_str();
+        let name = &object.name;
         let note =
             format!("{kind} {name}: restored {field}, which somebody else had changed. Change the OverlayNode instead");
         let notice = Notice { type_: EventType::Warning, action: "Apply", reason: "ChangeReverted", note: &note };
@@ -212,7 +214,8 @@ impl Writer {
     /// # Errors
     /// The request fails.
     pub(super) async fn annotate_pod(&self, pod: &Pod, value: &str) -> Result<(), kube::Error> {
-        let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
+        let namespace = pod.namespace().unwrap_or_default();
+        let name = pod.name_any();
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &namespace);
         let patch = json!({ "metadata": { "uid": pod.meta().uid, "annotations": { labels::CONFIG_HASH: value } } });
         self.metrics.count_write(WriteKind::PodAnnotation);
@@ -229,7 +232,8 @@ impl Writer {
         request: &PodCertificateRequest,
         status: &Value,
     ) -> Result<(), kube::Error> {
-        let (namespace, name) = (request.namespace().unwrap_or_default(), request.name_any());
+        let namespace = request.namespace().unwrap_or_default();
+        let name = request.name_any();
         let api: Api<PodCertificateRequest> = Api::namespaced(self.client.clone(), &namespace);
         let object = json!({
             "apiVersion": PodCertificateRequest::api_version(&()),
@@ -265,7 +269,8 @@ impl Writer {
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
     {
-        let (namespace, name) = (object.namespace().unwrap_or_default(), object.name_any());
+        let namespace = object.namespace().unwrap_or_default();
+        let name = object.name_any();
         let api: Api<K> = Api::namespaced(self.client.clone(), &namespace);
         tracing::info!(namespace, name, "deleting a {}: {reason}", K::kind(&()));
         self.metrics.count_write(kind);

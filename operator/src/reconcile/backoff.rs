@@ -70,7 +70,8 @@ mod tests {
             node.metadata.namespace = Some("a".into());
             node
         };
-        let (one, two) = (node("one"), node("two"));
+        let one = node("one");
+        let two = node("two");
         for node in [&one, &two] {
             writer.apply_watcher_event(&kube::runtime::watcher::Event::Apply(node.clone()));
         }

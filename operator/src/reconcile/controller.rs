@@ -62,7 +62,8 @@ pub(super) async fn run(
     let reader = Reader { client: client.clone(), scope, caches };
     let events = Arc::new(Events::new(client.clone(), args.pod_name, metrics.clone()));
     let writer = Writer::new(client.clone(), metrics.clone(), events);
-    let (namespace, propagation) = (args.namespace, args.trust_propagation);
+    let namespace = args.namespace;
+    let propagation = args.trust_propagation;
     let installation = Arc::new(Installation::new(reader.clone(), writer.clone(), namespace.clone(), propagation));
     let signer = Signer {
         reader: reader.clone(),
@@ -92,7 +93,8 @@ pub(super) async fn run(
 async fn reconcile_all(watches: Watches, context: Context, stop: CancellationToken) {
     let nodes = context.reader.caches.nodes.clone();
     let stopped_early = stopped_before_sync(nodes.clone(), stop.clone());
-    let (installation, (keys_changed, key_changes)) = (context.installation.clone(), mpsc::channel(0));
+    let installation = context.installation.clone();
+    let (keys_changed, key_changes) = mpsc::channel(0);
     let metrics = context.metrics.clone();
     let reconciler = Arc::new(Reconciler { context, retries: Backoff::new(LONGEST_RETRY) });
     let controller = Controller::for_stream(watches.nodes, nodes)
@@ -177,7 +179,8 @@ fn result(outcome: &Result<Outcome, kube::Error>) -> ReconcileResult {
 
 /// Handles a status that could not be written.
 fn handle_error(node: Arc<OverlayNode>, error: &kube::Error, reconciler: Arc<Reconciler>) -> Action {
-    let (namespace, name) = (names::namespace(&node), names::name(&node));
+    let namespace = names::namespace(&node);
+    let name = names::name(&node);
     tracing::warn!(namespace, name, "cannot write the status: {}", describe(error));
     Action::requeue(reconciler.retries.failed(&node, &reconciler.context.reader.caches.nodes))
 }

@@ -96,7 +96,8 @@ impl Reader {
     /// # Errors
     /// A request fails.
     pub(super) async fn existing(&self, node: &OverlayNode) -> Result<Existing, Problem> {
-        let (namespace, name) = (names::namespace(node), names::name(node));
+        let namespace = names::namespace(node);
+        let name = names::name(node);
         let secret = |name: String| async move {
             let secret = self.secret(namespace, &name).await;
             secret.map_err(|error| Problem::request_failed("Secret", &name, &error))
@@ -122,7 +123,9 @@ impl Reader {
     /// # Errors
     /// A request fails.
     pub(super) async fn is_intact(&self, node: &OverlayNode, existing: &Existing) -> Result<bool, Problem> {
-        let (namespace, name, peers) = (names::namespace(node), names::name(node), names::peers_service(node));
+        let namespace = names::namespace(node);
+        let name = names::name(node);
+        let peers = names::peers_service(node);
         for (kind, name) in
             [(ObjectKind::ServiceAccount, name), (ObjectKind::Service, name), (ObjectKind::Service, peers.as_str())]
         {
@@ -161,8 +164,8 @@ impl Reader {
     /// # Errors
     /// It has changed or is gone, or the request fails.
     pub(super) async fn confirm_spec(&self, node: &OverlayNode) -> Result<(), Problem> {
-        let (api, name) =
-            (Api::<OverlayNode>::namespaced(self.client.clone(), names::namespace(node)), names::name(node));
+        let api = Api::<OverlayNode>::namespaced(self.client.clone(), names::namespace(node));
+        let name = names::name(node);
         match api.get_metadata_opt(name).await.map_err(|error| Problem::request_failed(KIND, name, &error))? {
             Some(live) if live.uid() == node.uid() && live.metadata.generation == node.metadata.generation => Ok(()),
             _ => {
@@ -188,7 +191,9 @@ impl Reader {
         node: &OverlayNode,
         pod_labels: &BTreeMap<String, String>,
     ) -> Result<Option<String>, Problem> {
-        let (kind, namespace, name) = (ObjectKind::PodDisruptionBudget, names::namespace(node), names::name(node));
+        let kind = ObjectKind::PodDisruptionBudget;
+        let namespace = names::namespace(node);
+        let name = names::name(node);
         let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), namespace);
         let others = ListParams::default().labels(&format!("{}!={}", labels::MANAGED_BY, labels::OPERATOR));
         let budgets = api.list(&others.limit(MAX_BUDGETS)).await;
@@ -352,7 +357,8 @@ impl PodCounts {
     pub(super) fn of(set: &StatefulSet) -> Self {
         let Some(status) = &set.status else { return Self::default() };
         let observed = status.observed_generation >= set.metadata.generation;
-        let (ready, updated) = (status.ready_replicas.unwrap_or(0), status.updated_replicas.unwrap_or(0));
+        let ready = status.ready_replicas.unwrap_or(0);
+        let updated = status.updated_replicas.unwrap_or(0);
         Self {
             existing: status.replicas,
             ready,

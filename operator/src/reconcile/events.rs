@@ -127,7 +127,8 @@ mod tests {
 
     #[test]
     fn events_are_deduplicated_and_bounded() {
-        let (mut recent, now) = (Recent::default(), Instant::now());
+        let mut recent = Recent::default();
+        let now = Instant::now();
         let hash = |number: usize| blake3::hash(&number.to_le_bytes());
         assert!(recent.insert(hash(0), Some(hash(0)), now));
         assert!(!recent.insert(hash(0), Some(hash(0)), now), "repeated");

@@ -51,7 +51,8 @@ fn take(kind: ObjectKind, fields: &mut Value) -> Option<Value> {
 
 /// Removes a member, and the parents that it leaves empty: an empty one would stand for the whole field.
 fn remove(fields: &mut Value, path: &[&str]) -> Option<Value> {
-    let (fields, (first, rest)) = (fields.as_object_mut()?, path.split_first()?);
+    let fields = fields.as_object_mut()?;
+    let (first, rest) = path.split_first()?;
     if rest.is_empty() {
         return fields.remove(*first);
     }

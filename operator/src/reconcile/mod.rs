@@ -263,7 +263,8 @@ mod tests {
         let gate = Arc::new(WriteGate::new(Instant::now(), IntCounter::new("refused", "refused").unwrap()));
         gate.open_forever();
         let client = gated_client(Config::new(format!("http://{address}").parse().unwrap()), &gate).unwrap();
-        let (started, nodes) = (Instant::now(), Api::<OverlayNode>::all(client));
+        let started = Instant::now();
+        let nodes = Api::<OverlayNode>::all(client);
         let response = tokio::time::timeout(10 * REQUEST_TIMEOUT, nodes.get("mesh")).await;
         assert!(response.expect("the request ends").is_err());
         assert_eq!(started.elapsed().as_secs(), REQUEST_TIMEOUT.as_secs());

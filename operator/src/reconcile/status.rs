@@ -307,7 +307,8 @@ fn values_note(facts: &Facts<'_>) -> String {
 
 /// Whether exactly the desired pods exist, up to date and ready.
 fn is_complete(facts: &Facts<'_>) -> bool {
-    let (pods, replicas) = (facts.pods, facts.replicas);
+    let pods = facts.pods;
+    let replicas = facts.replicas;
     let are_updated = pods.settled && pods.updated == replicas && facts.waiting.is_none();
     are_updated && pods.ready == replicas && pods.existing == replicas
 }
@@ -349,7 +350,8 @@ fn upgrade_note(facts: &Facts<'_>) -> String {
 }
 
 fn progress(facts: &Facts<'_>) -> String {
-    let (pods, replicas) = (facts.pods, facts.replicas);
+    let pods = facts.pods;
+    let replicas = facts.replicas;
     if pods.existing > replicas {
         format!("{}, stopping {} more", ready_count(facts), pods.existing - replicas)
     } else if pods.updated < replicas {

@@ -62,7 +62,8 @@ struct Progress {
 /// # Errors
 /// The status cannot be written. Other problems are in the outcome and in the status.
 pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<Outcome, kube::Error> {
-    let (namespace, name) = (names::namespace(node), names::name(node));
+    let namespace = names::namespace(node);
+    let name = names::name(node);
     let mut progress = Progress {
         pods: context.reader.pod_counts(node),
         warnings: build::warnings(node),
@@ -248,7 +249,8 @@ async fn apply_objects(
     let mut desired = DesiredObject::all(&objects)?;
     let pod_labels = objects.stateful_set.spec.and_then(|spec| spec.template.metadata?.labels).unwrap_or_default();
     if let Some(other) = reader.foreign_budget(node, &pod_labels).await? {
-        let (kind, name) = (ObjectKind::PodDisruptionBudget, names::name(node));
+        let kind = ObjectKind::PodDisruptionBudget;
+        let name = names::name(node);
         desired.retain(|object| object.kind != kind);
         progress.warnings.extend(reader.caches.object(kind, names::namespace(node), name).map(|_| {
             format!("no drain can evict the pods, which have the {kind}s {name} and {other}: delete one of them")

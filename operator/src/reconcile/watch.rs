@@ -103,8 +103,8 @@ impl Caches {
     /// The running pods with a label that asks for the sidecar of `node`, in the namespaces that it serves.
     #[must_use]
     pub(super) fn applications(&self, node: &OverlayNode) -> Vec<Arc<PartialObjectMeta<Pod>>> {
-        let (mesh, served) =
-            ((names::name(node), names::namespace(node)), sidecar_users(node).map(SidecarUser::namespace));
+        let mesh = (names::name(node), names::namespace(node));
+        let served = sidecar_users(node).map(SidecarUser::namespace);
         let served: Vec<&str> = served.chain([mesh.1]).collect();
         let asks = |pod: &PartialObjectMeta<Pod>| {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -220,7 +220,8 @@ where
 fn valid_node(event: Event<DeserializeGuard<OverlayNode>>) -> Option<Event<OverlayNode>> {
     let valid = |DeserializeGuard(node): DeserializeGuard<OverlayNode>| {
         node.inspect_err(|invalid| {
-            let (namespace, name) = (invalid.metadata.namespace.as_deref(), invalid.metadata.name.as_deref());
+            let namespace = invalid.metadata.namespace.as_deref();
+            let name = invalid.metadata.name.as_deref();
             let generation = invalid.metadata.generation;
             tracing::error!(
                 namespace,
@@ -323,7 +324,8 @@ mod tests {
     fn an_unreadable_overlay_node_does_not_stop_the_watch() {
         let node = |replicas: Value| -> DeserializeGuard<OverlayNode> {
             let metadata = serde_json::json!({ "name": "mesh", "namespace": "default" });
-            let (api, kind) = ("overlay.rustyonions.io/v1alpha1", "OverlayNode");
+            let api = "overlay.rustyonions.io/v1alpha1";
+            let kind = "OverlayNode";
             let object = serde_json::json!({
                 "apiVersion": api, "kind": kind, "metadata": metadata, "spec": { "replicas": replicas },
             });

@@ -71,7 +71,8 @@ fn a_token_has_the_requested_claims() {
 fn errors_name_the_option_and_the_fix() {
     let many: Vec<String> = (0..64).map(|n| format!("{n:0>60}")).collect();
     let more: Vec<String> = (0..65).map(|n| n.to_string()).collect();
-    let (many, more) = (many.join(","), more.join(","));
+    let many = many.join(",");
+    let more = more.join(",");
     let table: [(&[&str], &str); 10] = [
         (&["--publish", "a*b"], "must be a topic"),
         (&["--publish", ""], "must be a topic"),

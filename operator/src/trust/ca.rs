@@ -140,7 +140,8 @@ impl Ca {
     /// The system has no randomness, or the CA's certificate is damaged.
     pub fn issue_leaf(&self, id: &SpiffeId, now: SystemTime, lifetime: Duration) -> Result<Leaf, TrustError> {
         let key = new_key("generating a leaf's key")?;
-        let (not_before, not_after) = (whole_seconds(now - BACKDATE), whole_seconds(now + lifetime));
+        let not_before = whole_seconds(now - BACKDATE);
+        let not_after = whole_seconds(now + lifetime);
         let cert_pem = self.sign(&*key, id, not_before, not_after)?;
         Ok(Leaf { cert_pem, key_pem: Zeroizing::new(key.serialize_pem()), not_before, not_after })
     }

@@ -140,7 +140,8 @@ fn an_unsupported_ca_key_is_answered_with_the_accepted_ones() {
 
 #[test]
 fn daemons_do_not_accept_the_issuers_of_an_intermediate_ca() {
-    let (intermediate, root) = (Ca::generate(now()).unwrap().to_pem(), Ca::generate(now()).unwrap().to_pem());
+    let intermediate = Ca::generate(now()).unwrap().to_pem();
+    let root = Ca::generate(now()).unwrap().to_pem();
     let ca = Ca::from_pem(&format!("{}{}", intermediate.cert, root.cert), &intermediate.key).unwrap();
     assert_eq!(ca.cert_pem(), intermediate.cert);
 }
@@ -206,7 +207,8 @@ fn renewal_is_after_a_third_of_the_lifetime() {
 #[test]
 fn private_keys_are_never_printed() {
     let ca = Ca::generate(now()).unwrap();
-    let (kept, leaf) = (ca.to_pem(), leaf(&ca));
+    let kept = ca.to_pem();
+    let leaf = leaf(&ca);
     let root = TokenRoot::generate().unwrap();
     let printed = format!("{ca:?}{ca:#?}{kept:?}{leaf:?}{leaf:#?}{root:?}");
     assert!(!printed.contains("PRIVATE"));

@@ -41,7 +41,8 @@ impl TokenPair {
         (version, allows_objects_and_values): (u16, bool),
         now: SystemTime,
     ) -> Result<Self, TrustError> {
-        let (peer, local) = (peer_claims(id, tenants, now), local_claims(id, tenants, allows_objects_and_values, now));
+        let peer = peer_claims(id, tenants, now);
+        let local = local_claims(id, tenants, allows_objects_and_values, now);
         let renew_at = renewal(&peer);
         let local = if version == 1 { root.mint(&version1(&local))? } else { root.mint(&local)? };
         Ok(Self {
@@ -72,8 +73,8 @@ impl TokenPair {
             }
             renew_at = renew_at.min(renewal(&read.claims));
         }
-        let (allows_objects_and_values, minted_at) =
-            (local_read.claims.objects.get, from_seconds(local_read.claims.nbf));
+        let allows_objects_and_values = local_read.claims.objects.get;
+        let minted_at = from_seconds(local_read.claims.nbf);
         (local_read.claims == local_claims(id, tenants, allows_objects_and_values, minted_at)).then(|| Self {
             peer_versions: peer_versions.map(|token| token.to_owned().into()),
             local: local.to_owned().into(),

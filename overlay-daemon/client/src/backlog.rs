@@ -102,7 +102,8 @@ impl Backlog {
         let topic = state.topics.entry(key.clone());
         let topic = topic.or_insert_with(|| TopicTickets { count: 0, front: Arc::new(Semaphore::new(1)) });
         topic.count += 1;
-        let (rounds, front) = (topic.count, Arc::clone(&topic.front));
+        let rounds = topic.count;
+        let front = Arc::clone(&topic.front);
         // Each topic sends at most one message in each round.
         let queued = state.tickets.min(rounds.saturating_mul(state.topics.len()));
         let turn = (when_throttled == WhenThrottled::Refuse).then(|| state.throttle.turn(queued, timeout, now));

@@ -80,7 +80,8 @@ impl Client {
     }
 
     fn with_route(route: Route, token: Token) -> Self {
-        let (connector, backlog) = (Arc::new(Connector::new(route)), Arc::default());
+        let connector = Arc::new(Connector::new(route));
+        let backlog = Arc::default();
         Self {
             shared: Arc::new(Shared {
                 connector,
@@ -189,7 +190,8 @@ impl Client {
     /// The message is too large, there was no room for it in time, or the client is closed.
     pub async fn send(&self, message: OutgoingMessage) -> Result<Receipt, PublishError> {
         let content = message.content()?;
-        let (key, timeout) = ((self.tenant, message.topic), self.publish_timeout);
+        let key = (self.tenant, message.topic);
+        let timeout = self.publish_timeout;
         let deadline = Instant::now() + timeout;
         let ticket = self.shared.backlog.enter(key, content.payload.len(), timeout, WhenThrottled::Wait).await?;
         self.hand_over(content, ticket, deadline).await
@@ -204,7 +206,8 @@ impl Client {
     /// # Errors
     /// The quota doesn't suffice, there was no room in time, or the client is closed.
     pub async fn reserve(&self, topic: Topic, bytes: usize) -> Result<Reservation, PublishError> {
-        let (began, timeout) = (Instant::now(), self.publish_timeout);
+        let began = Instant::now();
+        let timeout = self.publish_timeout;
         let ticket = self.shared.backlog.enter((self.tenant, topic), bytes, timeout, WhenThrottled::Refuse).await?;
         let granted = Instant::now();
         Ok(Reservation { client: self.clone(), ticket, granted, time_left: timeout.saturating_sub(granted - began) })

@@ -264,7 +264,8 @@ impl Driver {
         if !self.follower.wants_another_daemon() || !self.connector.is_mesh() {
             active.alternative = None;
         } else if active.alternative.is_none() {
-            let (connector, daemon) = (Arc::clone(&self.connector), active.session.daemon());
+            let connector = Arc::clone(&self.connector);
+            let daemon = active.session.daemon();
             let at = self.move_at.max(Instant::now());
             self.move_at = at + timeouts::MOVE_INTERVAL;
             active.alternative = Some(Box::pin(async move {
@@ -297,7 +298,9 @@ impl Driver {
 
     /// Sends the START in a new session.
     fn start(&mut self, mut session: AnySession) -> BoxFuture<'static, Answer> {
-        let (daemon, tenant, token) = (session.daemon(), self.tenant, self.token.read());
+        let daemon = session.daemon();
+        let tenant = self.tenant;
+        let token = self.token.read();
         let request = self.follower.request(daemon, session.records(), self.time);
         let started = async move {
             let (stream, answer) = session.open_encoded(AppProto::PUBSUB, tenant, &token?, request).await?;

@@ -197,7 +197,8 @@ impl Connector {
                 Ok(Box::new(connection.map_err(|source| ConnectError::Lookup { address: tunnel.url.clone(), source })?))
             }
             Route::Direct(Endpoint::Mesh(mesh)) => {
-                let ((keys, addresses), mut error) = (self.prepare(mesh).await?, None);
+                let (keys, addresses) = self.prepare(mesh).await?;
+                let mut error = None;
                 let connected =
                     first_success(addresses.into_iter(), |address| self.dial(mesh, &keys, address), &mut error);
                 connected.await.ok_or_else(|| error.unwrap_or_else(|| no_address(mesh)))
@@ -294,7 +295,8 @@ impl Connector {
             dial(&name, &keys.tls, &TRANSPORT, self.clock).await?
         };
         if !mesh.identity.covers(&connection.peer) {
-            let (actual, expected) = (connection.peer, mesh.identity.clone());
+            let actual = connection.peer;
+            let expected = mesh.identity.clone();
             return Err(ConnectError::Identity { address: name, actual, expected });
         }
         Ok(Box::new(connection.stream))
@@ -319,7 +321,8 @@ fn no_address(mesh: &MeshEndpoint) -> ConnectError {
 
 /// The addresses of all names. Fails only if no name has one.
 async fn lookup(names: &[String]) -> Result<Vec<SocketAddr>, ConnectError> {
-    let (mut addresses, mut error) = (Vec::new(), None);
+    let mut addresses = Vec::new();
+    let mut error = None;
     let answers = join_all(names.iter().map(|name| timeout(timeouts::HELLO, lookup_host(name)))).await;
     for (name, found) in names.iter().zip(answers) {
         match found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {

@@ -94,7 +94,8 @@ pub(super) struct Content {
 impl Content {
     /// The records that publish it as message `number`, one for each frame.
     pub(super) fn records(&self, number: u64) -> Vec<Bytes> {
-        let (headers, payload) = (self.headers.clone(), &self.payload);
+        let headers = self.headers.clone();
+        let payload = &self.payload;
         if payload.len() <= CHUNK_BYTES {
             return vec![Publish::Message { number, headers, payload: payload.clone() }.encode()];
         }

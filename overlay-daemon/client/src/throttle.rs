@@ -78,9 +78,11 @@ impl Throttle {
             self.pause_reason = rejection.message;
             return false;
         }
-        let (reason, ends_at) = (rejection.message, now + rejection.retry_after.unwrap_or_default() + QUIET);
+        let reason = rejection.message;
+        let ends_at = now + rejection.retry_after.unwrap_or_default() + QUIET;
         let Some(episode) = self.episode.as_mut().filter(|episode| now < episode.ends_at) else {
-            let (window_start, accepted_before_window) = (now, self.progress.accepted);
+            let window_start = now;
+            let accepted_before_window = self.progress.accepted;
             self.episode = Some(Episode {
                 reason,
                 ends_at,
@@ -166,7 +168,8 @@ mod tests {
 
     /// A daemon that accepts a burst of 1,000 messages, and then 100 a second for one second.
     fn throttled() -> (Throttle, Instant) {
-        let (mut throttle, mut now) = (Throttle::default(), Instant::now());
+        let mut throttle = Throttle::default();
+        let mut now = Instant::now();
         (0..1_000).for_each(|_| throttle.handle_accepted());
         let step = Duration::from_millis(10);
         for _ in 0..100 {
@@ -199,8 +202,10 @@ mod tests {
 
     #[test]
     fn a_timeout_is_no_outage_if_the_daemon_went_on_accepting() {
-        let (mut throttle, now) = (Throttle::default(), Instant::now());
-        let (turn, later) = (throttle.turn(1_000, TIMEOUT, now), now + TIMEOUT);
+        let mut throttle = Throttle::default();
+        let now = Instant::now();
+        let turn = throttle.turn(1_000, TIMEOUT, now);
+        let later = now + TIMEOUT;
         assert_eq!(throttle.refuse_late(turn, None, later), None);
         throttle.handle_accepted();
         assert!(throttle.refuse_late(turn, None, later).unwrap().message.contains("perPeerInflight"));

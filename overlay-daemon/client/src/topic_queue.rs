@@ -195,7 +195,8 @@ impl TopicQueue {
         let rejection = (frame.code >= 400).then(|| Rejection::from_frame(frame));
         let Some(stream) = &mut self.stream else { return Ok(Load::Unknown) };
         if frame.flags.has(Flags::END) {
-            let (was_open, token) = (stream.is_open, stream.token.clone());
+            let was_open = stream.is_open;
+            let token = stream.token.clone();
             self.stream = None;
             return Ok(if was_open {
                 self.handle_end(rejection, now)

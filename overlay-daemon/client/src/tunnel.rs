@@ -34,7 +34,8 @@ impl Tunnel {
         );
         stream.write_all(&[head.as_bytes(), b"authorization: Bearer ", &token, b"\r\n\r\n"].concat()).await?;
         // A daemon says nothing before HELLO, so the buffer takes only the sidecar's answer.
-        let (mut answer, mut head) = (BufReader::new((&mut stream).take(MAX_ANSWER_BYTES)), String::new());
+        let mut answer = BufReader::new((&mut stream).take(MAX_ANSWER_BYTES));
+        let mut head = String::new();
         while !head.ends_with("\r\n\r\n") && answer.read_line(&mut head).await? > 0 {}
         let problem = serde_json::from_slice::<serde_json::Value>(answer.buffer()).unwrap_or_default();
         match head.split(' ').nth(1) {

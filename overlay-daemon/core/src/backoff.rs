@@ -76,7 +76,8 @@ mod tests {
     /// C-3: a delay is never shorter than asked for, and has at most a quarter of jitter.
     #[test]
     fn delays_double_to_a_maximum() {
-        let (mut backoff, mut jitter) = (Backoff::default(), Jitter::new(1));
+        let mut backoff = Backoff::default();
+        let mut jitter = Jitter::new(1);
         let mut delay = |retry_after| backoff.next_delay(retry_after, Millis(0), &mut jitter).unwrap();
         for (retry_after, least) in [
             (0, 250),
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn it_gives_up() {
-        let (mut backoff, mut jitter) = (Backoff::default(), Jitter::new(1));
+        let mut backoff = Backoff::default();
+        let mut jitter = Jitter::new(1);
         assert!(backoff.next_delay(0, Millis(7), &mut jitter).is_some());
         assert!(backoff.next_delay(0, Millis(GIVE_UP_MS + 6), &mut jitter).is_some());
         assert_eq!(backoff.next_delay(0, Millis(GIVE_UP_MS + 7), &mut jitter), None);

@@ -114,7 +114,9 @@ fn check_headers(frame: &[u8], max_blocks: usize) -> Result<Option<u64>, Inflate
         return Err(InflateError::Malformed); // or a skippable frame
     }
     let descriptor = at.byte()?;
-    let (size_flag, single_segment, checksum) = (descriptor >> 6, descriptor & 0x20 != 0, descriptor & 4 != 0);
+    let size_flag = descriptor >> 6;
+    let single_segment = descriptor & 0x20 != 0;
+    let checksum = descriptor & 4 != 0;
     if descriptor & 0x0b != 0 {
         return Err(InflateError::Malformed); // a dictionary, or the reserved bit
     }

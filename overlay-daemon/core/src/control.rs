@@ -286,7 +286,9 @@ pub fn parse_start<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Option<T> {
 /// Counts the members and elements of a JSON text, all levels together, by the characters that open and separate
 /// them.
 fn members(payload: &[u8]) -> usize {
-    let (mut count, mut quoted, mut escaped) = (0, false, false);
+    let mut count = 0;
+    let mut quoted = false;
+    let mut escaped = false;
     for byte in payload {
         match byte {
             _ if escaped => escaped = false,

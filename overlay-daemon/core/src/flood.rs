@@ -62,7 +62,9 @@ mod tests {
     /// F6: a flood is throttled, then the session ends. The number of frames that are read is bounded.
     #[test]
     fn f6_ten_million_frames_are_throttled_then_the_session_ends() {
-        let (mut guard, mut now, mut read) = (FloodGuard::new(Millis(0)), Millis(0), 0_u64);
+        let mut guard = FloodGuard::new(Millis(0));
+        let mut now = Millis(0);
+        let mut read = 0_u64;
         while read < 10_000_000 {
             read += 1;
             match guard.count(1, now) {

@@ -418,10 +418,13 @@ impl Outbox {
         };
         let of_lane = |class: TrafficClass| {
             let lane = &self.lanes[class.index()];
-            let (local, forwarded) = (lane.amount(Source::Local), lane.forwarded);
-            let (share, total) = (self.max_frames_of_source(class), self.max_frames(class));
+            let local = lane.amount(Source::Local);
+            let forwarded = lane.forwarded;
+            let share = self.max_frames_of_source(class);
+            let total = self.max_frames(class);
             let by_frames = of_share(local.frames, forwarded.frames, share, total);
-            let (share, total) = (three_quarters(MAX_LANE_BYTES), MAX_LANE_BYTES);
+            let share = three_quarters(MAX_LANE_BYTES);
+            let total = MAX_LANE_BYTES;
             by_frames.max(of_share(local.bytes, forwarded.bytes, share, total))
         };
         of_lane(TrafficClass::Interactive).max(of_lane(TrafficClass::Bulk))

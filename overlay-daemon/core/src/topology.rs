@@ -34,7 +34,8 @@ pub fn plan(members: u32, fanout: u32) -> Vec<BTreeSet<u32>> {
         (0..members.min(fanout + 1)).map(|own| (0..members.min(fanout + 1)).filter(|n| *n != own).collect()).collect();
     for new in fanout + 1..members {
         let edges = if new < RANKED_MEMBERS { ranked_edges(new, &peers) } else { Vec::new() };
-        let (mut edges, mut random) = (edges.into_iter(), Jitter::new(new.into()));
+        let mut edges = edges.into_iter();
+        let mut random = Jitter::new(new.into());
         let mut own = BTreeSet::new();
         // A member outside `own` has more peers than `own` has members, so there is always another edge to take.
         while own.len() < fanout as usize
@@ -118,7 +119,8 @@ mod tests {
         let count = peers.len();
         let mut used: BTreeSet<(usize, usize)> = BTreeSet::new();
         let arcs = |at: usize| -> Vec<usize> {
-            let (member, is_exit) = (at / 2, at % 2 == 1);
+            let member = at / 2;
+            let is_exit = at % 2 == 1;
             let forward = if is_exit { peers[member].iter().map(|n| 2 * *n as usize).collect() } else { vec![at + 1] };
             let backward =
                 if is_exit { vec![at - 1] } else { peers[member].iter().map(|n| 2 * *n as usize + 1).collect() };

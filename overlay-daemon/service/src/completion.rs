@@ -21,7 +21,8 @@ pub struct Args {
 #[must_use]
 pub fn run(args: Args, mut program: clap::Command) -> ExitCode {
     // Into memory first: the generator panics if it can't write.
-    let (name, mut script) = (program.get_name().to_owned(), Vec::new());
+    let name = program.get_name().to_owned();
+    let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut program, name, &mut script);
     if let Err(error) = write_text(&mut io::stdout(), &String::from_utf8_lossy(&script)) {
         print_line(format_args!("error: cannot write to standard output: {error}"));

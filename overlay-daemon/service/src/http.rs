@@ -185,7 +185,8 @@ async fn serve_connection(mut stream: TcpStream, routes: Routes, limits: Limits,
 
 /// Answers the requests of a connection. Errors are the client's, and it is told: they are not logged.
 async fn answer_requests(stream: &mut TcpStream, routes: Routes, limits: Limits, cancel: &CancellationToken) {
-    let (max_headers, max_bytes) = (limits.max_headers, limits.max_head_bytes.max(MIN_HEAD_BYTES));
+    let max_headers = limits.max_headers;
+    let max_bytes = limits.max_head_bytes.max(MIN_HEAD_BYTES);
     let mut socket = Socket::new(stream);
     let mut builder = http1::Builder::new();
     builder
@@ -262,7 +263,8 @@ mod tests {
                 .route("/hang", get(std::future::pending::<()>));
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
-            let (cancel, mut tasks) = (CancellationToken::new(), JoinSet::new());
+            let cancel = CancellationToken::new();
+            let mut tasks = JoinSet::new();
             tasks.spawn(serve(listener, router, limits, |error| panic!("{error}"), cancel.clone()));
             Self { address, cancel, tasks }
         }

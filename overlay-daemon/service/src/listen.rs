@@ -98,7 +98,8 @@ mod tests {
         let (_, address) = listener.accept().await.unwrap();
         assert_eq!(canonical(address), client.local_addr().unwrap());
 
-        let (server, client) = (udp(all).unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
+        let server = udp(all).unwrap();
+        let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         server.set_nonblocking(false).unwrap();
         client.send_to(b"hello", (Ipv4Addr::LOCALHOST, server.local_addr().unwrap().port())).unwrap();
         let (_, address) = server.recv_from(&mut [0; 8]).unwrap();

@@ -13,7 +13,8 @@ use crate::excerpt::excerpt;
 /// Tabs and line ends stay.
 #[must_use]
 pub fn escape(text: &str) -> Cow<'_, str> {
-    let (mut escaped, mut copied) = (String::new(), 0);
+    let mut escaped = String::new();
+    let mut copied = 0;
     for (at, found) in text.char_indices().filter(|(_, found)| controls_terminal(*found)) {
         if !text[at..].starts_with("\r\n") {
             escaped += &text[copied..at];

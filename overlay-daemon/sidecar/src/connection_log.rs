@@ -13,7 +13,8 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// Logs each outage, and its end.
 pub(super) async fn run(client: &Client) -> Infallible {
-    let (mut attempts, mut log) = (client.attempts(), Log::default());
+    let mut attempts = client.attempts();
+    let mut log = Log::default();
     loop {
         if let Some(line) = log.handle_attempt(attempts.next().await, Instant::now()) {
             stderr::print_line(format_args!("{line}"));

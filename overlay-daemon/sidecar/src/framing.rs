@@ -214,7 +214,8 @@ mod tests {
 
     #[test]
     fn gaps_and_errors_have_a_position() {
-        let (mut framing, position) = (Framing::new(EVENT_STREAM, None), &Position::uncounted(5, None));
+        let mut framing = Framing::new(EVENT_STREAM, None);
+        let position = &Position::uncounted(5, None);
         let gap = text(&framing.item(Item::Gap { missed: 12, topic: "news".parse().ok() }, position));
         let gap: Value = gap.strip_prefix("id: 5\nevent: gap\ndata: ").unwrap().parse().unwrap();
         assert!(gap["source"] == "/gaps" && gap["subject"] == "news" && gap["data"]["missed"] == 12, "{gap}");

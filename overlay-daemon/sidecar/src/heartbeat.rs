@@ -28,7 +28,8 @@ impl Heartbeat {
 
     /// Waits for `event`, which must be cancel safe. After [`Waited::Stopping`], it must not be called again.
     pub(super) async fn wait<T>(&mut self, event: impl Future<Output = T>) -> Waited<T> {
-        let (mut event, quiet_at) = (std::pin::pin!(event), Instant::now() + INTERVAL);
+        let mut event = std::pin::pin!(event);
+        let quiet_at = Instant::now() + INTERVAL;
         loop {
             tokio::select! {
                 biased;

@@ -113,7 +113,8 @@ impl Idempotency {
 
     /// Whether a request with this key probably repeats a message that is accepted or under way.
     pub(super) fn knows(&self, key: &str) -> bool {
-        let (key, keys) = (prefix(hash(key)), self.keys.lock().unwrap_or_else(PoisonError::into_inner));
+        let key = prefix(hash(key));
+        let keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
         keys.attempts.contains_key(&key) || keys.ended.peek(&key).is_some_and(|ended| ended.is_accepted)
     }
 

@@ -147,8 +147,10 @@ pub async fn run(options: Options, endpoint: Endpoint) -> anyhow::Result<()> {
     overlay_service::stderr::print_line(format_args!("listening on http://{}", listener.local_addr()?));
     // Every request brings its own token.
     let client = Client::new(endpoint, Token::Fixed(FixedToken::default()));
-    let (cancel, drained) = (CancellationToken::new(), CancellationToken::new());
-    let (metrics, memory_limit) = (Arc::new(Metrics::new()?), memory_limit::read());
+    let cancel = CancellationToken::new();
+    let drained = CancellationToken::new();
+    let metrics = Arc::new(Metrics::new()?);
+    let memory_limit = memory_limit::read();
     let sidecar = Arc::new(Sidecar {
         client: client.clone(),
         octet_stream,

@@ -31,7 +31,10 @@ impl Parameters {
     /// they connect again, so these override the start.
     pub(super) fn parse(form: &[u8], headers: &HeaderMap) -> Result<Self, Problem> {
         let mut last_event = None;
-        let (mut topics, mut start, mut after, mut positions) = (Vec::new(), Start::Now, None, None);
+        let mut topics = Vec::new();
+        let mut start = Start::Now;
+        let mut after = None;
+        let mut positions = None;
         for (name, value) in form_urlencoded::parse(form) {
             match &*name {
                 "topic" => {
@@ -72,8 +75,8 @@ impl Parameters {
         if let Some(id) = headers.get("last-event-id") {
             last_event = position("Last-Event-ID", &String::from_utf8_lossy(id.as_bytes()))?.or(last_event);
         }
-        let (start, is_utf8) =
-            (last_event.or(after).map_or(start, Start::After), percent_decode(form).decode_utf8().is_ok());
+        let start = last_event.or(after).map_or(start, Start::After);
+        let is_utf8 = percent_decode(form).decode_utf8().is_ok();
         Ok(Self { topics: topics.into_iter().collect(), start, positions, is_utf8 })
     }
 }

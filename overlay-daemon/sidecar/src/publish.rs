@@ -90,7 +90,8 @@ async fn send(
     Publication { message, own_id, mut warnings }: Publication,
     keyed: Option<KeyedRequest>,
 ) -> Result<Accepted, Problem> {
-    let (topic, bytes) = (message.topic.clone(), message.payload.len());
+    let topic = message.topic.clone();
+    let bytes = message.payload.len();
     let capacity = async {
         match reservation {
             Some(reservation) => Ok(reservation),

@@ -43,7 +43,9 @@ pub(super) async fn subscribe(
     let permit = sidecar.subscriptions.admit(topics.len())?;
     let reader = Reader::open(Arc::clone(&sidecar.feeds), Interest::new(token, topics)?, start).await?;
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    let (mut framing, position, doubt) = (Framing::new(accept, positions), reader.position(), reader.doubt());
+    let mut framing = Framing::new(accept, positions);
+    let position = reader.position();
+    let doubt = reader.doubt();
     let headers = [
         ("content-type", framing.content_type()),
         // Proxies that compress or buffer would hold events back. nginx buffers unless it is told not to.
@@ -98,7 +100,8 @@ impl Events {
             }
         }
         let next = self.heartbeat.wait(self.reader.next()).await;
-        let (position, doubt) = (&self.reader.position(), self.reader.doubt());
+        let position = &self.reader.position();
+        let doubt = self.reader.doubt();
         let (parts, stage) = match next {
             Waited::Ready(Ok(Next::Doubt)) => {
                 self.readiness.set(doubt, self.reader.is_replaying());

@@ -102,7 +102,8 @@ mod tests {
             std::fs::write(path("peers.toml"), peers).unwrap();
         }
         let args = CheckArgs { config: path("overlay.toml"), peers: peers.map(|_| path("peers.toml")), files };
-        let (mut out, mut err) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut err = Vec::new();
         let valid = check(&args, unix_ms, &mut out, &mut err).unwrap();
         let clean = |bytes| String::from_utf8(bytes).unwrap().replace(&format!("{}/", folder.path().display()), "");
         (valid, clean(out), clean(err))

@@ -204,7 +204,8 @@ mod tests {
 
     fn inspected(text: &[u8], keys: Option<&str>) -> (Result<bool, String>, String) {
         let folder = tempfile::tempdir().unwrap();
-        let (file, jwks) = (folder.path().join("token"), folder.path().join("keys.json"));
+        let file = folder.path().join("token");
+        let jwks = folder.path().join("keys.json");
         std::fs::write(&file, text).unwrap();
         keys.into_iter().for_each(|keys| std::fs::write(&jwks, keys).unwrap());
         let args = InspectArgs { file: Some(file), keys: keys.map(|_| jwks) };
@@ -215,7 +216,8 @@ mod tests {
 
     #[test]
     fn claims_are_printed_and_the_token_is_not() {
-        let (root, other) = (TokenIssuer::new(), TokenIssuer::new());
+        let root = TokenIssuer::new();
+        let other = TokenIssuer::new();
         let token = root.issue(&local_claims());
         let jwks = |root: &TokenIssuer| serde_json::json!({ "keys": [root.jwk()] }).to_string();
         let mut impostor = other.jwk();

@@ -336,7 +336,8 @@ mod tests {
         let read =
             |of: &Environment, args: &SocketArgs, socket: Option<&Path>| read_token(&of.token_file(args, socket)?);
         let write = |name: &str, text: &str| fs::write(machine.path(name), text).unwrap();
-        let (socket, none) = (machine.path("overlay.sock"), SocketArgs::default());
+        let socket = machine.path("overlay.sock");
+        let none = SocketArgs::default();
         let environment = machine.environment();
         let missing = read(&environment, &none, Some(&socket)).unwrap_err().to_string();
         assert!(missing.contains("token") && missing.contains("--token-file"), "{missing}");

@@ -60,7 +60,8 @@ impl OutputFile {
     }
 
     fn replace(&self) -> io::Result<()> {
-        let (folder, mut builder) = (folder(&self.path), Builder::new());
+        let folder = folder(&self.path);
+        let mut builder = Builder::new();
         self.take_attributes(&self.unnamed)?;
         self.unnamed.sync_data()?;
         let own = format!("/proc/self/fd/{}", self.unnamed.as_raw_fd());
@@ -111,7 +112,8 @@ mod tests {
         let count = || fs::read_dir(folder.path()).unwrap().count();
         for (written, read) in [("shared", "shared"), ("linked", "other name"), ("dangling", "target"), ("new", "new")]
         {
-            let (before, output) = (count(), OutputFile::create(&path(written)).unwrap());
+            let before = count();
+            let output = OutputFile::create(&path(written)).unwrap();
             output.file().write_all(b"new").unwrap();
             assert_eq!(count(), before, "a kill would leave something");
             output.finish().unwrap();

@@ -46,7 +46,8 @@ pub(super) async fn run(args: SidecarArgs) -> Result<(), CliError> {
 
 /// Logs which files are missing or unusable, whenever that changes.
 async fn report_missing_files(endpoint: &Endpoint) -> Infallible {
-    let (clock, mut reported) = (Clock::start(), None);
+    let clock = Clock::start();
+    let mut reported = None;
     loop {
         let error = match endpoint {
             Endpoint::Unix(path) => {

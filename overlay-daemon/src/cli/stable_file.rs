@@ -83,7 +83,8 @@ impl StableFile {
                 return Ok(true);
             }
         }
-        let (before, now) = (&self.opened, self.file.metadata()?);
+        let before = &self.opened;
+        let now = self.file.metadata()?;
         // Its ctime also changes with its owner or mode, and when another file is renamed over it. Its bytes then stay.
         let attributes = |file: &Metadata| (file.nlink(), file.mode(), file.uid(), file.gid());
         let changed_at = |file: &Metadata| (file.ctime(), file.ctime_nsec());

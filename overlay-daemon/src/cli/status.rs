@@ -137,7 +137,8 @@ pub(super) async fn run(args: StatusArgs) -> Result<(), CliError> {
         }
         (connected, _) => connected?,
     };
-    let (mut session, token) = (client.open_session().await?, read_token(&token_file)?);
+    let mut session = client.open_session().await?;
+    let token = read_token(&token_file)?;
     let (json, report) =
         request_report(&mut session, &token).await.map_err(|error| error.with_token_file(&token_file))?;
     session.close().await;
@@ -176,7 +177,10 @@ fn values(stats: overlay_core::values::ValueStats) -> Option<String> {
     ];
     let problems: String =
         problems.iter().filter(|(applies, _)| *applies).map(|(_, text)| format!("; {text}")).collect();
-    let (keys, deleted, used, limit) = (stats.values, stats.tombstones, bytes(stats.bytes), bytes(stats.max_bytes));
+    let keys = stats.values;
+    let deleted = stats.tombstones;
+    let used = bytes(stats.bytes);
+    let limit = bytes(stats.max_bytes);
     (stats.bytes > 0 || stats.unknown_sources > 0 || stats.has_wrong_clock).then(|| {
         format!("{keys} keys and {deleted} deleted, of at most {}; {used} of {limit}{problems}", stats.max_keys)
     })
@@ -233,7 +237,8 @@ fn table(report: &Report, unix_ms: u64) -> String {
     let _ = writeln!(out, "  messages     {} kept, {}", messages.held, bytes(messages.bytes));
     let _ = writeln!(out, "  history      {}, for subscribers that begin earlier or resume", age(messages.history_ms));
     if objects.memory_bytes > 0 {
-        let (kept, cached) = (objects.kept, objects.cached);
+        let kept = objects.kept;
+        let cached = objects.cached;
         let unpaired = if report.peers.is_empty() { kept } else { objects.unpaired };
         let room = format!("{} in memory, {} on disk", bytes(objects.memory_bytes), bytes(objects.disk_bytes));
         let _ =

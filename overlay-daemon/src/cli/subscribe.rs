@@ -40,7 +40,9 @@ pub(super) async fn run(args: SubscribeArgs) -> Result<(), CliError> {
     // Scripts wait for it before they publish.
     stderr::print_line(format_args!("subscribed to {names}"));
     let origin = token_file.read().ok().and_then(|token| UnverifiedClaims::of(&token).aud);
-    let (output, tenant, count) = (tokio::io::stdout(), args.tenant, args.count);
+    let output = tokio::io::stdout();
+    let tenant = args.tenant;
+    let count = args.count;
     let mut printer =
         Printer { output, format, tenant, origin, count, received: 0, state: StateReport::new(args.state) };
     let mut updates = pin!(updates(subscription));

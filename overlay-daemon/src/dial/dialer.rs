@@ -123,7 +123,9 @@ impl Dialer {
         let ends_ms = connection.peer_not_after_ms.min(keys.not_after_ms());
         let number = schedule.handle_session(ends_ms, connection.handshake_deadline);
         // Only the digest is passed on: a session must not keep replaced keys in memory.
-        let (context, index, trust_digest) = (self.context.sessions.clone(), self.index, keys.trust_digest());
+        let context = self.context.sessions.clone();
+        let index = self.index;
+        let trust_digest = keys.trust_digest();
         sessions.spawn(async move {
             session::run(&context, connection, Opened::ForGossip(index), trust_digest).await;
             number
@@ -144,12 +146,14 @@ impl Dialer {
     }
 
     async fn dial(&self, keys: &KeySet) -> Result<Connection, DialError> {
-        let (address, clock) = (&self.peer.address, self.context.sessions.clock);
+        let address = &self.peer.address;
+        let clock = self.context.sessions.clock;
         let config = self.context.sessions.config.of(self.peer.transport);
         match self.peer.transport {
             Transport::Tcp => dial(address, keys.client(), &config.get(), clock).await,
             Transport::Quic => {
-                let (keys, endpoints) = (keys.quic().map(QuicKeys::client), &self.context.quic_endpoints);
+                let keys = keys.quic().map(QuicKeys::client);
+                let endpoints = &self.context.quic_endpoints;
                 dial_quic(address, keys, &config.get(), clock, endpoints).await
             }
             Transport::Tor => {
@@ -202,7 +206,8 @@ mod tests {
         tokio::time::advance(Duration::from_secs(4)).await;
         for (cancelled, dropped) in [(true, false), (false, true), (true, true)] {
             let (sender, mut connected) = watch::channel(true);
-            let (retired, mut sessions) = (CancellationToken::new(), JoinSet::new());
+            let retired = CancellationToken::new();
+            let mut sessions = JoinSet::new();
             sessions.spawn(std::future::pending());
             if cancelled {
                 retired.cancel();

@@ -63,7 +63,8 @@ impl Dialers {
             if let Some(handle) = &old_handle {
                 handle.retired.cancel();
             }
-            let (old, new) = (old_table.get(index), self.table.get(index).cloned());
+            let old = old_table.get(index);
+            let new = self.table.get(index).cloned();
             let is_same_peer = old.map(|peer| &peer.name) == new.as_ref().map(|peer| &peer.name);
             if let Some(removed) = old.filter(|_| !is_same_peer) {
                 self.context.sessions.metrics.remove_peer(&removed.name);

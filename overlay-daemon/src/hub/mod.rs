@@ -92,7 +92,8 @@ impl Hub {
         let mut wake_at = clock.now();
         let mut timer = pin!(sleep_until(clock.instant_at(wake_at)));
         loop {
-            let (mut input, mut idle_writer) = (None, None);
+            let mut input = None;
+            let mut idle_writer = None;
             tokio::select! {
                 // Whichever wakes it, a turn serves both channels and the deadlines.
                 biased;

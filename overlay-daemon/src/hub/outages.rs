@@ -89,7 +89,8 @@ impl Outages {
             }
         }
         if let Some(cause) = self.doubt.as_mut().and_then(|outage| outage.poll_warning(now)) {
-            let (reason, detail) = (cause.label(), cause.detail());
+            let reason = cause.label();
+            let detail = cause.detail();
             tracing::warn!(reason, detail, "the daemon has not been current for a minute");
         }
     }

@@ -59,7 +59,8 @@ impl HubState {
         peers: Peers,
         heartbeat: watch::Sender<Heartbeat>,
     ) -> Self {
-        let (sessions, gossip_stats) = (HashMap::default(), GossipStats::default());
+        let sessions = HashMap::default();
+        let gossip_stats = GossipStats::default();
         Self {
             node,
             clock,
@@ -322,7 +323,8 @@ mod tests {
     #[test]
     fn f1_the_session_table_shrinks() {
         let mut table: HashMap<_, _, _> = (0..10_000).map(|n| (n, ())).collect();
-        let (mut capacity, mut steps) = (table.capacity(), 0);
+        let mut capacity = table.capacity();
+        let mut steps = 0;
         for n in 0..10_000 {
             table.remove(&n);
             shrink(&mut table);

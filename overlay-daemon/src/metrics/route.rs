@@ -52,7 +52,8 @@ impl Route {
         if !frame.flags.has(Flags::REQ) {
             return None;
         }
-        let (starts, ends) = (frame.flags.has(Flags::START), frame.flags.has(Flags::END));
+        let starts = frame.flags.has(Flags::START);
+        let ends = frame.flags.has(Flags::END);
         match frame.app {
             AppProto::CONTROL => Some(if established { Self::Ping } else { Self::Hello }),
             AppProto::PUBSUB if starts => match parse(&frame.payload)? {

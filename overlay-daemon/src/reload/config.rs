@@ -140,7 +140,8 @@ impl ConfigReloader {
                 // A request repeats problems that were already reported.
                 Ok(()) = requests.changed() => reported = None,
             }
-            let (files, running) = (self.files.clone(), self.config.clone());
+            let files = self.files.clone();
+            let running = self.config.clone();
             let read = move || {
                 let config = config_file::read_daemon(&files.config);
                 let peers = config_file::read_peers(&files.peers, Some(config.as_ref().unwrap_or(&running)));
@@ -170,7 +171,8 @@ impl ConfigReloader {
         config: Result<DaemonConfig, FileError>,
         peers: Result<PeersConfig, FileError>,
     ) -> Vec<String> {
-        let (old_config, old_peers) = (self.config.clone(), self.peers.clone());
+        let old_config = self.config.clone();
+        let old_peers = self.peers.clone();
         let mut problems = Vec::new();
         let peers = peers.map_err(|error| error.to_string()).and_then(|new| {
             let path = self.files.peers.display();
@@ -221,7 +223,8 @@ impl ConfigReloader {
         if policy == self.config.tls.key_exchange {
             return true;
         }
-        let (keys, unix_ms) = (Arc::clone(&self.keys), self.clock.unix_ms());
+        let keys = Arc::clone(&self.keys);
+        let unix_ms = self.clock.unix_ms();
         tokio::task::spawn_blocking(move || keys.set_key_exchange(policy, unix_ms)).await.unwrap_or(false)
     }
 

@@ -55,7 +55,8 @@ impl KeyReloader {
     }
 
     async fn reload(&self, repeats_errors: bool) {
-        let (keys, unix_ms) = (Arc::clone(&self.keys), self.clock.unix_ms());
+        let keys = Arc::clone(&self.keys);
+        let unix_ms = self.clock.unix_ms();
         let reload = move || {
             if repeats_errors {
                 keys.repeat_errors();
@@ -75,7 +76,9 @@ pub async fn forward_keys(keys: Arc<Keys>, hub: mpsc::Sender<Input>) {
     let mut updates = keys.subscribe();
     while updates.changed().await.is_ok() {
         let set = Arc::clone(&updates.borrow_and_update());
-        let (generation, token_keys, peer_tokens) = (set.generation(), set.token_keys(), set.peer_tokens());
+        let generation = set.generation();
+        let token_keys = set.token_keys();
+        let peer_tokens = set.peer_tokens();
         if hub.send(Input::Keys { generation, token_keys, peer_tokens }).await.is_err() {
             return;
         }
@@ -93,7 +96,8 @@ mod tests {
     /// Paused time stands still while the watch has its thread, so no timer causes these reloads.
     #[tokio::test(start_paused = true)]
     async fn replaced_files_are_loaded_after_a_change_or_on_request() {
-        let (ca, issuer) = (TestCa::new(), TokenIssuer::new());
+        let ca = TestCa::new();
+        let issuer = TokenIssuer::new();
         let files = || KeyVolume::files(&ca, &issuer, LeafOptions::default());
         let mut volume = KeyVolume::new(&files());
         let clock = Clock::start();

@@ -29,7 +29,8 @@ pub(super) struct FileWatch {
 
 impl FileWatch {
     pub(super) fn start(paths: Vec<PathBuf>, interval: Duration) -> Self {
-        let ((running, stopped), (changed, changes)) = (sync_channel(0), watch::channel(()));
+        let (running, stopped) = sync_channel(0);
+        let (changed, changes) = watch::channel(());
         let mut files = Files::new(paths);
         let thread = tokio::task::spawn_blocking(move || {
             while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {

@@ -156,16 +156,20 @@ impl Starter {
         let Self { keys, sessions, accept_health, shutdown, tasks, .. } = self;
         let accept_loops = &mut tasks.accept_loops;
         for listener in [Some(listeners.tls), listeners.onion].into_iter().flatten() {
-            let (keys, sessions, health) = (Arc::clone(keys), sessions.clone(), accept_health.clone());
+            let keys = Arc::clone(keys);
+            let sessions = sessions.clone();
+            let health = accept_health.clone();
             let accept = accept_tls(listener, keys, sessions, health, shutdown.clone(), runtimes.sessions.clone());
             accept_loops.spawn_on(accept, &runtimes.handshakes);
         }
         if let Some(listener) = listeners.quic {
-            let (keys, sessions) = (Arc::clone(keys), sessions.clone());
+            let keys = Arc::clone(keys);
+            let sessions = sessions.clone();
             let accept = accept_quic(listener, keys, sessions, shutdown.clone(), runtimes.sessions.clone());
             accept_loops.spawn_on(accept, &runtimes.quic);
         }
-        let (sessions, health) = (sessions.clone(), accept_health.clone());
+        let sessions = sessions.clone();
+        let health = accept_health.clone();
         accept_loops.spawn(accept_local(listeners.local, sessions, health, shutdown.clone()));
         tasks.servers.spawn_on(admin::serve(listeners.admin, admin, shutdown.all.clone()), &runtimes.sessions.workers);
     }

@@ -45,7 +45,8 @@ impl SessionContext {
         clock: Clock,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let (read_bytes, next_id) = (ByteCounter::default(), Arc::new(AtomicU64::new(1)));
+        let read_bytes = ByteCounter::default();
+        let next_id = Arc::new(AtomicU64::new(1));
         Self { hub, idle_writers, verifier, config, clock, metrics, read_bytes, next_id }
     }
 

@@ -126,12 +126,14 @@ async fn run_tasks<S>(
 ) where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
-    let (id, principal) = (context.next_id(), session.principal.clone());
+    let id = context.next_id();
+    let principal = session.principal.clone();
     // Names the session in its log lines. The span has the level debug, like those lines, because the
     // memory of spans is never freed. A session that opened before debug logging was enabled has no span.
     let span = tracing::debug_span!("session", session = id.0);
     span.in_scope(|| {
-        let (transport, dialed) = (Transport::label_of(session.transport), session.dialed_peer.is_some());
+        let transport = Transport::label_of(session.transport);
+        let dialed = session.dialed_peer.is_some();
         tracing::debug!(identity = %principal, transport, group = session.key_exchange, dialed, "session opened");
     });
     let (writer, first_batch) = oneshot::channel();

@@ -199,7 +199,8 @@ enum ReadEnd {
 /// Reads and drops what still arrives, until the other side closes. After [`MAX_DISCARDED_BYTES`] it stops
 /// reading, and waits until the session ends.
 async fn discard<R: AsyncRead + Unpin>(mut read: R) -> TaskEnd {
-    let (mut buffer, mut left) = (BytesMut::with_capacity(SMALL_READ_BYTES), MAX_DISCARDED_BYTES);
+    let mut buffer = BytesMut::with_capacity(SMALL_READ_BYTES);
+    let mut left = MAX_DISCARDED_BYTES;
     while left > 0 {
         buffer.clear();
         match read.read_buf(&mut buffer).await {

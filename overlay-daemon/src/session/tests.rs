@@ -44,7 +44,8 @@ impl Daemon {
     }
 
     fn with_capacity(inputs: usize, change: impl FnOnce(&mut DaemonConfig)) -> Self {
-        let (clock, issuer) = (Clock::start(), TokenIssuer::new());
+        let clock = Clock::start();
+        let issuer = TokenIssuer::new();
         let volume = KeyVolume::new(&KeyVolume::files(&TestCa::new(), &issuer, LeafOptions::default()));
         let (tls, token) = volume.config(KeyExchange::RequireHybrid);
         let keys = Keys::load(&tls, &token, clock.unix_ms()).unwrap();
@@ -55,7 +56,8 @@ impl Daemon {
         let identity = keys.current().identity().clone();
         let node = Node::new(config.clone(), &peers, identity, Incarnation(7), clock.now());
         let metrics = Arc::new(Metrics::new(true, "").unwrap());
-        let ((hub, inputs), (idle_writers, waiting_writers)) = (mpsc::channel(inputs), mpsc::channel(QUEUE_CAPACITY));
+        let (hub, inputs) = mpsc::channel(inputs);
+        let (idle_writers, waiting_writers) = mpsc::channel(QUEUE_CAPACITY);
         let (heartbeat, heartbeats) = watch::channel(Heartbeat::default());
         let live_config = LiveConfig::from(TransportConfig::tcp(&config));
         let context = SessionContext::new(hub, idle_writers, keys.verifier(), live_config, clock, Arc::clone(&metrics));
@@ -241,7 +243,8 @@ async fn z4_comp_before_hello_closes_the_connection() {
 #[tokio::test(start_paused = true)]
 async fn f6_a_flood_is_slowed_down_and_then_closed() {
     let mut daemon = Daemon::new();
-    let (mut flood, mut honest) = (daemon.connect(), daemon.connect());
+    let mut flood = daemon.connect();
+    let mut honest = daemon.connect();
     assert_eq!((flood.request(&hello()).await, honest.request(&hello()).await), (200, 200));
     let empty = codec::encoded(&frame(Flags::default(), AppProto::PUBSUB, 9, Bytes::new())).unwrap();
     let (mut read, mut write) = tokio::io::split(flood.stream);
@@ -255,7 +258,8 @@ async fn f6_a_flood_is_slowed_down_and_then_closed() {
     });
     let mut answers = JoinSet::new();
     answers.spawn(async move {
-        let (mut inbox, mut last) = (BytesMut::new(), 0);
+        let mut inbox = BytesMut::new();
+        let mut last = 0;
         while matches!(read.read_buf(&mut inbox).await, Ok(1..)) {
             while let Some(frame) = codec::decode(&mut inbox).unwrap() {
                 last = frame.code;
@@ -276,7 +280,8 @@ async fn f6_a_flood_is_slowed_down_and_then_closed() {
     let sent = tasks.join_next().await.unwrap().unwrap();
     // The burst, what accumulates between two pauses and in the hub's queue, what fits into pipe and
     // buffer, and what is discarded after the close.
-    let (a_pause, held) = (100 + QUEUE_CAPACITY as u64, (2 * 64 * 1024 + MAX_DISCARDED_BYTES as u64) / 38);
+    let a_pause = 100 + QUEUE_CAPACITY as u64;
+    let held = (2 * 64 * 1024 + MAX_DISCARDED_BYTES as u64) / 38;
     assert!(sent <= 4_000 + 102 * a_pause + held, "{sent} frames were taken");
     assert!((95..130).contains(&answered), "after ten seconds: {answered}");
 }

@@ -75,7 +75,9 @@ async fn send<W: AsyncWrite + Unpin>(batch: Batch, write: &mut W, context: &Sess
 /// Encodes the frames of one write into `out`: at most [`WRITE_BYTES`], or a single larger frame. If the
 /// last payload is large, it is returned instead of copied.
 fn encode_write(frames: &mut std::vec::IntoIter<Frame>, out: &mut BytesMut) -> Result<Bytes, FrameError> {
-    let (mut count, mut bytes, mut ends_large) = (0, 0, false);
+    let mut count = 0;
+    let mut bytes = 0;
+    let mut ends_large = false;
     for frame in frames.as_slice() {
         if ends_large || (count > 0 && bytes + frame.wire_len() > WRITE_BYTES) {
             break;

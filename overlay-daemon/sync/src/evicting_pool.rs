@@ -136,7 +136,8 @@ mod models {
     #[test]
     fn a_value_has_one_owner() {
         loom::model(|| {
-            let (count, pool) = (Arc::new(AtomicU64::new(0)), EvictingPool::default());
+            let count = Arc::new(AtomicU64::new(0));
+            let pool = EvictingPool::default();
             let (oldest, is_dropped) = notice();
             let entry = pool.insert(2, oldest, Some(Counted::new(&count))).unwrap();
             let newcomer = thread::spawn({
@@ -157,10 +158,12 @@ mod models {
     #[test]
     fn the_pool_never_exceeds_its_capacity() {
         loom::model(|| {
-            let (count, pool) = (Arc::new(AtomicU64::new(0)), EvictingPool::default());
+            let count = Arc::new(AtomicU64::new(0));
+            let pool = EvictingPool::default();
             let first = pool.insert(1, notice().0, Some(Counted::new(&count))).unwrap();
             let second = thread::spawn({
-                let (pool, value) = (pool.clone(), Counted::new(&count));
+                let pool = pool.clone();
+                let value = Counted::new(&count);
                 move || {
                     let entry = pool.insert(1, notice().0, Some(value)).unwrap();
                     assert!(pool.len() <= 1);

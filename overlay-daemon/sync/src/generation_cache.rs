@@ -110,9 +110,11 @@ mod models {
     #[test]
     fn no_result_outlives_its_generation() {
         loom::model(|| {
-            let (cache, keys) = (GenerationCache::new(NonZeroUsize::MIN), Arc::new(AtomicU64::new(1)));
+            let cache = GenerationCache::new(NonZeroUsize::MIN);
+            let keys = Arc::new(AtomicU64::new(1));
             let verify = {
-                let (cache, keys) = (cache.clone(), Arc::clone(&keys));
+                let cache = cache.clone();
+                let keys = Arc::clone(&keys);
                 move || {
                     let current = keys.load(Ordering::Acquire);
                     let result = cache.get(current, &(), 0).unwrap_or_else(|| {

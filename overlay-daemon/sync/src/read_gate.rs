@@ -51,9 +51,11 @@ mod models {
     #[test]
     fn a_frame_after_the_answer_finds_the_session_established() {
         loom::model(|| {
-            let (gate, answered) = (Arc::new(ReadGate::default()), Arc::new(AtomicBool::new(false)));
+            let gate = Arc::new(ReadGate::default());
+            let answered = Arc::new(AtomicBool::new(false));
             let hub = thread::spawn({
-                let (gate, answered) = (Arc::clone(&gate), Arc::clone(&answered));
+                let gate = Arc::clone(&gate);
+                let answered = Arc::clone(&answered);
                 move || {
                     gate.set_established();
                     gate.pause_until(7);

@@ -58,7 +58,8 @@ pub struct TransportConfigs {
 
 impl From<&DaemonConfig> for TransportConfigs {
     fn from(config: &DaemonConfig) -> Self {
-        let (tcp, tor) = (TransportConfig::tcp(config), &config.tor);
+        let tcp = TransportConfig::tcp(config);
+        let tor = &config.tor;
         let tor_config = TransportConfig {
             handshake_timeout: Duration::from_millis(tor.handshake_timeout_ms),
             read_timeout: Duration::from_millis(tor.read_timeout_ms),

@@ -55,9 +55,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_new_connection_evicts_the_oldest() {
-        let (pending, descriptors) = (PendingConnections::default(), DescriptorLimit::new(64));
+        let pending = PendingConnections::default();
+        let descriptors = DescriptorLimit::new(64);
         let insert = || pending.insert(2, descriptors.try_acquire()).unwrap();
-        let (mut first, second) = (insert(), insert());
+        let mut first = insert();
+        let second = insert();
         drop(second);
         let mut third = insert();
         assert_eq!(pending.len(), 2);
@@ -74,7 +76,8 @@ mod tests {
     /// that of a connection with a ClientHello.
     #[tokio::test]
     async fn s3_descriptors_are_taken_from_pending_connections_only() {
-        let (pending, descriptors) = (PendingConnections::default(), DescriptorLimit::new(2));
+        let pending = PendingConnections::default();
+        let descriptors = DescriptorLimit::new(2);
         let mut silent = pending.insert(10, descriptors.try_acquire()).unwrap();
         assert!(descriptors.try_acquire().is_none());
         let sends_hello = pending.insert(10, None).expect("evicts the silent one");

@@ -117,7 +117,8 @@ async fn connect(server: &Keys, client: &Arc<ClientConfig>) -> Outcome {
 async fn key_exchange_follows_the_policies() {
     use KeyExchange::{Classical, PreferHybrid, RequireHybrid};
     let ca = TestCa::new();
-    let (hybrid, classical) = (Some(KeyExchangeGroup::Hybrid), Some(KeyExchangeGroup::Classical));
+    let hybrid = Some(KeyExchangeGroup::Hybrid);
+    let classical = Some(KeyExchangeGroup::Classical);
     for (server, dialer, expected) in [
         (RequireHybrid, RequireHybrid, hybrid),
         (RequireHybrid, PreferHybrid, hybrid),
@@ -146,7 +147,8 @@ async fn key_exchange_follows_the_policies() {
 /// Each client has one thing wrong. It is counted with the reason `tls`, and gets an alert if TLS has one.
 #[tokio::test]
 async fn invalid_clients_are_rejected() {
-    let (ca, foreign) = (TestCa::new(), TestCa::new());
+    let ca = TestCa::new();
+    let foreign = TestCa::new();
     let server = keys(&ca, KeyExchange::RequireHybrid);
     let tls13 = &[&rustls::version::TLS13];
     let tls12 = &[&rustls::version::TLS12];
@@ -190,7 +192,8 @@ async fn invalid_clients_are_rejected() {
 
 #[tokio::test]
 async fn a_server_of_another_ca_is_rejected() {
-    let (ca, foreign) = (TestCa::new(), TestCa::new());
+    let ca = TestCa::new();
+    let foreign = TestCa::new();
     let server = keys(&foreign, KeyExchange::RequireHybrid);
     let (accepted, client_error) = connect(&server, &client(&ca, KeyExchange::RequireHybrid)).await;
     assert_eq!(accepted.unwrap_err().reason(), Some(Reason::Tls));
@@ -212,13 +215,15 @@ async fn sessions_are_never_resumed() {
 #[tokio::test]
 async fn a_failed_dial_names_the_address() {
     let ca = TestCa::new();
-    let (server, clock) = (keys(&ca, KeyExchange::RequireHybrid), Clock::start());
+    let server = keys(&ca, KeyExchange::RequireHybrid);
+    let clock = Clock::start();
     let tls = client(&ca, KeyExchange::RequireHybrid);
     let mut listener = listener(CONFIG).await;
     let address = listener.local_addr().unwrap().to_string();
     let accept = async { listener.accept().await.unwrap().handshake(&server.current()).await };
     let (accepted, dialed) = tokio::join!(accept, dial(&address, &tls, &CONFIG, clock));
-    let (accepted, dialed) = (accepted.unwrap(), dialed.unwrap());
+    let accepted = accepted.unwrap();
+    let dialed = dialed.unwrap();
     assert_eq!((accepted.peer.as_str(), dialed.peer.as_str()), (DAEMON, DAEMON));
     assert_eq!((accepted.group, dialed.group), (KeyExchangeGroup::Hybrid, KeyExchangeGroup::Hybrid));
     assert_eq!(dialed.peer_not_after_ms / 1_000, 13_569_465_600, "the leaf's end, 2400-01-01");
@@ -292,13 +297,15 @@ async fn t7_waiting_handshakes_are_limited() {
     let mut tls = rustls::ClientConnection::new(client(&ca, KeyExchange::RequireHybrid), name).unwrap();
     let mut hello = Vec::new();
     tls.write_tls(&mut hello).unwrap();
-    let (mut clients, mut handshakes) = (Vec::new(), tokio::task::JoinSet::new());
+    let mut clients = Vec::new();
+    let mut handshakes = tokio::task::JoinSet::new();
     let key_set = server.current();
     for _ in 0..20 {
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(&hello).await.unwrap(); // and nothing more
         clients.push(client);
-        let (accepted, keys) = (listener.accept().await.unwrap(), Arc::clone(&key_set));
+        let accepted = listener.accept().await.unwrap();
+        let keys = Arc::clone(&key_set);
         handshakes.spawn(async move { accepted.handshake(&keys).await });
     }
     for _ in 0..3 {

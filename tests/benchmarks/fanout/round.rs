@@ -55,11 +55,17 @@ impl Round {
         span: Duration,
         connect: impl FnOnce() -> Result<G>,
     ) -> Result<Self> {
-        let (unconnected, mut clients) = (loopback_bytes()?, connect()?);
-        let (before, wire) = (clients.run(WARM_UP)?, loopback_bytes()?);
-        let (began, server, generator) = (now(), cpu_time(process)?, cpu_time(clients.process())?);
-        let (delivered, wire) = ((clients.run(span)? - before) as f64, loopback_bytes()? - wire);
-        let (server, generator) = (cpu_time(process)? - server, cpu_time(clients.process())? - generator);
+        let unconnected = loopback_bytes()?;
+        let mut clients = connect()?;
+        let before = clients.run(WARM_UP)?;
+        let wire = loopback_bytes()?;
+        let began = now();
+        let server = cpu_time(process)?;
+        let generator = cpu_time(clients.process())?;
+        let delivered = (clients.run(span)? - before) as f64;
+        let wire = loopback_bytes()? - wire;
+        let server = cpu_time(process)? - server;
+        let generator = cpu_time(clients.process())? - generator;
         let elapsed = began.elapsed().as_secs_f64();
         ensure!(delivered > 0.0, "nothing was delivered");
         // Messages in queues distort the bytes of a span by some percent; handshakes add far less to the total.

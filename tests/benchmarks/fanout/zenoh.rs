@@ -25,7 +25,8 @@ impl Clients {
     pub(super) fn connect(router: &Server, shape: Shape) -> Result<Self> {
         let (control, theirs) = UnixStream::pair()?;
         control.set_read_timeout(Some(DEADLINE))?;
-        let (input, output) = (OwnedFd::from(theirs.try_clone()?), OwnedFd::from(theirs));
+        let input = OwnedFd::from(theirs.try_clone()?);
+        let output = OwnedFd::from(theirs);
         let folder = router.folder.path();
         let process = Process::start("zenoh's clients", &peers_program()?, &folder.join("clients.log"), |command| {
             command.stdin(input).stdout(output).arg("zenoh-clients").arg(folder);

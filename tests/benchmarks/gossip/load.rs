@@ -85,7 +85,8 @@ impl Load {
             epoll::add(&poll, &stream, EventData::new_u64(index as u64), EventFlags::IN)?;
             clients.push(Client { stream, read: BytesMut::new(), unsent: BytesMut::new() });
         }
-        let (in_flight, buffer) = (BTreeMap::new(), read_buffer());
+        let in_flight = BTreeMap::new();
+        let buffer = read_buffer();
         // No payload repeats one of an earlier load: iroh-gossip would drop it as a duplicate.
         let next = UNIX_EPOCH.elapsed()?.as_micros().try_into()?;
         Ok(Self { dialect: mesh.dialect(), clients, publishers, poll, next, in_flight, buffer })
@@ -93,7 +94,8 @@ impl Load {
 
     /// Publishes for `span`, and waits until the messages are at all nodes or lost.
     pub(super) fn run(&mut self, pace: Pace, span: Duration) -> Result<Round> {
-        let (mut round, began) = (Round::default(), now());
+        let mut round = Round::default();
+        let began = now();
         let mut events = Vec::with_capacity(self.clients.len());
         loop {
             let elapsed = began.elapsed();

@@ -11,7 +11,8 @@ pub(crate) struct Figure<'a> {
 
 /// The figure in `column` of the one row that has both `keys` as cells.
 pub(crate) fn figure<'a>(text: &'a str, keys: [&str; 2], column: &str) -> Result<Figure<'a>> {
-    let (mut index, mut found) = (None, Vec::new());
+    let mut index = None;
+    let mut found = Vec::new();
     for line in text.lines() {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
         match index {

@@ -48,7 +48,8 @@ pub(super) struct Table {
 impl Table {
     pub(super) fn print(&self) {
         let [processes, over_http, total] = [self.processes, self.over_http, self.total].map(|count| count as f64);
-        let (alone, micros) = (&self.alone, |cpu: Duration| cpu.as_secs_f64() * 1e6);
+        let alone = &self.alone;
+        let micros = |cpu: Duration| cpu.as_secs_f64() * 1e6;
         let titles: Vec<&str> = self.columns.iter().map(|column| column.title.as_str()).collect();
         println!("| | {} |\n| --- |{}", titles.join(" | "), " --- |".repeat(titles.len()));
         self.row("messages a second that reached everybody", 1, |c| [c.per_second(c.messages())]);

@@ -26,7 +26,8 @@ pub(super) struct Activity {
 impl Activity {
     /// Sums since the start of the processes.
     pub(super) fn of(fleet: &crate::fleet::Fleet) -> Result<Self> {
-        let (sidecars, daemons) = (&fleet.sidecar_ids(), fleet.daemon_ids());
+        let sidecars = &fleet.sidecar_ids();
+        let daemons = fleet.daemon_ids();
         let cpu = |processes: &[u32]| processes.iter().copied().map(cpu_time).sum::<Result<Duration>>();
         Ok(Self {
             generator: cpu_time(std::process::id())?,
@@ -82,8 +83,8 @@ pub(super) fn ensure_memory_for(processes: usize, clients: usize) -> Result<()> 
 
 /// Fails unless this process may open a connection for each subscriber.
 pub(super) fn ensure_descriptors_for(subscribers: usize) -> Result<()> {
-    let (needed, limit) =
-        (subscribers as u64 + SPARE_DESCRIPTORS, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
+    let needed = subscribers as u64 + SPARE_DESCRIPTORS;
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     ensure!(needed <= limit, "{subscribers} subscribers need {needed} open files, and `ulimit -Hn` allows {limit}");
     Ok(())
 }

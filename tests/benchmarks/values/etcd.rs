@@ -20,7 +20,8 @@ const SERIALIZABLE: [u8; 2] = [7 << 3, 1];
 
 /// A field of a protocol buffer that has bytes or a message.
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
-    let (mut bytes, mut length) = (vec![number << 3 | 2], content.len());
+    let mut bytes = vec![number << 3 | 2];
+    let mut length = content.len();
     while length >= 128 {
         bytes.push(length as u8 | 128);
         length >>= 7;
@@ -52,7 +53,8 @@ pub(super) struct Etcd {
 
 impl Etcd {
     pub(super) fn start() -> Result<Self> {
-        let (program, folder) = (Kubernetes::find(Reach::Loopback)?.program("etcd"), local_mesh::runtime_folder()?);
+        let program = Kubernetes::find(Reach::Loopback)?.program("etcd");
+        let folder = local_mesh::runtime_folder()?;
         let ports = free_ports::<6>()?;
         let urls = ports.map(|port| format!("http://127.0.0.1:{port}"));
         let cluster = (0..3).map(|index| format!("m{index}={}", urls[3 + index])).collect::<Vec<_>>().join(",");
@@ -89,7 +91,8 @@ impl Etcd {
             .initial_window_size(WINDOW)
             .initial_connection_window_size(WINDOW)
             .handshake(stream);
-        let ((client, connection), (near, far)) = (handshake.await?, duplex(1 << 20));
+        let (client, connection) = handshake.await?;
+        let (near, far) = duplex(1 << 20);
         self.connections.spawn(async { Ok(connection.await?) });
         self.connections.spawn(call(client, method, far));
         Ok(Wire::new(near))

@@ -34,7 +34,8 @@ struct Read {
 }
 
 fn read(stream: &[u8], step: usize) -> Read {
-    let (mut buf, mut frames) = (BytesMut::new(), Vec::new());
+    let mut buf = BytesMut::new();
+    let mut frames = Vec::new();
     let mut error = None;
     for (n, bytes) in stream.chunks(step).enumerate() {
         buf.extend_from_slice(bytes);

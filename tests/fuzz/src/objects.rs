@@ -27,7 +27,9 @@ static HONEST: LazyLock<Option<(Description, Vec<ObjectRecord>)>> = LazyLock::ne
     let mut builder = TreeBuilder::default();
     pieces.iter().try_for_each(|piece| builder.push(piece.clone()).map(drop))?;
     let (tree, size_proof) = builder.finish()?;
-    let (layout, name, all) = (tree.layout(), tree.layout().name, vec![0..1, 1..3]);
+    let layout = tree.layout();
+    let name = tree.layout().name;
+    let all = vec![0..1, 1..3];
     let description = Description {
         layout,
         size_proof,
@@ -79,7 +81,8 @@ pub fn objects(data: &[u8]) {
     assert!(HONEST.is_some());
     let Some((Description { layout, .. }, records)) = &*HONEST else { return };
     let time = |ms| Time { now: Millis(ms), unix_ms: ms };
-    let (mut engine, mut ms) = (Engine::new((Incarnation(9), 3), LIMITS, None, time(0)), 0);
+    let mut engine = Engine::new((Incarnation(9), 3), LIMITS, None, time(0));
+    let mut ms = 0;
     let stream = |session| StreamId { session, corr_id: 1 };
     for &[number, step, offset, bits] in data.as_chunks().0.iter().take(256) {
         let id = stream(u64::from(number % 7));

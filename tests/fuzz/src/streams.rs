@@ -125,7 +125,8 @@ impl Pair {
     }
 
     fn timeout(&mut self, side: usize) {
-        let (now, session) = (self.now, &mut self.sides[side].session);
+        let now = self.now;
+        let session = &mut self.sides[side].session;
         match session.handle_timeout(now) {
             Ok(TimerAction::Nothing) => {
                 assert!(session.poll_timeout().is_none_or(|at| at > now), "the timer would fire at once again")
@@ -177,7 +178,8 @@ impl Pair {
     }
 
     fn handle(&mut self, side: usize, event: Event) {
-        let (receiver, other) = (side, 1 - side);
+        let receiver = side;
+        let other = 1 - side;
         let session = &mut self.sides[receiver].session;
         let answer = match event {
             Event::Hello(frame, _) => {

@@ -96,7 +96,8 @@ fn permits(claims: &Claims, grant: &Grant) {
     for tenant in [TenantId(0), TenantId(1)] {
         let is_listed = claims.tenants.contains(&tenant);
         for topic in topics.iter().flatten() {
-            let (publish, subscribe) = (covers(&claims.publish, topic), covers(&claims.subscribe, topic));
+            let publish = covers(&claims.publish, topic);
+            let subscribe = covers(&claims.subscribe, topic);
             let filter = topic.into();
             assert_eq!(grant.permit(Action::Publish(&filter), tenant).is_ok(), is_listed && publish);
             assert_eq!(grant.permit(Action::Subscribe(&filter), tenant).is_ok(), is_listed && subscribe);

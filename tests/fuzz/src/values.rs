@@ -58,8 +58,9 @@ pub fn values(data: &[u8]) {
     let sources = "r*".parse().into_iter().collect();
     let limits =
         ValueLimits { memory_bytes: 1 << 20, max_keys: MAX_KEYS, max_ttl_ms: 60_000, tombstone_ms: 10_000, sources };
-    let (mut engine, mut sent, mut view) =
-        (Engine::new(Incarnation(1), limits, &[TENANT]), Sent::default(), View::default());
+    let mut engine = Engine::new(Incarnation(1), limits, &[TENANT]);
+    let mut sent = Sent::default();
+    let mut view = View::default();
     let mut gossip = gossip::Engine::new(
         (Incarnation(1), "a".into()),
         Gossip::defaults(Profile::Micronode),

@@ -112,7 +112,8 @@ fn a_gap_needs_a_fault() {
 #[test]
 fn a_current_subscription_lacks_no_old_message() {
     let with = |notice, connection| {
-        let (first, late) = ((0, 1, Content::Current), (60, connection, message(3)));
+        let first = (0, 1, Content::Current);
+        let late = (60, connection, message(3));
         violations(&[first, (4, 1, message(1)), (5, 1, notice), (50, connection, message(2)), late])
     };
     assert_eq!(with(Content::Current, 1), [FalselyCurrent { at: seconds(50), lacked: id(3) }]);

@@ -73,12 +73,14 @@ fn a_signal_reaches_the_command() -> Result<()> {
 fn edits_apply_while_it_runs_and_keep_addresses_and_objects() -> Result<()> {
     let manifest = |spec: &str| one_mesh("mesh", Profile::Micronode, &format!("readiness: {{minPeers: 1}}, {spec}"));
     let mesh = Mesh::start(&manifest("replicas: 2, sidecar: {publish: [a]}"))?;
-    let (daemons, sidecar) = (mesh.ready()?, mesh.event("ready")?["sidecars"][0].take());
+    let daemons = mesh.ready()?;
+    let sidecar = mesh.event("ready")?["sidecars"][0].take();
     let text = |key: &str| sidecar[key].as_str().context("no sidecar");
     let address = text("url")?.trim_start_matches("http://").parse()?;
     let publish =
         || anyhow::Ok(http::post(address, "/topics/b", &fs::read_to_string(text("token_file")?)?, "x")?.status);
-    let (first, name) = (mesh.process_of(&daemons[0])?, objects::put(&daemons[0].socket, 1_000)?);
+    let first = mesh.process_of(&daemons[0])?;
+    let name = objects::put(&daemons[0].socket, 1_000)?;
     let changes = || anyhow::Ok(mesh.events()?.into_iter().filter(|event| event["event"] == "changed"));
     let edit = |spec: &str| {
         let before = changes()?.count();

@@ -23,7 +23,8 @@ fn start(folder: &Path) -> Result<Daemon> {
 fn objects_outlast_a_kill_and_a_damaged_one_is_dropped() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut daemon = start(folder.path())?;
-    let (damaged, intact) = (objects::put(&daemon.socket(), 2_000_000)?, objects::put(&daemon.socket(), 2_000_001)?);
+    let damaged = objects::put(&daemon.socket(), 2_000_000)?;
+    let intact = objects::put(&daemon.socket(), 2_000_001)?;
     daemon.process.kill()?;
     let mut bytes = fs::read(folder.path().join("1.object"))?;
     bytes[1_000_000] ^= 1;

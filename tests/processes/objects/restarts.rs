@@ -47,7 +47,9 @@ fn an_object_beyond_memory_reaches_all_while_one_after_another_is_killed() -> Re
         Mesh::start(&one_mesh("mesh", Profile::Macronode, &spec).replace("limits: {", "limits: {memory: 128Mi, "))?;
     let daemons = mesh.ready()?;
     let [killed @ .., from, to] = &daemons[..] else { return Err(anyhow!("too few daemons")) };
-    let (name, started, mut peak) = (objects::put(&daemons[0].socket, size)?, wait::now(), 0);
+    let name = objects::put(&daemons[0].socket, size)?;
+    let started = wait::now();
+    let mut peak = 0;
     let get_everywhere = || {
         thread::scope(|scope| {
             let gets =
@@ -88,7 +90,8 @@ fn an_object_beyond_memory_reaches_all_while_one_after_another_is_killed() -> Re
 #[test]
 fn peers_that_reach_each_other_one_way_go_on_after_a_token_expires() -> Result<()> {
     let authority = Arc::new(Authority::new()?);
-    let (silent, lasting) = (std::net::TcpListener::bind("127.0.0.1:0")?, Authority::claims(NODE)?);
+    let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let lasting = Authority::claims(NODE)?;
     let start = |name: &str, peer: &str, address: std::net::SocketAddr| {
         let peer = Peer {
             name: peer.into(),

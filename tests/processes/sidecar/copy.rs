@@ -273,7 +273,8 @@ async fn the_library_reads_from_a_copy_if_it_is_asked_to_and_follows_its_token_f
     grant("*")?;
     let file = TokenFile { label: "token", path: path.clone() };
     let plain = Client::new(Endpoint::from(&*target.daemon.socket), file).values();
-    let (flag, secret) = ("flags/a".parse()?, "secret".parse()?);
+    let flag = "flags/a".parse()?;
+    let secret = "secret".parse()?;
     plain.get(&flag).await?;
     plain.get(&flag).await?;
     ensure!((plain.copy_stats().reads_from_copy, plain.copy_stats().entries) == (0, 0));

@@ -66,9 +66,11 @@ fn a_subscription_says_when_its_daemon_is_silent_and_when_it_is_back() -> Result
 fn publishers_and_subscriptions_leave_a_silent_daemon() -> Result<()> {
     let spec = r#"replicas: 3, readiness: {minPeers: 2}, sidecar: {publish: ["*"], subscribe: ["*"]}"#;
     let mesh = Mesh::start(&one_mesh("mesh", Profile::Micronode, spec))?;
-    let (daemons, ready) = (mesh.ready()?, mesh.event("ready")?);
+    let daemons = mesh.ready()?;
+    let ready = mesh.event("ready")?;
     let [url, token] = ["url", "token_file"].map(|key| ready["sidecars"][0][key].as_str().context("no sidecar"));
-    let (url, token) = (url?, format!("Bearer {}", fs::read_to_string(token?)?.trim()));
+    let url = url?;
+    let token = format!("Bearer {}", fs::read_to_string(token?)?.trim());
     let request = agent().get(format!("{url}/messages?topic=news&positions=true"));
     let response = request.header("authorization", &token).header("accept", "application/x-ndjson").call()?;
     let mut lines = BufReader::new(response.into_body().into_reader()).lines().map(|line| Ok(line?));

@@ -24,7 +24,8 @@ fn objects_are_answered_as_documented() -> Result<()> {
     let document: Value = send("GET", "/openapi.json", "", &[])?.body_mut().read_json()?;
     let content = "0123456789".repeat(200_000);
     let name = ObjectName::of(content.as_bytes());
-    let (path, etag) = (&format!("/objects/{name}")[..], &format!("\"{name}\"")[..]);
+    let path = &format!("/objects/{name}")[..];
+    let etag = &format!("\"{name}\"")[..];
     let mut created = send("PUT", "/objects?ttl=2h", &content, &[("content-type", "text/csv")])?;
     ensure!(created.status() == 201 && created.headers()["location"] == path, "{created:?}");
     let stored = created.body_mut().read_json()?;
@@ -32,7 +33,8 @@ fn objects_are_answered_as_documented() -> Result<()> {
     let extended: Value = send("PATCH", &format!("{path}?ttl=1d12h"), "", &[])?.body_mut().read_json()?;
     ensure!(extended["expires"].as_str() > stored["expires"].as_str(), "{extended}");
     ensure!(send("HEAD", path, "", &[])?.headers()["overlay-expires"].to_str().ok() == extended["expires"].as_str());
-    let (problem, weak) = (("content-type", "application/problem+json"), &format!("W/{etag}")[..]);
+    let problem = ("content-type", "application/problem+json");
+    let weak = &format!("W/{etag}")[..];
     for (method, path, headers, status, (header, value), body) in [
         ("GET", path, &[][..], 200, ("content-type", "text/csv"), &content[..]),
         ("HEAD", path, &[], 200, ("content-length", "2000000"), ""),
@@ -70,7 +72,8 @@ fn objects_are_answered_as_documented() -> Result<()> {
 #[test]
 fn responses_that_nobody_reads_make_way_and_go_on_later() -> Result<()> {
     let target = Target::start(Profile::Micronode)?;
-    let (token, name) = (target.token()?, objects::put(&target.daemon.socket, 24 << 20)?);
+    let token = target.token()?;
+    let name = objects::put(&target.daemon.socket, 24 << 20)?;
     let get = || target.sidecar.send("GET", &format!("/objects/{name}"), "", &[("authorization", &token)]);
     let unread: Vec<_> = (0..18).map(|_| get()).collect::<Result<_>>()?;
     ensure!(unread.iter().all(|response| response.status() == 200));
@@ -100,7 +103,8 @@ fn a_body_that_does_not_match_its_digest_is_not_stored() -> Result<()> {
     let target = Target::start(Profile::Micronode)?;
     let token = target.token()?;
     let digest = |algorithm, body: &str| STANDARD.encode(digest::digest(algorithm, body.as_bytes()));
-    let (sha256, sha512) = (digest(&SHA256, "meant"), digest(&SHA512, "meant"));
+    let sha256 = digest(&SHA256, "meant");
+    let sha512 = digest(&SHA512, "meant");
     let hexadecimal: String = STANDARD.decode(&sha256)?.iter().map(|byte| format!("{byte:02x}")).collect();
     let put = |fields: &str, body: &str, trailers: &str| -> Result<String> {
         let mut stream = TcpStream::connect(target.sidecar.address)?;
@@ -124,7 +128,8 @@ fn a_body_that_does_not_match_its_digest_is_not_stored() -> Result<()> {
         (format!("Content-Digest: sha-256={hexadecimal}"), String::new()),
         ("Trailer: content-digest".to_owned(), format!("Content-Digest: sha-512=:{sha512}:")),
     ] {
-        let (meant, mixed) = (put(&fields, "meant", &trailers)?, put(&fields, "mixed", &trailers)?);
+        let meant = put(&fields, "meant", &trailers)?;
+        let mixed = put(&fields, "mixed", &trailers)?;
         ensure!(meant.starts_with("HTTP/1.1 201"), "{fields}: {meant}");
         ensure!(mixed.starts_with("HTTP/1.1 400") && mixed.contains(r#""the body doesn't match"#), "{fields}: {mixed}");
     }

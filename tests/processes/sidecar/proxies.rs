@@ -27,7 +27,8 @@ fn start_nginx(folder: &Path, socket: &Path, sidecar: SocketAddr) -> Result<Proc
 fn events_pass_nginx_as_they_come_and_resume_by_a_parameter() -> Result<()> {
     let target = Target::start(Profile::Micronode)?;
     let folder = tempfile::tempdir()?;
-    let (socket, token) = (folder.path().join("socket"), target.token()?);
+    let socket = folder.path().join("socket");
+    let token = target.token()?;
     let _nginx = start_nginx(folder.path(), &socket, target.sidecar.address)?;
     let send = |request: &str, rest: &str| -> Result<_> {
         let mut stream = UnixStream::connect(&socket)?;

@@ -68,7 +68,8 @@ fn missing_credentials_are_logged() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let line = "sidecar --listen 127.0.0.1:0 --certificate tls.crt --key tls.key --ca ca.crt --identity";
     let mesh = std::net::TcpListener::bind("127.0.0.1:0")?;
-    let (program, address) = (programs::built("overlay-daemon")?, mesh.local_addr()?.to_string());
+    let program = programs::built("overlay-daemon")?;
+    let address = mesh.local_addr()?.to_string();
     let mut sidecar = Process::start("sidecar", &program, &folder.path().join("log"), |command| {
         command.args(line.split(' ')).args([overlay_tests::trust::NODE, "--connect", &address]).current_dir(&folder);
     })?;

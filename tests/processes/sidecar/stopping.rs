@@ -30,8 +30,8 @@ fn requests_that_outlast_the_drain_get_503() -> Result<()> {
     let socket = folder.path().join("socket");
     let _silent = UnixListener::bind(&socket)?;
     let mut sidecar = Sidecar::at(&socket, &folder.path().join("log"))?;
-    let (mut complete, incomplete) =
-        (RawRequest::begun(&sidecar, "Bearer a.b.c")?, RawRequest::begun(&sidecar, "Bearer a.b.c")?);
+    let mut complete = RawRequest::begun(&sidecar, "Bearer a.b.c")?;
+    let incomplete = RawRequest::begun(&sidecar, "Bearer a.b.c")?;
     complete.send_body()?;
     sidecar.process.signal(Signal::TERM);
     for request in [complete, incomplete] {

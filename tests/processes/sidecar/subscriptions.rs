@@ -123,7 +123,8 @@ fn a_thousand_connections_share_a_session_and_resume_together() -> Result<()> {
 #[test]
 fn a_slow_subscriber_delays_nobody_and_gets_everything() -> Result<()> {
     let setup = Setup::start()?;
-    let (mut fast, mut slow) = (setup.subscribe("topic=a")?, setup.subscribe("topic=a")?);
+    let mut fast = setup.subscribe("topic=a")?;
+    let mut slow = setup.subscribe("topic=a")?;
     let mut messages = (0..100).map(|number| format!("{number}{}", "x".repeat(250_000)));
     for message in messages.clone() {
         setup.publish("a", &message)?;

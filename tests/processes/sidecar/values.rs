@@ -40,7 +40,8 @@ struct Application {
 impl Application {
     fn start(values: &str) -> Result<Self> {
         let mesh = Mesh::start(&manifest(values))?;
-        let (daemons, ready) = (mesh.ready()?, mesh.event("ready")?);
+        let daemons = mesh.ready()?;
+        let ready = mesh.event("ready")?;
         let [url, token_file] =
             ["url", "token_file"].map(|name| ready["sidecars"][0][name].as_str().context("no sidecar"));
         Ok(Self { url: url?.to_owned(), token_file: token_file?.into(), mesh, daemons })
@@ -97,7 +98,8 @@ fn header<'a>(response: &'a Response<Body>, name: &str) -> &'a str {
 fn every_answer_about_values_is_as_documented() -> Result<()> {
     let app = Application::start("maxKeys: 6")?;
     let document: Value = app.send("GET", "/openapi.json", b"", &[])?.body_mut().read_json()?;
-    let (one, many) = ("/values/{key}", "/values");
+    let one = "/values/{key}";
+    let many = "/values";
     for (operation, method, path, body, status, schema) in [
         (one, "PUT", "/values/flags/a", "on", 200, "Value"),
         (one, "PUT", "/values/flags/%C3%A4%20b?ttl=1h", "", 200, "Value"),

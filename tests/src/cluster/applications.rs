@@ -74,7 +74,8 @@ pub fn build(world: &World, program: &str) -> Result<PathBuf> {
 
 /// Compiles a Go file of the repository, without libraries.
 pub fn compile(world: &World, program: &str, source: &str) -> Result<PathBuf> {
-    let (output, source) = (world.cluster.folder().join(program), World::file(source));
+    let output = world.cluster.folder().join(program);
+    let source = World::file(source);
     let mut go = Command::new("go");
     let result = go.env("CGO_ENABLED", "0").args(["build", "-o"]).arg(&output).arg(source).output()?;
     ensure!(result.status.success(), "{}", String::from_utf8_lossy(&result.stderr));

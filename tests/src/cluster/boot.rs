@@ -26,7 +26,8 @@ pub fn cluster(folder: &Path, cgroup: &str, nodes: &[Node]) -> Result<()> {
     sandbox::set_up(folder, cgroup, nodes)?;
     let plane = ControlPlane::start_in(folder, Reach::Node(sandbox::ADDRESS))?;
     plane.admin().apply("kube-system", include_str!("dns.yaml"))?;
-    let (identity, programs) = (plane.identity(), plane.programs());
+    let identity = plane.identity();
+    let programs = plane.programs();
     let scheduler = identity.client("system:kube-scheduler", "")?;
     identity.client("system:coredns", "")?;
     identity.client(PROXY_USER, "")?;

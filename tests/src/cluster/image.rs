@@ -24,7 +24,8 @@ pub struct Archive {
 pub fn of(name: &str, programs: &[PathBuf], user: &str, folder: &Path) -> Result<Archive> {
     let first = programs.first().and_then(|program| program.file_name()).context("an image without a program")?;
     let file = first.to_string_lossy();
-    let (rootfs, path) = (folder.join(format!("{file}.rootfs")), folder.join(format!("{file}.tar")));
+    let rootfs = folder.join(format!("{file}.rootfs"));
+    let path = folder.join(format!("{file}.tar"));
     if rootfs.exists() {
         fs::remove_dir_all(&rootfs)?;
     }

@@ -67,7 +67,8 @@ impl Cluster {
 
     /// Starts the sandbox of a node inside that of the control plane, with which it ends, and connects the two.
     pub(super) fn power_on(&self, node: Node) -> Result<()> {
-        let (folder, link) = (node.folder(self.folder()), node.name());
+        let folder = node.folder(self.folder());
+        let link = node.name();
         fs::create_dir_all(&folder)?;
         // What an earlier start may have left. Its network lives on while the kernel tries to close its connections.
         let _ = fs::remove_file(folder.join(READY));

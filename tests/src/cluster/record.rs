@@ -103,7 +103,8 @@ impl Record {
     }
 
     fn write(&self) -> Result<()> {
-        let (path, partial) = (self.folder.join(FILE), self.folder.join("record.partial"));
+        let path = self.folder.join(FILE);
+        let partial = self.folder.join("record.partial");
         fs::write(&partial, serde_json::to_vec_pretty(self)?)?;
         fs::rename(partial, path)?;
         Ok(())

@@ -67,7 +67,8 @@ pub(super) fn set_up(folder: &Path, cgroup: &str, nodes: &[Node]) -> Result<()> 
 
 /// Sets up the sandbox of one of several nodes, inside that of its cluster.
 pub(super) fn set_up_node(cluster: &Path, cgroup: &str, node: Node) -> Result<()> {
-    let (folder, name) = (node.folder(cluster), node.name());
+    let folder = node.folder(cluster);
+    let name = node.name();
     run("mount", &["--make-rshared", "/"])?;
     mount_memory("/run")?;
     // The kubelet's files belong to the outer sandbox, so they outlast a stop of the node as on a disk.
@@ -117,7 +118,8 @@ fn resolve_locally(folder: &Path) -> Result<()> {
 /// Mounts a file with the current value over each setting, so that writes change only the file.
 fn shield_settings(folder: &Path) -> Result<()> {
     for setting in SHIELDED {
-        let (real, file) = (Path::new("/proc/sys").join(setting), folder.join(setting.replace('/', ".")));
+        let real = Path::new("/proc/sys").join(setting);
+        let file = folder.join(setting.replace('/', "."));
         fs::copy(&real, &file).with_context(|| format!("copying {}", real.display()))?;
         run("mount", &["--bind", &file.to_string_lossy(), &real.to_string_lossy()])?;
     }
@@ -144,7 +146,8 @@ fn make_cgroup(parent: &str, name: &str) -> Result<()> {
         fs::create_dir_all(&cgroup).with_context(|| format!("creating the cgroup {}", cgroup.display()))?;
         // In version 1, a cpuset without processors accepts no process.
         for file in ["cpuset.cpus", "cpuset.mems"] {
-            let (from, to) = (hierarchy.join(file), cgroup.join(file));
+            let from = hierarchy.join(file);
+            let to = cgroup.join(file);
             if hierarchy.ends_with("cpuset") && to.exists() {
                 fs::write(&to, fs::read(&from)?).with_context(|| format!("writing {}", to.display()))?;
             }

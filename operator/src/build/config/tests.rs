@@ -226,7 +226,8 @@ fn paths_in_a_pod_and_on_this_machine() {
     ];
     assert_eq!(paths(&pod), want.map(PathBuf::from));
 
-    let (listen, admin) = ("127.0.0.1:1".parse().unwrap(), "127.0.0.1:2".parse().unwrap());
+    let listen = "127.0.0.1:1".parse().unwrap();
+    let admin = "127.0.0.1:2".parse().unwrap();
     let at = Layout::local(Path::new("/r/prod.mesh-0"), Path::new("/r/trust"), listen, admin);
     let local = daemon_config(&node, &at);
     assert_eq!((local.overlay.listen, local.observability.metrics), (listen, admin));

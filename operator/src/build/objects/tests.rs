@@ -141,8 +141,9 @@ fn quic_and_tor_have_their_own_ports() {
             })
             .collect::<Vec<_>>()
     };
-    let (tcp, quic, admin) =
-        ("\"overlay\" \"TCP\" 9500", "\"overlay-quic\" \"UDP\" 9500", "\"overlay-admin\" \"TCP\" 9600");
+    let tcp = "\"overlay\" \"TCP\" 9500";
+    let quic = "\"overlay-quic\" \"UDP\" 9500";
+    let admin = "\"overlay-admin\" \"TCP\" 9600";
     let tor = "\"overlay-tor\" \"TCP\" 9501";
     let service = |service: &Service| ports(serde_json::to_value(&service.spec).unwrap()["ports"].clone());
     assert_eq!(service(&o.client), [tcp, quic, tor]);

@@ -50,7 +50,8 @@ impl Diagnoses {
         if let Next::Wait(cause, delay) = self.schedule.next(node, pods, &reader.caches.nodes, Instant::now()) {
             return Diagnosis { cause, next: Some(delay) };
         }
-        let (namespace, name) = (names::namespace(node), names::name(node));
+        let namespace = names::namespace(node);
+        let name = names::name(node);
         let previous = self.schedule.cause(node);
         let cause = find_cause(reader, node, replicas).await.unwrap_or_else(|error| {
             tracing::warn!(namespace, name, "cannot read pods and events: {}", describe(&error));
@@ -65,7 +66,8 @@ impl Diagnoses {
 }
 
 async fn find_cause(reader: &Reader, node: &OverlayNode, replicas: i32) -> Result<Option<Problem>, kube::Error> {
-    let (namespace, name) = (names::namespace(node), names::name(node));
+    let namespace = names::namespace(node);
+    let name = names::name(node);
     let set = reader.caches.stateful_set(namespace, name).filter(|set| belongs_to(node, set));
     let Some(uid) = set.and_then(|set| set.metadata.uid.clone()) else { return Ok(None) };
     let pods = reader.pods(namespace, name).await?;

@@ -190,7 +190,8 @@ fn was_applied(desired: &DesiredObject, existing: &Value) -> bool {
 /// An object without a controller belongs to the OverlayNode if it has its label: backups may
 /// restore objects without owner references.
 fn check_owner(desired: &DesiredObject, existing: &Value, owner: Owner<'_>) -> Result<(), Conflict> {
-    let (kind, name) = (desired.kind, desired.name.clone());
+    let kind = desired.kind;
+    let name = desired.name.clone();
     let references = existing.pointer("/metadata/ownerReferences").and_then(Value::as_array);
     let controller = references.into_iter().flatten().find(|r| r["controller"] == true);
     let Some(controller) = controller else {
@@ -223,7 +224,9 @@ fn creator(kind: ObjectKind, name: &str, existing: &Value) -> Option<String> {
 /// themselves. Only objects that nobody is known to use may be deleted.
 #[must_use]
 pub(super) fn conflict_problem(conflicts: &[Conflict]) -> Problem {
-    let (mut foreign, mut leftovers, mut is_owned) = (Vec::new(), Vec::new(), false);
+    let mut foreign = Vec::new();
+    let mut leftovers = Vec::new();
+    let mut is_owned = false;
     for conflict in conflicts {
         match conflict {
             Conflict::Foreign { kind, name, owner: Some(owner) } => {

@@ -152,7 +152,8 @@ fn missing_objects_are_applied_in_order() {
 #[test]
 fn objects_of_other_owners_are_conflicts() {
     let object = desired(&json!({ "kind": "ConfigMap", "metadata": { "name": "mesh-config" } }));
-    let (kind, name) = (ObjectKind::ConfigMap, "mesh-config".to_owned());
+    let kind = ObjectKind::ConfigMap;
+    let name = "mesh-config".to_owned();
     let reference = |kind: &str, name: &str, uid: &str, controller: bool| json!({ "apiVersion": "overlay.rustyonions.io/v1alpha1", "kind": kind, "name": name, "uid": uid, "controller": controller });
     let label = json!({ labels::NAME: "mesh" });
     let foreign =

@@ -37,7 +37,8 @@ pub(in crate::reconcile) async fn first_newcomer(
 ) -> Result<Option<usize>, Problem> {
     // Nothing is known of the version in another image.
     let Some(set) = set.filter(|set| image_of(set).is_some_and(|running| running == image)) else { return Ok(None) };
-    let (namespace, name) = (names::namespace(node), names::name(node));
+    let namespace = names::namespace(node);
+    let name = names::name(node);
     let target = names::replicas(node) as usize;
     let stored = set.annotations().get(FIRST_NEWCOMER).and_then(|text| text.parse().ok());
     if target > MAX_REPLICAS || stored.is_none() && replicas(set) >= target {

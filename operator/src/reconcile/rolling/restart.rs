@@ -66,11 +66,13 @@ pub(in crate::reconcile) async fn pace(
     let template = serde_json::to_value(desired.spec.as_ref().map(|spec| &spec.template));
     let template = digest(&template.map_err(|error| Problem::invalid_spec(&error))?);
     let is_changed = |set: &StatefulSet| set.annotations().get(TEMPLATE_DIGEST) != Some(&template) || is_edited(set);
-    let (namespace, name) = (names::namespace(node), names::name(node));
+    let namespace = names::namespace(node);
+    let name = names::name(node);
     let budget = reader.caches.object(ObjectKind::PodDisruptionBudget, namespace, name);
     let mut holds_evictions = budget.is_some_and(|budget| budget["spec"]["maxUnavailable"] == 0);
 
-    let (mut partition, mut step) = (0, Step::default());
+    let mut partition = 0;
+    let mut step = Step::default();
     let capacity = &Capacity::of(node);
     let needs_gate = |set| is_changed(set) || is_unsettled(set) || may_lose_values(set, desired, values, capacity);
     // The cache may lack the last step.
@@ -88,8 +90,10 @@ pub(in crate::reconcile) async fn pace(
             let is_updated = |pod: &Pod| pod.labels().get(REVISION).is_some_and(|it| it == revision) && !is_old(pod);
             let ordinals = members.iter().enumerate().take(count);
             let updated = ordinals.map(|(n, member)| member.pod.as_ref().map_or(n >= partition, is_updated)).collect();
-            let (fanout, regardless) = (node.spec.gossip.fanout, node.spec.stop_regardless);
-            let (held_evictions, has_storage) = (holds_evictions, node.spec.storage.is_some());
+            let fanout = node.spec.gossip.fanout;
+            let regardless = node.spec.stop_regardless;
+            let held_evictions = holds_evictions;
+            let has_storage = node.spec.storage.is_some();
             let turn = Restart {
                 members: &members,
                 updated,

@@ -42,7 +42,8 @@ impl TargetConfig {
     /// One of them cannot be written as TOML.
     pub(in crate::reconcile) fn new(inputs: &Inputs<'_>, oldest: Release) -> Result<Self, toml::ser::Error> {
         let peers = inputs.peers.iter().map(|peers| peers.hash().map(|hash| (peers.name.clone(), hash)));
-        let (first, third) = (inputs.earlier_config.first_release_hash()?, inputs.config.for_version_0_2().hash()?);
+        let first = inputs.earlier_config.first_release_hash()?;
+        let third = inputs.config.for_version_0_2().hash()?;
         let earlier = [first, inputs.earlier_config.hash()?, third];
         Ok(Self { config: inputs.config.hash()?, earlier, oldest, peers: peers.collect::<Result<_, _>>()? })
     }
@@ -167,7 +168,8 @@ enum DaemonState {
 /// Annotates pods that do not run `target` yet, and queries all daemons. Pods that cannot be read
 /// or annotated count as outdated.
 async fn update_pods(reader: &Reader, writer: &Writer, node: &OverlayNode, target: &TargetConfig) -> Rollout {
-    let (namespace, name) = (names::namespace(node), names::name(node));
+    let namespace = names::namespace(node);
+    let name = names::name(node);
     let mut pods = reader.pods(namespace, name).await.unwrap_or_else(|error| {
         tracing::warn!(namespace, name, "cannot list pods: {}", describe(&error));
         Vec::new()

@@ -21,7 +21,9 @@ pub(in crate::reconcile) async fn step(
     node: &OverlayNode,
     cached: Option<&StatefulSet>,
 ) -> Result<(Option<OverlayNode>, Notes), Problem> {
-    let (namespace, name, target) = (names::namespace(node), names::name(node), names::replicas(node) as usize);
+    let namespace = names::namespace(node);
+    let name = names::name(node);
+    let target = names::replicas(node) as usize;
     if cached.is_none_or(|set| replicas(set) <= target) {
         return Ok((None, Notes::default()));
     }

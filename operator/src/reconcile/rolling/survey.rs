@@ -147,7 +147,8 @@ pub(super) async fn members(
     let ordinal = |pod: &Pod| pod.name_any().strip_prefix(name)?.strip_prefix('-')?.parse::<u16>().ok();
     let mut pods: BTreeMap<usize, Pod> =
         pods.into_iter().filter_map(|pod| Some((ordinal(&pod)?.into(), pod))).collect();
-    let (end, now) = (pods.last_key_value().map_or(0, |(last, _)| last + 1).max(count), Timestamp::now());
+    let end = pods.last_key_value().map_or(0, |(last, _)| last + 1).max(count);
+    let now = Timestamp::now();
     let member = |ordinal| {
         let member = Member::new(format!("{name}-{ordinal}"), pods.remove(&ordinal), now);
         Member { report: reports.remove(&member.name).unwrap_or(member.report), ..member }

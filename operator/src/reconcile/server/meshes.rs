@@ -45,7 +45,8 @@ fn in_phase(status: &OverlayNodeStatus, phase: UpgradePhase) -> Option<i64> {
 
 /// Makes the gauges for one scrape, so that those of a deleted OverlayNode end.
 pub(super) fn gauges(nodes: &[Arc<OverlayNode>]) -> Result<Registry, prometheus::Error> {
-    let (registry, unobserved) = (Registry::new(), OverlayNodeStatus::default());
+    let registry = Registry::new();
+    let unobserved = OverlayNodeStatus::default();
     for (name, help, value) in GAUGES {
         let options = Opts::new(format!("overlay_operator_overlaynode_{name}"), help);
         let gauges = IntGaugeVec::new(options, &["namespace", "name"])?;

@@ -136,7 +136,8 @@ fn conditions_follow_the_state_of_the_mesh() {
 #[test]
 fn a_new_reason_or_generation_is_a_transition() {
     let reason_of = |facts: &Facts<'_>| transition(facts).map(|(reason, _)| reason.as_str());
-    let (missing, all) = (pods(3, 1, 3, true), pods(3, 3, 3, true));
+    let missing = pods(3, 1, 3, true);
+    let all = pods(3, 3, 3, true);
     assert_eq!(reason_of(&facts(None, missing, 0)), None, "a new OverlayNode");
     let invalid = Facts { problem: Some(problem(Reason::InvalidSpec)), ..facts(None, missing, 0) };
     assert_eq!(reason_of(&invalid), Some("InvalidSpec"));

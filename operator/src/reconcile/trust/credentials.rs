@@ -55,7 +55,8 @@ pub(in crate::reconcile) fn reuse_or_issue(
     let issued_tokens = reusable.is_none();
     let tokens = reusable.map_or_else(|| Tokens::issue(keys, subject, version, now), Ok)?;
 
-    let (mut certificate, mut issued_certificate) = (None, false);
+    let mut certificate = None;
+    let mut issued_certificate = false;
     if subject.mode == CertificateMode::Shared {
         let reusable = existing.tls.as_ref().and_then(|secret| reusable_certificate(secret, keys, subject.id, now));
         issued_certificate = reusable.is_none();
@@ -142,7 +143,8 @@ fn reusable_tokens(secret: &Secret, keys: &InstallationKeys, subject: Subject<'_
     if json(verification_keys)? != json(&keys.token_keys)? {
         return None;
     }
-    let (peer, local) = (text(secret, build::PEER_TOKEN)?, text(secret, build::LOCAL_TOKEN)?);
+    let peer = text(secret, build::PEER_TOKEN)?;
+    let local = text(secret, build::LOCAL_TOKEN)?;
     let [version1, current] = build::PEER_TOKEN_VERSIONS.map(|key| text(secret, key));
     let pair = TokenPair::parse(&keys.tokens, [version1?, current?], local, subject.id, subject.tenants)?;
     (now < pair.renew_at

@@ -33,7 +33,8 @@ pub(in crate::reconcile) async fn export(
     is_applied: bool,
 ) -> Exported {
     let secrets: BTreeSet<String> = node.status.iter().flat_map(|status| status.exported_secrets.clone()).collect();
-    let (mut removed, mut exported) = (secrets.clone(), Exported { secrets, ..Exported::default() });
+    let mut removed = secrets.clone();
+    let mut exported = Exported { secrets, ..Exported::default() };
     for user in build::sidecar_users(node).filter(|user| user.namespace() != names::namespace(node)) {
         let id = format!("{}/{}", user.namespace(), user.secret());
         if !removed.remove(&id) && !is_applied {
@@ -67,7 +68,8 @@ async fn write(
     keys: &InstallationKeys,
     subject: Subject<'_>,
 ) -> Result<bool, String> {
-    let (namespace, reference) = (user.namespace(), names::reference(user.node, user.namespace()));
+    let namespace = user.namespace();
+    let reference = names::reference(user.node, user.namespace());
     if !reader.scope.contains(namespace) {
         return Err("the operator does not manage this namespace: add it to the chart's value namespaces".to_owned());
     }

@@ -97,7 +97,8 @@ impl Installation {
     /// Keeps rotations going, and tells `changed` whenever the meshes need other credentials. Reports when the
     /// CA expires.
     pub(in crate::reconcile) async fn follow(&self, mut changed: mpsc::Sender<()>, metrics: &Metrics) -> Infallible {
-        let (mut announced, mut details) = (None, (None, None));
+        let mut announced = None;
+        let mut details = (None, None);
         loop {
             sleep(INTERVAL).await;
             // Reconciliations report the problems.
@@ -141,7 +142,9 @@ impl Installation {
         let is_state_in_use = self.reader.caches.nodes.find(has_trust).is_some();
         // First, so that the desired keys are never older than those that the state was written for.
         let secret = self.read(TRUST_SECRET).await?;
-        let (mut desired, mut rejection, can_fall_back) = (Vec::new(), None, is_state_in_use && secret.is_some());
+        let mut desired = Vec::new();
+        let mut rejection = None;
+        let can_fall_back = is_state_in_use && secret.is_some();
         for kind in KeyKind::ALL {
             match self.desired(kind, in_use).await {
                 Err(problem) if can_fall_back && problem.reason == Reason::CaInvalid => rejection = Some(problem),
@@ -202,7 +205,8 @@ impl Installation {
 
     /// Reads a desired key. None if it had to be created.
     async fn desired(&self, kind: KeyKind, in_use: bool) -> Result<Option<DesiredKey>, Problem> {
-        let (name, now) = (kind.secret(), SystemTime::now());
+        let name = kind.secret();
+        let now = SystemTime::now();
         match self.read(name).await? {
             Some(secret) => kind.parse(&secret, now).map(Some).map_err(|error| self.invalid(name, &error)),
             None if in_use => Err(self.missing(name)),

@@ -58,7 +58,8 @@ pub(in crate::reconcile) struct Renewed {
 /// The first Secret that cannot be renewed. All others were.
 pub(in crate::reconcile) async fn renew(context: &Context, node: &OverlayNode) -> Result<Option<Renewed>, Problem> {
     let existing = context.reader.existing(node).await?;
-    let (set, secrets) = (existing.stateful_set.as_deref(), &existing.secrets);
+    let set = existing.stateful_set.as_deref();
+    let secrets = &existing.secrets;
     // Pods may outlive their StatefulSet.
     let reported = node.status.as_ref().and_then(|status| Some(status.tls.as_ref()?.source));
     let Some(source) = set.map(source_of_set).or(reported) else { return Ok(None) };
@@ -67,7 +68,8 @@ pub(in crate::reconcile) async fn renew(context: &Context, node: &OverlayNode) -
     let tenants: Vec<TenantId> = existing.stored_setting("tenants").unwrap_or_else(of_spec);
     let keys = context.installation.keys().await?;
     let id = names::identity(node, &context.trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
-    let (uid, mode) = (node.uid().unwrap_or_default(), CertificateMode::new(source, set));
+    let uid = node.uid().unwrap_or_default();
+    let mode = CertificateMode::new(source, set);
     let token_version = earlier_daemons::token_version(earlier_daemons::oldest(node, &existing));
     let daemons = Subject { uid: &uid, id: &id, tenants: &tenants, mode, clients: &[], token_version };
 
@@ -81,7 +83,8 @@ pub(in crate::reconcile) async fn renew(context: &Context, node: &OverlayNode) -
     });
     let valid = credentials_for(context, secrets, &keys, Subject { clients: &clients, ..daemons })?;
     for secret in build::secrets(node, &valid.credentials) {
-        let (desired, pods) = ([DesiredObject::new(ObjectKind::Secret, &secret)?], &mut PodCounts::default());
+        let desired = [DesiredObject::new(ObjectKind::Secret, &secret)?];
+        let pods = &mut PodCounts::default();
         problems.extend(apply_changes(&context.reader, &context.writer, node, secrets, &desired, pods).await.err());
     }
     if let Some(config) = existing.config_map.as_deref().filter(|config| is_controlled_by(*config, node)) {

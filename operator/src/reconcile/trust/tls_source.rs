@@ -195,8 +195,8 @@ mod tests {
             let text = format!("identity = \"{identity}\"");
             ConfigMap { data: Some([("peers-mesh-0.toml".to_owned(), text)].into()), ..Default::default() }
         };
-        let (shared, per_pod) =
-            (config("spiffe://d/ns/a/overlaynode/m"), config("spiffe://d/ns/a/overlaynode/m/pod/m-1"));
+        let shared = config("spiffe://d/ns/a/overlaynode/m");
+        let per_pod = config("spiffe://d/ns/a/overlaynode/m/pod/m-1");
         for (case, source, existing, config, want) in [
             ("new", PER_POD, None, None, true),
             ("during the update to it", PER_POD, Some(set(PER_POD, false)), Some(&shared), false),

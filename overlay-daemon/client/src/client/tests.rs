@@ -134,7 +134,8 @@ async fn topics_take_turns() {
     let mut burst = JoinSet::new();
     let client = test.client.with_publish_timeout(timeouts::MAX_PUBLISH);
     for _ in 0..1_000 {
-        let (client, (began, has_begun)) = (client.clone(), oneshot::channel());
+        let client = client.clone();
+        let (began, has_begun) = oneshot::channel();
         burst.spawn(async move { tokio::join!(client.publish(hello()), async { began.send(()) }) });
         has_begun.await.unwrap();
     }

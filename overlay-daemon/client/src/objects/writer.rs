@@ -49,7 +49,8 @@ impl Objects {
 
     async fn store(&self, source: impl AsyncRead, is_sized: bool, start: Start) -> Result<ObjectInfo, ObjectError> {
         let source = pin!(source);
-        let (mut upload, mut retries) = (Upload::new(source), self.retries());
+        let mut upload = Upload::new(source);
+        let mut retries = self.retries();
         // None until the daemons have been compared.
         let mut sessions: Option<Vec<_>> = None;
         loop {
@@ -102,7 +103,9 @@ impl Objects {
 
     /// [`Self::put`] for bytes that are written. Needs a tokio runtime.
     pub fn writer(&self, options: PutOptions) -> ObjectWriter {
-        let ((pipe, source), objects, mut task) = (duplex(CHUNK_BYTES), self.clone(), JoinSet::new());
+        let (pipe, source) = duplex(CHUNK_BYTES);
+        let objects = self.clone();
+        let mut task = JoinSet::new();
         // The pipe also ends when the writer is dropped, and the task may see that before it is aborted.
         let (finished, is_finished) = oneshot::channel();
         let end = StreamReader::new(stream::once(async {
@@ -134,7 +137,9 @@ struct Upload<S> {
 
 impl<S: AsyncRead + Unpin> Upload<S> {
     fn new(source: S) -> Self {
-        let (hasher, piece, kept) = (blake3::Hasher::new(), BytesMut::new(), Some(Vec::new()));
+        let hasher = blake3::Hasher::new();
+        let piece = BytesMut::new();
+        let kept = Some(Vec::new());
         Self { source, hasher, piece, kept, read_at: Instant::now(), has_ended: false }
     }
 

@@ -25,7 +25,8 @@ struct Test {
 
 impl Test {
     fn new() -> Self {
-        let (topic, backlog) = ("news".parse().unwrap(), Arc::default());
+        let topic = "news".parse().unwrap();
+        let backlog = Arc::default();
         Self { queue: TopicQueue::default(), topic, backlog, nonces: 0, streams: 1, now: Instant::now() }
     }
 
@@ -105,7 +106,8 @@ fn numbered<const N: usize>(from: u64, payloads: [&str; N]) -> Vec<(u64, String)
 #[test]
 fn messages_are_numbered_and_answered_in_order() {
     let mut test = Test::new();
-    let (mut a, mut b) = (test.publish("a", "t"), test.publish("b", "t"));
+    let mut a = test.publish("a", "t");
+    let mut b = test.publish("b", "t");
     assert_eq!(test.open(), (1, 0));
     test.opened();
     assert_eq!(test.sent(), numbered(1, ["a", "b"]));
@@ -137,7 +139,8 @@ fn a_busy_daemon_gets_the_messages_again_in_order() {
 #[test]
 fn a_message_that_is_rejected_for_good_leaves_no_hole() {
     let mut test = Test::new();
-    let (mut a, _b) = (test.publish("a", "t"), test.publish("b", "t"));
+    let mut a = test.publish("a", "t");
+    let _b = test.publish("b", "t");
     test.open();
     test.opened();
     test.sent();

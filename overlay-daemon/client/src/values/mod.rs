@@ -122,7 +122,8 @@ impl Values {
         source: impl AsyncRead,
         options: SetOptions,
     ) -> Result<Value, ValueError> {
-        let (mut source, mut first) = (pin!(source), Vec::new());
+        let mut source = pin!(source);
+        let mut first = Vec::new();
         let read = (&mut source).take(MAX_CONTENT_BYTES as u64 + 1).read_to_end(&mut first).await;
         if read.map_err(|error| ValueError::Invalid(format!("cannot read the content: {error}")))? <= MAX_CONTENT_BYTES
         {

@@ -107,7 +107,8 @@ impl Values {
         let late = |what: &str| ValueError::Unavailable(format!("{what} within {} s", self.timeout.as_secs_f32()));
         let _turn =
             timeout_at(deadline, pool.turns.acquire()).await.map_err(|_| late("earlier requests have not ended"))?;
-        let (mut backoff, mut unconfirmed) = (timeouts::reconnect_backoff(), None);
+        let mut backoff = timeouts::reconnect_backoff();
+        let mut unconfirmed = None;
         loop {
             let (is_reused, session) = match pool.take() {
                 Some(session) => (true, Ok(session)),

@@ -71,7 +71,8 @@ proptest! {
             while let Some(frame) = decode(&mut buf).unwrap() { got.push(frame); }
             prop_assert_eq!(&got, &[first.clone(), second.clone()]);
         }
-        let (mut buf, mut got) = (BytesMut::new(), Vec::new());
+        let mut buf = BytesMut::new();
+        let mut got = Vec::new();
         for byte in &wire {
             buf.put_u8(*byte);
             while let Some(frame) = decode(&mut buf).unwrap() { got.push(frame); }

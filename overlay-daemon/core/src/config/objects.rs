@@ -58,7 +58,8 @@ impl DaemonConfig {
     /// The limits for objects.
     #[must_use]
     pub fn object_limits(&self) -> ObjectLimits {
-        let (cache, budget) = (self.cache, self.overlay.memory_bytes);
+        let cache = self.cache;
+        let budget = self.overlay.memory_bytes;
         let memory_bytes = Cache::max_memory_bytes(budget, self.gossip.store_bytes).min(budget / 4);
         ObjectLimits {
             memory_bytes: cache.memory_bytes.unwrap_or(memory_bytes),

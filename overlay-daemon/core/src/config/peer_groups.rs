@@ -44,7 +44,9 @@ struct Group<'a> {
 
 impl<'a> Group<'a> {
     fn new(Peer { name, address, identity, transport }: &'a Peer) -> Self {
-        let (mut address, mut identity, transport) = (address.clone(), identity.to_string(), *transport);
+        let mut address = address.clone();
+        let mut identity = identity.to_string();
+        let transport = *transport;
         let Some((stem, ordinal)) = split_ordinal(name) else {
             return Self { name, ordinals: Vec::new(), address, identity, transport };
         };

@@ -54,7 +54,8 @@ fn defaults(profile: Profile) -> DaemonConfig {
         key_exchange: KeyExchange::RequireHybrid,
     };
     let token = Token { keys: "/etc/overlay/token/token-keys.json".into(), file: "/etc/overlay/token/peer".into() };
-    let (listen, metrics) = ("127.0.0.1:9500".parse().unwrap(), "127.0.0.1:9600".parse().unwrap());
+    let listen = "127.0.0.1:9500".parse().unwrap();
+    let metrics = "127.0.0.1:9600".parse().unwrap();
     DaemonConfig::with_defaults(profile, listen, metrics, tls, token, "/run/overlay/overlay.sock".into())
 }
 

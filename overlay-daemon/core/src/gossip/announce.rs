@@ -71,7 +71,8 @@ impl Engine {
     pub(super) fn handle_table(&mut self, id: LinkId, tenant_id: TenantId, table: Table, now: Millis) {
         let (Some(link), Some(tenant)) = (self.links.get_mut(&id), self.tenants.get_mut(&tenant_id)) else { return };
         let Some(exchange) = link.exchanges.get_mut(&tenant_id) else { return };
-        let (ledger, lagging) = (&mut tenant.ledger, &mut tenant.lagging);
+        let ledger = &mut tenant.ledger;
+        let lagging = &mut tenant.lagging;
         ledger.handle_birth(now.before(table.mesh_age_ms));
         let due_at = now.after(link.round_trip.timeout_ms()); // a push may be under way
         for item in table.items {

@@ -77,8 +77,8 @@ impl Answer {
             let Some((serial, slot)) = next(index, after) else { continue };
             let goes_on = match slot {
                 Slot::Message(stored) => {
-                    let (label, mut frames) =
-                        (Label { serial, continues: stored.continues }, stored.message.frames(false));
+                    let label = Label { serial, continues: stored.continues };
+                    let mut frames = stored.message.frames(false);
                     let age_ms = u32::try_from(now.since(stored.message.published_at)).unwrap_or(u32::MAX);
                     let record = frames.next().unwrap_or_default();
                     self.add(PageEntry::Message { label, age_ms, record }, frames.collect())

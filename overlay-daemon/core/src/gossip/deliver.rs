@@ -125,7 +125,8 @@ impl Engine {
 
     /// Logs a message, and those that waited for it.
     pub(super) fn deliver(&mut self, entry: Entry, now: Millis) {
-        let (mut first, mut next) = (Some(entry), VecDeque::new());
+        let mut first = Some(entry);
+        let mut next = VecDeque::new();
         while let Some(mut entry) = first.take().or_else(|| next.pop_front()) {
             let Content::Message(message, missed) = &mut entry.content else { continue };
             match self.turn(message, now) {

@@ -111,7 +111,8 @@ impl Engine {
         now: Millis,
     ) -> Option<(LinkId, u64)> {
         let ledger = self.ledger(tenant)?;
-        let (have, is_starting) = (ledger.have(origin), ledger.is_starting());
+        let have = ledger.have(origin);
+        let is_starting = ledger.is_starting();
         let offers = || {
             exchanges(&self.links, tenant).filter_map(move |(link, _, exchange)| {
                 let count = exchange.offer(origin).filter(|count| count.have > have)?;
@@ -152,7 +153,9 @@ impl Engine {
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
         // What follows an eviction that is not accepted would be delivered before the messages that another link has.
-        let (mut refused, mut is_fruitful, mut result) = (BTreeSet::new(), false, Ok(()));
+        let mut refused = BTreeSet::new();
+        let mut is_fruitful = false;
+        let mut result = Ok(());
         for entry in page.entries {
             match entry {
                 PageEntry::Message { label, .. } if refused.contains(&label.serial.origin) => {}

@@ -136,7 +136,9 @@ impl Order {
     /// A message is delivered: it is now the last of its flow.
     pub(super) fn handle_delivery(&mut self, message: &Message, now: Millis) {
         let key = flow_key(message.tenant, &message.envelope);
-        let (last, number, origin) = (message.id, message.envelope.number, message.label.serial.origin);
+        let last = message.id;
+        let number = message.envelope.number;
+        let origin = message.label.serial.origin;
         if let Some(flow) = self.flows.get_mut(&key) {
             *flow = Flow { last, number, origin, late_before: flow.late_before.max(now.before(LATE_MS)) };
             return;

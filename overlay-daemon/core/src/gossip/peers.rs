@@ -33,7 +33,8 @@ impl Engine {
 
     /// A link is up. None if [`super::MAX_LINKS`] are.
     pub fn handle_link_up(&mut self, remote: Remote, now: Millis) -> Option<LinkId> {
-        let (id, mut link) = (free_id(&self.links)?, Link::new(remote, now));
+        let id = free_id(&self.links)?;
+        let mut link = Link::new(remote, now);
         for (tenant_id, tenant) in &mut self.tenants {
             if remote.version == PeerVersion::Counting {
                 tenant.kinds.remove(&remote.name);

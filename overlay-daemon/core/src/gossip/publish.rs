@@ -77,7 +77,8 @@ impl Engine {
             let chunks = split_chunks(&payload, envelope.hash).map(|chunk| Record::Chunk(chunk).encode());
             std::iter::once(begin).chain(chunks).collect()
         };
-        let (published_at, route) = (time.now, Route::Pushed);
+        let published_at = time.now;
+        let route = Route::Pushed;
         let arrival = Arrival { id, tenant, from: None, label: None, origin, envelope, published_at, route, frames };
         self.accept(arrival, time.now, out).map_err(|_| TOO_MANY_WAIT)?;
         if self.log.is_late(&id) {

@@ -15,7 +15,8 @@ impl Engine {
     /// Pushes a new message along its origin's tree. The link that brings most messages leaves capacity for the others':
     /// peers ask for what it brings beyond that, as fast as they can take it.
     pub(super) fn spread(&mut self, message: &Message, from: Option<LinkId>, now: Millis, out: &mut impl LinkOutboxes) {
-        let (origin, fanout) = (message.label.serial.origin, self.config.fanout as usize);
+        let origin = message.label.serial.origin;
+        let fanout = self.config.fanout as usize;
         let links: LinkSet = self.links.keys().copied().collect();
         self.trees.start(origin, links, fanout, now);
         if let Some(link) = from {

@@ -35,7 +35,9 @@ impl Engine {
             Record::Begin { origin, envelope } => (origin, envelope, None),
             _ => return Err(Reason::Protocol),
         };
-        let (id, from, frames) = (envelope.id(tenant), Some(link), vec![frame]);
+        let id = envelope.id(tenant);
+        let from = Some(link);
+        let frames = vec![frame];
         let mut arrival = Arrival { id, tenant, from, label, origin, envelope, published_at, route, frames };
         self.match_older_request(&mut arrival, now);
         if self.absorb_duplicate(&arrival, now, out) {
@@ -126,7 +128,9 @@ impl Engine {
     /// # Errors
     /// It would have to wait, and there is no capacity. It is asked for again later.
     pub(super) fn accept(&mut self, arrival: Arrival, now: Millis, out: &mut impl LinkOutboxes) -> Result<(), Reason> {
-        let (from, route, is_known) = (arrival.from, arrival.route, self.log.knows(&arrival.id));
+        let from = arrival.from;
+        let route = arrival.route;
+        let is_known = self.log.knows(&arrival.id);
         let Some(message) = self.number(arrival).map(Arc::new) else { return Err(Reason::Auth) };
         let sender = from.and_then(|link| self.links.get(&link)).map_or(self.daemon, |link| link.remote.daemon);
         let held = Held { message: Arc::clone(&message), from: sender, is_pushed: route == Route::Pushed, since: now };
@@ -174,7 +178,8 @@ impl Engine {
                 route == Route::Read || self.order.origin_of_previous(tenant, &envelope) == Some(self.daemon);
             Label { serial: ledger.next_serial(), continues }
         });
-        let (first, is_numbered) = (frames.first_mut()?, given.is_some() && route == Route::Pushed);
+        let first = frames.first_mut()?;
+        let is_numbered = given.is_some() && route == Route::Pushed;
         if !is_numbered || given != Some(label) {
             *first = Record::Numbered(label, first.slice(if is_numbered { Label::PREFIX_BYTES } else { 0 }..)).encode();
         }

@@ -65,8 +65,8 @@ impl Engine {
         if ledger.is_starting() || is_isolated && counts.is_some() {
             return false;
         }
-        let (after, reports) =
-            (after.filter(|id| !self.log.is_late(id)).and_then(|id| self.log.position(&id)), *reports);
+        let after = after.filter(|id| !self.log.is_late(id)).and_then(|id| self.log.position(&id));
+        let reports = *reports;
         let counts = counts.take().filter(|_| ledger.is_counting());
         (cursor.phase, cursor.offered) = (Phase::Behind { missed: 0, is_slow: false }, self.log.end());
         let first = if counts.is_some() { Reached::Unchanged } else { Reached::Uncounted };
@@ -163,7 +163,8 @@ impl Engine {
 
     /// What a follower is to be told now.
     fn progress(&self, cursor: &mut Cursor, ledger: &Ledger, now: Millis) -> Option<Progress> {
-        let (doubt, is_live) = (self.doubt_of(cursor, ledger, now), matches!(cursor.phase, Phase::Live));
+        let doubt = self.doubt_of(cursor, ledger, now);
+        let is_live = matches!(cursor.phase, Phase::Live);
         // Counts would end the filter by time, which must first see the old messages that are coming.
         let is_live = is_live && (cursor.since == Millis(0) || !self.awaits_backlog(cursor.tenant, ledger));
         let told = cursor.told.as_mut()?;

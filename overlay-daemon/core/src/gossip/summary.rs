@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn a_full_summary_keeps_its_newest_topics() {
-        let (mut summary, fit) = (Summary::default(), (MAX_BYTES / (17 + 63)) as u64);
+        let mut summary = Summary::default();
+        let fit = (MAX_BYTES / (17 + 63)) as u64;
         let mut add = |number: u64| {
             summary.add(Some(&format!("{number:063}").parse().unwrap()), Mark { number, at: Millis(0) });
             summary.iter().map(|(topic, mark)| (topic.is_some(), mark.number)).collect::<Vec<_>>()

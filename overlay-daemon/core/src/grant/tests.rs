@@ -26,7 +26,8 @@ fn claims() -> Claims {
 #[test]
 fn k1_validity_is_exact_to_the_millisecond() {
     const MINUTES_5: i64 = 300_000;
-    let (nbf, exp) = (100_000_i64, 200_000_i64);
+    let nbf = 100_000_i64;
+    let exp = 200_000_i64;
     let skew = i64::try_from(CLOCK_SKEW_MS).unwrap();
     let grant = Grant::new(claims(), signed_by(), &NODE.parse().unwrap(), &Principal::Local, 150_000).unwrap();
     for (at, good) in [

@@ -112,7 +112,8 @@ impl From<AnyClaims> for VersionedClaims {
         // What isn't a filter matches no topic.
         let topics: Vec<TopicFilter> = topics.iter().filter_map(|topics| topics.parse().ok()).collect();
         let allowed = |action| if actions.contains(&action) { topics.clone() } else { Vec::new() };
-        let (publish, subscribe) = (allowed(Version1Action::Publish), allowed(Version1Action::Subscribe));
+        let publish = allowed(Version1Action::Publish);
+        let subscribe = allowed(Version1Action::Subscribe);
         let admin = actions.contains(&Version1Action::Admin);
         let objects =
             ObjectRights { get: actions.contains(&Version1Action::Get), put: actions.contains(&Version1Action::Put) };

@@ -92,7 +92,8 @@ impl GossipStreams {
 
     /// Opens the gossip streams that a peer's session lacks, one for each tenant.
     pub(super) fn open_gossip(&mut self, cx: &mut Context, id: SessionId) {
-        let (tokens, token_generation) = (self.tokens.clone(), self.generation);
+        let tokens = self.tokens.clone();
+        let token_generation = self.generation;
         for tenant in cx.config.overlay.tenants.clone() {
             // In Backoff none is opened. The end of the delay calls this again.
             let active = cx.sessions.get_mut(id).filter(|state| state.protocol.state() == State::Active);
@@ -125,7 +126,8 @@ impl GossipStreams {
         time: Time,
     ) {
         let Some(state) = cx.sessions.get_mut(id) else { return };
-        let (corr_id, tenant) = (response.corr_id, response.tenant);
+        let corr_id = response.corr_id;
+        let tenant = response.tenant;
         let renews = state.protocol.stream(corr_id).and_then(|stream| match stream.kind {
             StreamKind::GossipOut { renews, .. } => renews,
             _ => None,
@@ -188,7 +190,8 @@ impl GossipStreams {
     /// Renews this daemon's gossip streams to a peer that have an older token. From the START on,
     /// everything that is queued or sent belongs to the new stream.
     pub(super) fn renew_gossip(&mut self, cx: &mut Context, id: SessionId) {
-        let (tokens, token_generation) = (self.tokens.clone(), self.generation);
+        let tokens = self.tokens.clone();
+        let token_generation = self.generation;
         // In Backoff no stream is opened. The end of the delay calls this again.
         let active = cx.sessions.open_mut(id).filter(|state| state.protocol.state() == State::Active);
         let Some(peer) = active.and_then(|state| state.peer()).filter(|peer| peer.renew_at.is_none()) else { return };

@@ -155,9 +155,10 @@ impl Peering {
         index: PeerIndex,
         time: Time,
     ) {
-        let (name, version) = (daemon.name.as_str().into(), PeerVersion::of(daemon.records));
-        let (shares_node, silence_timeout_ms) =
-            (daemon.node.is_some() && daemon.node == cx.hello.node, self.silence_timeout_ms(cx, id));
+        let name = daemon.name.as_str().into();
+        let version = PeerVersion::of(daemon.records);
+        let shares_node = daemon.node.is_some() && daemon.node == cx.hello.node;
+        let silence_timeout_ms = self.silence_timeout_ms(cx, id);
         let remote = Remote { daemon: daemon.incarnation, name, version, shares_node, silence_timeout_ms };
         let link = self.has_free_link(cx, index).then(|| cx.engine.handle_link_up(remote, time.now));
         let Some(link) = link.flatten() else { return cx.sessions.close(id, Some(Reason::Quota)) };

@@ -80,7 +80,8 @@ impl Publishing {
                 if payload.len() > CHUNK_BYTES {
                     return Err(Rejection::new(Status::PayloadTooLarge, "over 64 KiB a message is sent in chunks"));
                 }
-                let (size, hash) = (u32::try_from(payload.len()).unwrap_or(u32::MAX), digest(&payload));
+                let size = u32::try_from(payload.len()).unwrap_or(u32::MAX);
+                let hash = digest(&payload);
                 self.publish(cx, id, &frame, Announcement { attributes, number, headers, size, hash }, payload, time)
             }
             Publish::Begin { number, headers, size, hash } => {
@@ -107,7 +108,8 @@ impl Publishing {
                 Ok(())
             }
             Some(Upload::Open { announcement, mut chunks, received, mut hasher, .. }) => {
-                let (size, hash) = (announcement.size, announcement.hash);
+                let size = announcement.size;
+                let hash = announcement.hash;
                 let expected = (size as usize - received).min(CHUNK_BYTES);
                 if hash != chunk.hash || chunk.index as usize != chunks.len() || chunk.bytes.len() != expected {
                     cx.sessions.finish_upload(id, size);
@@ -158,7 +160,9 @@ impl Publishing {
             return Err(Rejection::new(Status::BadRequest, "not a publish stream"));
         };
         let number = publisher.next_number(number)?; // another message may have overtaken an upload
-        let (topic, previous, publisher) = (topic.clone(), publisher.last().id, publisher.id());
+        let topic = topic.clone();
+        let previous = publisher.last().id;
+        let publisher = publisher.id();
         let envelope = Envelope { attributes, topic, publisher, number, previous, headers, size, hash };
         let answer = state.version1().map(|node| version1::message_id(&envelope, time.unix_ms, frame.tenant, node));
         let (message, confirmed) = cx.engine.publish(frame.tenant, envelope, payload, time, &mut cx.sessions)?;

@@ -26,7 +26,8 @@ impl Node {
         let conditions: Vec<_> = conditions
             .map(|c| json!({"name": c.name, "ok": c.ok, "reason": c.reason, "since_ms": c.since_ms}))
             .collect();
-        let ((messages, bytes), doubt) = (self.cx.engine.logged_size(), self.cx.engine.doubt());
+        let (messages, bytes) = self.cx.engine.logged_size();
+        let doubt = self.cx.engine.doubt();
         control::json(&json!({
             "format": REPORT_FORMAT,
             "daemon": {
@@ -89,7 +90,8 @@ impl Node {
             (SessionKind::Client, Principal::Local) => ("local", None),
             (SessionKind::Client, Principal::Certificate(_)) => ("client", None),
         };
-        let (age_ms, idle_ms) = (state.protocol.age_ms(now), state.protocol.idle_ms(now));
+        let age_ms = state.protocol.age_ms(now);
+        let idle_ms = state.protocol.idle_ms(now);
         let (queued_frames, queued_bytes) = self.cx.sessions.queued(id);
         json!({
             "id": id.0,

@@ -77,7 +77,8 @@ impl SharedQuota {
         // A quarter: with the half that may be borrowed, that is less than what makes a daemon shed writes.
         self.reserved_inflight = divide(config.overlay.inflight / 4, entries().count());
         let share = |entry: Option<&Application>| {
-            let (name, rps) = (entry.map(|application| application.name.clone()), limit(entry).unwrap_or(equal));
+            let name = entry.map(|application| application.name.clone());
+            let rps = limit(entry).unwrap_or(equal);
             let old = self.shares.iter().find(|share| share.stats.name == name);
             Share {
                 identity: entry.map(|application| application.identity.clone()),

@@ -133,7 +133,8 @@ impl Node {
         let mut answer = Bytes::new();
         match self.open_stream(id, start, token, &mut answer, time) {
             Ok(Some(kind)) => {
-                let (ended, is_gossip) = (start.flags.has(Flags::END), matches!(kind, StreamKind::GossipIn));
+                let ended = start.flags.has(Flags::END);
+                let is_gossip = matches!(kind, StreamKind::GossipIn);
                 if let Some(expiry) = expiry.filter(|_| !ended) {
                     self.cx.sessions.add_stream(id, start, kind);
                     self.streams.tokens.insert(id, start.corr_id, expiry, time);

@@ -27,10 +27,12 @@ impl Streams {
     /// Carries out what the engine of objects or of values has decided.
     pub(super) fn handle_command(&mut self, cx: &mut Context, command: Command) {
         let (Command::Send(to, _) | Command::Finish(to, _) | Command::Reject(to, ..)) = command;
-        let (id, corr_id) = (SessionId(to.session), to.corr_id);
+        let id = SessionId(to.session);
+        let corr_id = to.corr_id;
         let Some(state) = cx.sessions.open_mut(id) else { return };
         let Some(stream) = state.protocol.stream(corr_id) else { return };
-        let (is_client, is_own) = (state.is_client(), stream.opened_here);
+        let is_client = state.is_client();
+        let is_own = stream.opened_here;
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         // Readers give way before messages are shed.
         let has_memory = !is_client || cx.sessions.has_memory_for(1 << 20, cx.config.readiness.shed_at_percent);

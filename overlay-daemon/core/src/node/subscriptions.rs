@@ -59,7 +59,9 @@ impl Subscriptions {
 
     /// Queues a new entry of the log for every subscriber of its topic.
     pub(super) fn deliver(&mut self, cx: &mut Context, delivery: &Delivery) {
-        let (entry, topics, log_end) = (&delivery.entry, &self.topics, cx.engine.log_end());
+        let entry = &delivery.entry;
+        let topics = &self.topics;
+        let log_end = cx.engine.log_end();
         let of_topic = entry.topic().into_iter().flat_map(|topic| topics.subscribers(entry.tenant, topic));
         let of_any = entry.topic().is_none().then(|| topics.all(entry.tenant)).into_iter().flatten();
         for subscriber in of_topic.chain(of_any) {
@@ -76,7 +78,8 @@ impl Subscriptions {
         let Some(state) = cx.sessions.get_mut(id).filter(|_| self.is_behind(id)) else { return };
         let streams: Vec<u64> =
             state.cursors().filter(|(_, it)| it.needs_reading()).map(|(corr_id, _)| corr_id).collect();
-        let (mut lookups, mut pause_ms) = (MAX_LOOKUPS, None);
+        let mut lookups = MAX_LOOKUPS;
+        let mut pause_ms = None;
         for corr_id in streams {
             loop {
                 match cx

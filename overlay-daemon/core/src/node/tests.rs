@@ -170,7 +170,8 @@ fn requests_above_the_rate_limit_get_429() {
 #[test]
 fn a_message_is_accepted_once_a_peer_has_it() {
     let mut sim = Sim::new(2);
-    let (subscriber, publisher) = (sim.subscriber(1), sim.publisher(0));
+    let subscriber = sim.subscriber(1);
+    let publisher = sim.publisher(0);
     publish(&mut sim, 0, publisher, 1, &message("early"));
     sim.run(100);
     assert_eq!(sim.client_frames(0, publisher).last().unwrap().code, 503);
@@ -235,7 +236,8 @@ fn a_slow_subscriber_catches_up() {
 #[test]
 fn a_subscription_begins_where_it_is_told() {
     let mut sim = Sim::new(1);
-    let (witness, publisher) = (sim.subscriber(0), sim.publisher(0));
+    let witness = sim.subscriber(0);
+    let publisher = sim.publisher(0);
     for n in 0..4 {
         publish(&mut sim, 0, publisher, 1, &message(format!("m{n}")));
         sim.run(1_000);
@@ -347,7 +349,8 @@ fn a_peer_gets_all_messages_after_a_long_absence() {
     sim.configure(|config| config.gossip.burst_frames = 1_024);
     sim.dial(0, 2);
     sim.run(100);
-    let (subscriber, publisher) = (sim.subscriber(1), sim.publisher(0));
+    let subscriber = sim.subscriber(1);
+    let publisher = sim.publisher(0);
     for n in 0..6_000 {
         publish(&mut sim, 0, publisher, 1, &message(format!("m{n}")));
         sim.run(2);
@@ -380,7 +383,8 @@ fn f7_a_stalled_upload_is_rejected() {
 #[test]
 fn subscriptions_end_with_their_session() {
     let mut sim = Sim::new(1);
-    let (gone, stays) = (sim.subscriber(0), sim.subscriber(0));
+    let gone = sim.subscriber(0);
+    let stays = sim.subscriber(0);
     sim.nodes[0].handle_closed(gone);
     let publisher = sim.publisher(0);
     publish(&mut sim, 0, publisher, 1, &message("x"));
@@ -564,7 +568,8 @@ fn a_removed_peer_may_drain() {
     assert_eq!(sim.nodes[0].connected_peers(), 2, "it is configured again");
     sim.cut(1, 2); // only this session is left
     sim.run(11_000);
-    let (subscriber, publisher) = (sim.subscriber(0), sim.publisher(2));
+    let subscriber = sim.subscriber(0);
+    let publisher = sim.publisher(2);
     publish(&mut sim, 2, publisher, 1, &message("back"));
     sim.run(100);
     assert!(texts(&sim.client_frames(0, subscriber)).contains(&"back".to_owned()));

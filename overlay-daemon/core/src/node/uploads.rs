@@ -41,7 +41,8 @@ pub(super) fn begin_upload(
     announcement: Announcement,
     time: Time,
 ) -> Result<(), Rejection> {
-    let (size, hash) = (announcement.size, announcement.hash);
+    let size = announcement.size;
+    let hash = announcement.hash;
     let admitted = admit_upload(cx, id, corr_id, &announcement, time);
     let upload = match admitted {
         Ok(()) => Upload::Open {
@@ -89,7 +90,8 @@ pub(super) fn replace_upload(cx: &mut Context, id: SessionId, corr_id: u64, uplo
 pub(super) fn reject_upload(cx: &mut Context, id: SessionId, corr_id: u64) {
     let Some(upload) = cx.sessions.get_mut(id).and_then(|state| state.upload_mut(corr_id)) else { return };
     if let Upload::Open { announcement, .. } = upload {
-        let (size, hash) = (announcement.size, announcement.hash);
+        let size = announcement.size;
+        let hash = announcement.hash;
         *upload = Upload::Rejected { hash };
         cx.sessions.finish_upload(id, size);
     }

@@ -211,7 +211,8 @@ impl ObjectRecord {
             23 => Self::Capacity(from.try_get_u64().ok()?),
             24 => {
                 let layout = Layout { name: name(from)?, size: from.try_get_u64().ok()? };
-                let (expires_at_ms, content_type) = (from.try_get_u64().ok()?, content_type(from)?);
+                let expires_at_ms = from.try_get_u64().ok()?;
+                let content_type = content_type(from)?;
                 let flags = from.try_get_u8().ok()?;
                 let [is_kept, is_paired, is_on_disk] = [1, 2, 4].map(|bit| flags & bit != 0);
                 Self::Holding(Holding { layout, expires_at_ms, content_type, is_kept, is_paired, is_on_disk })
@@ -269,7 +270,8 @@ impl ObjectRecord {
             Self::Capacity(bytes) => join(23, &[&bytes.to_be_bytes()]),
             Self::Holding(Holding { layout, expires_at_ms, content_type, is_kept, is_paired, is_on_disk }) => {
                 let flags = u8::from(*is_kept) | u8::from(*is_paired) << 1 | u8::from(*is_on_disk) << 2;
-                let (numbers, text) = ([layout.size, *expires_at_ms].map(u64::to_be_bytes), content_type.as_bytes());
+                let numbers = [layout.size, *expires_at_ms].map(u64::to_be_bytes);
+                let text = content_type.as_bytes();
                 join(24, &[&layout.name.0, numbers.as_flattened(), &length(text), text, &[flags]])
             }
             Self::Lease(name, lease) => join(25, &[&name.0, &lease.encode()]),

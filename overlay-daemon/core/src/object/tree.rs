@@ -63,9 +63,11 @@ impl Layout {
         if range.is_empty() {
             return None;
         }
-        let (chunks, mut encoded) = (chunks(range), proof.chain(bytes));
+        let chunks = chunks(range);
+        let mut encoded = proof.chain(bytes);
         let buffer = BytesMut::with_capacity(bytes.len());
-        let (mut parents, mut leaf) = (Vec::new(), None);
+        let mut parents = Vec::new();
+        let mut leaf = None;
         for item in DecodeResponseIter::new_with_buffer(self.name.0.into(), self.tree(), &mut encoded, &chunks, buffer)
         {
             match item.ok()? {
@@ -190,14 +192,17 @@ impl TreeBuilder {
     /// The tree, and the proof of its size.
     #[must_use]
     pub fn finish(&self) -> Option<(Tree, Bytes)> {
-        let (mut leaves, mut stack, mut hashes) = (self.leaves.iter(), Vec::new(), Vec::new());
+        let mut leaves = self.leaves.iter();
+        let mut stack = Vec::new();
+        let mut hashes = Vec::new();
         let mut name = ObjectName::of(&self.last_piece);
         for item in BaoTree::new(self.size, PIECE).post_order_chunks_iter() {
             let BaoChunk::Parent { is_root, .. } = item else {
                 stack.extend(leaves.next().copied());
                 continue;
             };
-            let (right, left) = (stack.pop()?, stack.pop()?);
+            let right = stack.pop()?;
+            let left = stack.pop()?;
             hashes.extend_from_slice([left, right].as_flattened());
             match is_root {
                 true => name = ObjectName(merge_subtrees_root(&left, &right, Mode::Hash).into()),

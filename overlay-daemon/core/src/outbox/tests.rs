@@ -29,7 +29,8 @@ fn g1_no_source_fills_a_lane() {
                 }
                 pushed
             };
-            let (first, second) = (fill(&mut outbox, source), fill(&mut outbox, other));
+            let first = fill(&mut outbox, source);
+            let second = fill(&mut outbox, other);
             assert!((2 * second..=4 * second).contains(&first), "{class:?} {depth}: {first} and {second}");
             assert_eq!((outbox.room(class) <= 1, outbox.utilization() >= 95), (true, true), "{class:?} {depth}");
             let sent = outbox.take(usize::MAX, Millis(0)).len();

@@ -70,7 +70,8 @@ impl LogPage {
     pub const ROOM: usize = MAX_RECORD_BYTES - HEAD_BYTES;
 
     pub(super) fn decode(mut from: Bytes) -> Option<Self> {
-        let (next, position) = (from.try_get_u8().ok()?, from.try_get_u64().ok()?);
+        let next = from.try_get_u8().ok()?;
+        let position = from.try_get_u64().ok()?;
         let next = match (next, position) {
             (0, 0) => Next::Page,
             (1, before) => Next::Before(before),

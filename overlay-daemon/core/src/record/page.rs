@@ -164,13 +164,15 @@ impl PageEntry {
     fn decode(from: &mut Bytes) -> Option<Self> {
         Some(match from.try_get_u8().ok()? {
             0 => {
-                let (label, age_ms) = (Label::decode(from)?, from.try_get_u32().ok()?);
+                let label = Label::decode(from)?;
+                let age_ms = from.try_get_u32().ok()?;
                 let len = usize::try_from(from.try_get_u32().ok()?).ok()?;
                 Self::Message { label, age_ms, record: take(from, len)? }
             }
             1 => Self::Lost(Incarnation(from.try_get_u64().ok()?), Trace::decode(from)?),
             2 => {
-                let (base, count) = (Serial::decode(from)?, from.try_get_u16().ok()?);
+                let base = Serial::decode(from)?;
+                let count = from.try_get_u16().ok()?;
                 let trace = |_| Trace::decode(from).filter(|trace| trace.number <= base.number);
                 Self::Evicted(base, (0..count).map(trace).collect::<Option<_>>()?)
             }

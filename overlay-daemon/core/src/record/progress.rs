@@ -45,7 +45,8 @@ impl Progress {
     }
 
     pub(super) fn decode(mut from: Bytes) -> Option<Self> {
-        let (code, for_ms) = (from.try_get_u8().ok()?, from.try_get_u32().ok()?);
+        let code = from.try_get_u8().ok()?;
+        let for_ms = from.try_get_u32().ok()?;
         // A later version may have more causes.
         let cause = Cause::ALL.into_iter().find(|cause| *cause as u8 == code).unwrap_or(Cause::Behind);
         let reached = match (from.try_get_u8().ok()?, from.is_empty()) {

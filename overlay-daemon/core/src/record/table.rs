@@ -139,7 +139,8 @@ impl Table {
     }
 
     pub(super) fn decode(mut from: Bytes) -> Option<Self> {
-        let (mesh_age_ms, synced) = (from.try_get_u64().ok()?, from.try_get_u32().ok()?);
+        let mesh_age_ms = from.try_get_u64().ok()?;
+        let synced = from.try_get_u32().ok()?;
         Some(Self { mesh_age_ms, synced, items: decode_all(from, Item::decode)? })
     }
 }
@@ -231,7 +232,8 @@ fn decode_varint(from: &mut Bytes) -> Option<u64> {
 }
 
 fn decode_row(from: &mut Bytes) -> Option<Row> {
-    let (origin, version) = (Incarnation(from.try_get_u64().ok()?), from.try_get_u64().ok()?);
+    let origin = Incarnation(from.try_get_u64().ok()?);
+    let version = from.try_get_u64().ok()?;
     let name = Name(from.try_get_u64().ok()?);
     let excluded_node = Some(Name(from.try_get_u64().ok()?)).filter(|node| node.0 != 0);
     let stage = *[Stage::Running, Stage::Leaving, Stage::Done].get(usize::from(from.try_get_u8().ok()?))?;

@@ -26,7 +26,8 @@ fn log_frame(record: &'static [u8]) -> LogFrame {
 const SERIAL: Serial = Serial { origin: Incarnation(7), number: 5 };
 
 fn items() -> Vec<Item> {
-    let (origin, last) = (Incarnation(8), Serial { origin: Incarnation(9), number: 0 });
+    let origin = Incarnation(8);
+    let last = Serial { origin: Incarnation(9), number: 0 };
     let contacts = [Contact::None, Contact::Older, Contact::Open(origin), Contact::Live(origin)];
     let peers = contacts.map(|contact| (Name(3), contact)).into();
     vec![
@@ -74,14 +75,16 @@ fn a_count_has_one_encoding_and_a_limit() {
         Record::Table(Table { items, ..Table::default() }).encode()
     };
     assert_eq!(Record::decode(table(MAX_COUNT + 1)), None);
-    let (zero, overflowing) = (table(0), [&[0x80; 9][..], &[2]].concat());
+    let zero = table(0);
+    let overflowing = [&[0x80; 9][..], &[2]].concat();
     for (base, is_valid) in [(&[0x80, 1][..], true), (&[0x80, 0], false), (&overflowing, false)] {
         assert_eq!(Record::decode([&zero[..22], base, &zero[23..]].concat().into()).is_some(), is_valid, "{base:?}");
     }
 }
 
 fn all() -> Vec<Record> {
-    let (label, counts) = (Label { serial: SERIAL, continues: true }, [SERIAL].into_iter().collect());
+    let label = Label { serial: SERIAL, continues: true };
+    let counts = [SERIAL].into_iter().collect();
     let chunk = Chunk { hash: [4; 32], index: 2, bytes: Bytes::from_static(b"chunk") };
     let origin = Origin { daemon: Incarnation(7), time_ms: 1_700_000_000_000 };
     vec![
@@ -175,9 +178,11 @@ fn f8_announced_ids_are_counted_before_they_are_decoded() {
 /// F8: no record is longer than a log's page with a Message that has the longest topic, headers and payload.
 #[test]
 fn f8_the_longest_record_is_a_page_with_a_message() {
-    let (topic, headers) = ("t".repeat(MAX_TOPIC_BYTES).parse().unwrap(), Bytes::from(vec![0; MAX_HEADERS_BYTES]));
+    let topic = "t".repeat(MAX_TOPIC_BYTES).parse().unwrap();
+    let headers = Bytes::from(vec![0; MAX_HEADERS_BYTES]);
     let envelope = Envelope { topic, headers: headers.clone(), ..(*envelope(CHUNK_BYTES as u32)).clone() };
-    let (origin, payload) = (Origin { daemon: Incarnation(7), time_ms: 0 }, Bytes::from(vec![0; CHUNK_BYTES]));
+    let origin = Origin { daemon: Incarnation(7), time_ms: 0 };
+    let payload = Bytes::from(vec![0; CHUNK_BYTES]);
     let record = Record::Message { origin, envelope: envelope.into(), payload: payload.clone() };
     let frame = LogFrame { record: record.encode(), ..log_frame(b"") };
     assert_eq!((frame.record.len(), frame.len()), (MAX_MESSAGE_RECORD_BYTES, LogPage::ROOM));

@@ -62,8 +62,11 @@ fn decode_message(mut from: Bytes, tenant: TenantId) -> Option<Received> {
     let topic = take(&mut from, topic_len.into())?;
     let node_len = usize::from(from.try_get_u16().ok()?);
     let node = take(&mut from, node_len)?;
-    let (daemon, number, time_ms) = (from.try_get_u64().ok()?, from.try_get_u64().ok()?, from.try_get_u64().ok()?);
-    let (size, hash) = (from.try_get_u32().ok()?, array(&mut from)?);
+    let daemon = from.try_get_u64().ok()?;
+    let number = from.try_get_u64().ok()?;
+    let time_ms = from.try_get_u64().ok()?;
+    let size = from.try_get_u32().ok()?;
+    let hash = array(&mut from)?;
     let id = id(tenant, attributes, [&topic, &node], [daemon, number, time_ms], &hash);
     if attributes & CROSSED != 0 {
         return Some(Received::Message { id, record: None });
@@ -133,7 +136,8 @@ pub fn to_version1_event(record: &Bytes, node: &SpiffeId) -> Bytes {
 
 /// A Message or Begin of version 1. Every daemon that sends a message must give it the same id.
 fn encode(kind: u8, attributes: u8, envelope: &Envelope, (time_ms, node): (u64, &SpiffeId), payload: &[u8]) -> Bytes {
-    let (topic, node) = (envelope.topic.as_str(), node.as_str());
+    let topic = envelope.topic.as_str();
+    let node = node.as_str();
     let mut out = BytesMut::with_capacity(128 + topic.len() + node.len() + payload.len());
     out.put_slice(&[kind, 0, attributes, u8::try_from(topic.len()).unwrap_or(u8::MAX)]);
     out.put_slice(topic.as_bytes());

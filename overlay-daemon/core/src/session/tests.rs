@@ -223,7 +223,9 @@ fn in_every_state() -> Vec<(&'static str, Session<()>)> {
         dialer.accept_stream(&start, ());
     }
     dialer.close_stream(2);
-    let (mut open, mut backoff, mut closed) = (active(), active(), active());
+    let mut open = active();
+    let mut backoff = active();
+    let mut closed = active();
     for session in [&mut open, &mut backoff, &mut dialer] {
         assert!(session.open_stream(AppProto::GOSSIP, TenantId(0), Bytes::new(), Bytes::new(), ()).is_some());
     }

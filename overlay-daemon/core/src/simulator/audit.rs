@@ -105,8 +105,10 @@ impl World {
                 let application = &mut subscriber.applications[index];
                 let Some(feed) = application.feed() else { continue };
                 application.witness.judge(now, &mut self.ledger);
-                let (application, connection) = (&subscriber.applications[index], &subscriber.feeds[&feed].connection);
-                let (name, is_current) = (&application.witness.name, application.witness.is_current);
+                let application = &subscriber.applications[index];
+                let connection = &subscriber.feeds[&feed].connection;
+                let name = &application.witness.name;
+                let is_current = application.witness.is_current;
                 let daemon = connection.daemon().filter(|_| connection.started_at + ARRIVAL_MS <= now);
                 let blind_since =
                     daemon.and_then(|daemon| self.audit.blind_since[daemon].values().min()).map_or(now, |it| *it);
@@ -142,7 +144,8 @@ impl World {
         for id in self.applications() {
             let application = self.application(id);
             if application.feed().is_some() && application.subscribed_at + CATCH_UP_MS <= now {
-                let (witness, doubt) = (&application.witness, application.doubt);
+                let witness = &application.witness;
+                let doubt = application.doubt;
                 assert_eq!(witness.is_current, is_current, "{now}: is {} current? {doubt:?}", witness.name);
                 *if is_current { &mut self.ledger.tally.current } else { &mut self.ledger.tally.not_current } += 1;
             }

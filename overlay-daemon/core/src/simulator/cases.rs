@@ -51,7 +51,8 @@ pub(super) fn assert_cause(world: &mut World, applications: [ApplicationId; 2], 
 /// Ten messages are published on one side of a partition of a minute, while `meanwhile` happens on the other.
 fn partition_of_a_minute(meanwhile: impl Fn(&mut World, [ApplicationId; 2])) {
     let mut world = started(five(Gaps::Never));
-    let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+    let far = subscribe(&mut world, NEWS, At::Only(4));
+    let publisher = world.add_publisher("news", At::Only(0), None);
     world.cut(THREE, TWO);
     world.publish(publisher, 10, SMALL);
     world.run(40_000);
@@ -78,7 +79,8 @@ fn an_application_whose_daemon_restarts_during_a_partition_gets_everything() {
 #[test]
 fn the_first_messages_of_a_publisher_that_moves_across_a_cut_are_delivered_or_reported() {
     let mut world = started(five(Gaps::AfterMoves));
-    let (near, far) = (subscribe(&mut world, NEWS, At::Only(1)), subscribe(&mut world, NEWS, At::Only(4)));
+    let near = subscribe(&mut world, NEWS, At::Only(1));
+    let far = subscribe(&mut world, NEWS, At::Only(4));
     world.cut(THREE, TWO);
     let publisher = world.add_publisher("news", At::First(0), None);
     world.publish(publisher, 5, SMALL);
@@ -93,7 +95,8 @@ fn the_first_messages_of_a_publisher_that_moves_across_a_cut_are_delivered_or_re
 
 /// One message is published on one side of a partition, and is gone before that heals.
 fn last_message_is_lost(mut world: World, lose: impl Fn(&mut World)) -> World {
-    let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+    let far = subscribe(&mut world, NEWS, At::Only(4));
+    let publisher = world.add_publisher("news", At::Only(0), None);
     world.publish(publisher, 1, SMALL);
     world.run(2_000);
     world.cut(&[0, 1], &[2, 3, 4]);
@@ -133,7 +136,8 @@ fn a_last_message_whose_holders_are_both_killed_is_reported() {
 #[test]
 fn a_subscriber_that_reaches_no_daemon_says_so() {
     let mut world = started(five(Gaps::Never));
-    let (deaf, publisher) = (subscribe(&mut world, NEWS, At::First(4)), world.add_publisher("news", At::Only(0), None));
+    let deaf = subscribe(&mut world, NEWS, At::First(4));
+    let publisher = world.add_publisher("news", At::Only(0), None);
     world.cut(&deaf.map(|(host, _)| host), &[0, 1, 2, 3, 4]);
     world.publish(publisher, 3, SMALL);
     world.run(90_000);
@@ -145,7 +149,8 @@ fn a_subscriber_that_reaches_no_daemon_says_so() {
 #[test]
 fn a_subscriber_leaves_a_daemon_without_peers_or_says_that_it_is_isolated() {
     let mut world = started(five(Gaps::Never));
-    let (bound, free) = (subscribe(&mut world, NEWS, At::Only(4)), subscribe(&mut world, NEWS, At::First(4)));
+    let bound = subscribe(&mut world, NEWS, At::Only(4));
+    let free = subscribe(&mut world, NEWS, At::First(4));
     let publisher = world.add_publisher("news", At::Only(0), None);
     world.cut(&[4], &[0, 1, 2, 3]);
     world.publish(publisher, 3, SMALL);
@@ -160,8 +165,8 @@ fn a_subscriber_leaves_a_daemon_without_peers_or_says_that_it_is_isolated() {
 #[test]
 fn a_subscriber_that_follows_its_publisher_across_a_cut_gets_no_gap_for_what_it_has() {
     let mut world = started(five(Gaps::AfterMoves));
-    let (moving, publisher) =
-        (subscribe(&mut world, NEWS, At::First(1)), world.add_publisher("news", At::First(0), None));
+    let moving = subscribe(&mut world, NEWS, At::First(1));
+    let publisher = world.add_publisher("news", At::First(0), None);
     world.publish(publisher, 1, SMALL);
     world.run(2_000);
     world.cut(THREE, TWO);
@@ -180,8 +185,8 @@ fn a_quiet_topic_has_no_gap_when_other_topics_fill_the_logs() {
     let mut world = five(Gaps::Never);
     world.configs.iter_mut().for_each(|config| config.gossip.dedupe_entries = 64);
     let mut world = started(world);
-    let (quiet, publisher) =
-        (subscribe(&mut world, NEWS, At::First(4)), world.add_publisher("news", At::Only(0), None));
+    let quiet = subscribe(&mut world, NEWS, At::First(4));
+    let publisher = world.add_publisher("news", At::Only(0), None);
     world.publish(publisher, 1, SMALL);
     world.run(5_000);
     quiet.into_iter().for_each(|id| world.leave(id, u64::MAX));
@@ -236,8 +241,8 @@ fn an_origin_that_starts_on_the_other_side_of_a_partition_is_counted() {
 fn an_origin_that_starts_and_ends_while_a_subscriber_is_away_is_delivered_or_reported() {
     for (away_ms, messages, gaps) in [(30_000, 3, Gaps::Never), (200_000, 0, Gaps::Allowed)] {
         let mut world = started(five(gaps));
-        let (away, publisher) =
-            (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+        let away = subscribe(&mut world, NEWS, At::Only(4));
+        let publisher = world.add_publisher("news", At::Only(0), None);
         away.into_iter().for_each(|id| world.leave(id, u64::MAX));
         for count in [3, 0] {
             world.stop(0);
@@ -256,8 +261,8 @@ fn an_origin_that_starts_and_ends_while_a_subscriber_is_away_is_delivered_or_rep
 fn an_ack_that_comes_late_from_a_paused_daemon_accepts_nothing_that_is_lost() {
     for paused_ms in [1_000, 2_900, 8_000, 14_000, 20_000] {
         let mut world = started(five(Gaps::Allowed));
-        let (far, publisher) =
-            (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+        let far = subscribe(&mut world, NEWS, At::Only(4));
+        let publisher = world.add_publisher("news", At::Only(0), None);
         world.publish(publisher, 1, SMALL);
         world.run(2_000);
         // Only daemon 1 can confirm the message, and then its origin is paused with the Ack in its socket.
@@ -305,7 +310,8 @@ fn a_small_message_that_overtakes_a_large_one_before_their_origin_crashes_causes
 #[test]
 fn a_message_that_is_repeated_at_a_second_origin_is_delivered_once() {
     let mut world = started(five(Gaps::Never));
-    let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::First(0), None));
+    let far = subscribe(&mut world, NEWS, At::Only(4));
+    let publisher = world.add_publisher("news", At::First(0), None);
     world.publish(publisher, 1, SMALL);
     // The first origin passes the message on, but its answer is lost. The second one has not seen it.
     world.cut_one_way(&[0], &[publisher]);
@@ -329,9 +335,11 @@ fn a_tenant_that_only_some_daemons_carry_is_complete_and_holds_up_no_other() {
     world.configs[..3].iter_mut().for_each(|config| config.overlay.tenants.push(TenantId(1)));
     world.start_all();
     world.run(10_000);
-    let (all, news) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+    let all = subscribe(&mut world, NEWS, At::Only(4));
+    let news = world.add_publisher("news", At::Only(0), None);
     world.tenant = TenantId(1);
-    let (some, rare) = (subscribe(&mut world, &["rare"], At::Only(2)), world.add_publisher("rare", At::Only(0), None));
+    let some = subscribe(&mut world, &["rare"], At::Only(2));
+    let rare = world.add_publisher("rare", At::Only(0), None);
     for is_cut in [false, true] {
         if is_cut {
             world.cut(&[0, 1], &[2, 3, 4]);
@@ -355,8 +363,8 @@ fn a_tenant_that_only_some_daemons_carry_is_complete_and_holds_up_no_other() {
 #[test]
 fn a_restart_of_the_whole_mesh_is_one_gap() {
     let mut world = started(five(Gaps::Allowed));
-    let (both, publisher) =
-        (subscribe(&mut world, NEWS, At::First(4)), world.add_publisher("news", At::First(0), None));
+    let both = subscribe(&mut world, NEWS, At::First(4));
+    let publisher = world.add_publisher("news", At::First(0), None);
     world.cut(&both.map(|(host, _)| host), &[0, 1, 2, 3, 4]);
     world.publish(publisher, 2, SMALL);
     world.members().into_iter().for_each(|host| world.crash(host, false));

@@ -84,7 +84,8 @@ pub(super) struct Settings {
 
 impl Connection {
     pub(super) fn new(Settings { host, tenant, addresses, preferred }: Settings, number: usize) -> Self {
-        let (state, pause_ms) = (State::Closed(0), MIN_PAUSE_MS);
+        let state = State::Closed(0);
+        let pause_ms = MIN_PAUSE_MS;
         Self {
             host,
             number,

@@ -116,7 +116,8 @@ impl Daemon {
         network: &mut Network,
         ledger: &mut Ledger,
     ) -> Self {
-        let (clock, drain) = (Clock::new(&mut network.random), config.drain.clone());
+        let clock = Clock::new(&mut network.random);
+        let drain = config.drain.clone();
         let retention = Retention {
             ms: config.gossip.dedupe_window_ms,
             messages: config.gossip.dedupe_entries as usize,

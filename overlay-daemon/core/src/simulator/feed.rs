@@ -108,7 +108,8 @@ impl Feed {
             },
         });
         if let Some(buffer) = &mut self.buffer {
-            let (position, doubt) = (self.follower.position(time), self.follower.doubt());
+            let position = self.follower.position(time);
+            let doubt = self.follower.doubt();
             buffer.advance(item.clone().map(|item| (item, 0)), position, doubt, time.unix_ms);
         }
         item

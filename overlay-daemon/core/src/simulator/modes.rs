@@ -27,7 +27,8 @@ struct Scene {
 impl Scene {
     fn new(seed: u64, gaps: Gaps, configure: impl FnOnce(&mut World)) -> Self {
         let mut random = Random::new(seed);
-        let (members, fanout) = (random.pick(&[2, 3, 3, 4, 5, 5, 5, 5, 6, 7, 9]), random.pick(&[2, 4, 6]));
+        let members = random.pick(&[2, 3, 3, 4, 5, 5, 5, 5, 6, 7, 9]);
+        let fanout = random.pick(&[2, 4, 6]);
         let mut world = World::new(random, members, fanout, gaps);
         configure(&mut world);
         world.start_all();
@@ -48,7 +49,8 @@ impl Scene {
         let at = place(&mut world);
         let sidecar = world.add_subscriber(Some(ALL_TOPICS), at);
         for _ in 0..2 {
-            let (at, topics) = (place(&mut world), [0; 2].map(|_| world.random().pick(&INTERESTS)));
+            let at = place(&mut world);
+            let topics = [0; 2].map(|_| world.random().pick(&INTERESTS));
             world.add_follower(topics[0], at);
             world.add_application(sidecar, topics[1]);
         }
@@ -69,7 +71,8 @@ impl Scene {
     fn stir(&mut self, ms: Range<u64>) {
         let until = self.world.now() + self.world.random().within(ms);
         loop {
-            let (pause, left) = (self.world.random().within(0..5_000), until - self.world.now());
+            let pause = self.world.random().within(0..5_000);
+            let left = until - self.world.now();
             self.world.run(pause.min(left));
             if pause >= left {
                 return;
@@ -79,10 +82,14 @@ impl Scene {
     }
 
     fn act(&mut self) {
-        let (daemon, clients, applications) = (self.any_member(), self.clients(), self.world.applications());
+        let daemon = self.any_member();
+        let clients = self.clients();
+        let applications = self.world.applications();
         let world = &mut self.world;
-        let (client, id) = (world.random().pick(&clients), world.random().pick(&applications));
-        let (away_ms, topics) = (world.random().within(0..self.max_away_ms), world.random().pick(&INTERESTS));
+        let client = world.random().pick(&clients);
+        let id = world.random().pick(&applications);
+        let away_ms = world.random().within(0..self.max_away_ms);
+        let topics = world.random().pick(&INTERESTS);
         let has_room = applications.len() < MAX_APPLICATIONS;
         match world.random().index(10) {
             0 | 1 => world.move_client(client, daemon),
@@ -145,7 +152,8 @@ impl Scene {
     }
 
     fn crash_one(&mut self) {
-        let (host, is_silent) = (self.any_member(), self.world.random().one_in(2));
+        let host = self.any_member();
+        let is_silent = self.world.random().one_in(2);
         self.world.crash(host, is_silent);
         if self.world.plan.len() > 2 && self.world.random().one_in(2) {
             self.stir(RECOVERY_MS..RECOVERY_MS + 1);
@@ -192,7 +200,8 @@ impl Scene {
     }
 
     fn cause_any_fault(&mut self) {
-        let (host, is_silent) = (self.any_member(), self.world.random().one_in(3));
+        let host = self.any_member();
+        let is_silent = self.world.random().one_in(3);
         match self.world.random().index(20) {
             0..4 => self.cut(),
             4..7 => {
@@ -224,7 +233,8 @@ impl Scene {
 
 /// Runs a scenario with each seed. Returns the tally and the number of seeds, if they are enough to judge.
 fn total(seeds: Range<u64>, scenario: impl Fn(u64) -> Scene) -> Option<(Tally, u64)> {
-    let (mut total, mut count) = (Tally::default(), 0);
+    let mut total = Tally::default();
+    let mut count = 0;
     for_each_seed(seeds, |seed| {
         total += scenario(seed).world.finish();
         count += 1;
@@ -298,7 +308,8 @@ fn with_any_faults(seed: u64) -> Scene {
             world.place(&[0, 0, 1, 1, 2, 2, 0, 1, 2]);
         }
         let retention_ms = world.random().pick(&[10_000, 30_000, 120_000]);
-        let (has_small_stores, are_equal) = (world.random().one_in(3), world.random().one_in(2));
+        let has_small_stores = world.random().one_in(3);
+        let are_equal = world.random().one_in(2);
         for host in 0..MAX_DAEMONS {
             let is_small = has_small_stores && (are_equal || world.random().one_in(2));
             let gossip = &mut world.configs[host].gossip;

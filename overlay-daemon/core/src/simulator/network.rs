@@ -173,7 +173,8 @@ impl Network {
 
     /// Connects to the first of the addresses that answers.
     pub(super) fn dial(&mut self, from: Host, caller: usize, addresses: Vec<Host>, timeout_ms: u64) {
-        let (generation, deadline) = (self.machines[from].generation, self.now + timeout_ms);
+        let generation = self.machines[from].generation;
+        let deadline = self.now + timeout_ms;
         let at = self.now + 4 * self.random.within(1..self.max_latency_ms + 1);
         self.schedule(
             at,
@@ -203,7 +204,8 @@ impl Network {
             self.schedule(self.now + if is_silent { NEXT_ADDRESS_MS } else { 1 }, Event::Dial(dial));
             return None;
         }
-        let (socket, latency_ms) = (Socket(self.endpoints.len()), self.random.within(1..self.max_latency_ms + 1));
+        let socket = Socket(self.endpoints.len());
+        let latency_ms = self.random.within(1..self.max_latency_ms + 1);
         self.endpoints.extend([from, to].map(|host| Endpoint {
             host,
             is_open: true,

@@ -23,7 +23,8 @@ fn on_three_nodes() -> World {
 #[test]
 fn the_loss_of_a_node_loses_nothing_and_leaves_the_others_current() {
     let mut world = on_three_nodes();
-    let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::First(0), None));
+    let far = subscribe(&mut world, NEWS, At::Only(4));
+    let publisher = world.add_publisher("news", At::First(0), None);
     world.publish(publisher, 3, SMALL);
     FIRST_NODE.iter().for_each(|host| world.crash(*host, true));
     world.publish(publisher, 3, SMALL);
@@ -36,7 +37,8 @@ fn the_loss_of_a_node_loses_nothing_and_leaves_the_others_current() {
 #[test]
 fn a_node_that_is_cut_off_accepts_nothing_and_says_that_it_is_not_current() {
     let mut world = on_three_nodes();
-    let (near, far) = (subscribe(&mut world, NEWS, At::Only(1)), subscribe(&mut world, NEWS, At::Only(4)));
+    let near = subscribe(&mut world, NEWS, At::Only(1));
+    let far = subscribe(&mut world, NEWS, At::Only(4));
     let publisher = world.add_publisher("news", At::Only(0), None);
     world.publish(publisher, 1, SMALL);
     world.cut(FIRST_NODE, OTHERS);
@@ -52,7 +54,8 @@ fn a_node_that_is_cut_off_accepts_nothing_and_says_that_it_is_not_current() {
 #[test]
 fn daemons_that_start_on_a_node_that_is_cut_off_accept_nothing() {
     let mut world = on_nodes(&[0, 0, 1, 1, 2], Gaps::Allowed);
-    let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+    let far = subscribe(&mut world, NEWS, At::Only(4));
+    let publisher = world.add_publisher("news", At::Only(0), None);
     world.cut(FIRST_NODE, OTHERS);
     FIRST_NODE.iter().for_each(|host| world.crash(*host, false));
     FIRST_NODE.iter().for_each(|host| world.start(*host));
@@ -89,7 +92,8 @@ fn a_message_that_is_repeated_on_its_own_node_is_accepted_only_once_another_node
 fn a_number_that_only_a_lost_node_had_keeps_nobody_in_doubt() {
     let mut world = on_nodes(&[0, 0, 1, 1, 2], Gaps::Allowed);
     world.network.bytes_per_ms = 1_000;
-    let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+    let far = subscribe(&mut world, NEWS, At::Only(4));
+    let publisher = world.add_publisher("news", At::Only(0), None);
     world.publish(publisher, 1, SMALL);
     // Only daemon 1 gets the message, and tells of it long before it has passed it on.
     world.cut(&[0], OTHERS);
@@ -104,7 +108,8 @@ fn a_number_that_only_a_lost_node_had_keeps_nobody_in_doubt() {
 #[test]
 fn on_two_nodes_the_other_one_confirms_while_it_can() {
     let mut world = on_nodes(&[0, 0, 1, 1, 1], Gaps::Never);
-    let (far, publisher) = (subscribe(&mut world, NEWS, At::Only(4)), world.add_publisher("news", At::Only(0), None));
+    let far = subscribe(&mut world, NEWS, At::Only(4));
+    let publisher = world.add_publisher("news", At::Only(0), None);
     world.publish(publisher, 1, SMALL);
     world.cut(FIRST_NODE, OTHERS);
     world.send(publisher, SMALL);

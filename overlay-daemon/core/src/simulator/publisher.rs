@@ -50,7 +50,8 @@ pub(super) struct Publisher {
 
 impl Publisher {
     pub(super) fn new(connection: Connection, topic: &'static str, network: &mut Network) -> Self {
-        let (nonce, queue) = (network.random.within(0..u64::MAX), VecDeque::new());
+        let nonce = network.random.within(0..u64::MAX);
+        let queue = VecDeque::new();
         Self {
             connection,
             habit: None,
@@ -86,7 +87,8 @@ impl Publisher {
         self.handle_timeout(network, ledger);
         match self.connection.handle(input, !self.queue.is_empty(), network) {
             Some(Notice::Established(_)) => {
-                let (topic, nonce) = (self.topic.parse().unwrap(), Some(PublisherNonce(self.nonce.into())));
+                let topic = self.topic.parse().unwrap();
+                let nonce = Some(PublisherNonce(self.nonce.into()));
                 self.connection.start(json(&Operation::Publish { topic, nonce, after: self.last }), network);
             }
             Some(Notice::Frame(frame)) => {
@@ -156,7 +158,8 @@ impl Publisher {
 fn records(serial: Serial, size: usize, number: u64) -> Vec<Publish> {
     let mut payload = vec![0; size];
     payload[..8].copy_from_slice(&(serial as u64).to_be_bytes());
-    let (payload, headers) = (Bytes::from(payload), Bytes::new());
+    let payload = Bytes::from(payload);
+    let headers = Bytes::new();
     if size <= CHUNK_BYTES {
         return vec![Publish::Message { number, headers, payload }];
     }

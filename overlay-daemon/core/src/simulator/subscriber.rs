@@ -30,7 +30,8 @@ pub(super) struct Subscriber {
 impl Subscriber {
     /// With `live_topics`, it is a sidecar.
     pub(super) fn new(settings: Settings, live_topics: Option<&[&str]>, network: &mut Network) -> Self {
-        let (clock, is_sidecar) = (Clock::new(&mut network.random), live_topics.is_some());
+        let clock = Clock::new(&mut network.random);
+        let is_sidecar = live_topics.is_some();
         let mut new =
             Self { settings, clock, applications: Vec::new(), feeds: BTreeMap::new(), is_sidecar, next_feed: 0 };
         if let Some(topics) = live_topics {
@@ -46,7 +47,8 @@ impl Subscriber {
     }
 
     fn open_feed(&mut self, topics: &[&str], start: Start, network: &Network) -> usize {
-        let (number, time) = (self.next_feed, self.clock.at(network.now));
+        let number = self.next_feed;
+        let time = self.clock.at(network.now);
         let current_at = if start == Start::Now { network.now } else { 0 };
         let mut feed = Feed::new(self.settings.clone(), number, topics, start, time);
         feed.current_at = current_at;
@@ -119,7 +121,8 @@ impl Subscriber {
 
     fn subscribe(&mut self, index: usize, network: &Network, ledger: &mut Ledger) {
         let application = &mut self.applications[index];
-        let (topics, position) = (application.witness.topics, application.resume(network, ledger));
+        let topics = application.witness.topics;
+        let position = application.resume(network, ledger);
         if !self.is_sidecar {
             let feed = self.open_feed(topics, position.map_or(Start::Now, Start::After), network);
             self.applications[index].source = Source::Follower(feed);
@@ -172,7 +175,8 @@ impl Subscriber {
     /// Lets an application of a sidecar read all that there is.
     fn read(&mut self, index: usize, network: &Network, ledger: &mut Ledger) {
         let application = &mut self.applications[index];
-        let (topics, unix_ms) = (application.witness.topics, self.clock.at(network.now).unix_ms);
+        let topics = application.witness.topics;
+        let unix_ms = self.clock.at(network.now).unix_ms;
         let wants = |topic: &Topic| topics.contains(&topic.as_str());
         while let Source::Buffer(number, reader) = &mut application.source {
             let feed = &self.feeds[number];

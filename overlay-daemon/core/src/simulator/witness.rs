@@ -119,7 +119,8 @@ impl Witness {
 
     pub(super) fn handle_message(&mut self, serial: Serial, now: u64, ledger: &mut Ledger) {
         self.judge(now, ledger);
-        let (name, message) = (&self.name, &ledger.messages[serial]);
+        let name = &self.name;
+        let message = &ledger.messages[serial];
         assert!(self.topics.contains(&message.topic), "{now}: {name} gets a foreign message: {serial} {message:?}");
         assert!(!self.is_history(message), "{now}: {name} gets history: {serial} {message:?}");
         assert!(self.subscription.delivered.insert(serial), "{now}: {name} gets a message twice: {serial} {message:?}");

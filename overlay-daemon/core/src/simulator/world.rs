@@ -130,7 +130,9 @@ impl World {
         if let Some(waiting) = self.paused.get_mut(&host) {
             return waiting.push(input);
         }
-        let (network, ledger, is_timeout) = (&mut self.network, &mut self.ledger, matches!(input, Input::Timeout));
+        let network = &mut self.network;
+        let ledger = &mut self.ledger;
+        let is_timeout = matches!(input, Input::Timeout);
         let due = if let Some(daemon) = self.daemons.get_mut(&host) {
             daemon.handle(input, network, ledger);
             ledger.heard_by_survivors |= daemon.heard;

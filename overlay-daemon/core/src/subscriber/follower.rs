@@ -136,7 +136,8 @@ impl Follower {
             Some(Start::After(_)) | None => Some(self.watermark.since_ms(time)),
         };
         let after = self.position.last.filter(|(last, _)| daemon == Some(*last)).map(|(_, message)| message);
-        let (topics, counts) = (self.topics.clone(), records >= COUNTS_SINCE);
+        let topics = self.topics.clone();
+        let counts = records >= COUNTS_SINCE;
         let reassembly = Reassembly::default();
         self.stream = Some(Stream { daemon, counts, reassembly, last_event: time.now, is_silent: false });
         if counts {
@@ -293,7 +294,8 @@ impl Follower {
 
     fn handle_message(&mut self, message: Message, time: Time) -> Option<Event> {
         let envelope = &message.envelope;
-        let (flow, is_counted) = ((envelope.publisher, envelope.topic.clone()), self.position.counts.is_some());
+        let flow = (envelope.publisher, envelope.topic.clone());
+        let is_counted = self.position.counts.is_some();
         let novelty = self.flows.insert(flow, (envelope.number, message.serial), is_counted, time.unix_ms);
         if let Novelty::Gap(missed) = novelty {
             let topic = Some(envelope.topic.clone());

@@ -71,7 +71,8 @@ impl Position {
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
         let (content, _) = bytes.split_last_chunk().filter(|(content, sum)| checksum(content) == **sum)?;
         let mut from = Bytes::copy_from_slice(content);
-        let (unix_ms, flags) = (from.try_get_u64().ok()?, from.try_get_u8().ok()?);
+        let unix_ms = from.try_get_u64().ok()?;
+        let flags = from.try_get_u8().ok()?;
         let last = match flags {
             0 | EXACT => None,
             HAS_LAST => Some((Incarnation(from.try_get_u64().ok()?), MessageId(array(&mut from)?))),

@@ -55,7 +55,8 @@ impl Reader {
 
     /// Moves to the buffer of a live feed, if that misses nothing. `is_quiet` says that nothing has come for a while.
     pub fn move_to<T>(&mut self, live: &Buffer<T>, is_quiet: bool) -> bool {
-        let (position, head) = (self.position(), &live.head().state);
+        let position = self.position();
+        let head = &live.head().state;
         let point = match (&position.counts, &head.position.counts) {
             (Some(_), Some(_)) if self.doubt.is_none() && head.doubt.is_none() => live.seek_current(&position),
             (None, None) => live.seek(&position).or_else(|| self.seek_by_time(live, &position, is_quiet)),

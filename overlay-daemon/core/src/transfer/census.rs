@@ -106,7 +106,8 @@ impl Censuses {
         let links = cx.links.matching(|link| link.tenant == tenant).into_iter();
         let awaited = links.filter(|link| Some(*link) != parent).collect();
         cx.links.broadcast(tenant, parent, &ObjectRecord::Census(id, name, subject));
-        let (is_complete, found) = (cx.links.reaches_all_peers(tenant), is_here.into());
+        let is_complete = cx.links.reaches_all_peers(tenant);
+        let found = is_here.into();
         self.open.insert(id, Open { parent, began_at: cx.time.now, awaited, is_complete, found, told: 0 });
     }
 

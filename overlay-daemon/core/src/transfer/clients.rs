@@ -123,7 +123,9 @@ impl Client {
     fn advance(&mut self, parts: &mut Parts) -> Step {
         match &mut self.stage {
             Stage::Searching(lookup, goal) => {
-                let (key, waited_ms, goal) = (lookup.key, parts.cx.time.now.since(lookup.began_at), *goal);
+                let key = lookup.key;
+                let waited_ms = parts.cx.time.now.since(lookup.began_at);
+                let goal = *goal;
                 match lookup.advance(parts, matches!(goal, Goal::Remove | Goal::Extend(_) | Goal::Claim))? {
                     Finding::Pending => Ok(None),
                     Finding::Found(offer) => self.handle_offer(parts, goal, offer),
@@ -200,7 +202,8 @@ impl Client {
     /// Sends a reader the pieces that are here, and has those passed through that will not come soon.
     fn send_pieces(&mut self, Parts { cx, copies, passages, .. }: &mut Parts) -> Step {
         let Stage::Reading(description, pieces) = &mut self.stage else { return Ok(None) };
-        let (key, now) = ((self.tenant, description.layout.name), cx.time.now);
+        let key = (self.tenant, description.layout.name);
+        let now = cx.time.now;
         while let Some(piece) = pieces.front().and_then(|index| copies.read_piece(cx, key, *index)) {
             pieces.pop_front();
             cx.links.send(self.id, &piece);
@@ -266,7 +269,8 @@ fn list(Parts { cx, copies, .. }: &mut Parts, id: StreamId, tenant: TenantId) {
     for (_, copy) in copies.iter().filter(|(key, _)| key.0 == tenant) {
         // The client has no use for the proof, which takes a kilobyte.
         let Description { layout, expires_at_ms, content_type, .. } = copy.description.clone();
-        let (is_kept, is_on_disk) = (copy.keeping.is_keeper(), copy.is_on_disk());
+        let is_kept = copy.keeping.is_keeper();
+        let is_on_disk = copy.is_on_disk();
         let is_paired = matches!(copy.keeping, Keeping::With(_)) && copy.is_whole() || !cx.links.has_peers();
         let holding = Holding { layout, expires_at_ms, content_type, is_kept, is_paired, is_on_disk };
         cx.links.send(id, &ObjectRecord::Holding(holding));

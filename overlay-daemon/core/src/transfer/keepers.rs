@@ -35,8 +35,10 @@ pub(super) fn handle_put(Parts { cx, copies, search, .. }: &mut Parts, key: Key,
     let Some(copy) = copies.get_mut(key) else { return };
     copy.is_provisional |= cx.links.has_peers() && !was_whole && !copy.keeping.is_keeper();
     cx.links.broadcast(key.0, None, &ObjectRecord::Done(key.1));
-    let (asked, now) = (copy.keeping.partner(), cx.time.now);
-    let (next_at, is_looking_up) = (now.after(if asked.is_some() { TIMEOUT_MS } else { LOOKUP_MS }), asked.is_none());
+    let asked = copy.keeping.partner();
+    let now = cx.time.now;
+    let next_at = now.after(if asked.is_some() { TIMEOUT_MS } else { LOOKUP_MS });
+    let is_looking_up = asked.is_none();
     copy.keeping = Keeping::Alone(PartnerSearch { asked, next_at, is_looking_up, ..PartnerSearch::default() });
     match asked {
         Some(partner) => cx.links.send(partner, &ObjectRecord::Keep(copy.description.clone())),
@@ -74,7 +76,8 @@ pub(super) fn is_given_up(cx: &Context, key: Key, copy: &LocalCopy) -> bool {
 /// Returns whether there was a peer to ask.
 fn ask_next(parts: &mut Parts, key: Key) -> bool {
     leases::insist(parts, key);
-    let (candidates, now) = (candidates(parts, key), parts.cx.time.now);
+    let candidates = candidates(parts, key);
+    let now = parts.cx.time.now;
     let Some(copy) = parts.copies.get_mut(key) else { return false };
     let Keeping::Alone(search) = &mut copy.keeping else { return false };
     (search.asked, search.is_looking_up) = (candidates.into_iter().find(|link| !search.tried.contains(link)), false);
@@ -132,7 +135,8 @@ pub(super) fn handle_keep(parts: &mut Parts, link: StreamId, key: Key, descripti
     let Some(copy) = copies.get_mut(key).filter(|_| may_keep) else {
         return cx.links.send(link, &ObjectRecord::Refuse(key.1));
     };
-    let (has_changed, was_keeper) = (copy.description.merge(description), copy.keeping.is_keeper());
+    let has_changed = copy.description.merge(description);
+    let was_keeper = copy.keeping.is_keeper();
     match copy.keeping.partner().filter(|partner| *partner != link) {
         Some(partner) if copy.keeping == Keeping::With(partner) && copy.is_whole() => {
             if has_changed {

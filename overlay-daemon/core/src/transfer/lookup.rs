@@ -50,7 +50,8 @@ impl Lookup {
 
     /// `needs_peer` is for a request that would change only this daemon's copy, if no peer heard of it.
     pub(super) fn advance(&mut self, parts: &mut Parts, needs_peer: bool) -> Result<Finding, Refusal> {
-        let (key, is_cut_off) = (self.key, parts.cx.links.is_cut_off(self.key.0));
+        let key = self.key;
+        let is_cut_off = parts.cx.links.is_cut_off(self.key.0);
         if let Some(offer) = parts.offer(key).filter(|_| !(is_cut_off && needs_peer)) {
             return Ok(Finding::Found(Box::new(offer)));
         }

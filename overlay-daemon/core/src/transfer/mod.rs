@@ -154,7 +154,8 @@ impl Engine {
             let only_copies = parts.copies.matching(|key, copy| keepers::is_only_copy(&parts.cx, key, copy));
             parts.cx.links.tell_only_copies(&only_copies);
         }
-        let (commands, warnings) = (parts.cx.links.take_commands(), std::mem::take(&mut parts.cx.warnings));
+        let commands = parts.cx.links.take_commands();
+        let warnings = std::mem::take(&mut parts.cx.warnings);
         Outcome { commands, lost, warnings, stats: self.stats() }
     }
 

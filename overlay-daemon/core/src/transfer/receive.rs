@@ -115,7 +115,8 @@ pub(super) fn handle_piece(parts: &mut Parts, link: StreamId, key: Key, piece: &
 
 /// Announces what has arrived, and asks for more. Returns the copies that have become whole.
 pub(super) fn advance(parts: &mut Parts) -> Vec<Key> {
-    let (keys, now) = (parts.copies.matching(|_, copy| !copy.is_whole()), parts.cx.time.now);
+    let keys = parts.copies.matching(|_, copy| !copy.is_whole());
+    let now = parts.cx.time.now;
     let mut whole = Vec::new();
     for &key in &keys {
         let Some(copy) = parts.copies.get_mut(key) else { continue };

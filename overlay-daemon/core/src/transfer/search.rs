@@ -56,7 +56,8 @@ impl Request {
 
     /// What this daemon can offer because of an answer.
     fn offer(&self, answer: Answer, now: Millis) -> Option<Offer> {
-        let (description, valid_ms) = (self.description.clone()?, u16::try_from(answer.until.since(now)).ok()?);
+        let description = self.description.clone()?;
+        let valid_ms = u16::try_from(answer.until.since(now)).ok()?;
         Some(Offer { description, distance: answer.distance + 1, is_keeper: false, valid_ms })
     }
 
@@ -112,7 +113,8 @@ impl Search {
     /// The nearest whole copy that is known, here or elsewhere.
     pub(super) fn offer(&self, cx: &Context, copies: &Copies, key: Key) -> Option<Offer> {
         if let Some(copy) = copies.whole(key) {
-            let (description, is_keeper) = (copy.description.clone(), copy.keeping.is_keeper());
+            let description = copy.description.clone();
+            let is_keeper = copy.keeping.is_keeper();
             return Some(Offer { description, distance: 0, is_keeper, valid_ms: VALID_MS });
         }
         let request = self.0.get(&key)?;

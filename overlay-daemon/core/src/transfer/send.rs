@@ -50,7 +50,8 @@ impl SendQueue {
             let copy = parts.copies.get(key);
             let known = copy.map(|copy| copy.description.layout).or_else(|| parts.passages.layout(key));
             let Some(layout) = known.or_else(|| Some(parts.offer(key)?.description.layout)) else { continue };
-            let (is_here, bytes) = (copy.is_some_and(|copy| copy.has(index)), layout.piece(index).count() as u64);
+            let is_here = copy.is_some_and(|copy| copy.has(index));
+            let bytes = layout.piece(index).count() as u64;
             // A piece that passes through is sent once, however often it is asked for meanwhile.
             if is_here || !parts.passages.is_wanted_by(key, index, link) {
                 self.count(bytes, parts.cx.limits.bytes_per_second, now);

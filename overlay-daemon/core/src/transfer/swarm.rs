@@ -185,7 +185,8 @@ impl Fetch {
         if !is_idle || self.suppliers.values().all(|supplier| supplier.stripe.is_none()) {
             self.busy_at = now;
         } else if now.since(self.busy_at) >= STARVED_MS {
-            let (first, count) = (self.have.first_missing(), self.unstriped.end - self.unstriped.start);
+            let first = self.have.first_missing();
+            let count = self.unstriped.end - self.unstriped.start;
             self.unstriped = first..first.saturating_add(count.max(SMALL_PIECES).saturating_mul(4));
             self.busy_at = now;
         }

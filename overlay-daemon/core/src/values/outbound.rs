@@ -147,11 +147,13 @@ impl Outbound {
         let differences = (0..BUCKETS).map(|bucket| (bucket, digest(table.digests(), bucket) ^ digest(theirs, bucket)));
         let differences: Vec<_> = differences.filter(|(_, difference)| *difference != 0).collect();
         self.differs = differences.iter().any(|difference| self.differences.binary_search(difference).is_ok());
-        let (mut buckets, head) = (vec![false; BUCKETS], table.store().head());
+        let mut buckets = vec![false; BUCKETS];
+        let head = table.store().head();
         differences.iter().for_each(|(bucket, _)| buckets[*bucket] = true);
         let (position, differing) = if differences.is_empty() { (head, None) } else { (0, Some((head, buckets))) };
         self.differences = differences;
-        let (ends, asked) = (VecDeque::new(), self.received);
+        let ends = VecDeque::new();
+        let asked = self.received;
         Feed {
             position,
             tallied: 0,
@@ -178,7 +180,8 @@ impl Outbound {
             self.feed = Some(self.compare(first, &digests, table));
         }
         let feed = self.feed.as_mut().filter(|feed| feed.next - feed.acknowledged < WINDOW)?;
-        let (mut batch, head) = (Batch::default(), table.store().head());
+        let mut batch = Batch::default();
+        let head = table.store().head();
         let is_lacking = |position, entry| {
             feed.differing.as_ref().is_none_or(|(compared, buckets)| position > *compared || buckets[bucket(entry)])
         };
@@ -206,7 +209,8 @@ impl Outbound {
         {
             return None;
         }
-        let (number, progress) = (feed.next, has_sent_all.then_some(progress));
+        let number = feed.next;
+        let progress = has_sent_all.then_some(progress);
         feed.next = number.checked_add(1)?;
         feed.told = progress.map(|progress| (progress, upkeep));
         if is_end {

@@ -122,7 +122,8 @@ impl PeerRecord {
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         let (&[RECORD_KIND, kind], mut rest) = payload.split_first_chunk()? else { return None };
         let [first_flag, second_flag, wants_ack, has_progress, has_upkeep, has_notes] = unpack(&mut rest)?;
-        let (role, leading) = (Role { is_full: first_flag, is_draining: second_flag }, rest.try_get_u64().ok()?);
+        let role = Role { is_full: first_flag, is_draining: second_flag };
+        let leading = rest.try_get_u64().ok()?;
         Some(match kind {
             HELLO => Self::Hello { unix_ms: leading, is_empty: first_flag, has_notes: second_flag },
             ACK => Self::Ack { number: leading, role },
@@ -132,10 +133,13 @@ impl PeerRecord {
                 Self::Compare { unix_ms: leading, first, digests }
             }
             ENTRIES => {
-                let (number, mut progress) = (rest.try_get_u64().ok()?, None);
+                let number = rest.try_get_u64().ok()?;
+                let mut progress = None;
                 if has_progress {
-                    let (round, echo) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);
-                    let (depth, holdup) = (rest.try_get_u8().ok()?, rest.try_get_u8().ok()?);
+                    let round = rest.try_get_u32().ok()?;
+                    let echo = rest.try_get_u32().ok()?;
+                    let depth = rest.try_get_u8().ok()?;
+                    let holdup = rest.try_get_u8().ok()?;
                     let horizon = Horizon::decode(&mut rest)?;
                     let writes =
                         (0..rest.try_get_u8().ok()?).map(|_| Serial::decode(&mut rest)).collect::<Option<_>>()?;

@@ -259,7 +259,8 @@ impl Replica {
     fn handle_progress(&mut self, id: LinkId, (progress, writes): (Progress, Vec<Serial>), rules: Rules<'_>) {
         let Some(link) = self.links.get_mut(&id) else { return };
         link.role = progress.role;
-        let (marks, before) = (link.inbound.handle_progress(progress), self.table.store().head());
+        let marks = link.inbound.handle_progress(progress);
+        let before = self.table.store().head();
         // A full peer's numbers hold too, since it took them while it had room. A number may stand for a write that was
         // given up, so the time of that loss comes with it.
         if self.room != Room::Full {
@@ -388,9 +389,13 @@ impl Replica {
 
     /// Sends what peers are owed. Returns false if a lane was too full for something.
     pub(super) fn flush(&mut self, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) -> bool {
-        let (unix_ms, is_empty, mut has_sent_all) = (self.clock.own_ms(now), self.table.store().len() == 0, true);
+        let unix_ms = self.clock.own_ms(now);
+        let is_empty = self.table.store().len() == 0;
+        let mut has_sent_all = true;
         let role = Role { is_full: self.room == Room::Full, is_draining: self.is_draining };
-        let (round, depth, horizon) = (self.currency.round(), self.currency.depth(), self.table.horizon);
+        let round = self.currency.round();
+        let depth = self.currency.depth();
+        let horizon = self.table.horizon;
         let upkeep = Upkeep { purge: self.table.purge(), older: self.older() };
         // A daemon that starts gets everything from one peer, and from the others only what it lacks then.
         let mut is_loading = self.working().any(|(_, link)| link.is_loading());
@@ -412,7 +417,8 @@ impl Replica {
             let has_turn =
                 link.inbound.has_compared() || !is_loading && (!is_empty || was_empty || link.outbound.is_asked());
             if link.inbound.owes_comparison() && has_turn {
-                let (first, digests) = (link.inbound.next_first(), self.table.digests().to_vec());
+                let first = link.inbound.next_first();
+                let digests = self.table.digests().to_vec();
                 if send(PeerRecord::Compare { unix_ms, first, digests }) {
                     link.inbound.handle_comparison_sent(now);
                     is_loading |= link.is_loading();
@@ -512,7 +518,8 @@ impl Replica {
             Fill::Complete { since_ms } => Source { keys: keys.clone(), filled_ms: Some(since_ms), cause: None },
             Fill::Unknown { cause, .. } => Source { keys: keys.clone(), filled_ms: None, cause: Some(cause) },
         };
-        let (sources, is_full) = (limits.sources.iter().map(source).collect(), self.room != Room::Enough);
+        let sources = limits.sources.iter().map(source).collect();
+        let is_full = self.room != Room::Enough;
         Standing { doubt: self.currency.doubt(), is_full, horizon: self.table.horizon, sources }
     }
 }

@@ -49,7 +49,8 @@ struct Optional<'a> {
 pub(crate) fn message(message: &ReceivedMessage, octet_stream: OctetStream) -> String {
     let ReceivedMessage { origin, envelope, payload } = message;
     let headers = Headers::decode(&envelope.headers);
-    let (topic, time) = (envelope.topic.as_str(), rfc3339(origin.time_ms));
+    let topic = envelope.topic.as_str();
+    let time = rfc3339(origin.time_ms);
     let (mut others, data) = match octet_stream {
         OctetStream::Base64 => published(&headers, payload),
         OctetStream::Text => wrapped(&headers, payload, topic),
@@ -70,7 +71,8 @@ pub(crate) fn message(message: &ReceivedMessage, octet_stream: OctetStream) -> S
     }
     others.retain(|name, _| !REPLACED.contains(&name.as_str()));
     let [specversion, own_id, source, r#type] = ["specversion", "id", "source", "type"].map(|name| others.remove(name));
-    let (hash, application) = (blake3::Hash::from(envelope.id(TenantId(0)).0).to_hex(), message.application());
+    let hash = blake3::Hash::from(envelope.id(TenantId(0)).0).to_hex();
+    let application = message.application();
     let id = headers.get(EVENT_ID).filter(|id| is_id(id)).unwrap_or(&hash);
     let event = CloudEvent {
         specversion: text_or(specversion.as_ref(), "1.0"),
@@ -95,7 +97,8 @@ fn text_or<'a>(value: Option<&'a Value>, default: &'a str) -> &'a str {
 
 /// A notice with the members of the object `others`, as one line of JSON.
 pub(crate) fn notice(notice: Notice, id: &str, others: Value) -> String {
-    let (source, r#type) = (&format!("/{}s", notice.name()), &notice.event_type());
+    let source = &format!("/{}s", notice.name());
+    let r#type = &notice.event_type();
     json_line::to_string(&CloudEvent { specversion: "1.0", id, source, r#type, others, data: None })
 }
 
@@ -117,7 +120,8 @@ fn published(headers: &Headers, payload: &[u8]) -> (Attributes, Option<Data>) {
         return event;
     }
     let attributes = attributes::from_headers(headers).unwrap_or_default();
-    let (is_event, mut attributes) = (attributes.is_some(), attributes.unwrap_or_default());
+    let is_event = attributes.is_some();
+    let mut attributes = attributes.unwrap_or_default();
     attributes.extend(declared.map(|declared| (CONTENT_TYPE.to_owned(), attribute(declared))));
     let declared = content_type(&attributes);
     let data = if headers.get("content-encoding").is_some() {

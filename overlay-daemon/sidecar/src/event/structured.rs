@@ -45,7 +45,8 @@ fn from_base64(json: &RawValue, attributes: &mut Attributes) -> Result<Data, Inv
 }
 
 fn from_json(json: &RawValue, form: Option<Form>, attributes: &mut Attributes) -> Data {
-    let (bytes, text) = (json.get().as_bytes(), || serde_json::from_str::<String>(json.get()).ok());
+    let bytes = json.get().as_bytes();
+    let text = || serde_json::from_str::<String>(json.get()).ok();
     let data = match form {
         Some(Form::Json) => portable_json::parse(bytes).map(Data::Json),
         Some(Form::Text(_)) => text().map(Data::Text),

@@ -29,7 +29,8 @@ fn line_as<'a>(form: OctetStream, headers: impl IntoIterator<Item = (&'a str, &'
 /// The event for a request, and the `warnings` that its publisher gets.
 fn event(headers: &[(&str, &str)], payload: &[u8]) -> Value {
     let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_str(value).unwrap()));
-    let (topic, body) = ("news".parse().unwrap(), Bytes::copy_from_slice(payload));
+    let topic = "news".parse().unwrap();
+    let body = Bytes::copy_from_slice(payload);
     let Publication { message, warnings, .. } =
         Publication::of(topic, &headers.collect(), body, None, MAX_HEADERS_BYTES);
     assert!(Value::from_iter(message.headers.iter()).to_string().len() <= MAX_HEADERS_BYTES);
@@ -181,7 +182,8 @@ fn an_invalid_event_is_an_ordinary_message() {
 
 #[test]
 fn headers_that_do_not_fit_are_left_out() {
-    let (long, parent) = ("x".repeat(1_024), "00-1-2-01");
+    let long = "x".repeat(1_024);
+    let parent = "00-1-2-01";
     let event = event(&[("content-disposition", &long), ("overlay-sender", "me"), ("traceparent", parent)], b"");
     assert_has(&event, &json!({"contentdisposition": null, "overlaysender": "me", "traceparent": parent}));
     assert_ordinary(&event, "content-disposition");
@@ -191,7 +193,8 @@ fn headers_that_do_not_fit_are_left_out() {
 fn a_trace_state_loses_its_long_entries_and_then_its_last_ones() {
     let entry = |name: &str, length| format!("{name}={}", "x".repeat(length));
     let state = [entry("a", 100), entry("b", 200), entry("c", 100), entry("d", 100)];
-    let (subject, list) = ("x".repeat(650), state.join(", "));
+    let subject = "x".repeat(650);
+    let list = state.join(", ");
     let want = json!({"id": "7", "subject": subject, "tracestate": format!("{},{}", state[0], state[2])});
     for header in ["tracestate", "ce-tracestate"] {
         let headers = [&BINARY[..], &[("ce-subject", &subject), (header, &list)]].concat();
@@ -201,7 +204,8 @@ fn a_trace_state_loses_its_long_entries_and_then_its_last_ones() {
 
 #[test]
 fn the_form_text_is_that_of_version_0_1() {
-    let (own, cloud_event) = ("io.rustyonions.overlay.message", structured(&json!({"subject": "other"})));
+    let own = "io.rustyonions.overlay.message";
+    let cloud_event = structured(&json!({"subject": "other"}));
     for (content_type, payload, member, data) in [
         (None, &b"12"[..], "data", json!("12")),
         (Some("application/octet-stream"), b"hello", "data", json!("hello")),

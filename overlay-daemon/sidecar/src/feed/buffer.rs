@@ -138,7 +138,8 @@ mod tests {
     }
 
     fn push(buffer: &mut Buffer, topic: &str, number: u8) -> Poll<Result<Option<Item>, End>> {
-        let (publisher, topic) = (PublisherId([1; 16]), topic.parse().unwrap());
+        let publisher = PublisherId([1; 16]);
+        let topic = topic.parse().unwrap();
         let item = Item::Message { publisher, topic, number: number.into(), serial: None, body: Bytes::new() };
         buffer.advance(Some(item.clone()), after(number), Some(DOUBT), 100);
         Poll::Ready(Ok(Some(item)))

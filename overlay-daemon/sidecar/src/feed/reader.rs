@@ -48,7 +48,8 @@ impl Reader {
             _ => feeds.replay(&interest, start, None, true)?,
         };
         let cursor = subscriber::Reader::new(point, interest.topics.len(), now);
-        let (id, move_at) = (feeds.next_reader_id(), Instant::now() + MOVE_INTERVAL);
+        let id = feeds.next_reader_id();
+        let move_at = Instant::now() + MOVE_INTERVAL;
         let mut reader = Self { id, feeds, interest, feed, cursor, live: None, move_at };
         if !reader.feed.is_accepted(ADMISSION_TIMEOUT).await? && reader.feed.is_live() {
             // A live feed would begin whenever the mesh is back, and others may publish before that.
@@ -127,7 +128,8 @@ impl Reader {
     }
 
     fn poll_read(&mut self, cx: &Context<'_>) -> Poll<Result<Option<Item>, End>> {
-        let (reader, now) = ((self.id, &mut self.cursor), self.feeds.unix_ms());
+        let reader = (self.id, &mut self.cursor);
+        let now = self.feeds.unix_ms();
         let read = self.feed.buffer().poll_read(reader, &self.interest.topics, cx.waker(), now);
         if read.is_pending() {
             self.feed.handle_demand();

@@ -132,7 +132,8 @@ impl Feeds {
         doubt: Option<Doubt>,
         may_repeat: bool,
     ) -> Result<(Arc<Feed>, JoinPoint), Problem> {
-        let (feeds, position) = (self.shared(interest), start.position(self.unix_ms()));
+        let feeds = self.shared(interest);
+        let position = start.position(self.unix_ms());
         let is_crowded = feeds.len() >= CROWDED;
         let by_time = feeds.len() >= NEARLY_ALL && may_repeat && position.counts.is_none();
         let is_near = |from: &Position| position.unix_ms.saturating_sub(from.unix_ms) <= MAX_EARLIER_MS;

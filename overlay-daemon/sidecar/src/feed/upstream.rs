@@ -99,7 +99,8 @@ impl Feed {
         start: Start,
         doubt: Doubt,
     ) -> Result<(Self, JoinPoint), Problem> {
-        let (is_live, position) = (start == Start::Now, start.position(sessions.clock.unix_ms()));
+        let is_live = start == Start::Now;
+        let position = start.position(sessions.clock.unix_ms());
         let permit = Arc::clone(if is_live { &sessions.live } else { &sessions.replays }).try_acquire_owned().ok();
         if is_live && permit.is_none() {
             let detail = format!(
@@ -111,7 +112,8 @@ impl Feed {
         if is_live {
             buffer.events.handle_start(u64::MAX); // not before the mesh accepts it
         }
-        let (point, admission) = (buffer.events.seek_head(), watch::Sender::new(Admission::Unanswered));
+        let point = buffer.events.seek_head();
+        let admission = watch::Sender::new(Admission::Unanswered);
         let state = Arc::new(State { buffer: Mutex::new(buffer), demand: Notify::new(), admission });
         let replay_from = (!is_live).then(|| position.clone());
         let in_doubt_since =

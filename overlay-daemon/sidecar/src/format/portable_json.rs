@@ -16,7 +16,8 @@ pub(crate) fn parse(payload: &[u8]) -> Option<Box<RawValue>> {
 /// The same without a copy.
 pub(crate) fn check(payload: &[u8]) -> Option<&RawValue> {
     let json: &RawValue = serde_json::from_slice(payload).ok()?;
-    let (mut rest, mut depth) = (json.get(), 0);
+    let mut rest = json.get();
+    let mut depth = 0;
     while let Some(first) = rest.bytes().next() {
         let length = match first {
             b'"' => string_length(rest)?,

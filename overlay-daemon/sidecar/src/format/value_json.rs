@@ -72,7 +72,8 @@ impl Encoder {
     }
 
     fn description(&mut self, entry: &Entry, to: &mut Vec<u8>) {
-        let (at_ms, content_type) = (entry.stamp().at_ms, entry.content_type());
+        let at_ms = entry.stamp().at_ms;
+        let content_type = entry.content_type();
         if self.expires.0 != at_ms {
             self.expires = (at_ms, rfc3339(at_ms).filter(|_| at_ms != NEVER));
         }
@@ -88,7 +89,8 @@ impl Encoder {
 
     /// The content type decides between JSON, text and base64. Without one, UTF-8 is text.
     fn content(&mut self, entry: &Entry, to: &mut Vec<u8>) {
-        let (content_type, content) = (entry.content_type(), entry.content());
+        let content_type = entry.content_type();
+        let content = entry.content();
         self.form.take_if(|(known, _)| known != content_type);
         let form = || if content_type.is_empty() { Some(Form::Text(UTF_8)) } else { Form::of(content_type) };
         let (_, form) = self.form.get_or_insert_with(|| (content_type.to_owned(), form()));

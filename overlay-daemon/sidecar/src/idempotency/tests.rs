@@ -46,7 +46,8 @@ fn keys_are_kept_for_their_time_and_the_newest_for_longer() {
 #[test]
 fn without_room_a_new_key_is_refused_and_none_is_forgotten() {
     let now = Instant::now();
-    let (idempotency, later) = (accepted(3, 3, now), now + Duration::from_secs(100));
+    let idempotency = accepted(3, 3, now);
+    let later = now + Duration::from_secs(100);
     let refusal = idempotency.attempt(request(3, "a"), later).unwrap_err().into_response();
     assert!(refusal.status() == 429 && refusal.headers()["retry-after"] == "200", "{refusal:?}");
     assert!(idempotency.attempt(request(0, "a"), later).unwrap().receipt.is_none());

@@ -40,7 +40,8 @@ enum Until {
 }
 
 fn parse(query: &str) -> Result<(Vec<TopicFilter>, Option<Until>), Problem> {
-    let (mut keys, mut until) = (Vec::new(), None);
+    let mut keys = Vec::new();
+    let mut until = None;
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         match (&*name, &*value) {
             ("key", text) => keys.push(value_json::keys(text).map_err(Problem::bad_request)?),
@@ -114,7 +115,9 @@ fn list(values: Vec<Value>, state: &ValueState, warning: Option<&str>, permit: O
     }
     let members = json_line::to_string(&members);
     let mut head = Some(format!(r#"{},"values":["#, members.trim_end_matches('}')).into_bytes());
-    let (mut values, mut encoder, mut permit) = (values.into_iter().peekable(), Encoder::default(), Some(permit));
+    let mut values = values.into_iter().peekable();
+    let mut encoder = Encoder::default();
+    let mut permit = Some(permit);
     let parts = std::iter::from_fn(move || {
         permit.as_ref()?;
         let mut part = head.take().unwrap_or_default();

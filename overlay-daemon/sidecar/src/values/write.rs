@@ -24,7 +24,8 @@ pub(crate) async fn set(
     token: BearerToken,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (key, values) = (value_json::key(&key).map_err(Problem::bad_request)?, values(&sidecar, &token));
+    let key = value_json::key(&key).map_err(Problem::bad_request)?;
+    let values = values(&sidecar, &token);
     let Parameters { options, object, .. } = Parameters::of(&request, &["ttl", "object"])?;
     let options = options.with_content_type(objects::content_type(request.headers())?.unwrap_or_default());
     let unchecked_digest = digest::warning(request.headers());

@@ -25,7 +25,8 @@ pub(in crate::cli) async fn list(args: ListArgs) -> Result<(), CliError> {
         StatusFormat::Table => {
             let rows = holdings.iter().map(|holding| {
                 let (role, medium, expires) = describe(holding);
-                let (size, name) = (bytes(holding.layout.size), holding.layout.name.to_string());
+                let size = bytes(holding.layout.size);
+                let name = holding.layout.name.to_string();
                 [size, role.to_owned(), medium.to_owned(), expires, name, holding.content_type.clone()]
             });
             let headings = ["SIZE", "ROLE", "MEDIUM", "EXPIRES", "NAME", "TYPE"].map(str::to_owned);
@@ -52,7 +53,8 @@ fn describe(holding: &Holding) -> (&'static str, &'static str, String) {
 }
 
 fn json_line(holding: &Holding) -> String {
-    let ((role, medium, expires), Holding { layout, content_type, .. }) = (describe(holding), holding);
+    let (role, medium, expires) = describe(holding);
+    let Holding { layout, content_type, .. } = holding;
     let line = json!({
         "name": layout.name, "size": layout.size, "content_type": content_type, "expires": expires,
         "role": role, "medium": medium, "format": 1,

@@ -49,8 +49,8 @@ impl Target {
         items: &[T],
         work: impl AsyncFn(&T) -> Result<String, CliError>,
     ) -> Result<(), CliError> {
-        let (mut results, mut failed) =
-            (stream::iter(items).map(async |item| (item, work(item).await)).buffered(AT_ONCE), 0);
+        let mut results = stream::iter(items).map(async |item| (item, work(item).await)).buffered(AT_ONCE);
+        let mut failed = 0;
         while let Some((item, result)) = results.next().await {
             let error = match result {
                 Ok(text) => {

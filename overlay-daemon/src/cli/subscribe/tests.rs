@@ -51,7 +51,8 @@ async fn json_output_has_the_state_only_on_request() {
     let current = "{\"current\":true,\"format\":1}\n";
     let away = r#"{"current":false,"reason":"disconnected","since":"1970-01-01T00:00:00Z","detail":"no daemon answers","format":1}"#;
     for (state, want) in [(false, String::new()), (true, format!("{current}{away}\n{current}"))] {
-        let (mut output, steps) = (Vec::new(), [None, None, doubt, doubt, None].map(|doubt| Ok((None, doubt))));
+        let mut output = Vec::new();
+        let steps = [None, None, doubt, doubt, None].map(|doubt| Ok((None, doubt)));
         printer(&mut output, Format::Json, None, state).print(&mut stream::iter(steps)).await.unwrap();
         assert_eq!(String::from_utf8(output).unwrap(), want);
     }

@@ -10,7 +10,8 @@ use crate::readiness::{ReadinessMonitor, Sources};
 #[tokio::test(start_paused = true)]
 async fn an_idle_hub_beats_once_a_second_and_sooner_with_news() {
     let mut daemon = Daemon::new();
-    let (mut heartbeat, began) = (daemon.heartbeat.clone(), daemon.context.clock.now());
+    let mut heartbeat = daemon.heartbeat.clone();
+    let began = daemon.context.clock.now();
     let mut next = async || {
         heartbeat.changed().await.unwrap();
         heartbeat.borrow().at.since(began)

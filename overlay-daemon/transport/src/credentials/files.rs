@@ -162,7 +162,8 @@ impl Contents {
         let tls = Self::read_tls(files);
         let [version1, current] = PEER_TOKEN_SUFFIXES.map(|suffix| files.peer_token.read_beside(suffix));
         let peer_token_versions = [version1.map_err(|e| vec![e])?, current.map_err(|e| vec![e])?];
-        let (token_keys, peer_token) = (files.token_keys.read(), files.peer_token.read());
+        let token_keys = files.token_keys.read();
+        let peer_token = files.peer_token.read();
         match (tls, token_keys, peer_token) {
             (Ok(tls), Ok(token_keys), Ok(peer_token)) => {
                 Ok(Self { token_keys, peer_token, peer_token_versions, ..tls })
@@ -182,7 +183,8 @@ impl Contents {
             Ok(bundle) if file.path == files.certificate.path => Ok(bundle.clone()),
             _ => file.read(),
         };
-        let (key, ca) = (read(&files.key), read(&files.ca));
+        let key = read(&files.key);
+        let ca = read(&files.ca);
         match (certificate, key, ca) {
             (Ok(certificate), Ok(key), Ok(ca)) => Ok(Self { certificate, key, ca, ..Self::default() }),
             (certificate, key, ca) => Err([certificate.err(), key.err(), ca.err()].into_iter().flatten().collect()),

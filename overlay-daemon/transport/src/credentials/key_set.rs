@@ -165,7 +165,8 @@ fn peer_tokens(file: &KeyFile<'_>, contents: &Contents) -> Result<PeerTokens, Km
     let claims = jsonwebtoken::dangerous::insecure_decode_claims::<VersionedClaims>(&token[..]);
     let own = claims.ok().map(|claims| usize::from(claims.version) - 1);
     let of = |version: usize| {
-        let (text, path) = (&contents.peer_token_versions[version], file.path_with(PEER_TOKEN_SUFFIXES[version]));
+        let text = &contents.peer_token_versions[version];
+        let path = file.path_with(PEER_TOKEN_SUFFIXES[version]);
         if text.is_empty() || own == Some(version) {
             return Ok(token.clone());
         }

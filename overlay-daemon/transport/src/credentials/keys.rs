@@ -103,7 +103,8 @@ impl Keys {
     /// `tenants`. Without peers, those of its own OverlayNode are assumed. Returns every problem.
     #[must_use]
     pub fn check_for_peers(&self, peers: &[Peer], tenants: &[TenantId], unix_ms: u64) -> Vec<KmsError> {
-        let (files, keys) = (KeyFiles::new(&self.tls, &self.token), self.current());
+        let files = KeyFiles::new(&self.tls, &self.token);
+        let keys = self.current();
         let mut audiences: BTreeSet<SpiffeId> = peers.iter().map(|peer| peer.identity.without_pod()).collect();
         if audiences.is_empty() {
             audiences.insert(keys.audience().clone());

@@ -49,7 +49,8 @@ impl TokenKeys {
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         // Position only: the parser's own message could quote the file.
         let set: Jwks = serde_json::from_slice(text).map_err(|e| {
-            let (line, column) = (e.line(), e.column());
+            let line = e.line();
+            let column = e.column();
             format!("is not a JSON Web Key Set (line {line}, column {column}), as 'overlay-operator token keys' prints")
         })?;
         if set.keys.is_empty() || set.keys.len() > MAX_TOKEN_KEYS {

@@ -27,7 +27,8 @@ async fn data_sent_before_a_shutdown_arrives() {
     let ca = TestCa::new();
     let keys = keys(&ca, KeyExchange::RequireHybrid);
     let mut listener = listener(&keys, CONFIG);
-    let (address, endpoints) = (listener.local_addr().unwrap().to_string(), QuicEndpoints::default());
+    let address = listener.local_addr().unwrap().to_string();
+    let endpoints = QuicEndpoints::default();
     let current = keys.current();
     let accept = async {
         let mut accepted = listener.accept().await.unwrap().handshake(&current).await.unwrap();
@@ -67,8 +68,10 @@ async fn other_policies_and_other_cas_are_rejected() {
     let ours = keys(&ca, KeyExchange::RequireHybrid);
     let theirs = keys(&TestCa::new(), KeyExchange::RequireHybrid);
     let mut listener = listener(&ours, CONFIG);
-    let (address, endpoints) = (listener.local_addr().unwrap().to_string(), QuicEndpoints::default());
-    let (ours, theirs) = (ours.current(), theirs.current());
+    let address = listener.local_addr().unwrap().to_string();
+    let endpoints = QuicEndpoints::default();
+    let ours = ours.current();
+    let theirs = theirs.current();
     let accept = async { listener.accept().await.unwrap().handshake(&ours).await.unwrap_err() };
     let dial = dial_quic(&address, client_keys(&theirs), &CONFIG, Clock::start(), &endpoints);
     let (accepted, dialed) = tokio::join!(accept, dial);
@@ -96,7 +99,8 @@ async fn t1_a_client_without_a_stream_gives_way() {
     let ca = TestCa::new();
     let keys = keys(&ca, KeyExchange::RequireHybrid);
     let mut listener = listener(&keys, TransportConfig { max_handshakes: 1, ..CONFIG });
-    let (address, endpoints) = (listener.local_addr().unwrap(), QuicEndpoints::default());
+    let address = listener.local_addr().unwrap();
+    let endpoints = QuicEndpoints::default();
     let current = keys.current();
     let idle_client = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
     let client = quinn::ClientConfig::new(current.quic().unwrap().client().clone());

@@ -50,7 +50,8 @@ async fn text(stream: &mut TcpStream) -> String {
 }
 
 async fn dialed(proxy: SocketAddr, address: &str, tls: &Arc<ClientConfig>) -> Result<Connection, DialError> {
-    let (proxy, isolation) = (proxy.to_string(), CircuitIsolation::new("own", "hub"));
+    let proxy = proxy.to_string();
+    let isolation = CircuitIsolation::new("own", "hub");
     dial_tor(address, TorRoute { proxy: &proxy, isolation: &isolation }, tls, &CONFIG, Clock::start()).await
 }
 
@@ -59,7 +60,8 @@ async fn dialed(proxy: SocketAddr, address: &str, tls: &Arc<ClientConfig>) -> Re
 #[tokio::test]
 async fn tls_protects_a_session_through_a_proxy() {
     let ca = TestCa::new();
-    let (server, clock) = (keys(&ca, KeyExchange::RequireHybrid), Clock::start());
+    let server = keys(&ca, KeyExchange::RequireHybrid);
+    let clock = Clock::start();
     let config = LiveConfig::from(CONFIG).of(Transport::Tor);
     let mut listener =
         TlsListener::bind("127.0.0.1:0".parse().unwrap(), config, DescriptorLimit::new(1_024), clock).await.unwrap();

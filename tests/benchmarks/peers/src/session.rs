@@ -32,7 +32,8 @@ pub struct Session {
 pub fn listen(path: &Path, tasks: &mut JoinSet<Result<()>>) -> Result<Session> {
     let (publish, published) = mpsc::channel(QUEUED);
     let (received, _) = broadcast::channel(QUEUED);
-    let (clients, deliver) = (bind(path)?, received.clone());
+    let clients = bind(path)?;
+    let deliver = received.clone();
     tasks.spawn(async move {
         loop {
             let (mut client, _) = clients.accept().await?;

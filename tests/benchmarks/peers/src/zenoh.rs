@@ -54,7 +54,8 @@ pub fn clients(trust: &Path, router: SocketAddr, subscribers: usize, bytes: usiz
             println!("{}", counters.iter().map(|received| received.messages.load(Relaxed)).sum::<u64>());
         }
     });
-    let (payload, mut published) = (ZBytes::from(vec![7_u8; bytes]), 0);
+    let payload = ZBytes::from(vec![7_u8; bytes]);
+    let mut published = 0;
     while !reporter.is_finished() {
         put(payload.clone())?;
         published += 1;
@@ -100,7 +101,8 @@ impl Subscriber {
 /// Opens a session whose only neighbour is the router.
 fn connect(trust: &Path, router: SocketAddr) -> Result<Session> {
     let session = open("client", "connect", router, &tls(trust, Some("connect")))?;
-    let (routers, peers) = (session.info().routers_zid().wait().count(), session.info().peers_zid().wait().count());
+    let routers = session.info().routers_zid().wait().count();
+    let peers = session.info().peers_zid().wait().count();
     ensure!((routers, peers) == (1, 0), "a client is connected to {routers} routers and {peers} peers");
     Ok(session)
 }

@@ -185,7 +185,8 @@ fn the_command_replaces_a_prefix_only_with_a_whole_export() -> Result<()> {
 #[test]
 fn a_source_begins_again_if_the_mesh_forgets_while_it_reads() -> Result<()> {
     let target = Target::start(Profile::Micronode)?;
-    let (folder, daemon) = (target.mesh.folder(), &target.daemon);
+    let folder = target.mesh.folder();
+    let daemon = &target.daemon;
     let token = target.token()?;
     let send = |method, path: &str, body| target.sidecar.send(method, path, body, &[("authorization", &token)]);
     let version = header(&send("POST", "/versions?prefix=a/*", "")?, "overlay-version").to_owned();

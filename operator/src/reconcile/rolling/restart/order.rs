@@ -251,7 +251,8 @@ mod tests {
 
     #[test]
     fn a_single_daemon_is_held_while_it_keeps_objects() {
-        let (empty, keeping) = (turn("R0", 0, |_| ()), turn("R011", 0, |_| ()));
+        let empty = turn("R0", 0, |_| ());
+        let keeping = turn("R011", 0, |_| ());
         assert!(empty.partition == 0 && !empty.holds_evictions);
         assert!(keeping.partition == 1 && keeping.holds_evictions && keeping.notes.loss.is_none());
         assert!(turn("r011", 1, |_| ()).due.is_empty());
@@ -278,8 +279,10 @@ mod tests {
 
     #[test]
     fn regardless_goes_on_and_says_what_may_be_lost() {
-        let (pods, regardless) = ("r1 r122 D", |restart: &mut Restart<'_>| restart.regardless = true);
-        let (held, forced) = (turn(pods, 2, |_| ()), turn(pods, 2, regardless));
+        let pods = "r1 r122 D";
+        let regardless = |restart: &mut Restart<'_>| restart.regardless = true;
+        let held = turn(pods, 2, |_| ());
+        let forced = turn(pods, 2, regardless);
         assert!(held.due.is_empty() && held.holds_evictions && held.notes.waiting.unwrap().contains("m-2"));
         assert!(forced.due == [1] && !forced.holds_evictions && forced.notes.loss.unwrap().contains("m-1"));
     }

@@ -40,7 +40,8 @@ pub(in crate::reconcile) fn reuse_or_issue(
         let token = ClientToken::parse(&keys.tokens, subject.id, subject.tenants, client, text(secret, SOCKET_TOKEN)?);
         token.filter(|token| now < token.renew_at)
     });
-    let (issued_certificate, issued_token) = (certificate.is_none(), token.is_none());
+    let issued_certificate = certificate.is_none();
+    let issued_token = token.is_none();
     let certificate = certificate.map_or_else(|| Certificate::issue(&keys.ca, &client.id, now), Ok)?;
     let mint = || ClientToken::mint(&keys.tokens, subject.id, subject.tenants, client, now);
     let token = token.map_or_else(mint, Ok)?;

@@ -107,7 +107,8 @@ fn renewal_is_due_after_a_third_of_the_lifetime() {
             if is_certificate { certificate } else { tokens }
         };
         // A certificate is backdated by a minute, which moves its renewal by less than that.
-        let (third, minute) = (lifetime / 3, Duration::from_secs(60));
+        let third = lifetime / 3;
+        let minute = Duration::from_secs(60);
         assert!(reused_at(fixture.now + third - minute));
         assert!(!reused_at(fixture.now + third));
     }
@@ -142,7 +143,8 @@ fn tokens_are_renewed_in_the_version_that_running_pods_read() {
 /// Changes one thing at a time.
 #[test]
 fn invalid_credentials_are_issued_again() {
-    let (fixture, other) = (Fixture::new(), Fixture::new());
+    let fixture = Fixture::new();
+    let other = Fixture::new();
     let foreign = other.secrets();
     type Change<'a> = Box<dyn Fn(&mut ExistingSecrets) + 'a>;
     let foreign_data = |key: &'static str| -> Change<'_> {
@@ -207,7 +209,8 @@ fn an_unused_shared_key_is_removed() {
 fn credentials_of_clients_are_renewed_in_time() {
     let fixture = Fixture::new();
     let topics = |topic: &str| vec![topic.parse().unwrap()];
-    let (news, log) = (topics("news"), topics("log.*"));
+    let news = topics("news");
+    let log = topics("log.*");
     let issue = |existing: &ExistingSecrets, publish: &[TopicFilter], now: SystemTime| {
         let id = "spiffe://example.org/ns/a/client/mesh.sidecar".parse().unwrap();
         let permissions = &Permissions { publish: publish.to_vec(), ..Permissions::default() };

@@ -163,7 +163,8 @@ impl Signer {
 
     /// Publishes a warning about the request's pod, and about the OverlayNode that the pod is named after.
     async fn warn(&self, request: &PodCertificateRequest, reason: &str, note: &str) {
-        let (namespace, pod) = (request.namespace().unwrap_or_default(), &request.spec.pod_name);
+        let namespace = request.namespace().unwrap_or_default();
+        let pod = &request.spec.pod_name;
         let name = pod.rsplit_once('-').map_or(pod.as_str(), |(name, _)| name);
         let node = self.reader.caches.nodes.get(&ObjectRef::new(name).within(&namespace));
         let pod = ObjectReference {
@@ -201,7 +202,8 @@ async fn handle(request: Arc<PodCertificateRequest>, signer: Arc<Signer>) -> Res
     if request.is_answered() || request.spec.signer_name != SIGNER || request.metadata.deletion_timestamp.is_some() {
         return Ok(Action::await_change());
     }
-    let (namespace, pod) = (request.namespace().unwrap_or_default(), &request.spec.pod_name);
+    let namespace = request.namespace().unwrap_or_default();
+    let pod = &request.spec.pod_name;
     let answered = match signer.approve(&namespace, &request).await {
         Ok(approved) => signer.issue(&request, &approved).await,
         Err(Rejection::Denied { reason, message }) => {

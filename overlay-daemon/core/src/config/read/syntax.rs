@@ -20,7 +20,8 @@ pub(super) fn name_invisible_characters<'a>(text: &str, errors: impl Iterator<It
             && !still_broken.contains(&number)
         {
             let name = if matches!(space, '\u{a0}' | '\u{2007}' | '\u{202f}') { "a no-break" } else { "an unusual" };
-            let (code, column) = (u32::from(space), index + 1);
+            let code = u32::from(space);
+            let column = index + 1;
             *message = format!("has {name} space (U+{code:04X}) in column {column}: replace it with a plain space");
         }
     }

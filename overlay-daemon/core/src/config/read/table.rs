@@ -87,7 +87,8 @@ impl<'t> Errors<'t> {
             let (section, key) = name.split_once('.').unwrap_or_default();
             let Some(DeValue::Table(entries)) = table.get(section).map(|value| value.get_ref()) else { continue };
             if let Some((key, _)) = entries.get_key_value(key) {
-                let (line, message) = (self.line(key.span().start), "has no effect any more: remove it".to_owned());
+                let line = self.line(key.span().start);
+                let message = "has no effect any more: remove it".to_owned();
                 found.push(ConfigError { line, field: name.to_owned(), message });
             }
         }

@@ -2,7 +2,8 @@ use super::*;
 
 #[test]
 fn the_cache_changes_without_a_restart() {
-    let (before, after) = (parse_daemon(C6).unwrap(), parse_daemon(&format!("{C6}[cache]\nttl_ms = 5000\n")).unwrap());
+    let before = parse_daemon(C6).unwrap();
+    let after = parse_daemon(&format!("{C6}[cache]\nttl_ms = 5000\n")).unwrap();
     assert_eq!(parse_daemon(&after.to_toml().unwrap()).unwrap(), after);
     assert_eq!(before.differences(&after), ["cache.ttl_ms = 5000"]);
     assert_eq!(before.restart_hash(), after.restart_hash());

@@ -8,7 +8,8 @@ fn an_onion_service_needs_tor() {
     let with =
         |address: &str, transport: &str| PEERS.replacen("\"[::1]:9501\"", &format!("\"{address}\"\n{transport}"), 1);
     let tor = "transport = \"Tor\"";
-    let (service, subdomain) = (format!("{ONION}:9500"), format!("a.b.{ONION}:9500"));
+    let service = format!("{ONION}:9500");
+    let subdomain = format!("a.b.{ONION}:9500");
     for address in [service.as_str(), &subdomain, "h.example:9500", "192.0.2.1:9500", "[::1]:9501"] {
         let read = parse_peers(&with(address, tor)).unwrap();
         assert_eq!((read.peers[0].transport, read.peers[1].transport), (Transport::Tcp, Transport::Tor));
@@ -44,7 +45,8 @@ fn timeouts_depend_on_the_transport() {
     let config = parse_daemon(C6).unwrap();
     let idle = [Some(Transport::Tcp), None, Some(Transport::Tor)].map(|transport| config.idle_timeout_ms(transport));
     assert_eq!(idle, [15_000, 15_000, 30_000]);
-    let (tor, tcp) = (&config.tor, &config.overlay);
+    let tor = &config.tor;
+    let tcp = &config.overlay;
     assert!(tor.handshake_timeout_ms > tcp.handshake_timeout_ms && tor.read_timeout_ms > tcp.read_timeout_ms);
     assert!(tor.write_timeout_ms > tcp.write_timeout_ms);
     let read =

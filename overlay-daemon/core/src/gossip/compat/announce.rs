@@ -111,7 +111,8 @@ impl Engine {
             }
             position += 1;
         }
-        let (is_all, mut is_sent) = (position == self.log.end(), true);
+        let is_all = position == self.log.end();
+        let mut is_sent = true;
         let complete = is_all && !has_heard_all;
         let history = Record::History(u32::try_from(self.history_ms(now).min(now.since(since))).unwrap_or(u32::MAX));
         for (tenant, messages) in batches.into_iter().filter(|(_, messages)| complete || !messages.is_empty()) {
@@ -130,7 +131,8 @@ impl Engine {
     /// A new link takes seconds to hear of a full log. If it has pruned every peer, it would get nothing meanwhile.
     /// Version 2 would conclude that it has heard of all older messages.
     fn announce_news(&mut self, link: LinkId, now: Millis, out: &mut impl LinkOutboxes) {
-        let (end, may_skip) = (self.log.end(), self.version(link) == Some(PeerVersion::Three));
+        let end = self.log.end();
+        let may_skip = self.version(link) == Some(PeerVersion::Three);
         if let Some(announcer) = self.announcer_mut(link).filter(|announcer| may_skip && !announcer.has_heard_all) {
             let start = std::mem::replace(&mut announcer.news_cursor, end);
             self.announce_ahead(link, start, HISTORY_MS, now, out);

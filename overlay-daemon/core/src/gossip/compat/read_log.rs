@@ -51,7 +51,8 @@ impl Engine {
 
     /// Takes the next step of the start. Returns whether history comes in another way than by asking for each message.
     pub(super) fn start_among_older(&mut self, now: Millis, out: &mut impl LinkOutboxes) -> bool {
-        let (has_counting, has_pages) = (!self.reads_older(), self.readable().next().is_some());
+        let has_counting = !self.reads_older();
+        let has_pages = self.readable().next().is_some();
         if !self.ledgers().any(|ledger| ledger.is_starting()) {
             // What is older was evicted where this daemon got its history.
             let since =
@@ -161,7 +162,8 @@ impl Engine {
         now: Millis,
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
-        let (link, mut result) = (reader.link, Ok(()));
+        let link = reader.link;
+        let mut result = Ok(());
         for Logged { tenant, published_at, frames } in reader.messages.into_iter().rev() {
             let head = Head { link, tenant, label: None, route: Route::Read, published_at };
             for (record, frame) in frames.into_iter().filter_map(|frame| Some((Record::decode(frame.clone())?, frame)))

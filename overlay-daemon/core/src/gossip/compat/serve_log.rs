@@ -32,7 +32,8 @@ impl Engine {
         if carried.len() < self.tenants.len() && (carried.is_empty() || now.since(older.up_at) < ANNOUNCE_MS) {
             return self.compat.check.by(now.after(if carried.is_empty() { ANNOUNCE_MS } else { BUSY_MS }));
         }
-        let (wants_newest, before) = (std::mem::take(&mut older.wants_newest), older.reads_before.take());
+        let wants_newest = std::mem::take(&mut older.wants_newest);
+        let before = older.reads_before.take();
         if !link.allowance.is_left(self.config.store_bytes, self.log.total_bytes(), now) {
             return;
         }
@@ -72,7 +73,8 @@ impl Engine {
     /// the capacity isn't enough for the first one.
     fn pages(&self, before: u64, tenants: &[TenantId], capacity: usize, now: Millis) -> Option<(Vec<LogPage>, u64)> {
         let page = LogPage::new(Next::Page, millis(self.history_ms(now)));
-        let (mut pages, mut free) = (vec![page.clone()], LogPage::ROOM);
+        let mut pages = vec![page.clone()];
+        let mut free = LogPage::ROOM;
         let newest = before.min(self.log.end());
         let mut position = newest;
         if self.ledgers().any(|ledger| ledger.is_starting()) {

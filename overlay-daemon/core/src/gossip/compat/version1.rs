@@ -81,7 +81,8 @@ impl Sequences {
     /// Takes the messages whose turn it is, each with how many are missing before it. Once a wait is over, none of
     /// that daemon waits for its other holes.
     fn take_due(&mut self, now: Millis) -> Vec<(Arc<Message>, u64)> {
-        let (mut due, is_full) = (Vec::new(), self.bytes > MAX_WAITING_BYTES);
+        let mut due = Vec::new();
+        let is_full = self.bytes > MAX_WAITING_BYTES;
         for sequence in self.sequences.values_mut() {
             let Some(first) = sequence.waiting.keys().next() else { continue };
             let gives_up = first - 1 > sequence.last && (is_full || sequence.due_at.is_some_and(|at| at <= now));
@@ -151,7 +152,8 @@ impl Engine {
         for (message, missed) in self.compat.sequences.take_due(now) {
             if missed > 0 {
                 // The topics of the missing ones aren't known: the gap is reported on that of this one.
-                let (topic, missed) = (Some(message.envelope.topic.clone()), u32::try_from(missed).unwrap_or(u32::MAX));
+                let topic = Some(message.envelope.topic.clone());
+                let missed = u32::try_from(missed).unwrap_or(u32::MAX);
                 let loss = Loss { topic, missed, published_at: message.published_at, serial: None };
                 self.append(Entry::new(message.tenant, Content::Loss(loss), Standing::Ahead), now);
             }

@@ -207,7 +207,8 @@ fn absent_names(near: &[&Row], far: &BTreeMap<Name, Vec<&Row>>) -> (BTreeSet<Nam
         peers.retain(|name| *name != REMOVED && (members.contains(&row.origin) || !has_drained(name)));
         next.extend(peers);
     }
-    let (mut absent, mut are_peers) = (BTreeSet::new(), false);
+    let mut absent = BTreeSet::new();
+    let mut are_peers = false;
     while let Some(name) = next.pop() {
         if absent.insert(name) {
             for row in far.get(&name).into_iter().flatten() {

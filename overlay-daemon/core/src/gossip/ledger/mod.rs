@@ -184,7 +184,8 @@ impl Ledger {
     fn change<T>(&mut self, origin: Incarnation, change: impl FnOnce(&mut Sequence) -> T) -> Option<T> {
         let sequence = self.sequences.get_mut(&origin)?;
         let told = |sequence: &Sequence| (sequence.have(), sequence.heard());
-        let (before, bytes) = (told(sequence), sequence.summary().memory());
+        let before = told(sequence);
+        let bytes = sequence.summary().memory();
         let result = change(sequence);
         if origin != self.own {
             sequence.hear(sequence.have());
@@ -246,7 +247,8 @@ impl Ledger {
 
     /// Gives up the numbers up to `base`, of which only these traces are left.
     pub(super) fn skip(&mut self, base: Serial, traces: &[Trace], now: Millis) {
-        let (origin, passed) = (base.origin, self.passed(base.origin));
+        let origin = base.origin;
+        let passed = self.passed(base.origin);
         let mark = |trace: &Trace| Mark { number: trace.number, at: now.before(trace.age_ms) };
         for trace in traces {
             self.history.gone_at = self.history.gone_at.max(mark(trace).at);

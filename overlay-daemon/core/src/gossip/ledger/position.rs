@@ -118,7 +118,8 @@ impl Ledger {
     /// [expanded](Self::expand).
     pub(in crate::gossip) fn resume(&self, counts: &mut Counts, topics: &[TopicFilter]) -> (Option<u64>, Gaps) {
         self.retirements.expand(counts);
-        let (mut first, mut gaps) = (u64::MAX, Gaps::new());
+        let mut first = u64::MAX;
+        let mut gaps = Gaps::new();
         for (origin, sequence) in &self.sequences {
             let count = counts.get(*origin);
             let mut add_gap = |topic: Option<&Topic>| gaps.extend(is_wanted(topics, topic).then(|| topic.cloned()));

@@ -93,7 +93,8 @@ impl Ledger {
     /// Reports the messages of ended origins that somebody had, and that nobody offers any more.
     fn write_off_numbers(&mut self, around: &Surroundings, now: Millis) {
         let before = std::mem::take(&mut self.membership.ending);
-        let (view, backlog_at) = (&self.membership.view, self.history.backlog_at);
+        let view = &self.membership.view;
+        let backlog_at = self.history.backlog_at;
         if view.is_split || view.has_older {
             return;
         }
@@ -204,7 +205,8 @@ impl Ledger {
 
     fn review_doubt(&mut self, around: &Surroundings, now: Millis) {
         let view = &self.membership.view;
-        let (is_split, has_older) = (view.is_split || !view.unreported.is_empty(), view.has_older);
+        let is_split = view.is_split || !view.unreported.is_empty();
+        let has_older = view.has_older;
         // Until a peer has told its table, this daemon may lack retirements that positions have passed.
         let has_told = |(_, contact): &(Name, Contact)| matches!(contact, Contact::Live(_) | Contact::Older);
         let is_connected = around.is_connected && around.peers.iter().any(has_told);
@@ -220,7 +222,8 @@ impl Ledger {
         if cause.is_some_and(|cause| cause != Cause::Behind) && !self.is_starting() {
             self.state.pursuit = Pursuit::default();
         }
-        let (before, state) = ((self.state.doubt, self.state.mixed_at.is_some()), &mut self.state);
+        let before = (self.state.doubt, self.state.mixed_at.is_some());
+        let state = &mut self.state;
         // The last older daemon may have stood between two parts, which must first exchange their numbers.
         let is_settling = cause.is_some() || around.peers.iter().any(|(_, it)| matches!(it, Contact::Open(_)));
         state.mixed_at = match state.mixed_at {

@@ -69,9 +69,14 @@ impl Ledger {
     /// The present state of what has changed, in the order in which it is told.
     pub(in crate::gossip) fn items(&self, changes: &Changes) -> impl Iterator<Item = Item> {
         let count = |origin: &Incarnation| {
-            let (origin, sequence) = (*origin, self.sequences.get(origin)?);
-            let (base, have, heard) = (sequence.base(), sequence.have(), sequence.heard());
-            let (written, sum, is_retired) = (sequence.written, sequence.sum_at(have)?, self.is_retired(origin));
+            let sequence = self.sequences.get(origin)?;
+            let origin = *origin;
+            let base = sequence.base();
+            let have = sequence.have();
+            let heard = sequence.heard();
+            let written = sequence.written;
+            let sum = sequence.sum_at(have)?;
+            let is_retired = self.is_retired(origin);
             Some(Item::Count(Count { origin, base, have, heard, written, sum, is_retired }))
         };
         let retirements = changes.retirements.iter().filter_map(|key| self.retirements.get(key).copied());

@@ -99,7 +99,8 @@ fn a_daemon_that_starts_again_in_a_quiet_mesh_reports_no_gap() {
         mesh.run(1_000);
         let engine = &mesh.members[1].as_ref().unwrap().engine;
         assert_eq!(engine.logged_size().0, messages);
-        let (history_ms, age_ms) = (engine.history_ms(mesh.now), mesh.now.since(began));
+        let history_ms = engine.history_ms(mesh.now);
+        let age_ms = mesh.now.since(began);
         assert!(age_ms - 100 < history_ms && history_ms <= age_ms, "{messages} messages: {history_ms} of {age_ms} ms");
     }
 }

@@ -97,7 +97,8 @@ fn a_daemon_that_stops_retires_nobody() {
 
 #[test]
 fn a_position_passes_an_own_retirement_only_once_a_peer_has_it() {
-    let (mut books, own) = (Books::new(&[60]), Incarnation(OWN));
+    let mut books = Books::new(&[60]);
+    let own = Incarnation(OWN);
     books.hear(ENDED, 0);
     books.run(6);
     assert_eq!((books.ledger.have(own), books.ledger.frontier().get(own)), (1, 0));
@@ -319,7 +320,8 @@ fn a_daemon_that_cannot_fetch_the_log_starts_after_thirty_seconds_and_retires_no
 
 #[test]
 fn a_start_needs_the_table_of_a_peer_and_the_log_of_an_older_one() {
-    let (open, live) = (Contact::Open(Incarnation(60)), Contact::Live(Incarnation(60)));
+    let open = Contact::Open(Incarnation(60));
+    let live = Contact::Live(Incarnation(60));
     for (contact, reads_older, is_starting) in [(open, false, true), (live, true, true), (live, false, false)] {
         let mut books = Books::starting(&[60]);
         (books.around.peers[0].1, books.around.reads_older) = (contact, reads_older);

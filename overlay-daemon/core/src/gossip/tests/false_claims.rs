@@ -10,7 +10,8 @@ use crate::record::{Count, Item, PageEntry};
 /// than the message before it.
 #[test]
 fn g1_a_false_age_hides_no_message() {
-    let (mut test, mut chain) = (Scripted::new(2), Chain::new(1));
+    let mut test = Scripted::new(2);
+    let mut chain = Chain::new(1);
     let pushed_at = test.now;
     test.push_numbered(1, 1, &chain.next("1"));
     test.run(1_000);
@@ -23,7 +24,8 @@ fn g1_a_false_age_hides_no_message() {
 #[test]
 fn g1_a_false_number_is_never_delivered() {
     for first in [0, 1] {
-        let (mut test, mut chain) = (Scripted::new(2), Chain::new(1));
+        let mut test = Scripted::new(2);
+        let mut chain = Chain::new(1);
         let messages = ["1", "2", "3"].map(|payload| chain.next(payload));
         messages[..first].iter().for_each(|message| test.push(1, message));
         for previous in [messages[0].0.id(TENANT), MessageId([7; 32])] {
@@ -39,7 +41,8 @@ fn g1_a_false_number_is_never_delivered() {
 /// delivered, so that it would come too late.
 #[test]
 fn g1_an_invention_that_waited_does_not_turn_back() {
-    let (mut test, mut chain) = (Scripted::new(2), Chain::new(1));
+    let mut test = Scripted::new(2);
+    let mut chain = Chain::new(1);
     test.push(1, &chain.next("1"));
     test.push(0, &chain.invent(5, MessageId([7; 32])));
     for _ in 2..=20 {
@@ -54,7 +57,8 @@ fn g1_an_invention_that_waited_does_not_turn_back() {
 #[test]
 fn g1_a_taken_number_hides_no_message() {
     for invents in [true, false] {
-        let (mut test, real) = (Scripted::new(2), message(1));
+        let mut test = Scripted::new(2);
+        let real = message(1);
         let count = |have, sum| vec![Item::Count(Count { origin: ORIGIN, have, sum, ..Count::default() })];
         test.tell(1, count(0, 0));
         if invents {

@@ -165,9 +165,11 @@ fn m1_tables_are_bounded() {
     let mut test = Scripted::new(2);
     let topics = |n: u64| (0..200).map(move |topic| Some(format!("{n}.{topic}.{}", "x".repeat(200)).parse().unwrap()));
     for n in 100..12_000_u64 {
-        let (origin, peers) = (Incarnation(n), (0..128).map(|it| (Name(n << 8 | it), Contact::None)).collect());
+        let origin = Incarnation(n);
+        let peers = (0..128).map(|it| (Name(n << 8 | it), Contact::None)).collect();
         let row = Row { version: 9, peers, ..Row::new(origin, Name(n)) };
-        let (entry, last) = (Serial { origin: ORIGIN, number: n }, Serial { origin, number: 0 });
+        let entry = Serial { origin: ORIGIN, number: n };
+        let last = Serial { origin, number: 0 };
         let retirement = Retirement { entry, last, version: 1, generation: n, is_settled: false };
         let count = Count { origin, base: 1, have: 1, ..Count::default() };
         test.tell(0, vec![Item::Retirement(retirement), Item::Count(count), Item::Row(row)]);
@@ -231,7 +233,8 @@ fn g1_a_flood_of_waiting_messages_reorders_nothing() {
 #[test]
 fn g1_forwarded_messages_are_never_local() {
     let mut test = Scripted::new(2);
-    let (own, (envelope, payload)) = (test.engine.daemon, message(1));
+    let own = test.engine.daemon;
+    let (envelope, payload) = message(1);
     let record = Record::Message { origin: Origin { daemon: own, time_ms: 0 }, envelope, payload };
     let label = crate::record::Label { serial: Serial { origin: own, number: 7 }, continues: false };
     test.receive(0, Record::Numbered(label, record.encode())).unwrap();
@@ -248,9 +251,12 @@ fn g1_forwarded_messages_are_never_local() {
 #[test]
 fn g1_invented_messages_silence_nobody() {
     for pause_ms in [1, 700, 10_000, 300_000] {
-        let (mut test, mut chain, mut sent) = (Scripted::new(2), Chain::new(1), Vec::new());
+        let mut test = Scripted::new(2);
+        let mut chain = Chain::new(1);
+        let mut sent = Vec::new();
         for round in 0..12_u8 {
-            let ((last, number), unknown) = (chain.last, MessageId([round + 1; 32]));
+            let (last, number) = chain.last;
+            let unknown = MessageId([round + 1; 32]);
             let mut invented = vec![chain.invent(u64::MAX, unknown), chain.invent(number + 2, unknown)];
             if number > 0 {
                 invented.extend([chain.invent(number + 1, last), chain.invent(u64::MAX, last)]);
@@ -270,7 +276,8 @@ fn g1_invented_messages_silence_nobody() {
 /// G5: a link offers a message and withholds it. What follows it waits for a bounded time, and is delivered in order.
 #[test]
 fn g5_a_withheld_message_reorders_nothing() {
-    let (mut test, mut chain) = (Scripted::new(2), Chain::new(1));
+    let mut test = Scripted::new(2);
+    let mut chain = Chain::new(1);
     let messages = ["1", "2", "3", "4", "5"].map(|payload| chain.next(payload));
     [1, 5, 3].into_iter().for_each(|number| test.push_numbered(1, number, &messages[number as usize - 1]));
     test.offer(0, 5);

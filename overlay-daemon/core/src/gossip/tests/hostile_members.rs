@@ -66,7 +66,8 @@ impl Mesh {
             2 => invented(envelope.number.saturating_add(5), id),
             3 => invented(envelope.number.saturating_add(1), invented_id),
             4 | 5 => {
-                let (origin, envelope) = (Origin { daemon: origin, time_ms: 0 }, Arc::new(envelope));
+                let origin = Origin { daemon: origin, time_ms: 0 };
+                let envelope = Arc::new(envelope);
                 if envelope.chunk_count() == 0 {
                     Record::Message { origin, envelope, payload }
                 } else {

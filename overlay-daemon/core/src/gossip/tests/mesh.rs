@@ -216,7 +216,8 @@ impl Mesh {
     /// Starts a daemon whose subscriber asks for so many milliseconds of history.
     pub(super) fn start_since(&mut self, member: usize, since_ms: Option<u64>) {
         self.processes += 1;
-        let (process, now) = (Incarnation(self.processes), self.now);
+        let process = Incarnation(self.processes);
+        let now = self.now;
         let peers = self.peers[member].iter().map(|peer| Name((*peer).into())).collect();
         let engine = Engine::new((process, Name(member as u64)), self.config.clone(), &[TENANT], peers, now);
         let request = Follow { topics: vec![TopicFilter::all()], since_ms, ..Follow::default() };
@@ -239,7 +240,8 @@ impl Mesh {
         let delay_ms = 1 + self.random.below(5);
         let version = self.older.get(&a).or(self.older.get(&b)).copied().unwrap_or(PeerVersion::Counting);
         for (own, other, daemon) in [(a, b, of_b), (b, a, of_a)] {
-            let (bandwidth, sent) = (self.bandwidth, BTreeMap::new());
+            let bandwidth = self.bandwidth;
+            let sent = BTreeMap::new();
             self.wires.insert((own, other), Wire { to: other, delay_ms, bandwidth, busy_until: 0, frames: 0, sent });
             let Some(member) = &mut self.members[own] else { continue };
             // There are no pings here.
@@ -428,7 +430,8 @@ impl Mesh {
     /// Every subscriber of an honest member has every message that was published since it began and accepted, once and in
     /// order, or a later gap. Returns how many are lost.
     pub(super) fn check(&self, seed: u64) -> usize {
-        let (mut checked, mut all_lost) = (0, 0);
+        let mut checked = 0;
+        let mut all_lost = 0;
         for (index, member) in self.members.iter().enumerate() {
             let Some(member) = member.as_ref().filter(|_| !self.hostile.contains(&index)) else { continue };
             let who = format!("seed {seed}, member {index}");

@@ -26,7 +26,8 @@ pub(super) fn among_older(links: usize, version: PeerVersion) -> Scripted {
 
 #[test]
 fn a_peer_whose_log_cannot_be_read_is_replaced() {
-    let (mut test, mut chain) = (Scripted::starting(3, PeerVersion::Three), Chain::new(1));
+    let mut test = Scripted::starting(3, PeerVersion::Three);
+    let mut chain = Chain::new(1);
     let is_asked = |test: &mut Scripted, link, before| test.sent(link).contains(&Record::ReadLog { before });
     assert!(is_asked(&mut test, 0, u64::MAX));
     test.run(5_100);
@@ -61,7 +62,8 @@ fn a_counting_peer_without_history_does_not_end_the_start() {
 /// Nothing is asked of two links at once, a silent one is not waited for, and ids of another tenant change nothing.
 #[test]
 fn what_is_announced_is_asked_for_in_turn() {
-    let (mut test, id) = (among_older(3, PeerVersion::Two), message(1).0.id(TENANT));
+    let mut test = among_older(3, PeerVersion::Two);
+    let id = message(1).0.id(TENANT);
     for (link, tenant) in [(0, OTHER), (1, TENANT), (2, TENANT)] {
         test.receive_for(link, tenant, Record::IHave { complete: false, messages: vec![(id, 2_000)] }).unwrap();
     }

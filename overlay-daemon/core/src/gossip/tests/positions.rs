@@ -9,7 +9,8 @@ use crate::record::{Contact, Count, Item, PageEntry, Retirement, Row, Stage, Tra
 /// An engine with two links. [`ORIGIN`] runs, and is a peer of the first.
 pub(super) fn with_origin() -> Scripted {
     let mut test = Scripted::new(2);
-    let ((origin, name), own) = (peer(0), (Name(1), Contact::Live(OWN)));
+    let (origin, name) = peer(0);
+    let own = (Name(1), Contact::Live(OWN));
     let of_peer = Row {
         excluded_node: None,
         origin,
@@ -111,7 +112,8 @@ fn what_the_log_has_before_an_evicted_range_is_still_delivered() {
 
 #[test]
 fn a_daemon_that_leaves_hands_over_what_is_ahead_of_a_hole() {
-    let (mut test, origin) = (Scripted::new(2), peer(0).0);
+    let mut test = Scripted::new(2);
+    let origin = peer(0).0;
     let label = crate::record::Label { serial: Serial { origin, number: 2 }, continues: false };
     test.receive(0, Record::Numbered(label, records_of(&message(1))[0].encode())).unwrap();
     assert!(!test.engine.leave(test.now, &mut test.out));
@@ -121,7 +123,8 @@ fn a_daemon_that_leaves_hands_over_what_is_ahead_of_a_hole() {
 
 #[test]
 fn a_message_that_comes_after_its_successor_is_reported() {
-    let (mut test, mut chain) = (with_origin(), Chain::new(1));
+    let mut test = with_origin();
+    let mut chain = Chain::new(1);
     let mut follower = Follower::new(&mut test, "news", None);
     let messages = ["1", "2", "3"].map(|payload| chain.next(payload));
     test.push_numbered(0, 3, &messages[2]);
@@ -133,7 +136,8 @@ fn a_message_that_comes_after_its_successor_is_reported() {
 
 #[test]
 fn a_retirement_is_passed_after_its_origin_and_then_stands_for_it() {
-    let (mut test, author) = (Scripted::new(2), peer(1).0);
+    let mut test = Scripted::new(2);
+    let author = peer(1).0;
     let mut follower = Follower::new(&mut test, "*", None);
     test.push_numbered(0, 1, &message(1));
     test.tell(1, vec![retirement(1, Serial { origin: ORIGIN, number: 2 })]);
@@ -154,7 +158,8 @@ fn a_retirement_is_passed_after_its_origin_and_then_stands_for_it() {
 
 #[test]
 fn a_position_before_a_forgotten_retirement_has_a_gap() {
-    let (mut test, author) = (Scripted::new(2), peer(1).0);
+    let mut test = Scripted::new(2);
+    let author = peer(1).0;
     let retire = |n: u64| retirement(n, Serial { origin: Incarnation(1_000 + n), number: 0 });
     (1..=4_096).for_each(|n| test.tell(1, vec![retire(n)]));
     test.run(12_000);
@@ -196,7 +201,8 @@ fn a_long_position_keeps_what_is_unknown() {
 
 #[test]
 fn what_a_lost_peer_has_left_ahead_of_a_hole_gets_a_number_here() {
-    let (mut test, origin) = (Scripted::new(2), peer(0).0);
+    let mut test = Scripted::new(2);
+    let origin = peer(0).0;
     let label = crate::record::Label { serial: Serial { origin, number: 2 }, continues: false };
     test.receive(0, Record::Numbered(label, records_of(&message(1))[0].encode())).unwrap();
     test.engine.handle_link_down(test.links[0], &mut test.out);

@@ -176,7 +176,8 @@ fn a_daemon_that_slept_catches_up_at_once() {
         mesh.resume(2);
         mesh.publish_steadily(&mut publishers, 3_000);
         mesh.run(1_000);
-        let (lost, member) = (mesh.check(1), mesh.members[2].as_ref().unwrap());
+        let lost = mesh.check(1);
+        let member = mesh.members[2].as_ref().unwrap();
         assert_eq!(
             [lost == 0, member.gaps.is_empty(), member.engine.stats().lost == 0],
             [is_complete; 3],

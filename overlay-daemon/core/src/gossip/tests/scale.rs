@@ -41,7 +41,8 @@ impl Scenario {
         let mut mesh = Mesh::new(members, seed);
         mesh.settle();
         mesh.run(1_000);
-        let (publishers, published_before) = (publishers(PUBLISHERS, members as usize), vec![0; members as usize]);
+        let publishers = publishers(PUBLISHERS, members as usize);
+        let published_before = vec![0; members as usize];
         Self { mesh, publishers, published_before, report }
     }
 
@@ -51,7 +52,8 @@ impl Scenario {
 
     /// The daemons that have a path of running daemons to the first publisher.
     fn reachable(&self) -> BTreeSet<usize> {
-        let (mut found, mut next) = (BTreeSet::new(), vec![self.publishers[0].at]);
+        let mut found = BTreeSet::new();
+        let mut next = vec![self.publishers[0].at];
         while let Some(index) = next.pop() {
             if !self.mesh.paused.contains(&index) && found.insert(index) {
                 next.extend(self.member(index).links.keys());
@@ -120,7 +122,8 @@ impl Scenario {
         (self.mesh.copies, self.mesh.bytes, self.mesh.slowest_ms, self.mesh.hops) = Default::default();
         run(self);
         self.await_delivery();
-        let (mesh, daemons) = (&self.mesh, self.reachable());
+        let mesh = &self.mesh;
+        let daemons = self.reachable();
         let deliveries = mesh.hops.len() * (daemons.len() - 1);
         let engines = daemons.iter().map(|index| &self.member(*index).engine);
         let figures = Figures {
@@ -142,7 +145,8 @@ impl Scenario {
 
     /// A tenth of the daemons fail, and are replaced later. The daemons that they cut off then catch up.
     fn fail(&mut self, phase: &'static str, fault: fn(&mut Mesh, usize)) {
-        let (failures, members) = (self.choose_failures(), self.mesh.members.len());
+        let failures = self.choose_failures();
+        let members = self.mesh.members.len();
         self.measure(phase, |scenario| scenario.publish(|mesh| failures.iter().for_each(|index| fault(mesh, *index))));
         self.measure("5 s later", Self::steady);
         self.measure("10 s later", Self::steady);

@@ -74,7 +74,8 @@ pub(super) fn message_on(topic: &str, n: u64) -> Published {
 }
 
 pub(super) fn records_of((envelope, payload): &Published) -> Vec<Record> {
-    let (origin, envelope) = (Origin { daemon: ORIGIN, time_ms: 0 }, Arc::clone(envelope));
+    let origin = Origin { daemon: ORIGIN, time_ms: 0 };
+    let envelope = Arc::clone(envelope);
     if envelope.chunk_count() == 0 {
         return vec![Record::Message { origin, envelope, payload: payload.clone() }];
     }
@@ -101,7 +102,8 @@ pub(super) struct Scripted {
 impl Scripted {
     /// An engine with two tenants, whose links are up and have said nothing.
     pub(super) fn starting(links: usize, version: PeerVersion) -> Self {
-        let (config, names) = (Gossip::defaults(Profile::Micronode), (0..links).map(|index| peer(index).1).collect());
+        let config = Gossip::defaults(Profile::Micronode);
+        let names = (0..links).map(|index| peer(index).1).collect();
         let engine = Engine::new((Incarnation(1), Name(1)), config, &[TENANT, OTHER], names, START);
         let mut test = Self { engine, links: Vec::new(), out: RecordedOutbox::default(), now: START };
         test.links = (0..links).map(|index| test.connect(peer(index), version)).collect();

@@ -42,7 +42,8 @@ fn history_by_time_has_a_gap_only_for_what_is_gone_of_that_time() {
 
 #[test]
 fn a_position_stays_before_a_message_that_waits() {
-    let (mut test, mut chain) = (with_origin(), Chain::new(1));
+    let mut test = with_origin();
+    let mut chain = Chain::new(1);
     let mut follower = Follower::new(&mut test, "*", None);
     let [_, second] = ["1", "2"].map(|payload| chain.next(payload));
     push_moved(&mut test, 1, &second);
@@ -54,7 +55,8 @@ fn a_position_stays_before_a_message_that_waits() {
 #[test]
 fn a_message_waits_long_for_its_predecessor_only_if_nothing_was_lost_since() {
     for (entries, delivered) in [(vec![lost("news", 2)], 1), (vec![entry(2, 0, &message(9))], 0)] {
-        let (mut test, mut chain) = (with_origin(), Chain::new(1));
+        let mut test = with_origin();
+        let mut chain = Chain::new(1);
         let [first, _, third] = ["1", "2", "3"].map(|payload| chain.next(payload));
         test.push_numbered(0, 1, &first);
         test.answer(0, entries);
@@ -67,7 +69,8 @@ fn a_message_waits_long_for_its_predecessor_only_if_nothing_was_lost_since() {
 
 #[test]
 fn a_message_waits_for_as_long_as_old_ones_arrive() {
-    let (mut test, mut chain) = (with_origin(), Chain::new(1));
+    let mut test = with_origin();
+    let mut chain = Chain::new(1);
     let [_, second] = ["1", "2"].map(|payload| chain.next(payload));
     test.push_numbered(0, 3, &second);
     test.run(8_000);
@@ -204,7 +207,8 @@ fn a_retirement_that_comes_after_a_position_has_passed_it_covers_its_origin() {
 
 #[test]
 fn a_retired_origin_is_neither_repeated_nor_listed_with_numbers_that_nobody_has() {
-    let (mut test, author) = (Scripted::new(2), peer(1).0);
+    let mut test = Scripted::new(2);
+    let author = peer(1).0;
     test.push(0, &message(9));
     (1..=2).for_each(|n| test.push_numbered(0, n, &message(n)));
     test.tell(1, vec![retirement(1, Serial { origin: ORIGIN, number: 2 })]);
@@ -240,7 +244,8 @@ fn a_new_subscription_begins_after_what_a_daemon_in_doubt_has_heard_of() {
     let mut test = with_origin();
     test.offer(0, 2);
     test.run(6_000);
-    let (mut new, mut by_time) = (Follower::new(&mut test, "*", None), since(&mut test, 3_000));
+    let mut new = Follower::new(&mut test, "*", None);
+    let mut by_time = since(&mut test, 3_000);
     by_time.read(&mut test);
     assert_eq!((new.count(ORIGIN), &by_time.counts), (Some(2), &None));
     test.answer(0, vec![entry(1, 60_000, &message(1)), entry(2, 60_000, &message(2))]);
@@ -254,8 +259,10 @@ fn a_new_subscription_begins_after_what_a_daemon_in_doubt_has_heard_of() {
 
 #[test]
 fn only_a_client_without_counted_positions_is_told_how_many_messages_of_a_publisher_are_missing() {
-    let (mut test, mut chain) = (with_origin(), Chain::new(1));
-    let (mut counting, mut older) = (Follower::new(&mut test, "*", None), Follower::new(&mut test, "*", None));
+    let mut test = with_origin();
+    let mut chain = Chain::new(1);
+    let mut counting = Follower::new(&mut test, "*", None);
+    let mut older = Follower::new(&mut test, "*", None);
     older.cursor.told = None;
     let [first, _, _, fourth] = ["1", "2", "3", "4"].map(|payload| chain.next(payload));
     test.push_numbered(0, 1, &first);
@@ -272,7 +279,8 @@ fn only_a_client_without_counted_positions_is_told_how_many_messages_of_a_publis
 #[test]
 fn rows_that_are_not_reviewed_yet_delay_only_a_subscription_that_is_not_current() {
     let mut test = with_origin();
-    let (mut current, mut resumed) = (Follower::new(&mut test, "*", None), since(&mut test, 1));
+    let mut current = Follower::new(&mut test, "*", None);
+    let mut resumed = since(&mut test, 1);
     test.tell(0, vec![Item::Row(Row { version: 9, ..Row::new(ORIGIN, Name(99)) })]);
     current.read(&mut test);
     resumed.read(&mut test);

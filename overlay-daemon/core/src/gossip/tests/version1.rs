@@ -39,7 +39,8 @@ fn old_message(number: u64, time_ms: u64) -> Received {
 
 #[test]
 fn what_it_only_announces_is_asked_for_and_delivered_in_order() {
-    let (mut bridged, second) = (among_older(1, PeerVersion::One), old_message(2, START));
+    let mut bridged = among_older(1, PeerVersion::One);
+    let second = old_message(2, START);
     bridged.receive_old(&old_message(1, START));
     let id = bridged.announce_old(&second);
     bridged.receive_old(&old_message(3, START));

@@ -103,7 +103,8 @@ impl SessionTable {
 
     /// Applies changed limits to all sessions. Nothing that is queued is dropped.
     pub(super) fn handle_config(&mut self, config: &DaemonConfig, now: Millis) {
-        let (overlay, gossip) = (&config.overlay, &config.gossip);
+        let overlay = &config.overlay;
+        let gossip = &config.gossip;
         self.quota.handle_config(config, now);
         self.max_sessions = overlay.max_sessions;
         for entry in self.entries.values_mut() {

@@ -196,7 +196,8 @@ fn check(case: &Case) {
     };
     let grant = verify(case, &sim);
     sim.nodes[0].handle_frame(id, start(corr_id, &open), Some(grant), clock);
-    let (got, want) = (code(&mut sim, id, corr_id), oracle(case));
+    let got = code(&mut sim, id, corr_id);
+    let want = oracle(case);
     assert_eq!(got, want);
     // A published message reaches the subscribers of its tenant if it was allowed, and nobody else.
     if matches!(case.request, Request::Publish | Request::RenewPublish) {

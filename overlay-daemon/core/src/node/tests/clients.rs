@@ -28,7 +28,8 @@ fn only_listed_clients_are_accepted() {
 #[test]
 fn a_removed_client_loses_its_session() {
     let mut sim = Sim::with(1, |config| config.overlay.clients = Some(vec![client("a"), client("b")]));
-    let ((kept, _), (removed, _)) = (connect(&mut sim, client("a")), connect(&mut sim, client("b")));
+    let (kept, _) = connect(&mut sim, client("a"));
+    let (removed, _) = connect(&mut sim, client("b"));
     sim.configure(|config| config.overlay.clients = Some(vec![client("a")]));
     sim.run(5);
     let node = &sim.nodes[0];

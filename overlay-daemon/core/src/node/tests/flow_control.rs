@@ -28,7 +28,8 @@ fn answers(sim: &Sim, client: SessionId, skip: usize) -> Vec<(u16, usize, bool)>
 #[test]
 fn a_compressed_message_is_delivered_uncompressed() {
     let mut sim = Sim::new(1);
-    let (subscriber, publisher) = (sim.subscriber(0), sim.publisher(0));
+    let subscriber = sim.subscriber(0);
+    let publisher = sim.publisher(0);
     let text = "text ".repeat(9);
     let record = message(text.clone()).encode();
     sim.client_sends(0, publisher, request(Flags::COMP | Flags::APP_E2E, compressed(&record)));
@@ -68,7 +69,8 @@ fn z4_compression_before_hello_closes_the_session() {
     let mut sim = Sim::new(1);
     let hello = Hello::default();
     let early = sim.client_as(0, Principal::Local, &hello);
-    let (late, now) = (SessionId(77), sim.clock().now);
+    let late = SessionId(77);
+    let now = sim.clock().now;
     assert!(sim.nodes[0].handle_open(late, NewSession::local(START.after(3_000)), now));
     let hello_frame =
         Frame::new(Flags::REQ | Flags::COMP, AppProto::CONTROL, TenantId(0), 1, compressed(&json(&hello)));
@@ -196,7 +198,8 @@ fn a_session_rejected_for_too_long_closes() {
     let mut sim = Sim::with(2, |config| config.overlay.idle_timeout_ms = 3_600_000);
     let peer = FakePeer::new(&mut sim);
     sim.run(5);
-    let (mut rejected, mut waited) = (0, 0);
+    let mut rejected = 0;
+    let mut waited = 0;
     while peer.state(&sim).is_some() {
         if peer.starts(&sim).len() > rejected {
             rejected += 1;
@@ -252,7 +255,8 @@ fn a_daemon_under_pressure_backs_off() {
     };
     assert_eq!(states(&sim), [State::Active]);
     sim.nodes[0].handle_readiness(ReadinessReport::default(), true);
-    let (subscriber, publisher) = (sim.subscriber(0), sim.publisher(1));
+    let subscriber = sim.subscriber(0);
+    let publisher = sim.publisher(1);
     for n in 0..6 {
         sim.run(1_001);
         assert_eq!(states(&sim), [State::Backoff]);
@@ -268,8 +272,11 @@ fn a_daemon_under_pressure_backs_off() {
 /// Returns how many were read, and in how many milliseconds. An honest client publishes once a second
 /// meanwhile.
 fn flood(sim: &mut Sim, attacker: SessionId, most: u64, mut next: impl FnMut(u64) -> Frame) -> (u64, u64) {
-    let (subscriber, publisher) = (sim.subscriber(0), sim.publisher(0));
-    let (began, mut sent, mut read) = (sim.clock().now, 0, 0);
+    let subscriber = sim.subscriber(0);
+    let publisher = sim.publisher(0);
+    let began = sim.clock().now;
+    let mut sent = 0;
+    let mut read = 0;
     while read < most && sim.nodes[0].cx.sessions.get(attacker).is_some() {
         match sim.paused(0, attacker) {
             Some(until) if until > sim.clock().now => sim.run(1),

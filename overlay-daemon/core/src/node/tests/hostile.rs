@@ -19,7 +19,8 @@ fn m1_subscriptions_count_against_the_memory_budget() {
     };
     let grant = sim.grant_with(sim::SIGNED_BY, |claims| claims.subscribe = vec![TopicFilter::all()]);
     sim.run(1_000);
-    let (mut codes, unused) = (Vec::new(), sim.nodes[0].cx.engine.memory());
+    let mut codes = Vec::new();
+    let unused = sim.nodes[0].cx.engine.memory();
     let clients: Vec<SessionId> = (0..8).map(|_| sim.client(0)).collect();
     for client in &clients {
         for n in 0..200 {
@@ -73,7 +74,8 @@ fn f6_a_flooding_peer_is_throttled_and_an_honest_one_is_not() {
         let mut sim = Sim::with(2, |config| config.gossip.burst_frames = 256);
         sim.full_mesh();
         let (id, _) = gossip_in(&sim, 0);
-        let (mut until, mut read) = (Millis(0), 0_u64);
+        let mut until = Millis(0);
+        let mut read = 0_u64;
         for n in 0..20_000 {
             if sim.clock().now >= until {
                 peer_sends(&mut sim, 0, &flood(n));
@@ -160,7 +162,8 @@ fn f7_slow_uploads_leave_quota_for_others() {
         sim.nodes[0].cx.sessions.requests_in_flight()
     );
     assert!(sim.nodes[0].queue_utilization() <= 50);
-    let (subscriber, publisher) = (sim.subscriber(0), sim.publisher(0));
+    let subscriber = sim.subscriber(0);
+    let publisher = sim.publisher(0);
     publish(&mut sim, 0, publisher, 1, &message("m"));
     sim.run(20);
     assert_eq!((accepted(&sim, publisher), texts(&sim.client_frames(0, subscriber)).len()), (1, 1));
@@ -191,7 +194,8 @@ fn s5_a_peer_that_forwards_nothing_loses_no_message_at_shutdown() {
     sim.run(100);
     sim.dial(0, 2);
     sim.run(500);
-    let (subscriber, publisher) = (sim.subscriber(2), sim.publisher(0));
+    let subscriber = sim.subscriber(2);
+    let publisher = sim.publisher(0);
     for n in 0..20 {
         publish(&mut sim, 0, publisher, 1, &message(format!("m{n}")));
     }
@@ -234,7 +238,8 @@ fn sessions_without_a_stream_are_closed_for_new_clients() {
 #[test]
 fn a_session_with_queued_messages_is_not_idle() {
     let mut sim = Sim::with(1, |config| config.overlay.max_sessions = 2);
-    let (subscriber, publisher) = (sim.subscriber(0), sim.publisher(0));
+    let subscriber = sim.subscriber(0);
+    let publisher = sim.publisher(0);
     sim.run(100);
     sim.stall(0, subscriber, true);
     for n in 0..5 {
@@ -266,7 +271,8 @@ fn g1_a_flooding_peer_leaves_room_for_local_messages() {
     let (flooder, stream) = gossip_in(&sim, 0);
     sim.dial(2, 0);
     sim.run(100);
-    let (publisher, subscriber) = (sim.publisher(0), sim.subscriber(2));
+    let publisher = sim.publisher(0);
+    let subscriber = sim.subscriber(2);
     sim.run(100);
     let payload = Bytes::from_static(b"flood");
     let mut previous = MessageId::NONE;

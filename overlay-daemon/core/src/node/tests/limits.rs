@@ -57,7 +57,8 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 fn apply(sim: &mut Sim, clients: &mut Vec<SessionId>, op: Op) {
-    let (tenant, hash) = (TenantId(0), [7; 32]);
+    let tenant = TenantId(0);
+    let hash = [7; 32];
     let at = |n: usize| clients.get(n % clients.len().max(1)).copied();
     match op {
         Op::Publisher if clients.len() < 8 => clients.push(sim.client(0)),
@@ -368,7 +369,8 @@ fn m1_unread_answers_stay_within_the_budget() {
         clients.iter().for_each(|client| sim.client_sends(0, *client, useless()));
         assert!(sim.nodes[0].memory_used() <= 8 * MIB, "{}", sim.nodes[0].memory_used());
     }
-    let (full, closed) = (sim.nodes[0].memory_utilization(), sim.rejected_after(0, Reason::Overflow));
+    let full = sim.nodes[0].memory_utilization();
+    let closed = sim.rejected_after(0, Reason::Overflow);
     assert!(closed > 0 && full >= 95, "{closed} closed, {full} %");
     sim.client_sends(0, reader, useless());
     sim.run(10);
@@ -381,9 +383,11 @@ fn m1_unread_answers_stay_within_the_budget() {
 #[test]
 fn m1_sessions_without_a_stream_are_closed_when_memory_is_short() {
     let mut sim = Sim::with(1, small_memory);
-    let (publisher, local) = (sim.publisher(0), sim.client(0));
+    let publisher = sim.publisher(0);
+    let local = sim.client(0);
     let mut clock = sim.clock();
-    let (node, client) = (&mut sim.nodes[0], "spiffe://example.org/ns/a/client/app");
+    let node = &mut sim.nodes[0];
+    let client = "spiffe://example.org/ns/a/client/app";
     let connects = |node: &mut Node, n: u64, clock: Time| {
         let opening = NewSession { transport: Some(Transport::Quic), ..opening(client, None) };
         let opened = node.handle_open(SessionId(1_000 + n), opening, clock.now);
@@ -421,7 +425,8 @@ fn m1_sessions_without_a_stream_are_closed_when_memory_is_short() {
 fn a_message_is_delivered_when_memory_is_free_again() {
     let mut sim = Sim::new(2);
     sim.full_mesh();
-    let (subscriber, publisher) = (sim.subscriber(0), sim.publisher(1));
+    let subscriber = sim.subscriber(0);
+    let publisher = sim.publisher(1);
     sim.nodes[0].handle_reader_memory(1 << 40);
     publish(&mut sim, 1, publisher, 1, &message("late"));
     sim.run(100);

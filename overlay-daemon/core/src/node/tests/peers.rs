@@ -60,7 +60,8 @@ fn quiet_peers_and_one_sided_clients_stay_connected() {
     sim.run(120_000);
     assert_eq!(ready_peers(&sim), [1, 1]);
     assert_eq!((sim.take_log(0).len(), sim.take_log(1).len()), (1, 1), "the session never ended");
-    let (listener, publisher) = (sim.subscriber(1), sim.publisher(0));
+    let listener = sim.subscriber(1);
+    let publisher = sim.publisher(0);
     for n in 0..60 {
         publish(&mut sim, 0, publisher, 1, &message(format!("m{n}")));
         sim.run(1_000);
@@ -158,7 +159,8 @@ fn another_daemon_is_not_taken_for_a_peer_that_is_down() {
 #[test]
 fn a_removed_peer_is_closed_whoever_shares_its_identity() {
     let mut sim = Sim::new(3);
-    let (down, removed) = (peer("node-1", 1), peer("node-2", 2));
+    let down = peer("node-1", 1);
+    let removed = peer("node-2", 2);
     set_peers(&mut sim, 0, &[down.clone(), removed]);
     sim.dial(2, 0);
     sim.run(1_000);
@@ -176,7 +178,8 @@ fn a_removed_peer_is_closed_whoever_shares_its_identity() {
 #[test]
 fn a_removed_peer_stays_until_the_added_one_is_there() {
     let mut sim = Sim::new(3);
-    let (old, new) = (peer("node-1", 1), peer("node-2", 2));
+    let old = peer("node-1", 1);
+    let new = peer("node-2", 2);
     set_peers(&mut sim, 0, &[old]);
     sim.dial(1, 0);
     sim.run(1_000);

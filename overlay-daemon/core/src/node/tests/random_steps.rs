@@ -129,7 +129,9 @@ fn frames_of(size: usize, n: usize, comp: bool, ack: bool) -> Vec<Frame> {
 }
 
 fn delivered_ids(frames: &[Frame]) -> (Vec<MessageId>, usize, usize) {
-    let (mut ids, mut expected_chunks, mut chunks) = (Vec::new(), 0, 0);
+    let mut ids = Vec::new();
+    let mut expected_chunks = 0;
+    let mut chunks = 0;
     for record in delivered(frames) {
         match record {
             Record::Message { envelope, .. } => ids.push(envelope.id(TenantId(0))),

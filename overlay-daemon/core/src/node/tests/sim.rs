@@ -144,7 +144,8 @@ impl Sim {
     }
 
     pub(super) fn dial(&mut self, from: usize, to: usize) {
-        let (a, b) = (self.end(from), self.end(to));
+        let a = self.end(from);
+        let b = self.end(to);
         self.wires.insert(a, b);
         self.wires.insert(b, a);
         let peer =

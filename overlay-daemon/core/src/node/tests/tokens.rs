@@ -197,7 +197,8 @@ fn a_renewed_subscription_misses_nothing() {
 #[test]
 fn a_slow_subscription_catches_up_on_the_renewed_stream() {
     let mut sim = Sim::with(1, |config| config.gossip.lane_depth_frames = 8);
-    let (reader, publisher) = (sim.subscriber(0), sim.publisher(0));
+    let reader = sim.subscriber(0);
+    let publisher = sim.publisher(0);
     sim.stall(0, reader, true);
     for n in 0..20 {
         publish(&mut sim, 0, publisher, 3, &message(format!("m{n}")));
@@ -331,7 +332,8 @@ fn f10_a_stream_keeps_its_tenant() {
 fn renewing_gossip_streams_loses_no_message() {
     let mut sim = Sim::new(2);
     sim.full_mesh();
-    let (publisher, reader) = (sim.publisher(0), sim.subscriber(1));
+    let publisher = sim.publisher(0);
+    let reader = sim.subscriber(1);
     for n in 0..100 {
         if n % 20 == 10 {
             for node in 0..2 {
@@ -359,7 +361,8 @@ fn renewing_gossip_streams_loses_no_message() {
 fn gossip_continues_on_the_old_stream_after_a_rejected_renewal() {
     let mut sim = Sim::new(2);
     sim.full_mesh();
-    let (publisher, reader) = (sim.publisher(0), sim.subscriber(1));
+    let publisher = sim.publisher(0);
+    let reader = sim.subscriber(1);
     sim.reject_starts = true;
     sim.nodes[0].handle_token(Bytes::from("another"));
     for n in 0..20 {
@@ -408,8 +411,11 @@ proptest! {
         // Above this limit, a seventeenth simultaneous renewal would be rejected, and its stream would
         // continue.
         let mut sim = Sim::with(1, |config| config.overlay.per_peer_inflight = 512);
-        let (reader, publisher) = (sim.subscriber(0), sim.publisher(0));
-        let (mut published, mut uploads, mut current) = (0_u8, 0_usize, 3);
+        let reader = sim.subscriber(0);
+        let publisher = sim.publisher(0);
+        let mut published = 0_u8;
+        let mut uploads = 0_usize;
+        let mut current = 3;
         for step in steps {
             match step {
                 Step::Publish => {

@@ -50,8 +50,12 @@ fn read(event: &Bytes) -> (Vec<u8>, Bytes) {
     let topic_len = take(1)[0].into();
     let topic = take(topic_len);
     let origin_len = take(2).get_u16().into();
-    let (origin, incarnation, sequence, time, size, hash) =
-        (take(origin_len), take(8), take(8), take(8), take(4), take(32));
+    let origin = take(origin_len);
+    let incarnation = take(8);
+    let sequence = take(8);
+    let time = take(8);
+    let size = take(4);
+    let hash = take(32);
     assert_eq!(origin, identity(0).without_pod().as_str());
     assert_eq!((size.clone().get_u32() as usize, &hash[..]), (from.len(), &blake3::hash(&from).as_bytes()[..]));
     let mut hasher = blake3::Hasher::new();
@@ -67,7 +71,9 @@ fn read(event: &Bytes) -> (Vec<u8>, Bytes) {
 fn a_client_of_version_1_is_served_as_before() {
     let mut sim = Sim::new(2);
     sim.full_mesh();
-    let (publisher, old, new) = (publisher(&mut sim), subscriber(&mut sim), sim.subscriber(0));
+    let publisher = publisher(&mut sim);
+    let old = subscriber(&mut sim);
+    let new = sim.subscriber(0);
     let zeros = [0; 14];
     send(&mut sim, publisher, 3, &[&[0][..], &zeros].concat());
     sim.run(100);

@@ -85,7 +85,8 @@ fn a_daemon_is_not_current_while_values_from_the_other_side_are_still_hops_away(
     let (pair, others): (Vec<_>, Vec<_>) =
         (0..8).partition(|daemon| *daemon == 0 || scene.plan[0].first() == Some(daemon));
     scene.cut(&pair, &others);
-    let (writer, large) = (scene.watcher("none/*", 0), "x".repeat(60_000));
+    let writer = scene.watcher("none/*", 0);
+    let large = "x".repeat(60_000);
     scene.send(writer, (0..120).map(|key| draft(&format!("flags/{key}"), &large)).collect(), false);
     scene.await_accepted(writer);
     scene.pass(60_000);
@@ -205,7 +206,8 @@ fn a_key_that_returns_after_a_long_separation_makes_its_source_unknown() {
 #[test]
 fn a_mesh_that_has_forgotten_says_so_and_its_watchers_keep_what_they_have() {
     let mut scene = mesh(3);
-    let (source, flags) = (scene.watcher(REVOKED, 0), scene.watcher("flags/*", 1));
+    let source = scene.watcher(REVOKED, 0);
+    let flags = scene.watcher("flags/*", 1);
     assert_eq!(unknown(&scene, source), Some(Unknown::Unfilled(REVOKED.parse().unwrap())));
     scene.fill(source, 0..5);
     scene.write(flags, draft("flags/a", "1"));
@@ -298,7 +300,8 @@ fn a_write_whose_holders_drain_while_the_others_are_paused_is_not_lost_unnoticed
 #[test]
 fn a_daemon_behind_a_slow_link_says_so_however_many_hops_away_that_is() {
     let mut scene = Scene::new(1, (8, 2), Values::default());
-    let (writer, large) = (scene.watcher("none/*", 0), "x".repeat(60_000));
+    let writer = scene.watcher("none/*", 0);
+    let large = "x".repeat(60_000);
     let pair = [0, *scene.plan[0].first().unwrap()];
     let others: Vec<_> = (0..8).filter(|daemon| !pair.contains(daemon)).collect();
     scene.network.slow.extend(pair.iter().flat_map(|from| others.iter().map(|to| ((*from, *to), 200))));
@@ -340,7 +343,8 @@ fn a_daemon_that_was_away_while_the_others_forgot_does_not_make_its_old_list_com
 #[test]
 fn the_end_of_the_longest_lifetime_makes_a_prefix_unknown_and_no_key_absent() {
     let mut scene = Scene::new(1, (3, 6), Values { max_lifetime_ms: Some(30_000), ..Values::default() });
-    let (source, flags) = (scene.watcher(REVOKED, 0), scene.watcher("flags/*", 1));
+    let source = scene.watcher(REVOKED, 0);
+    let flags = scene.watcher("flags/*", 1);
     scene.fill(source, 0..5);
     scene.write(flags, draft("flags/a", "1"));
     let long = Entry::new(Kind::Bytes, "flags/b", "", b"1", Some(30_001)).unwrap();
@@ -370,7 +374,8 @@ fn limits_refuse_writes_evict_nothing_and_are_exceeded_only_up_to_the_hard_cap()
     assert!(scene.members().into_iter().all(|daemon| scene.stats(daemon).values == 20));
     for daemon in scene.members() {
         scene.configs[daemon].values.max_keys = Some(30);
-        let (config, now) = (scene.configs[daemon].clone(), scene.daemons[&daemon].clock.at(scene.now()).now);
+        let config = scene.configs[daemon].clone();
+        let now = scene.daemons[&daemon].clock.at(scene.now()).now;
         scene.daemons.get_mut(&daemon).unwrap().node.handle_config(&config, now);
     }
     scene.until("all are synced", |scene| clients.iter().all(|it| scene.client(*it).is_synced()));

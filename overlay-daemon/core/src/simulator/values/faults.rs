@@ -17,8 +17,8 @@ struct Run {
 impl Run {
     fn new(seed: u64, random: &mut Random) -> Self {
         let mut scene = Scene::new(seed, (2 + random.index(5), random.pick(&[2, 6])), Values::default());
-        let (source, writers) =
-            (scene.add(REVOKED, At::First(0)), [0, 1].map(|at| scene.add("flags/*", At::First(at))));
+        let source = scene.add(REVOKED, At::First(0));
+        let writers = [0, 1].map(|at| scene.add("flags/*", At::First(at)));
         Self { scene, source, writers, revoked: 3 }
     }
 
@@ -57,7 +57,9 @@ impl Run {
 pub(super) fn cause_fault(scene: &mut Scene) {
     let mut members = Vec::from_iter(scene.members());
     scene.random().shuffle(&mut members);
-    let (one, split, is_silent) = (members[0], 1 + scene.random().index(members.len() - 1), scene.random().one_in(2));
+    let one = members[0];
+    let split = 1 + scene.random().index(members.len() - 1);
+    let is_silent = scene.random().one_in(2);
     match scene.random().index(9) {
         0 => scene.cut(&members[..split], &members[split..]),
         1 => scene.cut_one_way(&members[..split], &members[split..]),
@@ -86,7 +88,8 @@ fn no_write_counts_as_lost_while_daemons_end_one_at_a_time() {
             // The daemon ends while a write is on its way.
             run.act(true);
             let scene = &mut run.scene;
-            let (ms, daemon) = (scene.random().within(0..40), scene.random().index(2));
+            let ms = scene.random().within(0..40);
+            let daemon = scene.random().index(2);
             scene.pass(ms);
             if scene.random().one_in(2) {
                 scene.crash(daemon, false)
@@ -124,7 +127,8 @@ fn rare_faults_break_no_promise() {
 fn with_any_faults(seed: u64) -> usize {
     let mut random = Random::new(!seed);
     let mut run = Run::new(seed, &mut random);
-    let (mut watchers, daemons) = (vec![run.source], run.scene.members().len());
+    let mut watchers = vec![run.source];
+    let daemons = run.scene.members().len();
     for step in 0..10 {
         if step % 3 == 0 {
             let daemon = random.index(daemons);

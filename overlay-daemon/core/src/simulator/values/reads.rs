@@ -177,7 +177,8 @@ impl Run {
 
 #[test]
 fn whatever_fails_a_copy_answers_what_the_history_allows() {
-    let (mut copied, mut runs) = (0, 0);
+    let mut copied = 0;
+    let mut runs = 0;
     for_each_seed(0..6, |seed| {
         let mut random = Random::new(!seed);
         let daemons = 2 + random.index(4);

@@ -82,7 +82,8 @@ fn numbered_messages_raise_the_counts_and_others_make_them_inexact() {
 
 #[test]
 fn a_full_position_lists_no_further_origin() {
-    let (mut follower, full) = (current(), Vec::from_iter((0..MAX_LISTED as u64).map(|origin| (origin, 1))));
+    let mut follower = current();
+    let full = Vec::from_iter((0..MAX_LISTED as u64).map(|origin| (origin, 1)));
     send(&mut follower, &[progress(None, reached(&full)), numbered(serial(0, 1), &message(1))], 0);
     assert_eq!(counted(&follower), (Some(counts(&full)), true));
     send(&mut follower, &[numbered(serial(999, 1), &message(2))], 0);
@@ -160,7 +161,8 @@ fn the_time_advances_only_while_the_subscription_is_current_or_cannot_be() {
 #[test]
 fn doubts_that_a_restart_causes_are_reported_late_and_others_at_once() {
     for cause in [Cause::Behind, Cause::Starting, Cause::UnknownPosition, Cause::Partition, Cause::Isolated] {
-        let (mut follower, is_urgent) = (current(), matches!(cause, Cause::Partition | Cause::Isolated));
+        let mut follower = current();
+        let is_urgent = matches!(cause, Cause::Partition | Cause::Isolated);
         send(
             &mut follower,
             &[Record::Progress(Progress { doubt: Some((cause, 400)), reached: Reached::Unchanged })],

@@ -143,7 +143,8 @@ fn a_reader_moves_only_while_it_and_the_live_feed_are_current() {
         (exact(&[(1, 1), (2, 0)]), None, Some(PARTITION), None),
         (uncounted, None, None, None),
     ] {
-        let (mut replay, mut live) = (feed(&[(1, 0)]), busy_feed());
+        let mut replay = feed(&[(1, 0)]);
+        let mut live = busy_feed();
         replay.advance(None, own, own_doubt, EPOCH);
         live.advance(None, after(3, &[(1, 2), (2, 1)], true), live_doubt, EPOCH);
         let mut reader = Reader::new(replay.seek_head(), 1, EPOCH);

@@ -149,7 +149,8 @@ impl Copies {
         if size > cx.limits.max_object_bytes {
             return Refusal(TOO_LARGE, format!(": cache.maxObjectSize is {} bytes", cx.limits.max_object_bytes));
         }
-        let (limit, needs) = (Capacity::limit(&cx.limits), MEDIA.map(|medium| Capacity::of(medium, size)));
+        let limit = Capacity::limit(&cx.limits);
+        let needs = MEDIA.map(|medium| Capacity::of(medium, size));
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
         let memory = format!("{} MiB of cache.memory", mib(limit.memory));
         let names = |[on_disk, _]: [Capacity; 2]| match (limit.disk, on_disk.disk) {

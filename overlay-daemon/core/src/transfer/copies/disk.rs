@@ -53,7 +53,8 @@ pub(super) struct Manifest {
 
 impl Manifest {
     pub(super) fn encode(tenant: TenantId, is_kept: bool, description: &Description, tree: &Tree) -> Vec<u8> {
-        let (format, tenant) = (FORMAT.to_be_bytes(), tenant.0.to_be_bytes());
+        let format = FORMAT.to_be_bytes();
+        let tenant = tenant.0.to_be_bytes();
         let mut out = [MAGIC, &format, &tenant, &[is_kept.into()], &description.encode(), tree.hashes()].concat();
         out.extend(description.encode_lease());
         out.extend_from_slice(blake3::hash(&out).as_bytes());
@@ -68,7 +69,8 @@ impl Manifest {
         if format != FORMAT {
             return Some(Err(LaterFormat(format)));
         }
-        let (tenant, is_kept) = (TenantId(from.try_get_u128().ok()?), from.try_get_u8().ok()? == 1);
+        let tenant = TenantId(from.try_get_u128().ok()?);
+        let is_kept = from.try_get_u8().ok()? == 1;
         let mut description = Description::decode(&mut from)?;
         let tree = Tree::with_hashes(description.layout, from.to_vec());
         from.advance(tree.hashes().len().min(from.len()));

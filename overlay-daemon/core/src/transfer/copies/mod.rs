@@ -137,7 +137,8 @@ impl Copies {
             self.store.release(body);
             return Ok(());
         };
-        let (layout, saved) = (description.layout, Some((is_kept, description.clone())));
+        let layout = description.layout;
+        let saved = Some((is_kept, description.clone()));
         if let Some(lease) = &mut description.lease {
             // A value may name it again by now. The daemon knows that only once it has got the values.
             lease.claim.need = lease.claim.need.min(Need::Named);
@@ -154,7 +155,8 @@ impl Copies {
 
     /// Adds a copy without any piece.
     pub(super) fn add_empty(&mut self, cx: &mut Context, key: Key, description: &Description) -> Result<(), Refusal> {
-        let (layout, now) = (description.layout, cx.time.now);
+        let layout = description.layout;
+        let now = cx.time.now;
         let copy = LocalCopy::new(description.clone(), Tree::new(layout), self.allocate(cx, layout.size)?, now);
         self.insert(key, LocalCopy { fetch: Some(Box::new(Fetch::new(layout.pieces(), now))), ..copy });
         Ok(())
@@ -212,7 +214,8 @@ impl Copies {
     /// A piece with its proof, if it is here. A copy that the disk has damaged is dropped.
     pub(super) fn read_piece(&mut self, cx: &mut Context, key: Key, index: u32) -> Option<ObjectRecord> {
         let copy = self.copies.get_mut(&key).filter(|copy| copy.has(index))?;
-        let (layout, proof) = (copy.description.layout, copy.tree.proof(index));
+        let layout = copy.description.layout;
+        let proof = copy.tree.proof(index);
         copy.used_at = cx.time.now;
         let error = match self.store.read(&copy.body, layout.piece(index)) {
             Ok(bytes) if !copy.is_on_disk() || layout.verify(index, &proof, &bytes).is_some() => {
@@ -246,7 +249,8 @@ impl Copies {
         if copy.saved.as_ref() == Some(&state) {
             return true;
         }
-        let (file, manifest) = (copy.body.file(), Manifest::encode(key.0, state.0, &state.1, &copy.tree));
+        let file = copy.body.file();
+        let manifest = Manifest::encode(key.0, state.0, &state.1, &copy.tree);
         let is_saved = self.write_manifest(cx, key, file, &manifest);
         self.get_mut(key).filter(|_| is_saved).into_iter().for_each(|copy| copy.saved = Some(state.clone()));
         is_saved
@@ -277,7 +281,8 @@ impl Copies {
     /// Drops the objects whose lifetime is over, and caches that nobody has read for their time. Such a cache may be the
     /// last copy, so it is audited first.
     pub(super) fn expire(&mut self, cx: &mut Context) {
-        let (now, mut over) = (cx.time.now, Vec::new());
+        let now = cx.time.now;
+        let mut over = Vec::new();
         for (key, copy) in &mut self.copies {
             let is_free = !self.pinned.contains(key);
             let is_cache = copy.keeping == Keeping::No && copy.is_whole();

@@ -70,7 +70,8 @@ proptest! {
 
     #[test]
     fn pieces_that_are_lost_reordered_or_repeated_make_the_same_object(seed: u64, size in 0..SIZE, mut losses in 0..3) {
-        let (mut mesh, mut random) = (Mesh::new((6, 4), seed, LIMITS), Jitter::new(seed));
+        let mut mesh = Mesh::new((6, 4), seed, LIMITS);
+        let mut random = Jitter::new(seed);
         mesh.tamper = Some(Box::new(move |_, record| match record {
             ObjectRecord::Piece { .. } if losses > 0 && random.below(30) == 0 => {
                 losses -= 1;

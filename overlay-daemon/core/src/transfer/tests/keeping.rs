@@ -101,7 +101,8 @@ fn kills_and_broken_links_neither_lose_nor_multiply_keepers() {
         let mut mesh = Mesh::new((7, 6), seed, ObjectLimits { disk_bytes: (seed % 2) << 30, ..LIMITS });
         let names = put_many(&mut mesh, 7);
         for _ in 0..10 {
-            let (member, away_ms) = (mesh.random.below(7) as usize, mesh.random.below(1_500));
+            let member = mesh.random.below(7) as usize;
+            let away_ms = mesh.random.below(1_500);
             let is_killed = mesh.random.below(2) == 0;
             if is_killed {
                 mesh.kill(member)
@@ -203,7 +204,8 @@ fn the_last_copy_is_kept_after_both_keepers_have_crashed() {
     for (members, fanout) in [(3, 6), (7, 6), (12, 2)] {
         let mut mesh = Mesh::new((members, fanout), 1, ObjectLimits { ttl_ms: 3_000, ..LIMITS });
         let name = mesh.put(0, 100_000);
-        let (keepers, last) = (mesh.keepers(name), members as usize / 2 + 1);
+        let keepers = mesh.keepers(name);
+        let last = members as usize / 2 + 1;
         let reader = (0..=last).rev().find(|member| !keepers.contains(member)).unwrap();
         mesh.get([reader], name);
         // In a ring, the daemons on the way have caches too.

@@ -142,7 +142,8 @@ impl Mesh {
                 continue;
             };
             for tenant in [0, 1].map(TenantId) {
-                let (link, shares_node) = (self.new_stream(), self.nodes[member] == self.nodes[other]);
+                let link = self.new_stream();
+                let shares_node = self.nodes[member] == self.nodes[other];
                 self.links.insert(link, ([member, other], 1 + self.random.below(2)));
                 let knows_leases = !self.older.contains(&member) && !self.older.contains(&other);
                 for (end, daemon) in [(member, theirs), (other, own)] {
@@ -212,7 +213,8 @@ impl Mesh {
         for _ in 0..ms {
             self.now = self.now.after(1);
             for member in 0..self.peers.len() {
-                let (time, events) = (self.time(), self.events.remove(&(self.now, member)));
+                let time = self.time();
+                let events = self.events.remove(&(self.now, member));
                 if self.paused.contains(&member) {
                     self.events.entry((self.now.after(1), member)).or_default().splice(..0, events.unwrap_or_default());
                     continue;

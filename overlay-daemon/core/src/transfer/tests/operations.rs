@@ -12,9 +12,11 @@ const DRAIN_MS: u64 = 400;
 
 /// Puts objects until this share of the mesh's capacity is taken, in percent. Returns those that were accepted.
 fn fill(mesh: &mut Mesh, percent: u64) -> Vec<ObjectName> {
-    let (members, mut names) = (mesh.peers.len() as u64, Vec::new());
+    let members = mesh.peers.len() as u64;
+    let mut names = Vec::new();
     while mesh.sum(|stats| stats.memory_bytes) * 100 < TIGHT.memory_bytes * members * percent {
-        let (at, size) = (mesh.random.below(members) as usize, mesh.random.below(300_000) as usize);
+        let at = mesh.random.below(members) as usize;
+        let size = mesh.random.below(300_000) as usize;
         names.extend(mesh.try_put(at, size, Put::default()).map(|offer| offer.description.layout.name));
     }
     assert!(names.len() >= 3);
@@ -42,7 +44,8 @@ fn assert_readable_everywhere(mesh: &mut Mesh, names: &[ObjectName], case: &str)
 #[test]
 fn restarts_behind_the_gate_and_single_crashes_lose_nothing() {
     for (seed, (members, fanout)) in (0..16).zip([(2, 6), (3, 6), (5, 6), (8, 2)].into_iter().cycle()) {
-        let (mut mesh, case) = (Mesh::new((members, fanout), seed, TIGHT), format!("seed {seed}"));
+        let mut mesh = Mesh::new((members, fanout), seed, TIGHT);
+        let case = format!("seed {seed}");
         let names = fill(&mut mesh, 55);
         let mut waited = 0;
         for member in (0..members as usize).rev() {
@@ -68,7 +71,8 @@ fn restarts_behind_the_gate_and_single_crashes_lose_nothing() {
 #[test]
 fn scaling_down_behind_the_gate_ends_where_the_capacity_does() {
     for (seed, percent) in (0..4).zip([20, 70].into_iter().cycle()) {
-        let (mut mesh, mut members) = (Mesh::new((7, 6), seed, TIGHT), 7);
+        let mut mesh = Mesh::new((7, 6), seed, TIGHT);
+        let mut members = 7;
         let names = fill(&mut mesh, percent);
         while members > 2 && passes_gate(&mut mesh, members - 1) {
             members -= 1;

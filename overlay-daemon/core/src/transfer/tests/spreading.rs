@@ -37,7 +37,8 @@ fn what_nobody_has_in_a_tenant_is_not_found_however_many_ask() {
     let name = mesh.put(0, 100);
     for (tenant, name) in [(0, ObjectName::of(b"other")), (1, name)] {
         mesh.tenant = TenantId(tenant);
-        let (start, clients) = (mesh.now, Vec::from_iter((0..16).map(|member| mesh.open(member, Purpose::Get(name)))));
+        let start = mesh.now;
+        let clients = Vec::from_iter((0..16).map(|member| mesh.open(member, Purpose::Get(name))));
         clients.into_iter().for_each(|id| assert_eq!(code(mesh.answer(id)), 404));
         assert!(mesh.now.since(start) < 200, "all daemons have answered");
     }

@@ -16,7 +16,9 @@ fn errors(volume: &KeyVolume) -> Vec<String> {
 /// Errors name the field and the file, and never quote the file.
 #[test]
 fn each_wrong_file_is_rejected_with_its_reason() {
-    let (ca, other, issuer) = (TestCa::new(), TestCa::new(), TokenIssuer::new());
+    let ca = TestCa::new();
+    let other = TestCa::new();
+    let issuer = TokenIssuer::new();
     let good = KeyVolume::files(&ca, &issuer, LeafOptions::default());
     let leaf = |options| KeyVolume::files(&ca, &issuer, options);
     let with = |index: usize, text: &str| {
@@ -139,7 +141,8 @@ fn a_client_needs_no_token_keys() {
 /// The kubelet writes a pod's private key and certificate into one file, and replaces it as a whole.
 #[test]
 fn certificate_and_key_can_be_in_one_file() {
-    let (ca, issuer) = (TestCa::new(), TokenIssuer::new());
+    let ca = TestCa::new();
+    let issuer = TokenIssuer::new();
     let pod = format!("{DAEMON}/pod/mesh-0");
     let files = || {
         let mut files = KeyVolume::files(&ca, &issuer, LeafOptions { uris: &[&pod], ..Default::default() });

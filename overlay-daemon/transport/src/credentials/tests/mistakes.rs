@@ -72,8 +72,8 @@ fn files_are_accepted_however_they_were_saved() {
 
 #[test]
 fn mistakes_with_private_keys_are_named() {
-    let (ca, section) =
-        (TestCa::new(), |label: &str, text: &str| format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n"));
+    let ca = TestCa::new();
+    let section = |label: &str, text: &str| format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n");
     let own = String::from_utf8(Files::new(&ca).read("tls.key")).unwrap();
     for (content, part) in [
         (section("ENCRYPTED PRIVATE KEY", "AAAA"), "is encrypted with a passphrase"),

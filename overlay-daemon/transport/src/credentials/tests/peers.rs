@@ -20,7 +20,9 @@ fn peer(identity: &str) -> Peer {
 /// Each token is one that a peer rejects.
 #[test]
 fn a_token_that_peers_reject_is_found() {
-    let (ca, issuer, other) = (TestCa::new(), TokenIssuer::new(), TokenIssuer::new());
+    let ca = TestCa::new();
+    let issuer = TokenIssuer::new();
+    let other = TokenIssuer::new();
     let problems = |token: String, peers: &[Peer], tenants: &[TenantId]| -> Vec<String> {
         let mut files = KeyVolume::files(&ca, &issuer, LeafOptions::default());
         files[4] = token;
@@ -34,8 +36,10 @@ fn a_token_that_peers_reject_is_found() {
         claims
     };
     let good = issuer.issue(&claims(json!({})));
-    let (pod, foreign) = (format!("{DAEMON}/pod/b"), "spiffe://overlay.local/ns/a/overlaynode/other");
-    let (own, tenants) = ([peer(&pod)], [TenantId(0)]);
+    let pod = format!("{DAEMON}/pod/b");
+    let foreign = "spiffe://overlay.local/ns/a/overlaynode/other";
+    let own = [peer(&pod)];
+    let tenants = [TenantId(0)];
     for peers in [&[][..], &own] {
         assert_eq!(problems(good.clone(), peers, &tenants), [""; 0]);
     }

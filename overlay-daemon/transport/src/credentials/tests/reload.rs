@@ -11,7 +11,9 @@ use crate::testing::{LeafOptions, TestCa, TokenIssuer, local_claims};
 /// One wrong file keeps all old keys. Tokens of a removed key are rejected, cached or not.
 #[test]
 fn a_reload_replaces_all_keys_or_none() {
-    let (ca, issuer, next) = (TestCa::new(), TokenIssuer::new(), TokenIssuer::new());
+    let ca = TestCa::new();
+    let issuer = TokenIssuer::new();
+    let next = TokenIssuer::new();
     let first = KeyVolume::files(&ca, &issuer, LeafOptions::default());
     let mut volume = KeyVolume::new(&first);
     let keys = load(&volume).unwrap();
@@ -42,7 +44,9 @@ fn a_reload_replaces_all_keys_or_none() {
 /// field. The next valid files are loaded.
 #[test]
 fn t6_a_broken_file_keeps_the_old_keys() {
-    let (ca, other, issuer) = (TestCa::new(), TestCa::new(), TokenIssuer::new());
+    let ca = TestCa::new();
+    let other = TestCa::new();
+    let issuer = TokenIssuer::new();
     let good = KeyVolume::files(&ca, &issuer, LeafOptions::default());
     let expired = KeyVolume::files(&ca, &issuer, LeafOptions { until_year: 2020, ..Default::default() });
     let half = |text: &str| text[..text.len() / 2].to_owned();
@@ -88,7 +92,9 @@ fn t6_a_broken_file_keeps_the_old_keys() {
 
 #[test]
 fn a_chain_is_not_trusted_after_its_ca_was_removed() {
-    let (ca, next, issuer) = (TestCa::new(), TestCa::new(), TokenIssuer::new());
+    let ca = TestCa::new();
+    let next = TestCa::new();
+    let issuer = TokenIssuer::new();
     let mut files = KeyVolume::files(&ca, &issuer, LeafOptions::default());
     let (old, _) = ca.issue(LeafOptions::default());
     let chain = [CertificateDer::from_pem_slice(old.as_bytes()).unwrap()];
@@ -113,7 +119,8 @@ fn a_chain_is_not_trusted_after_its_ca_was_removed() {
 /// know this one by its identity.
 #[test]
 fn a_daemon_keeps_its_identity() {
-    let (ca, issuer) = (TestCa::new(), TokenIssuer::new());
+    let ca = TestCa::new();
+    let issuer = TokenIssuer::new();
     let files = |uri: &str| KeyVolume::files(&ca, &issuer, LeafOptions { uris: &[uri], ..Default::default() });
     let client = files("spiffe://example.org/ns/a/client/laptop");
     let errors = load(&KeyVolume::new(&client)).err().unwrap();

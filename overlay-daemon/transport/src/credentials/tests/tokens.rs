@@ -9,7 +9,8 @@ use crate::testing::{DAEMON, LeafOptions, TestCa, TokenIssuer, base64url, local_
 /// P-4, K3, K4, K5: each token has one thing wrong.
 #[test]
 fn k3_k4_k5_invalid_tokens_are_rejected() {
-    let (issuer, other) = (TokenIssuer::new(), TokenIssuer::new());
+    let issuer = TokenIssuer::new();
+    let other = TokenIssuer::new();
     let files = KeyVolume::files(&TestCa::new(), &issuer, LeafOptions::default());
     let keys = load(&KeyVolume::new(&files)).unwrap();
     let verifier = keys.verifier();

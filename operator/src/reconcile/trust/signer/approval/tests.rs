@@ -80,7 +80,9 @@ fn with(mut object: Value, pointer: &str, value: Value) -> Option<Value> {
 #[test]
 fn only_pods_of_overlay_nodes_get_certificates() {
     use DenialReason::{NotAnOverlayNodesPod, PodMismatch};
-    let (pod, set, node) = (Some(pod_json()), Some(set_json()), Some(node_json()));
+    let pod = Some(pod_json());
+    let set = Some(set_json());
+    let node = Some(node_json());
     let pod_with = |pointer, value| with(pod_json(), pointer, value);
     let set_with = |pointer, value| with(set_json(), pointer, value);
     let owners = "/metadata/ownerReferences";
@@ -212,7 +214,8 @@ fn only_proven_ed25519_keys_are_certified() {
             }
         }
     };
-    let (mine, other) = (KeyPair::generate_for(&PKCS_ED25519).unwrap(), KeyPair::generate_for(&PKCS_ED25519).unwrap());
+    let mine = KeyPair::generate_for(&PKCS_ED25519).unwrap();
+    let other = KeyPair::generate_for(&PKCS_ED25519).unwrap();
     let p256 = csr(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap());
     // The request contains the public key of another pair than the one that signed it.
     let mut stolen = csr(&mine);

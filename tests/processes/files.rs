@@ -4,6 +4,7 @@
 mod programs;
 mod syncing;
 mod following;
+mod entries;
 mod reports;
 mod outages;
 
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use anyhow::{Context, Result, ensure};
+use overlay_client::UnverifiedClaims;
 use overlay_core::config::Profile;
 use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 use overlay_tests::objects;
@@ -103,6 +105,18 @@ impl Site {
         Process::start(name, &built("overlay-daemon")?, &self.path(&format!("{name}.log")), |command| {
             self.in_pod(command).current_dir(self.path(name));
             command.args(["value", "follow", key, "live", "--name", name]).args(options);
+        })
+    }
+
+    /// Starts a sidecar beside the mesh's own, which a test can kill or start late.
+    fn start_sidecar(&self, log: &str, address: &str) -> Result<Process> {
+        let identity = UnverifiedClaims::of(&fs::read(&self.token_file)?).aud.context("no audience")?;
+        Process::start(log, &built("overlay-daemon")?, &self.path(&format!("{log}.log")), |command| {
+            command.args(["sidecar", "--listen", address, "--identity", identity.as_str()]);
+            command.args(self.daemons.iter().map(|daemon| format!("--connect={}", daemon.address)));
+            for (option, file) in [("--certificate", "tls.crt"), ("--key", "tls.key"), ("--ca", "ca.crt")] {
+                command.arg(option).arg(self.token_file.with_file_name(file));
+            }
         })
     }
 

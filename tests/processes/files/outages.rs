@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use overlay_client::UnverifiedClaims;
 use overlay_tests::control_plane::free_ports;
 use overlay_tests::local_mesh;
 use rustix::process::{Signal, kill_process};
@@ -67,14 +66,7 @@ impl Pod {
     }
 
     fn start_sidecar(site: &Site, name: &str, address: &str) -> Result<Process> {
-        let identity = UnverifiedClaims::of(&fs::read(&site.token_file)?).aud.context("no audience")?;
-        Process::start("sidecar", &built("overlay-daemon")?, &site.path(&format!("{name}/sidecar.log")), |command| {
-            command.args(["sidecar", "--listen", address, "--identity", identity.as_str()]);
-            command.args(site.daemons.iter().map(|daemon| format!("--connect={}", daemon.address)));
-            for (option, file) in [("--certificate", "tls.crt"), ("--key", "tls.key"), ("--ca", "ca.crt")] {
-                command.arg(option).arg(site.token_file.with_file_name(file));
-            }
-        })
+        site.start_sidecar(&format!("{name}-sidecar"), address)
     }
 
     fn start_follower(site: &Site, name: &str, address: &str) -> Result<Process> {

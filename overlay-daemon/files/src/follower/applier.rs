@@ -28,6 +28,8 @@ const STARTUP_GRACE: Duration = Duration::from_secs(10);
 pub(super) enum Until {
     Stopped,
     FirstVersion,
+    /// Also when it is clear that there is no value to install.
+    FirstVersionIfSet,
 }
 
 /// The version that is in place.
@@ -147,8 +149,8 @@ impl<'a> Applier<'a> {
                 self.install_retry.reset();
             }
             self.step(value.as_ref()).await?;
-            if until == Until::FirstVersion
-                && let Some(ended) = self.first_version(value.as_ref(), knowledge)
+            if until != Until::Stopped
+                && let Some(ended) = self.first_version(value.as_ref(), knowledge, until)
             {
                 return ended;
             }
@@ -176,9 +178,15 @@ impl<'a> Applier<'a> {
     }
 
     /// How a run for one version ends, once it does.
-    fn first_version(&self, value: Option<&Value>, knowledge: Knowledge) -> Option<Result<(), FollowError>> {
+    fn first_version(
+        &self,
+        value: Option<&Value>,
+        knowledge: Knowledge,
+        until: Until,
+    ) -> Option<Result<(), FollowError>> {
         let Some(value) = value else {
-            return (self.installed.is_some() && knowledge != Knowledge::Awaited).then_some(Ok(()));
+            let needs_no_value = self.installed.is_some() || until == Until::FirstVersionIfSet;
+            return (needs_no_value && knowledge != Knowledge::Awaited).then_some(Ok(()));
         };
         let outcome = self.journal.outcome();
         match &outcome.problem {

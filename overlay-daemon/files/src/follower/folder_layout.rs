@@ -50,6 +50,16 @@ fn files_in(folder: &Path) -> impl Iterator<Item = walkdir::DirEntry> + use<> {
     WalkDir::new(folder).into_iter().flatten().filter(|entry| entry.file_type().is_file())
 }
 
+/// The content of the version that is in place in `folder`, unless that is damaged.
+pub(super) fn whole_version(folder: &Path) -> Option<ObjectName> {
+    let name = fs::read_link(folder.join(DATA)).ok()?;
+    let version = parse_version_name(name.to_str()?)?;
+    let path = folder.join(name);
+    // Files are not flushed to the disk, so a power loss can leave them empty.
+    let sizes = files_in(&path).flat_map(|file| file.metadata()).map(|file| file.len());
+    (path.is_dir() && sizes.sum::<u64>() == version.bytes).then_some(version.content)
+}
+
 impl FolderLayout {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         disk::create_folders(path)?;
@@ -122,12 +132,8 @@ impl FolderLayout {
 impl Layout for FolderLayout {
     fn recover(&self) -> io::Result<Option<ObjectName>> {
         self.remove_dangling_links()?;
-        let Some(name) = self.linked(DATA).filter(|name| self.path.join(name).is_dir()) else { return Ok(None) };
-        let Some(version) = parse_version_name(&name) else { return Ok(None) };
-        // Files are not flushed to the disk, so a power loss can leave them empty.
-        let sizes = files_in(&self.path.join(&name)).flat_map(|file| file.metadata()).map(|file| file.len());
-        let is_whole = sizes.sum::<u64>() == version.bytes && self.link_entries(&name).is_ok();
-        Ok(is_whole.then_some(version.content))
+        let Some(content) = whole_version(&self.path) else { return Ok(None) };
+        Ok(self.link_entries(DATA).ok().map(|()| content))
     }
 
     fn is_unconfirmed(&self) -> bool {

@@ -29,8 +29,10 @@ mod journal;
 mod applier;
 mod reporter;
 
+use futures::future::join_all;
 use overlay_client::Values;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::log::Log;
 use applier::{Applier, Until};
@@ -40,6 +42,7 @@ use tracker::Wanted;
 pub use failure::FollowError;
 pub use notify::{InvalidUrl, NotifyUrl};
 pub use options::{FollowOptions, Limits, Reload, ReportOptions};
+pub use volume::has_version;
 
 /// Keeps one path equal to one key. A process may run many side by side.
 #[derive(Clone, Debug)]
@@ -72,17 +75,52 @@ impl Follower {
         ended
     }
 
+    /// Runs several followers until `stop` is ready or one of them fails. All then remove their reports.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub async fn run_all(
+        followers: &[Self],
+        report: &ReportOptions,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), FollowError> {
+        let stopping = &CancellationToken::new();
+        let runs = followers.iter().map(|follower| async move {
+            let ended = follower.run(report, stopping.cancelled()).await;
+            stopping.cancel();
+            ended
+        });
+        let forward_stop = async {
+            stopping.run_until_cancelled(stop).await;
+            stopping.cancel();
+        };
+        let (results, ()) = tokio::join!(join_all(runs), forward_stop);
+        results.into_iter().collect()
+    }
+
     /// Waits until the path has the key's content. If the mesh can't tell what that is, a version from an earlier run will do.
     /// It writes no report.
     ///
     /// # Errors
     /// As [`Self::run`], or the content is refused.
     pub async fn once(&self) -> Result<(), FollowError> {
+        self.run_without_report(Until::FirstVersion).await
+    }
+
+    /// The same, but it also ends without files if the key is absent or the mesh can't tell.
+    ///
+    /// # Errors
+    /// As [`Self::once`].
+    pub async fn once_if_set(&self) -> Result<(), FollowError> {
+        self.run_without_report(Until::FirstVersionIfSet).await
+    }
+
+    async fn run_without_report(&self, until: Until) -> Result<(), FollowError> {
         let mut applier = Applier::open(&self.values, &self.options, &self.log).await?;
         let wanted = watch::Sender::new(Wanted::default());
         tokio::select! {
             error = tracker::track(&self.values, &self.options, &self.log, &wanted) => Err(error.into()),
-            ended = applier.run(wanted.subscribe(), Until::FirstVersion) => ended,
+            ended = applier.run(wanted.subscribe(), until) => ended,
         }
     }
 }

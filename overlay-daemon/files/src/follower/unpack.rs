@@ -21,7 +21,7 @@ const MAX_PATH_BYTES: usize = 1_024;
 const BUFFER_BYTES: usize = 256 << 10;
 
 pub(super) fn too_large(limits: Limits) -> Failure {
-    Failure::Refused(format!("it has more than {} bytes: raise --max-size", limits.bytes))
+    Failure::Refused(format!("it has more than {} bytes: raise maxSize or --max-size", limits.bytes))
 }
 
 fn invalid(cause: impl std::fmt::Display) -> Failure {

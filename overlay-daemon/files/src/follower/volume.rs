@@ -14,7 +14,7 @@ use super::disk;
 use super::download::download;
 use super::failure::Failure;
 use super::file_layout::FileLayout;
-use super::folder_layout::FolderLayout;
+use super::folder_layout::{FolderLayout, whole_version};
 use super::layout::{Candidate, Confirmation, Layout};
 use super::options::{FollowOptions, Reload};
 use super::unpack::{too_large, unpack, write_file};
@@ -47,6 +47,18 @@ impl PathKind {
     pub(super) fn of(form: Form) -> Self {
         if form == Form::Folder { Self::Folder } else { Self::File }
     }
+}
+
+/// Whether a path has a whole version, even one that the program has yet to accept. It takes no lock and changes nothing.
+///
+/// # Errors
+/// The path cannot be read, or is neither a file nor a folder.
+pub fn has_version(path: &Path) -> io::Result<bool> {
+    Ok(match PathKind::find(path)? {
+        None => false,
+        Some(PathKind::File) => true,
+        Some(PathKind::Folder) => whole_version(path).is_some(),
+    })
 }
 
 /// A path that this follower has locked.

@@ -7,8 +7,10 @@ use clap::{Args, Subcommand};
 use overlay_client::{ObjectName, TenantId, Topic, TopicFilter};
 use overlay_files::follower::NotifyUrl;
 use overlay_sidecar::format::time::parse_duration;
-use overlay_sidecar::format::value_json::{key, keys};
+use overlay_sidecar::format::value_json::keys;
 
+use super::entries::{Entries, Entry, entries};
+use super::parse::{follower_name, one_key, report_ttl, script, size};
 use crate::cli::args::{StatusFormat, TargetArgs};
 
 const SYNC_HELP: &str = "\
@@ -37,9 +39,10 @@ Examples:
   overlay-daemon value follow edge/conf /etc/nginx/live \\
       --check 'nginx -t -c $OVERLAY_CANDIDATE/nginx.conf' --exec 'nginx -s reload'
   overlay-daemon value follow conf/prometheus /etc/prometheus --notify http://localhost:9090/-/reload
+  overlay-daemon value follow --entries '[{\"key\": \"a\", \"path\": \"/a/\"}, {\"key\": \"b\", \"path\": \"/b/\"}]'
 
-Exit code: 0 it was stopped, or --once has a version; 1 the path or the token can't be used, or
---once has failed; 2 wrong usage.";
+Exit code: 0 it was stopped, or --once or --present has a version; 1 a path or the token can't be
+used, or --once or --present has none; 2 wrong usage.";
 
 const STATUS_HELP: &str = "\
 A follower counts only for content that it has reported. One that was killed counts until its report
@@ -115,11 +118,18 @@ pub struct SyncArgs {
 #[derive(Debug, Args)]
 pub struct FollowArgs {
     /// The key, such as edge/conf
-    #[arg(id = "followed", value_name = "KEY", value_parser = one_key)]
-    pub(super) key: Topic,
+    #[arg(id = "followed", value_name = "KEY", value_parser = one_key, required_unless_present = "entries")]
+    key: Option<Topic>,
     /// The file or folder. If it is a folder and the value is a file, that gets the last part of the key as its name
-    #[arg(value_name = "PATH")]
-    pub(super) path: PathBuf,
+    #[arg(value_name = "PATH", required_unless_present = "entries")]
+    path: Option<PathBuf>,
+    /// Follow several keys, in place of KEY and PATH: an array of objects with "key" and "path", and optionally "notify",
+    /// "maxSize" and "optional"
+    #[arg(long, value_name = "JSON", value_parser = entries, conflicts_with_all = ["followed", "path"])]
+    entries: Option<Entries>,
+    /// Only look at the disk, as a startup probe: succeed if each path that is not optional has a whole version
+    #[arg(long, conflicts_with = "once")]
+    pub(super) present: bool,
     /// A shell command that sees each version first, at $OVERLAY_CANDIDATE, and may refuse it
     #[arg(long, value_name = "COMMAND", value_parser = script)]
     pub(super) check: Option<String>,
@@ -157,6 +167,17 @@ pub struct FollowArgs {
     pub(super) mesh: MeshArgs,
 }
 
+impl FollowArgs {
+    /// What is followed: `--entries`, or `KEY` and `PATH`.
+    pub(super) fn entries(&self) -> Vec<Entry> {
+        if let Some(Entries(entries)) = &self.entries {
+            return entries.clone();
+        }
+        let entry = |(key, path)| Entry { key, path, notify: None, max_size: None, is_optional: false };
+        self.key.clone().zip(self.path.clone()).map(entry).into_iter().collect()
+    }
+}
+
 /// Arguments of `overlay-daemon value status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
@@ -180,61 +201,4 @@ pub struct StatusArgs {
     pub(super) output: StatusFormat,
     #[command(flatten)]
     pub(super) mesh: MeshArgs,
-}
-
-fn one_key(text: &str) -> Result<Topic, String> {
-    if text.ends_with('*') {
-        return Err("must be one key, and no prefix. To have many files in one key, sync their folder to it".to_owned());
-    }
-    key(text)
-}
-
-/// An unset variable must not turn a check into one that accepts everything.
-fn script(text: &str) -> Result<String, &'static str> {
-    if text.trim().is_empty() { Err("must not be empty") } else { Ok(text.to_owned()) }
-}
-
-fn follower_name(text: &str) -> Result<String, &'static str> {
-    let is_valid = (1..=128).contains(&text.len()) && !text.contains(|it: char| it.is_control() || "/*".contains(it));
-    is_valid.then(|| text.to_owned()).ok_or("must have 1 to 128 bytes, without '/', '*' and control characters")
-}
-
-fn report_ttl(text: &str) -> Result<Duration, &'static str> {
-    let allowed = Duration::from_secs(3)..=Duration::from_secs(3_600);
-    parse_duration(text).ok().filter(|ttl| allowed.contains(ttl)).ok_or("must be 3s to 1h")
-}
-
-/// Reads a size as Kubernetes writes it, or with a `B` at its end.
-fn size(text: &str) -> Result<u64, &'static str> {
-    const RULE: &str = "must be a whole number of bytes, such as 65536, 512Ki, 200M or 2Gi";
-    let digits = text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let factor: u64 = match unit.strip_suffix('B').unwrap_or(unit) {
-        "" => 1,
-        "k" | "K" => 1_000,
-        "M" => 1_000_000,
-        "G" => 1_000_000_000,
-        "T" => 1_000_000_000_000,
-        "Ki" => 1 << 10,
-        "Mi" => 1 << 20,
-        "Gi" => 1 << 30,
-        "Ti" => 1 << 40,
-        _ => return Err(RULE),
-    };
-    number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor)).ok_or(RULE)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_are_read_with_their_units() {
-        for (text, bytes) in [("7", 7), ("512Ki", 512 << 10), ("200MB", 200_000_000), ("2GiB", 2 << 30)] {
-            assert_eq!(size(text), Ok(bytes), "{text}");
-        }
-        for text in ["", "Mi", "-1", "1.5Gi", "1m", "99999999Ti"] {
-            assert!(size(text).is_err(), "{text}");
-        }
-    }
 }

@@ -2,22 +2,29 @@
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use overlay_client::{TokenFile, Values};
-use overlay_files::follower::{FollowError, FollowOptions, Follower, Limits, Reload, ReportOptions};
+use overlay_files::follower::{FollowError, FollowOptions, Follower, Limits, Reload, ReportOptions, has_version};
 use tokio::time::timeout;
 
 use super::args::FollowArgs;
 use super::context::{catch_termination, log};
+use super::entries::Entry;
 use crate::cli::error::CliError;
 
 pub(super) async fn run(args: FollowArgs) -> Result<(), CliError> {
+    let entries = args.entries();
+    if args.present {
+        return require_versions(&entries);
+    }
     let mut signals = catch_termination()?;
     if args.once {
         let ended = tokio::select! {
-            ended = timeout(args.timeout.unwrap_or(Duration::MAX), once(&args)) => ended,
+            ended = timeout(args.timeout.unwrap_or(Duration::MAX), once(&args, &entries)) => ended,
             () = signals.next() => return Err(CliError::Failed("stopped before a version was there".to_owned())),
         };
-        let late = || CliError::Failed(format!("no version of {} was applied within --timeout", args.key));
+        let keys: Vec<&str> = entries.iter().map(|entry| entry.key.as_str()).collect();
+        let late = || CliError::Failed(format!("{} was not applied within --timeout", keys.join(" or ")));
         return ended.map_err(|_| late())?;
     }
     let (values, token_file) = tokio::select! {
@@ -26,27 +33,49 @@ pub(super) async fn run(args: FollowArgs) -> Result<(), CliError> {
     };
     let name = args.name.clone().unwrap_or_else(host_name);
     let report = ReportOptions { name, token: token_file.clone().into(), ttl: args.report_ttl };
-    follower(&args, values)?.run(&report, signals.next()).await.map_err(|error| explain(error, &token_file))
+    let followers = followers(&args, &entries, &values)?;
+    Follower::run_all(&followers, &report, signals.next()).await.map_err(|error| explain(error, &token_file))
 }
 
-async fn once(args: &FollowArgs) -> Result<(), CliError> {
+/// Fails unless each entry that is not optional has a version on the disk.
+fn require_versions(entries: &[Entry]) -> Result<(), CliError> {
+    let mut problems = Vec::new();
+    for Entry { key, path, .. } in entries.iter().filter(|entry| !entry.is_optional) {
+        match has_version(path) {
+            Ok(true) => {}
+            Ok(false) => problems.push(format!("{} has no version of {key} yet", path.display())),
+            Err(error) => problems.push(format!("cannot look for {key} in {}: {error}", path.display())),
+        }
+    }
+    if problems.is_empty() { Ok(()) } else { Err(CliError::Failed(problems.join("; "))) }
+}
+
+async fn once(args: &FollowArgs, entries: &[Entry]) -> Result<(), CliError> {
     let (values, token_file) = args.mesh.connect_or_warn().await?;
-    follower(args, values)?.once().await.map_err(|error| explain(error, &token_file))
+    let followers = followers(args, entries, &values)?;
+    let runs = followers.iter().zip(entries).map(|(follower, entry)| async move {
+        if entry.is_optional { follower.once_if_set().await } else { follower.once().await }
+    });
+    try_join_all(runs).await.map(drop).map_err(|error| explain(error, &token_file))
 }
 
-fn follower(args: &FollowArgs, values: Values) -> Result<Follower, CliError> {
-    let path = std::path::absolute(&args.path);
-    let path =
-        path.map_err(|error| CliError::Failed(format!("cannot follow into {}: {error}", args.path.display())))?;
-    let options = FollowOptions {
-        key: args.key.clone(),
-        path,
+fn followers(args: &FollowArgs, entries: &[Entry], values: &Values) -> Result<Vec<Follower>, CliError> {
+    let log = log(args.quiet);
+    let follower = |entry| Ok(Follower { values: values.clone(), options: options(args, entry)?, log: log.clone() });
+    entries.iter().map(follower).collect()
+}
+
+fn options(args: &FollowArgs, entry: &Entry) -> Result<FollowOptions, CliError> {
+    let unusable = |error| CliError::Failed(format!("cannot follow into {}: {error}", entry.path.display()));
+    let notify = entry.notify.clone().or_else(|| args.notify.clone());
+    Ok(FollowOptions {
+        key: entry.key.clone(),
+        path: std::path::absolute(&entry.path).map_err(unusable)?,
         check: args.check.clone(),
-        reload: args.exec.clone().map(Reload::Exec).or_else(|| args.notify.clone().map(Reload::Notify)),
+        reload: notify.map(Reload::Notify).or_else(|| args.exec.clone().map(Reload::Exec)),
         reload_timeout: args.command_timeout,
-        limits: Limits { bytes: args.max_size, files: args.max_files },
-    };
-    Ok(Follower { values, options, log: log(args.quiet) })
+        limits: Limits { bytes: entry.max_size.unwrap_or(args.max_size), files: args.max_files },
+    })
 }
 
 fn host_name() -> String {

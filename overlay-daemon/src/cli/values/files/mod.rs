@@ -1,5 +1,7 @@
 //! `overlay-daemon value sync`, `follow` and `status`. The crate `overlay-files` does the work.
 
+mod parse;
+mod entries;
 mod args;
 mod context;
 mod sync;

@@ -1,0 +1,100 @@
+//! The value of `value follow --entries`: several keys, each with its path.
+
+use std::path::PathBuf;
+
+use overlay_client::Topic;
+use overlay_files::follower::NotifyUrl;
+use serde::Deserialize;
+
+use super::parse::{one_key, size};
+
+const EXAMPLE: &str = r#"[{"key": "edge/conf", "path": "/etc/nginx/live/"}]"#;
+
+/// One key and its path. What it leaves open comes from the options.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) key: Topic,
+    pub(super) path: PathBuf,
+    pub(super) notify: Option<NotifyUrl>,
+    pub(super) max_size: Option<u64>,
+    /// `--present` and `--once` don't need its files.
+    pub(super) is_optional: bool,
+}
+
+/// At least one entry. No path is within another.
+#[derive(Clone, Debug)]
+pub(super) struct Entries(pub(super) Vec<Entry>);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase", expecting = "an object with a key and a path")]
+struct RawEntry {
+    key: String,
+    path: PathBuf,
+    notify: Option<String>,
+    /// A number, or a string with a unit.
+    max_size: Option<serde_json::Value>,
+    #[serde(default)]
+    optional: bool,
+}
+
+impl RawEntry {
+    /// An error begins with the name of the member.
+    fn validate(self) -> Result<Entry, String> {
+        let key = one_key(&self.key).map_err(|rule| format!("key: {rule}"))?;
+        if self.path.as_os_str().is_empty() {
+            return Err("path: must not be empty".to_owned());
+        }
+        let notify = self.notify.map(|url| url.parse()).transpose().map_err(|rule| format!("notify: {rule}"))?;
+        let max_size = self.max_size.map(|json| json.as_str().map_or_else(|| size(&json.to_string()), size));
+        let max_size = max_size.transpose().map_err(|rule| format!("maxSize: {rule}"))?;
+        Ok(Entry { key, path: self.path, notify, max_size, is_optional: self.optional })
+    }
+}
+
+pub(super) fn entries(text: &str) -> Result<Entries, String> {
+    let raw_entries: Vec<RawEntry> =
+        serde_json::from_str(text).map_err(|error| format!("{error}. It must be a JSON array such as {EXAMPLE}"))?;
+    if raw_entries.is_empty() {
+        return Err(format!("must have at least one entry, such as {EXAMPLE}"));
+    }
+    let mut entries: Vec<Entry> = Vec::new();
+    for (index, raw) in raw_entries.into_iter().enumerate() {
+        let entry = raw.validate().map_err(|problem| format!("[{index}].{problem}"))?;
+        let overlaps = |other: &Entry| other.path.starts_with(&entry.path) || entry.path.starts_with(&other.path);
+        if let Some(other) = entries.iter().position(overlaps) {
+            return Err(format!("[{index}].path: overlaps [{other}].path: give each key a path of its own"));
+        }
+        entries.push(entry);
+    }
+    Ok(Entries(entries))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_is_a_number_or_has_a_unit() {
+        let text = r#"[{"key": "a", "path": "a", "maxSize": 1024}, {"key": "a", "path": "ab", "maxSize": "1Ki"}]"#;
+        let sizes: Vec<_> = entries(text).unwrap().0.iter().map(|entry| entry.max_size).collect();
+        assert_eq!(sizes, [Some(1_024), Some(1_024)]);
+    }
+
+    #[test]
+    fn a_mistake_is_named() {
+        for (text, cause) in [
+            ("[]", "at least one entry"),
+            (r#"{"key": "a", "path": "a"}"#, "must be a JSON array"),
+            (r#"[{"key": "a"}]"#, "missing field `path`"),
+            (r#"[{"key": "a", "path": "a", "max_size": 1}]"#, "`maxSize`"),
+            (r#"[{"key": "a/*", "path": "a"}]"#, "[0].key: must be one key"),
+            (r#"[{"key": "a", "path": ""}]"#, "[0].path: must not be empty"),
+            (r#"[{"key": "a", "path": "a", "maxSize": -1}]"#, "[0].maxSize: must be a whole number"),
+            (r#"[{"key": "a", "path": "a", "notify": "localhost"}]"#, "[0].notify: must be an http URL"),
+            (r#"[{"key": "a", "path": "a/"}, {"key": "b", "path": "a/b"}]"#, "[1].path: overlaps [0].path"),
+        ] {
+            let error = entries(text).unwrap_err();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}

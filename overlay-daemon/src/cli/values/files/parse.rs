@@ -1,0 +1,64 @@
+//! Parsers for the values of options. An error says what the value must be.
+
+use std::time::Duration;
+
+use overlay_client::Topic;
+use overlay_sidecar::format::time::parse_duration;
+use overlay_sidecar::format::value_json::key;
+
+pub(super) fn one_key(text: &str) -> Result<Topic, String> {
+    if text.ends_with('*') {
+        return Err("must be one key, and no prefix. To have many files in one key, sync their folder to it".to_owned());
+    }
+    key(text)
+}
+
+/// An unset variable must not turn a check into one that accepts everything.
+pub(super) fn script(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("must not be empty") } else { Ok(text.to_owned()) }
+}
+
+pub(super) fn follower_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = (1..=128).contains(&text.len()) && !text.contains(|it: char| it.is_control() || "/*".contains(it));
+    is_valid.then(|| text.to_owned()).ok_or("must have 1 to 128 bytes, without '/', '*' and control characters")
+}
+
+pub(super) fn report_ttl(text: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_secs(3)..=Duration::from_secs(3_600);
+    parse_duration(text).ok().filter(|ttl| allowed.contains(ttl)).ok_or("must be 3s to 1h")
+}
+
+/// Reads a size as Kubernetes writes it, or with a `B` at its end.
+pub(super) fn size(text: &str) -> Result<u64, &'static str> {
+    const RULE: &str = "must be a whole number of bytes, such as 65536, 512Ki, 200M or 2Gi";
+    let digits = text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len());
+    let (number, unit) = text.split_at(digits);
+    let factor: u64 = match unit.strip_suffix('B').unwrap_or(unit) {
+        "" => 1,
+        "k" | "K" => 1_000,
+        "M" => 1_000_000,
+        "G" => 1_000_000_000,
+        "T" => 1_000_000_000_000,
+        "Ki" => 1 << 10,
+        "Mi" => 1 << 20,
+        "Gi" => 1 << 30,
+        "Ti" => 1 << 40,
+        _ => return Err(RULE),
+    };
+    number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor)).ok_or(RULE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_read_with_their_units() {
+        for (text, bytes) in [("7", 7), ("512Ki", 512 << 10), ("200MB", 200_000_000), ("2GiB", 2 << 30)] {
+            assert_eq!(size(text), Ok(bytes), "{text}");
+        }
+        for text in ["", "Mi", "-1", "1.5Gi", "1m", "99999999Ti"] {
+            assert!(size(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! `value follow --entries`, as the container that follows a pod's files runs it.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+
+use overlay_tests::control_plane::free_ports;
+use overlay_tests::http;
+use serde_json::json;
+
+use super::*;
+
+/// A user that has no name and no home, and owns nothing.
+const STRANGER: [&str; 5] = ["--reuid=54321", "--regid=54321", "--clear-groups", "--pdeathsig=KILL", "--"];
+
+/// The words that run the daemon's program as a container would. Only root can become another user.
+fn container_command() -> Vec<String> {
+    let user = if rustix::process::geteuid().is_root() { &STRANGER[..] } else { &["--"] };
+    user.iter().chain(&["./overlay-daemon"]).map(|word| (*word).to_owned()).collect()
+}
+
+/// Gives the site what a container has: the program, a token that anybody may read, and empty volumes that anybody may write.
+fn mount(site: &Site, volumes: &[&str]) -> Result<()> {
+    fs::set_permissions(site.path(""), PermissionsExt::from_mode(0o755))?;
+    // A file that this process has written may be busy, since other tests fork meanwhile.
+    objects::output(Command::new("install").arg(built("overlay-daemon")?).arg(site.path("")))?;
+    for volume in volumes {
+        fs::create_dir(site.path(volume))?;
+        fs::set_permissions(site.path(volume), PermissionsExt::from_mode(0o777))?;
+    }
+    fs::copy(&site.token_file, site.path("token"))?;
+    Ok(fs::set_permissions(site.path("token"), PermissionsExt::from_mode(0o444))?)
+}
+
+#[test]
+fn a_pod_gets_its_files_before_prometheus_starts_and_keeps_them_when_it_refuses() -> Result<()> {
+    // Other users may not enter the folder that TMPDIR names.
+    let site = Site { folder: tempfile::tempdir_in("/tmp")?, ..Site::start("replicas: 1")? };
+    let [sidecar_address, address] = free_ports::<2>()?.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    mount(&site, &["main", "rules", "extra"])?;
+    let notify = format!("http://{address}/-/reload");
+    let entries = json!([
+        {"key": "edge/main", "path": "main/", "notify": notify, "maxSize": 1_048_576},
+        {"key": "edge/rules.yml", "path": "rules/", "notify": notify},
+        {"key": "edge/extra", "path": "extra/", "maxSize": 3, "optional": true},
+    ]);
+    let mut words = container_command();
+    words.extend(["value", "follow", "--name", "pod", "--entries", &entries.to_string()].map(str::to_owned));
+    // The probe has neither a mesh nor a token.
+    let probe = || Command::new("setpriv").args(&words).arg("--present").current_dir(site.path("")).output();
+    let sync_main = |interval: &str| {
+        let rules = site.path("rules/rules.yml");
+        let config = json!({"global": {"scrape_interval": interval}, "rule_files": [rules]});
+        site.write("conf/prometheus.yml", config.to_string())?;
+        site.run("sync conf edge/main")
+    };
+    let runs_with = |interval: &str| anyhow::Ok(http::get(address, "/api/v1/status/config")?.body.contains(interval));
+
+    let mut follower = Process::start("follower", Path::new("setpriv"), &site.path("follower.log"), |command| {
+        site.in_pod(command).env("OVERLAY_URL", format!("http://{sidecar_address}"));
+        command.env("OVERLAY_TOKEN_FILE", site.path("token")).args(&words);
+    })?;
+    wait_for_log(&follower, "waiting for the mesh")?;
+    sync_main("17s")?;
+    let missing = failure(&probe()?)?;
+    ensure!(missing.contains("edge/main") && missing.contains("edge/rules.yml"), "{missing}");
+
+    let _sidecar = site.start_sidecar("sidecar", &sidecar_address.to_string())?;
+    wait_for_log(&follower, "nothing listens")?;
+    let missing = failure(&probe()?)?;
+    ensure!(missing.trim() == "error: rules/ has no version of edge/rules.yml yet", "{missing}");
+    site.run("set edge/rules.yml {}")?;
+    wait::until_true("the probe", || Ok(probe()?.status.success()))?;
+
+    let _prometheus = Process::start("prometheus", Path::new("prometheus"), &site.path("log"), |command| {
+        command.args(["--config.file=main/prometheus.yml", "--storage.tsdb.path=data", "--web.enable-lifecycle"]);
+        command.arg(format!("--web.listen-address={address}")).current_dir(site.path(""));
+    })?;
+    site.wait_for_followers("edge/main", "applied", 1)?;
+    site.wait_for_followers("edge/rules.yml", "applied", 1)?;
+    sync_main("23s")?;
+    site.wait_for_followers("edge/main", "applied", 1)?;
+    ensure!(runs_with("23s")?);
+
+    sync_main("soon")?;
+    let refusal = site.fail("status edge/main --wait")?;
+    ensure!(refusal.contains("pod: /-/reload answered 500"), "{refusal}");
+    ensure!(site.read("main/prometheus.yml")?.contains("23s") && runs_with("23s")?);
+    site.run("set edge/extra long")?;
+    ensure!(site.fail("status edge/extra --wait")?.contains("more than 3 bytes"));
+
+    ensure!(follower.stop()?.success());
+    for key in ["edge/main", "edge/rules.yml", "edge/extra"] {
+        ensure!(site.status(key)?["followers"] == json!([]), "the report for {key} stays");
+    }
+    site.write("main/prometheus.yml", "")?;
+    ensure!(failure(&probe()?)?.contains("edge/main"), "a damaged version counts");
+    Ok(())
+}
+
+#[test]
+fn once_does_not_wait_for_an_optional_key() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    site.run("set edge/a 1")?;
+    site.run("set edge/b 2")?;
+    let entries = json!([
+        {"key": "edge/a", "path": "a"},
+        {"key": "edge/b", "path": "b", "optional": true},
+        {"key": "edge/c", "path": "c", "optional": true},
+    ]);
+    site.run(&format!("follow --once --timeout 60s --entries {entries}"))?;
+    ensure!(site.read("a")? == "1" && site.read("b")? == "2");
+    site.run("follow edge/a a --present")?;
+    ensure!(site.fail("follow edge/c c --present")?.contains("edge/c"));
+    Ok(())
+}

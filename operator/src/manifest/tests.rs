@@ -88,7 +88,8 @@ fn the_examples_in_the_manual_are_valid() {
         include_str!("../../docs/clients.md"),
         include_str!("../../docs/sizing.md"),
         include_str!("../../../overlay-daemon/docs/limits.md"),
-        include_str!("../../../charts/overlay-operator/docs/version-0.1.md"),
+        include_str!("../../../charts/overlay-operator/docs/upgrade.md"),
+        include_str!("../../docs/tokens.md"),
     );
     let blocks: Vec<_> = pages.split("```yaml\n").skip(1).collect();
     assert!(blocks.len() > 4);

@@ -1,163 +1,208 @@
-//! An application that subscribes. Between two subscriptions it remembers nothing but the text of a position.
+//! A position must be enough to resume a subscription, even in a new process. So between two subscriptions, a simulated
+//! application remembers nothing but the text of a position. It passes all that it is told to its [`Checker`].
 
 use std::collections::BTreeSet;
 
+use super::checker::Checker;
 use super::clock::{Drift, Jump};
-use super::ledger::{Ledger, Serial};
+use super::ledger::{Ledger, MessageIndex};
 use super::network::Network;
-use super::witness::Witness;
 use crate::counts::Cause;
 use crate::subscriber::{Doubt, Item, Position, Reader};
 
 /// The most bytes that the text of any position has.
 const MAX_POSITION_BYTES: usize = 2_048;
+/// An application that leaves for this long comes back only when the scenario resumes it.
+pub(super) const UNTIL_RESUMED: u64 = u64::MAX;
 
-/// How an application gets its events.
+/// Where an application gets its events from.
 pub(super) enum Source {
-    /// It has no subscription, and will have one at this time.
-    Away(u64),
-    /// It has the feed with this number to itself.
-    Follower(usize),
-    /// It reads the buffer of the feed with this number.
-    Buffer(usize, Box<Reader>),
+    /// It has no subscription.
+    Away { returns_at: u64 },
+    /// It uses the library, and has a feed to itself.
+    Library { feed: usize },
+    /// It reads the buffer of one of its sidecar's feeds.
+    Sidecar { feed: usize, reader: Box<Reader> },
 }
 
-/// The text of a position.
+/// An application's plan to leave in the middle of its events.
+#[derive(Clone, Copy)]
+pub(super) struct PlannedLeave {
+    pub(super) after_items: u64,
+    pub(super) away_ms: u64,
+}
+
 #[derive(Clone)]
-struct Saved {
+struct SavedPosition {
     text: String,
-    at: u64,
-    /// When the subscription began that gave it.
+    saved_at: u64,
+    /// When the subscription that gave it began.
     subscribed_at: u64,
 }
 
-impl Saved {
+impl SavedPosition {
+    /// Until a daemon that has finished its start gives it counts, a position is only a time.
     fn has_counts(&self) -> bool {
         self.text.starts_with("v2.")
     }
 }
 
 pub(super) struct Application {
-    pub(super) witness: Witness,
+    pub(super) checker: Checker,
     pub(super) source: Source,
     pub(super) subscribed_at: u64,
+    /// Why its subscription is not current.
     pub(super) doubt: Option<Doubt>,
     /// The causes of all doubts that it was told.
     pub(super) causes: BTreeSet<Cause>,
-    /// It leaves after so many more events, for so many milliseconds.
-    pub(super) leaves_after: Option<(u64, u64)>,
+    pub(super) planned_leave: Option<PlannedLeave>,
     /// Whether its next subscription begins at its first position.
     pub(super) rewinds: bool,
-    /// The jumps of its wall clock.
-    pub(super) jumps: Vec<Jump>,
-    first_position: Option<Saved>,
-    last_position: Option<Saved>,
+    pub(super) clock_jumps: Vec<Jump>,
+    first_position: Option<SavedPosition>,
+    last_position: Option<SavedPosition>,
 }
 
 impl Application {
-    pub(super) fn new(witness: Witness) -> Self {
+    pub(super) fn new(checker: Checker) -> Self {
         Self {
-            witness,
-            source: Source::Away(0),
+            checker,
+            source: Source::Away { returns_at: 0 },
             subscribed_at: 0,
             doubt: None,
             causes: BTreeSet::new(),
-            leaves_after: None,
+            planned_leave: None,
             rewinds: false,
-            jumps: Vec::new(),
+            clock_jumps: Vec::new(),
             first_position: None,
             last_position: None,
         }
     }
 
+    /// The number of its feed, unless it is away.
     pub(super) fn feed(&self) -> Option<usize> {
         match self.source {
-            Source::Away(_) => None,
-            Source::Follower(feed) | Source::Buffer(feed, _) => Some(feed),
+            Source::Away { .. } => None,
+            Source::Library { feed } | Source::Sidecar { feed, .. } => Some(feed),
         }
+    }
+
+    /// Why its subscription is not current.
+    pub(super) fn cause(&self) -> Option<Cause> {
+        self.doubt.map(|doubt| doubt.cause)
     }
 
     pub(super) fn has_begun(&self) -> bool {
         self.first_position.is_some()
     }
 
-    /// It has its first position, from a feed that was last up to date at `connected_at`.
-    pub(super) fn begin(&mut self, position: &Position, connected_at: u64, network: &Network, ledger: &mut Ledger) {
-        trace!(network, "{} begins at {position:?}", self.witness.name);
+    /// Takes its first position, from a feed that was last up to date at `up_to_date_at`.
+    pub(super) fn begin(&mut self, position: &Position, up_to_date_at: u64, network: &Network, ledger: &mut Ledger) {
+        trace!(network, "{} begins at {position:?}", self.checker.name);
         self.first_position = Some(self.save(position, network));
-        self.witness.handle_first_position(connected_at, network.now, ledger);
+        self.checker.handle_first_position(up_to_date_at, network.now, ledger);
         self.handle_position(position, ledger);
     }
 
-    fn save(&self, position: &Position, network: &Network) -> Saved {
-        Saved { text: text(position), at: network.now, subscribed_at: self.subscribed_at }
+    fn save(&self, position: &Position, network: &Network) -> SavedPosition {
+        SavedPosition { text: checked_text(position), saved_at: network.now, subscribed_at: self.subscribed_at }
     }
 
     pub(super) fn handle_position(&mut self, position: &Position, ledger: &Ledger) {
-        if self.has_begun() && position.counts.is_some() {
-            let began_by_time = self.first_position.as_ref().is_some_and(|first| !first.has_counts());
-            let is_isolated = self.doubt.is_some_and(|doubt| doubt.cause == Cause::Isolated);
-            self.witness.handle_counts(began_by_time && is_isolated, ledger);
+        let Some(first_position) = &self.first_position else { return };
+        if position.counts.is_none() {
+            return;
+        }
+        if !first_position.has_counts() && self.cause() == Some(Cause::Isolated) {
+            self.checker.handle_counts_from_isolated_daemon();
+        } else {
+            self.checker.handle_counts(ledger);
         }
     }
 
-    /// Where its next subscription begins. None if it has never had a position.
-    pub(super) fn resume(&mut self, network: &Network, ledger: &mut Ledger) -> Option<Position> {
+    /// Begins a subscription. Returns the position at which it resumes, or None if it has never had one.
+    pub(super) fn subscribe(&mut self, network: &Network, ledger: &mut Ledger) -> Option<Position> {
         self.subscribed_at = network.now;
-        if std::mem::take(&mut self.rewinds) {
-            self.last_position.clone_from(&self.first_position);
-            self.witness.rewind(self.first_position.as_ref().is_some_and(Saved::has_counts));
+        if self.rewinds {
+            self.rewind();
         }
         let saved = self.last_position.as_ref()?;
         let position: Position = saved.text.parse().unwrap();
-        // A limit of the promise: until a daemon that has finished its start gives it counts, a position is only a time.
+        trace!(network, "{} resumes at {position:?}", self.checker.name);
+        ledger.coverage.resumptions += 1;
         if !saved.has_counts() {
-            self.witness.handle_drift(Drift::of(&self.jumps, saved.subscribed_at), saved.at, network.now);
+            let drift = Drift::of(&self.clock_jumps, saved.subscribed_at);
+            self.checker.handle_drift(drift, saved.saved_at, network.now);
         }
-        trace!(network, "{} resumes at {position:?}", self.witness.name);
-        ledger.tally.resumptions += 1;
-        self.witness.overtaking.retain(|_| !position.is_exact);
-        self.witness.uncovered.clone_from(&self.witness.overtaking);
+        if position.is_exact {
+            self.checker.handle_exact_resumption();
+        } else {
+            self.checker.handle_inexact_resumption();
+        }
         Some(position)
     }
 
-    pub(super) fn leave(&mut self, position: &Position, for_ms: u64, network: &Network, ledger: &mut Ledger) {
-        trace!(network, "{} leaves", self.witness.name);
-        self.last_position = self.has_begun().then(|| self.save(position, network));
-        self.witness.handle_end(network.now, ledger);
-        (self.source, self.leaves_after) = (Source::Away(network.now.saturating_add(for_ms)), None);
+    fn rewind(&mut self) {
+        self.rewinds = false;
+        self.last_position.clone_from(&self.first_position);
+        self.checker.rewind();
+        if !self.first_position.as_ref().is_some_and(SavedPosition::has_counts) {
+            self.checker.forget_processes();
+        }
     }
 
-    /// Returns for how long it leaves now, if it does.
-    pub(super) fn handle_item(&mut self, item: Item<Serial>, network: &Network, ledger: &mut Ledger) -> Option<u64> {
-        trace!(network, "{} gets {item:?}", self.witness.name);
+    /// Ends its subscription at this position.
+    pub(super) fn leave(&mut self, position: &Position, away_ms: u64, network: &Network, ledger: &mut Ledger) {
+        trace!(network, "{} leaves", self.checker.name);
+        self.last_position = self.has_begun().then(|| self.save(position, network));
+        self.checker.handle_end(network.now, ledger);
+        self.source = Source::Away { returns_at: network.now.saturating_add(away_ms) };
+        self.planned_leave = None;
+    }
+
+    pub(super) fn handle_item(&mut self, item: Item<MessageIndex>, network: &Network, ledger: &mut Ledger) {
+        trace!(network, "{} gets {item:?}", self.checker.name);
         match item {
-            Item::Message { body, serial, .. } => {
-                self.witness.overtaking.extend(serial.is_none().then_some(ledger.messages[body].topic));
-                self.witness.handle_message(body, network.now, ledger);
+            Item::Message { body: index, serial, .. } => {
+                // A message comes without its serial if it has overtaken another.
+                if serial.is_none() {
+                    self.checker.handle_overtaking(ledger.messages[index].topic);
+                }
+                self.checker.handle_message(index, network.now, ledger);
             }
             Item::Gap { missed, topic } => {
                 let topic = topic.map(|topic| topic.as_str().to_owned());
-                self.witness.handle_gap(topic, missed.into(), network.now, ledger);
+                self.checker.handle_gap(topic, missed.into(), network.now, ledger);
             }
         }
-        let (events, for_ms) = self.leaves_after.as_mut()?;
-        *events -= 1;
-        (*events == 0).then_some(*for_ms)
+        if let Some(plan) = &mut self.planned_leave {
+            plan.after_items -= 1;
+        }
+    }
+
+    /// Its plan to leave, if it has had all the items that the plan waits for.
+    pub(super) fn due_leave(&self) -> Option<PlannedLeave> {
+        self.planned_leave.filter(|plan| plan.after_items == 0)
     }
 
     pub(super) fn handle_doubt(&mut self, doubt: Option<Doubt>, network: &Network, ledger: &mut Ledger) {
-        let cause = doubt.map(|doubt| doubt.cause);
-        if cause != self.doubt.map(|doubt| doubt.cause) {
-            trace!(network, "{} has the doubt {cause:?}", self.witness.name);
-        }
+        let cause_before = self.cause();
         self.doubt = doubt;
-        self.causes.extend(cause);
-        self.witness.handle_state(doubt.is_none(), network.now, ledger);
+        if self.cause() != cause_before {
+            trace!(network, "{} has the doubt {:?}", self.checker.name, self.cause());
+        }
+        match self.cause() {
+            Some(cause) => {
+                self.causes.insert(cause);
+                self.checker.handle_not_current(network.now, ledger);
+            }
+            None => self.checker.handle_current(network.now, ledger),
+        }
     }
 }
 
-pub(super) fn text(position: &Position) -> String {
+/// The text of a position. Checks that it is within its limit.
+pub(super) fn checked_text(position: &Position) -> String {
     let text = position.to_string();
     assert!(text.len() <= MAX_POSITION_BYTES, "a position has {} bytes", text.len());
     text

@@ -1,55 +1,24 @@
-//! Directed scenarios, with one seed each: faults that once lost messages silently, and the hard cases of counting.
+//! Directed scenarios for the cases in which a message is most easily lost without a gap, or a gap is reported without
+//! a loss: partitions, restarts, full logs, and publishers that move.
 
-use super::ledger::Gaps;
-use super::network::Host;
-use super::publisher::{Habit, LARGE, SMALL};
-use super::random::Random;
-use super::world::{ApplicationId, At, World};
+use super::application::UNTIL_RESUMED;
+use super::directed::{
+    ApplicationPair, NEWS, assert_cause, assert_got, assert_got_with_gap, five, leave_both, started, subscribe,
+};
+use super::ledger::{Gaps, MessageIndex};
+use super::network::{Crash, Host};
+use super::publisher::{LARGE, SMALL, Workload};
+use super::world::{At, World};
 use crate::counts::Cause;
 use crate::identity::TenantId;
 
-const SEED: u64 = 1;
-pub(super) const NEWS: &[&str] = &["news"];
+const ALL: &[Host] = &[0, 1, 2, 3, 4];
+/// The two sides of a partition.
 const THREE: &[Host] = &[0, 1, 2];
 const TWO: &[Host] = &[3, 4];
 
-/// Five daemons that are all peers of each other, and are not started yet.
-pub(super) fn five(gaps: Gaps) -> World {
-    World::new(Random::new(SEED), 5, 6, gaps)
-}
-
-pub(super) fn started(mut world: World) -> World {
-    world.start_all();
-    world.await_ready();
-    world
-}
-
-/// Two applications that have their first position: one uses the library, and one a sidecar.
-pub(super) fn subscribe(world: &mut World, topics: &'static [&'static str], at: At) -> [ApplicationId; 2] {
-    let sidecar = world.add_subscriber(Some(topics), at);
-    let both = [world.add_follower(topics, at), world.add_application(sidecar, topics)];
-    world.run(2_000);
-    assert!(both.iter().all(|id| world.application(*id).witness.is_current));
-    both
-}
-
-/// Asserts how many messages each application got, and whether it got a gap.
-#[track_caller]
-pub(super) fn assert_seen(world: &mut World, applications: [ApplicationId; 2], messages: usize, has_gap: bool) {
-    for id in applications {
-        let witness = &world.application(id).witness;
-        let seen = (witness.delivered.len(), !witness.gaps.is_empty());
-        assert_eq!(seen, (messages, has_gap), "{}: {:?}", witness.name, witness.gaps);
-    }
-}
-
-#[track_caller]
-pub(super) fn assert_cause(world: &mut World, applications: [ApplicationId; 2], cause: Option<Cause>) {
-    assert_eq!(applications.map(|id| world.application(id).doubt.map(|doubt| doubt.cause)), [cause; 2]);
-}
-
 /// Ten messages are published on one side of a partition of a minute, while `meanwhile` happens on the other.
-fn partition_of_a_minute(meanwhile: impl Fn(&mut World, [ApplicationId; 2])) {
+fn partition_of_a_minute(meanwhile: impl Fn(&mut World, ApplicationPair)) {
     let mut world = started(five(Gaps::Never));
     let far = subscribe(&mut world, NEWS, At::Only(4));
     let publisher = world.add_publisher("news", At::Only(0), None);
@@ -59,13 +28,14 @@ fn partition_of_a_minute(meanwhile: impl Fn(&mut World, [ApplicationId; 2])) {
     assert_cause(&mut world, far, Some(Cause::Partition));
     meanwhile(&mut world, far);
     world.run(15_000);
-    assert_eq!(world.finish().delivered, 20);
-    assert_seen(&mut world, far, 10, false);
+    let coverage = world.finish();
+    assert_eq!(coverage.delivered, 20);
+    assert_got(&mut world, far, 10);
 }
 
 #[test]
 fn an_application_that_resumes_during_a_partition_gets_everything() {
-    partition_of_a_minute(|world, far| far.into_iter().for_each(|id| world.leave(id, 1_000)));
+    partition_of_a_minute(|world, far| leave_both(world, far, 1_000));
 }
 
 #[test]
@@ -87,10 +57,10 @@ fn the_first_messages_of_a_publisher_that_moves_across_a_cut_are_delivered_or_re
     world.move_client(publisher, 3);
     world.publish(publisher, 5, SMALL);
     world.run(14_000);
-    let tally = world.finish();
-    assert_eq!(tally.delivered + tally.reported, 40);
-    assert_seen(&mut world, near, 10, false);
-    assert!(far.iter().all(|id| world.application(*id).witness.delivered.len() >= 5));
+    let coverage = world.finish();
+    assert_eq!(coverage.delivered + coverage.reported, 40);
+    assert_got(&mut world, near, 10);
+    assert!(far.iter().all(|id| world.application(*id).checker.delivered.len() >= 5));
 }
 
 /// One message is published on one side of a partition, and is gone before that heals.
@@ -102,9 +72,11 @@ fn last_message_is_lost(mut world: World, lose: impl Fn(&mut World)) -> World {
     world.cut(&[0, 1], &[2, 3, 4]);
     world.publish(publisher, 1, SMALL);
     lose(&mut world);
-    let tally = world.finish();
-    assert_eq!((tally.delivered, tally.reported, tally.exempt), (2, 2, 0));
-    assert_seen(&mut world, far, 1, true);
+    let coverage = world.finish();
+    assert_eq!(coverage.delivered, 2);
+    assert_eq!(coverage.reported, 2);
+    assert_eq!(coverage.exempt, 0);
+    assert_got_with_gap(&mut world, far, 1);
     world
 }
 
@@ -117,7 +89,9 @@ fn a_last_message_that_expires_during_a_partition_is_reported() {
 #[test]
 fn a_last_message_that_a_full_store_evicts_during_a_partition_is_reported() {
     let mut world = five(Gaps::Allowed);
-    world.configs.iter_mut().for_each(|config| config.gossip.store_bytes = 1 << 20);
+    for config in &mut world.configs {
+        config.gossip.store_bytes = 1 << 20;
+    }
     last_message_is_lost(started(world), |world| {
         let bulk = world.add_publisher("bulk", At::Only(1), None);
         world.publish(bulk, 30, LARGE);
@@ -128,7 +102,7 @@ fn a_last_message_that_a_full_store_evicts_during_a_partition_is_reported() {
 #[test]
 fn a_last_message_whose_holders_are_both_killed_is_reported() {
     last_message_is_lost(started(five(Gaps::Allowed)), |world| {
-        [0, 1].into_iter().for_each(|host| world.crash(host, false));
+        world.crash_together(&[0, 1], Crash::Process);
         world.run(20_000);
     });
 }
@@ -138,12 +112,13 @@ fn a_subscriber_that_reaches_no_daemon_says_so() {
     let mut world = started(five(Gaps::Never));
     let deaf = subscribe(&mut world, NEWS, At::First(4));
     let publisher = world.add_publisher("news", At::Only(0), None);
-    world.cut(&deaf.map(|(host, _)| host), &[0, 1, 2, 3, 4]);
+    world.cut(&deaf.map(|id| id.host), ALL);
     world.publish(publisher, 3, SMALL);
     world.run(90_000);
     assert_cause(&mut world, deaf, Some(Cause::Disconnected));
-    assert!(world.finish().not_current >= 2 * 80);
-    assert_seen(&mut world, deaf, 3, false);
+    let coverage = world.finish();
+    assert!(coverage.not_current >= 2 * 80);
+    assert_got(&mut world, deaf, 3);
 }
 
 #[test]
@@ -157,9 +132,10 @@ fn a_subscriber_leaves_a_daemon_without_peers_or_says_that_it_is_isolated() {
     world.run(30_000);
     assert_cause(&mut world, bound, Some(Cause::Isolated));
     assert_cause(&mut world, free, None);
-    assert_seen(&mut world, free, 3, false);
+    assert_got(&mut world, free, 3);
     world.run(60_000);
-    assert_eq!(world.finish().delivered, 12);
+    let coverage = world.finish();
+    assert_eq!(coverage.delivered, 12);
 }
 
 #[test]
@@ -172,33 +148,39 @@ fn a_subscriber_that_follows_its_publisher_across_a_cut_gets_no_gap_for_what_it_
     world.cut(THREE, TWO);
     world.publish(publisher, 10, SMALL);
     world.run(2_000);
-    world.cut(&[moving[0].0, moving[1].0, publisher], THREE);
+    world.cut(&[moving[0].host, moving[1].host, publisher], THREE);
     world.run(25_000);
     world.publish(publisher, 1, SMALL);
     world.run(10_000);
-    assert_eq!(world.finish().delivered, 24);
-    assert_eq!(moving.map(|id| world.application(id).witness.missed()), [0; 2]);
+    let coverage = world.finish();
+    assert_eq!(coverage.delivered, 24);
+    assert_eq!(moving.map(|id| world.application(id).checker.missed()), [0; 2]);
 }
 
 #[test]
 fn a_quiet_topic_has_no_gap_when_other_topics_fill_the_logs() {
     let mut world = five(Gaps::Never);
-    world.configs.iter_mut().for_each(|config| config.gossip.dedupe_entries = 64);
+    for config in &mut world.configs {
+        config.gossip.dedupe_entries = 64;
+    }
     let mut world = started(world);
     let quiet = subscribe(&mut world, NEWS, At::First(4));
     let publisher = world.add_publisher("news", At::Only(0), None);
     world.publish(publisher, 1, SMALL);
     world.run(5_000);
-    quiet.into_iter().for_each(|id| world.leave(id, u64::MAX));
+    leave_both(&mut world, quiet, UNTIL_RESUMED);
     let bulk = world.add_publisher("bulk", At::Only(1), None);
     world.publish(bulk, 200, SMALL);
     world.run(150_000);
     world.stop(4);
     world.start(4);
     world.await_ready();
-    quiet.into_iter().for_each(|(host, _)| world.move_client(host, 4));
-    assert_eq!(world.finish().resumptions, 2);
-    assert_seen(&mut world, quiet, 1, false);
+    for id in quiet {
+        world.move_client(id.host, 4);
+    }
+    let coverage = world.finish();
+    assert_eq!(coverage.resumptions, 2);
+    assert_got(&mut world, quiet, 1);
 }
 
 #[test]
@@ -213,12 +195,13 @@ fn resuming_at_the_first_position_brings_no_history() {
     world.publish(publisher, 2, SMALL);
     world.run(1_000);
     for id in late {
-        world.move_client(id.0, 2);
+        world.move_client(id.host, 2);
         world.application(id).rewinds = true;
         world.leave(id, 1_000);
     }
-    assert_eq!(world.finish().history, 10);
-    assert_seen(&mut world, late, 2, false);
+    let coverage = world.finish();
+    assert_eq!(coverage.history, 10);
+    assert_got(&mut world, late, 2);
 }
 
 #[test]
@@ -232,29 +215,38 @@ fn an_origin_that_starts_on_the_other_side_of_a_partition_is_counted() {
     world.run(5_000);
     world.publish(publisher, 3, SMALL);
     world.run(40_000);
-    world.assert_current(false);
-    assert_eq!(world.finish().delivered, 6);
-    assert_seen(&mut world, far, 3, false);
+    world.assert_not_current();
+    let coverage = world.finish();
+    assert_eq!(coverage.delivered, 6);
+    assert_got(&mut world, far, 3);
+}
+
+/// While a pair of applications is away, a daemon restarts, accepts three messages, and restarts again.
+fn origin_comes_and_goes(world: &mut World, away_ms: u64) -> ApplicationPair {
+    let away = subscribe(world, NEWS, At::Only(4));
+    let publisher = world.add_publisher("news", At::Only(0), None);
+    leave_both(world, away, UNTIL_RESUMED);
+    for count in [3, 0] {
+        world.stop(0);
+        world.start(0);
+        world.await_ready();
+        world.publish(publisher, count, SMALL);
+    }
+    world.run(away_ms);
+    let coverage = world.finish();
+    assert_eq!(coverage.delivered + coverage.reported, 6);
+    away
 }
 
 #[test]
 fn an_origin_that_starts_and_ends_while_a_subscriber_is_away_is_delivered_or_reported() {
-    for (away_ms, messages, gaps) in [(30_000, 3, Gaps::Never), (200_000, 0, Gaps::Allowed)] {
-        let mut world = started(five(gaps));
-        let away = subscribe(&mut world, NEWS, At::Only(4));
-        let publisher = world.add_publisher("news", At::Only(0), None);
-        away.into_iter().for_each(|id| world.leave(id, u64::MAX));
-        for count in [3, 0] {
-            world.stop(0);
-            world.start(0);
-            world.await_ready();
-            world.publish(publisher, count, SMALL);
-        }
-        world.run(away_ms);
-        let tally = world.finish();
-        assert_eq!(tally.delivered + tally.reported, 6);
-        assert_seen(&mut world, away, messages, messages == 0);
-    }
+    let mut world = started(five(Gaps::Never));
+    let within_retention = origin_comes_and_goes(&mut world, 30_000);
+    assert_got(&mut world, within_retention, 3);
+
+    let mut world = started(five(Gaps::Allowed));
+    let beyond_retention = origin_comes_and_goes(&mut world, 200_000);
+    assert_got_with_gap(&mut world, beyond_retention, 0);
 }
 
 #[test]
@@ -276,10 +268,10 @@ fn an_ack_that_comes_late_from_a_paused_daemon_accepts_nothing_that_is_lost() {
         world.run(paused_ms);
         world.unpause(0);
         world.run(200);
-        world.crash(0, true);
-        let tally = world.finish();
-        assert_eq!(tally.delivered, 2 * world.ledger.accepted.len() as u64, "after {paused_ms} ms");
-        assert!(far.iter().all(|id| world.application(*id).witness.missed() == 0));
+        world.crash(0, Crash::Machine);
+        let coverage = world.finish();
+        assert_eq!(coverage.delivered, 2 * world.ledger.accepted.len() as u64, "after {paused_ms} ms");
+        assert!(far.iter().all(|id| world.application(*id).checker.missed() == 0));
     }
 }
 
@@ -288,21 +280,27 @@ fn a_small_message_that_overtakes_a_large_one_before_their_origin_crashes_causes
     let mut overtaken = 0;
     for crash_after_ms in [50, 200, 400, 700, 1_500] {
         let mut world = five(Gaps::Never);
-        (world.network.bytes_per_ms, world.network.max_latency_ms) = (1_000, 2);
+        world.network.bytes_per_ms = 1_000;
+        world.network.max_latency_ms = 2;
         let mut world = started(world);
         subscribe(&mut world, NEWS, At::Only(4));
-        let [large, small] = [0; 2].map(|_| world.add_publisher("news", At::Only(0), None));
-        [large, small].into_iter().for_each(|publisher| world.publish(publisher, 1, SMALL));
-        let large = world.send(large, 1_000_000);
+        let first = world.add_publisher("news", At::Only(0), None);
+        let second = world.add_publisher("news", At::Only(0), None);
+        world.publish(first, 1, SMALL);
+        world.publish(second, 1, SMALL);
+        let large = world.send(first, 1_000_000);
         world.run(1_020);
-        let small = world.send(small, SMALL);
+        let small = world.send(second, SMALL);
         world.run(crash_after_ms);
-        world.crash(0, false);
+        world.crash(0, Crash::Process);
         world.run(20_000);
-        let is_accepted = |serial: usize| world.ledger.messages[serial].accepted_at.is_some();
-        overtaken += u32::from(is_accepted(small) && !is_accepted(large));
-        world.assert_current(true);
-        assert_eq!(world.finish().delivered, 2 * world.ledger.accepted.len() as u64);
+        let is_accepted = |index: MessageIndex| world.ledger.messages[index].accepted_at.is_some();
+        if is_accepted(small) && !is_accepted(large) {
+            overtaken += 1;
+        }
+        world.assert_current();
+        let coverage = world.finish();
+        assert_eq!(coverage.delivered, 2 * world.ledger.accepted.len() as u64);
     }
     assert!(overtaken > 0);
 }
@@ -325,14 +323,16 @@ fn a_message_that_is_repeated_at_a_second_origin_is_delivered_once() {
     world.application(far[0]).rewinds = true;
     world.leave(far[0], 0);
     world.finish();
-    assert_seen(&mut world, far, 3, false);
-    assert!(near.iter().all(|id| world.application(*id).witness.gaps.is_empty()));
+    assert_got(&mut world, far, 3);
+    assert!(near.iter().all(|id| world.application(*id).checker.gaps.is_empty()));
 }
 
 #[test]
 fn a_tenant_that_only_some_daemons_carry_is_complete_and_holds_up_no_other() {
     let mut world = five(Gaps::Never);
-    world.configs[..3].iter_mut().for_each(|config| config.overlay.tenants.push(TenantId(1)));
+    for config in &mut world.configs[..3] {
+        config.overlay.tenants.push(TenantId(1));
+    }
     world.start_all();
     world.run(10_000);
     let all = subscribe(&mut world, NEWS, At::Only(4));
@@ -340,14 +340,17 @@ fn a_tenant_that_only_some_daemons_carry_is_complete_and_holds_up_no_other() {
     world.tenant = TenantId(1);
     let some = subscribe(&mut world, &["rare"], At::Only(2));
     let rare = world.add_publisher("rare", At::Only(0), None);
-    for is_cut in [false, true] {
-        if is_cut {
-            world.cut(&[0, 1], &[2, 3, 4]);
+    let publish_on_both = |world: &mut World| {
+        for publisher in [rare, news, rare, news] {
+            world.publish(publisher, 1, SMALL);
         }
-        [rare, news, rare, news].into_iter().for_each(|publisher| world.publish(publisher, 1, SMALL));
         world.run(20_000);
-        world.assert_current(!is_cut);
-    }
+    };
+    publish_on_both(&mut world);
+    world.assert_current();
+    world.cut(&[0, 1], &[2, 3, 4]);
+    publish_on_both(&mut world);
+    world.assert_not_current();
     world.heal();
     world.run(30_000);
     world.stop(2);
@@ -355,9 +358,9 @@ fn a_tenant_that_only_some_daemons_carry_is_complete_and_holds_up_no_other() {
     world.run(5_000);
     world.publish(rare, 1, SMALL);
     world.run(30_000);
-    world.assert_current(true);
-    assert_seen(&mut world, all, 4, false);
-    assert_seen(&mut world, some, 5, false);
+    world.assert_current();
+    assert_got(&mut world, all, 4);
+    assert_got(&mut world, some, 5);
 }
 
 #[test]
@@ -365,46 +368,52 @@ fn a_restart_of_the_whole_mesh_is_one_gap() {
     let mut world = started(five(Gaps::Allowed));
     let both = subscribe(&mut world, NEWS, At::First(4));
     let publisher = world.add_publisher("news", At::First(0), None);
-    world.cut(&both.map(|(host, _)| host), &[0, 1, 2, 3, 4]);
+    world.cut(&both.map(|id| id.host), ALL);
     world.publish(publisher, 2, SMALL);
-    world.members().into_iter().for_each(|host| world.crash(host, false));
+    world.crash_together(ALL, Crash::Process);
     world.heal();
     world.start_all();
     world.run(40_000);
-    assert_eq!(both.map(|id| world.application(id).witness.gaps.len()), [1; 2]);
+    assert_eq!(both.map(|id| world.application(id).checker.gaps.len()), [1; 2]);
     let newcomer = world.add_publisher("news", At::First(0), None);
     world.publish(newcomer, 1, SMALL);
-    let tally = world.finish();
-    assert_eq!((tally.delivered, tally.reported, tally.gaps), (2, 4, 2));
+    let coverage = world.finish();
+    assert_eq!(coverage.delivered, 2);
+    assert_eq!(coverage.reported, 4);
+    assert_eq!(coverage.gaps, 2);
 }
 
 /// Restarts the daemons in turn. One pair of applications stays, and one is away from before the first restart.
 fn restart_many_times(restarts: usize) {
     let mut world = five(Gaps::Allowed);
-    world.configs.iter_mut().for_each(|config| config.drain.delay_ms = 200);
+    for config in &mut world.configs {
+        config.drain.delay_ms = 200;
+    }
     let mut world = started(world);
     let staying = subscribe(&mut world, NEWS, At::First(4));
     let away = subscribe(&mut world, NEWS, At::First(4));
-    away.into_iter().for_each(|id| world.leave(id, u64::MAX));
-    world.add_publisher(
-        "news",
-        At::First(0),
-        Some(Habit { every_ms: 5_000, large_one_in: u64::MAX, sends_once: true }),
-    );
-    for (index, host) in (0..5).cycle().take(restarts).enumerate() {
-        if world.random().one_in(4) {
-            world.crash(host, false)
+    leave_both(&mut world, away, UNTIL_RESUMED);
+    let workload = Workload { every_ms: 5_000, large_one_in: u64::MAX, sends_once: true };
+    world.add_publisher("news", At::First(0), Some(workload));
+    for restart in 0..restarts {
+        let host = restart % 5;
+        let crashes = world.random().one_in(4);
+        if crashes {
+            world.crash(host, Crash::Process);
         } else {
-            world.stop(host)
+            world.stop(host);
         }
         world.start(host);
         world.await_ready();
         // Positions become shorter only at a daemon that has been current for 10 s.
-        world.run(if index % 50 == 49 { 30_000 } else { 1_500 });
+        world.run(if restart % 50 == 49 { 30_000 } else { 1_500 });
     }
-    let tally = world.finish();
-    assert!(tally.reported > 0 && tally.delivered >= restarts as u64 / 2 && tally.short_positions > 0, "{tally:?}");
-    assert_eq!(staying.map(|id| world.application(id).witness.gaps.len()), [0; 2]);
+    let coverage = world.finish();
+    assert!(
+        coverage.reported > 0 && coverage.delivered >= restarts as u64 / 2 && coverage.short_positions > 0,
+        "{coverage:?}"
+    );
+    assert_eq!(staying.map(|id| world.application(id).checker.gaps.len()), [0; 2]);
 }
 
 #[test]

@@ -1,20 +1,25 @@
-//! The two clocks of one process.
+//! Real clocks disagree, and wall clocks jump. So each process has a monotonic clock and a wall clock of its own, both
+//! at a random offset from the time of the simulation.
 
 use super::random::Random;
 use crate::time::{Millis, Time};
 
 const DAY_MS: u64 = 86_400_000;
-/// The right time at which a simulation begins.
+/// The true Unix time at which a simulation begins.
 pub(super) const UNIX_MS: u64 = 1_700_000_000_000;
 
-/// A wall clock was set.
+/// A step of a wall clock.
 #[derive(Clone, Copy)]
 pub(super) struct Jump {
     pub(super) at: u64,
+    /// Negative if the clock was set back.
     pub(super) by_ms: i64,
 }
 
-/// How far a wall clock is from where it was at any time of a period, at most.
+/// How far a wall clock has been set back and ahead, at most, since any moment of a period.
+///
+/// After a jump of +5 s and then one of -8 s, the clock is 8 s back for a time that was read between the two, and 3 s
+/// back for an earlier one. So `back_ms` is 8,000 and `ahead_ms` is 0.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Drift {
     pub(super) back_ms: u64,
@@ -22,20 +27,23 @@ pub(super) struct Drift {
 }
 
 impl Drift {
-    /// The period is from `since` until now.
+    /// The drift over the period from `since` until now.
     pub(super) fn of(jumps: &[Jump], since: u64) -> Self {
         let mut drift = Self::default();
         let mut total_ms = 0;
         for jump in jumps.iter().rev().take_while(|jump| jump.at >= since) {
             total_ms += jump.by_ms;
-            let farthest = if total_ms < 0 { &mut drift.back_ms } else { &mut drift.ahead_ms };
-            *farthest = total_ms.unsigned_abs().max(*farthest);
+            if total_ms < 0 {
+                drift.back_ms = drift.back_ms.max(total_ms.unsigned_abs());
+            } else {
+                drift.ahead_ms = drift.ahead_ms.max(total_ms.unsigned_abs());
+            }
         }
         drift
     }
 }
 
-/// What a process's clocks show when the simulation begins.
+/// The two clocks of a process. The fields say what they show at time 0 of the simulation.
 #[derive(Clone, Copy)]
 pub(super) struct Clock {
     monotonic_ms: u64,
@@ -49,19 +57,20 @@ impl Clock {
         clock
     }
 
-    /// Sets the wall clock to a time that is wrong by up to a day, in either direction. Returns by how much it has moved.
+    /// Sets the wall clock to a time that is wrong by up to a day, in either direction. Returns how far it has moved.
     pub(super) fn jump(&mut self, random: &mut Random) -> i64 {
         let before_ms = self.unix_ms;
-        let error_ms = random.pick(&[50, 20_000, 600_000, DAY_MS]);
-        self.unix_ms = random.within(UNIX_MS - error_ms..UNIX_MS + error_ms);
+        let max_error_ms = random.pick(&[50, 20_000, 600_000, DAY_MS]);
+        self.unix_ms = random.within(UNIX_MS - max_error_ms..UNIX_MS + max_error_ms);
         self.unix_ms as i64 - before_ms as i64
     }
 
-    /// Sets the wall clock so far ahead of the right time.
+    /// Sets the wall clock this far ahead of the true time.
     pub(super) fn set_error(&mut self, error_ms: i64) {
         self.unix_ms = UNIX_MS.saturating_add_signed(error_ms);
     }
 
+    /// What the clocks show at a time of the simulation.
     pub(super) fn at(self, now: u64) -> Time {
         Time { now: Millis(self.monotonic_ms + now), unix_ms: self.unix_ms + now }
     }

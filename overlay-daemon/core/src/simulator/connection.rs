@@ -1,75 +1,38 @@
-//! A client's session with one of its daemons: dialing, HELLO, one stream at a time, and pings, with the times of the client
-//! library's `timeouts.rs`.
+//! The client library needs tokio, so it cannot run here. This module mirrors its session with a daemon: dialing, HELLO,
+//! one stream at a time, and pings, with the timeouts of the library's `timeouts.rs`.
 
 use bytes::Bytes;
 
-use super::network::{Heard, Host, Input, Network, Socket};
+use super::network::{Host, Input, Network, Socket};
+use super::process_set::ProcessSet;
 use crate::control::{Hello, HelloReply, json, parse};
 use crate::frame::{AppProto, Flags, Frame};
 use crate::identity::{Incarnation, TenantId};
 use crate::record::VERSION;
 
-const HELLO_MS: u64 = 5_000;
-const ANSWER_MS: u64 = 10_000;
+const HELLO_TIMEOUT_MS: u64 = 5_000;
+const START_TIMEOUT_MS: u64 = 10_000;
 const PING_AFTER_MS: u64 = 5_000;
-const IDLE_MS: u64 = 15_000;
-const MIN_PAUSE_MS: u64 = 50;
-const MAX_PAUSE_MS: u64 = 2_000;
+const IDLE_TIMEOUT_MS: u64 = 15_000;
+const MIN_BACKOFF_MS: u64 = 50;
+const MAX_BACKOFF_MS: u64 = 2_000;
+/// The correlation id of HELLO. The later requests of a client have the following odd ids.
 const HELLO_ID: u64 = 1;
 
 /// What the user of a connection has to handle.
 pub(super) enum Notice {
-    /// HELLO was answered by this process. The user calls [`Connection::start`].
+    /// This daemon process has answered HELLO. The user calls [`Connection::start`].
     Established(Incarnation),
-    /// The daemon accepted the stream, with this payload.
+    /// The daemon has accepted the stream, with this payload.
     Started(Bytes),
-    /// A later frame of the stream.
+    /// A later frame of the stream has arrived.
     Frame(Frame),
-    /// The daemon answered a ping that was sent at this time.
+    /// The daemon has answered a ping that was sent at this time.
     Pong(u64),
     /// A request for values has its last answer. The session stays open for the next one.
     Finished(Bytes),
+    /// The session has ended.
     Lost,
-}
-
-struct Session {
-    socket: Socket,
-    daemon: Host,
-    /// The request that is not answered yet, and its deadline.
-    awaited: Option<(u64, u64)>,
-    ping: Option<(u64, u64)>,
-    stream_id: u64,
-    next_id: u64,
-    received_at: u64,
-}
-
-enum State {
-    /// It dials at this time, if its user wants a session.
-    Closed(u64),
-    Dialing,
-    Open(Session),
-}
-
-pub(super) struct Connection {
-    host: Host,
-    /// Tells it from the other connections of its process.
-    pub(super) number: usize,
-    pub(super) addresses: Vec<Host>,
-    /// The daemon that is tried first.
-    preferred: Option<Host>,
-    /// When any daemon last sent anything.
-    pub(super) received_at: u64,
-    /// When a daemon last accepted its stream.
-    pub(super) started_at: u64,
-    pub(super) heard: Heard,
-    /// The daemon that is tried last.
-    avoided: Option<Host>,
-    tenant: TenantId,
-    protocol: AppProto,
-    /// The payload of the last rejection.
-    pub(super) rejection: Option<Bytes>,
-    state: State,
-    pause_ms: u64,
 }
 
 /// What a client is configured with.
@@ -82,24 +45,108 @@ pub(super) struct Settings {
     pub(super) preferred: Option<Host>,
 }
 
+/// A HELLO or a START that has no answer yet.
+#[derive(Clone, Copy)]
+struct PendingRequest {
+    id: u64,
+    deadline: u64,
+}
+
+/// A ping that has no answer yet.
+#[derive(Clone, Copy)]
+struct PendingPing {
+    id: u64,
+    sent_at: u64,
+}
+
+struct Session {
+    socket: Socket,
+    daemon: Host,
+    request: Option<PendingRequest>,
+    ping: Option<PendingPing>,
+    stream_id: u64,
+    next_id: u64,
+    received_at: u64,
+}
+
+impl Session {
+    fn take_id(&mut self) -> u64 {
+        let id = self.next_id;
+        self.next_id += 2;
+        id
+    }
+
+    fn send(&self, frame: Frame, network: &mut Network) {
+        network.send(self.socket, [frame], ProcessSet::EMPTY);
+    }
+
+    fn send_ping(&mut self, network: &mut Network) {
+        let id = self.take_id();
+        self.ping = Some(PendingPing { id, sent_at: network.now });
+        self.send(Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), id, Bytes::new()), network);
+    }
+
+    /// When it gives up waiting for an answer, or else when it sends a ping.
+    fn timeout(&self) -> u64 {
+        if let Some(request) = self.request {
+            return request.deadline;
+        }
+        match self.ping {
+            Some(ping) => ping.sent_at.max(self.received_at) + IDLE_TIMEOUT_MS - PING_AFTER_MS,
+            None => self.received_at + PING_AFTER_MS,
+        }
+    }
+}
+
+enum State {
+    /// It dials at this time, if its user wants a session.
+    Closed {
+        dials_at: u64,
+    },
+    Dialing,
+    Open(Session),
+}
+
+/// A client's connection to its mesh. It has one session after the other, each with any of its daemons.
+pub(super) struct Connection {
+    host: Host,
+    /// Tells it from the other connections of its process.
+    pub(super) number: usize,
+    pub(super) addresses: Vec<Host>,
+    /// The daemon that is tried first.
+    preferred: Option<Host>,
+    /// The daemon that is tried last.
+    avoided: Option<Host>,
+    tenant: TenantId,
+    protocol: AppProto,
+    state: State,
+    backoff_ms: u64,
+    /// When any daemon last sent anything.
+    pub(super) received_at: u64,
+    /// When a daemon last accepted its stream.
+    pub(super) started_at: u64,
+    /// The processes that its daemon had heard of when it sent the latest frame of the stream.
+    pub(super) heard: ProcessSet,
+    /// The payload of the last rejection.
+    pub(super) rejection: Option<Bytes>,
+}
+
 impl Connection {
-    pub(super) fn new(Settings { host, tenant, addresses, preferred }: Settings, number: usize) -> Self {
-        let state = State::Closed(0);
-        let pause_ms = MIN_PAUSE_MS;
+    pub(super) fn new(settings: Settings, number: usize) -> Self {
         Self {
-            host,
+            host: settings.host,
             number,
-            addresses,
-            preferred,
+            addresses: settings.addresses,
+            preferred: settings.preferred,
+            avoided: None,
+            tenant: settings.tenant,
+            protocol: AppProto::PUBSUB,
+            state: State::Closed { dials_at: 0 },
+            backoff_ms: MIN_BACKOFF_MS,
             received_at: 0,
             started_at: 0,
-            heard: 0,
-            avoided: None,
-            tenant,
-            protocol: AppProto::PUBSUB,
+            heard: ProcessSet::EMPTY,
             rejection: None,
-            state,
-            pause_ms,
         }
     }
 
@@ -110,7 +157,7 @@ impl Connection {
     /// The daemon that has answered HELLO, and has accepted the stream if there is one.
     pub(super) fn daemon(&self) -> Option<Host> {
         match &self.state {
-            State::Open(session) if session.awaited.is_none() => Some(session.daemon),
+            State::Open(session) if session.request.is_none() => Some(session.daemon),
             _ => None,
         }
     }
@@ -118,8 +165,8 @@ impl Connection {
     /// Whether an input other than a timeout is meant for this connection.
     pub(super) fn owns(&self, input: &Input) -> bool {
         match input {
-            Input::Connected { caller, .. } | Input::DialFailed(caller) => *caller == self.number,
-            Input::Frame(socket, ..) | Input::Closed(socket) => {
+            Input::Connected { caller, .. } | Input::DialFailed { caller } => *caller == self.number,
+            Input::Frame { socket, .. } | Input::Closed(socket) => {
                 matches!(&self.state, State::Open(session) if session.socket == *socket)
             }
             Input::Accepted { .. } | Input::Sent(_) | Input::Timeout => false,
@@ -128,134 +175,147 @@ impl Connection {
 
     pub(super) fn poll_timeout(&self, wants_session: bool) -> Option<u64> {
         match &self.state {
-            State::Closed(at) => wants_session.then_some(*at),
+            State::Closed { dials_at } => wants_session.then_some(*dials_at),
             State::Dialing => None,
-            State::Open(Session { awaited: Some((_, deadline)), .. }) => Some(*deadline),
-            State::Open(Session { ping: None, received_at, .. }) => Some(received_at + PING_AFTER_MS),
-            State::Open(Session { ping: Some((_, sent)), received_at, .. }) => {
-                Some(sent.max(received_at) + IDLE_MS - PING_AFTER_MS)
-            }
+            State::Open(session) => Some(session.timeout()),
         }
     }
 
+    /// Handles an input. A closed connection dials only if its user `wants_session`.
     pub(super) fn handle(&mut self, input: Input, wants_session: bool, network: &mut Network) -> Option<Notice> {
-        let now = network.now;
         match input {
             Input::Connected { socket, to, .. } => {
-                let hello = json(&Hello { records: Some(VERSION), ..Hello::default() });
-                network.send(socket, [Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), HELLO_ID, hello)], 0);
-                self.state = State::Open(Session {
-                    socket,
-                    daemon: to,
-                    awaited: Some((HELLO_ID, now + HELLO_MS)),
-                    ping: None,
-                    stream_id: 0,
-                    next_id: HELLO_ID + 2,
-                    received_at: now,
-                });
+                self.send_hello(socket, to, network);
                 None
             }
-            Input::DialFailed(_) => {
+            Input::DialFailed { .. } => {
                 self.back_off(network);
                 None
             }
-            Input::Frame(socket, frame, heard) if network.is_open(socket) => self.receive(frame, heard, network),
+            Input::Frame { socket, frame, heard } if network.is_open(socket) => self.receive(frame, heard, network),
             Input::Closed(socket) if network.is_open(socket) => {
                 self.close(network);
                 Some(Notice::Lost)
             }
-            Input::Timeout if self.poll_timeout(wants_session).is_some_and(|at| at <= now) => self.time_out(network),
+            Input::Timeout if self.poll_timeout(wants_session).is_some_and(|at| at <= network.now) => {
+                self.handle_timeout(network)
+            }
             _ => None,
         }
     }
 
-    fn time_out(&mut self, network: &mut Network) -> Option<Notice> {
-        match &mut self.state {
-            State::Open(session @ Session { awaited: None, ping: None, .. }) => {
-                let id = session.next_id;
-                (session.ping, session.next_id) = (Some((id, network.now)), id + 2);
-                let ping = Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), id, Bytes::new());
-                network.send(session.socket, [ping], 0);
-                None
-            }
-            State::Open(_) => {
-                self.leave(network);
-                Some(Notice::Lost)
-            }
-            State::Closed(_) | State::Dialing => {
-                let mut addresses = self.addresses.clone();
-                network.random.shuffle(&mut addresses);
-                addresses.sort_by_key(|host| (Some(*host) == self.avoided, Some(*host) != self.preferred));
-                network.dial(self.host, self.number, addresses, HELLO_MS);
-                self.state = State::Dialing;
-                None
-            }
-        }
-    }
-
-    fn receive(&mut self, frame: Frame, heard: Heard, network: &mut Network) -> Option<Notice> {
-        let State::Open(session) = &mut self.state else { return None };
-        (session.received_at, self.received_at) = (network.now, network.now);
-        if frame.flags.has(Flags::REQ) {
-            network.send(session.socket, [Frame::response(&frame, 200, true, frame.payload.clone())], 0);
+    fn handle_timeout(&mut self, network: &mut Network) -> Option<Notice> {
+        let State::Open(session) = &mut self.state else {
+            self.dial(network);
             return None;
-        }
-        if let Some((_, sent)) = session.ping.take_if(|(id, _)| *id == frame.corr_id) {
-            return Some(Notice::Pong(sent));
-        }
-        if frame.app == AppProto::VALUES && frame.code == 200 {
-            self.pause_ms = MIN_PAUSE_MS;
-            session.awaited = None;
-            return Some(Notice::Finished(frame.payload));
-        }
-        if frame.code >= 400 || (frame.corr_id == session.stream_id && frame.flags.has(Flags::END)) {
-            trace!(network, "client {} gets {} {:?}", self.host, frame.code, frame.payload);
-            self.rejection = Some(frame.payload.clone());
-            assert!(
-                matches!((frame.app, frame.code), (_, 200 | 429 | 503) | (AppProto::VALUES, 400 | 409)),
-                "a client gets {} {:?}",
-                frame.code,
-                frame.payload
-            );
+        };
+        let awaits_answer = session.request.is_some() || session.ping.is_some();
+        if awaits_answer {
             self.leave(network);
             return Some(Notice::Lost);
         }
-        if frame.corr_id == session.stream_id {
-            self.heard = heard;
+        session.send_ping(network);
+        None
+    }
+
+    fn dial(&mut self, network: &mut Network) {
+        let mut addresses = self.addresses.clone();
+        network.random.shuffle(&mut addresses);
+        // The sort is stable. It moves the avoided daemon to the end, and the preferred one to the front.
+        addresses.sort_by_key(|host| (Some(*host) == self.avoided, Some(*host) != self.preferred));
+        network.dial(self.host, self.number, addresses, HELLO_TIMEOUT_MS);
+        self.state = State::Dialing;
+    }
+
+    fn send_hello(&mut self, socket: Socket, daemon: Host, network: &mut Network) {
+        let session = Session {
+            socket,
+            daemon,
+            request: Some(PendingRequest { id: HELLO_ID, deadline: network.now + HELLO_TIMEOUT_MS }),
+            ping: None,
+            stream_id: 0,
+            next_id: HELLO_ID + 2,
+            received_at: network.now,
+        };
+        let hello = json(&Hello { records: Some(VERSION), ..Hello::default() });
+        session.send(Frame::new(Flags::REQ, AppProto::CONTROL, TenantId(0), HELLO_ID, hello), network);
+        self.state = State::Open(session);
+    }
+
+    fn receive(&mut self, frame: Frame, heard_by_daemon: ProcessSet, network: &mut Network) -> Option<Notice> {
+        let State::Open(session) = &mut self.state else { return None };
+        session.received_at = network.now;
+        self.received_at = network.now;
+
+        let is_ping = frame.flags.has(Flags::REQ);
+        if is_ping {
+            session.send(Frame::response(&frame, 200, true, frame.payload.clone()), network);
+            return None;
         }
-        match session.awaited.take() {
-            Some((HELLO_ID, _)) => {
-                Some(Notice::Established(parse::<HelloReply>(&frame.payload).unwrap().daemon.unwrap().incarnation))
-            }
-            Some(_) => {
-                assert!(frame.flags.has(Flags::RESP), "an event has overtaken the answer to START");
-                trace!(network, "client {} is at daemon {}", self.host, session.daemon);
-                (self.preferred, self.avoided, self.pause_ms) = (Some(session.daemon), None, MIN_PAUSE_MS);
-                self.started_at = network.now;
-                Some(Notice::Started(frame.payload))
-            }
-            None => Some(Notice::Frame(frame)),
+        if let Some(ping) = session.ping.filter(|ping| ping.id == frame.corr_id) {
+            session.ping = None;
+            return Some(Notice::Pong(ping.sent_at));
         }
+        if frame.app == AppProto::VALUES && frame.code == 200 {
+            self.backoff_ms = MIN_BACKOFF_MS;
+            session.request = None;
+            return Some(Notice::Finished(frame.payload));
+        }
+
+        let is_of_stream = frame.corr_id == session.stream_id;
+        if frame.code >= 400 || (is_of_stream && frame.flags.has(Flags::END)) {
+            self.handle_rejection(&frame, network);
+            return Some(Notice::Lost);
+        }
+        if is_of_stream {
+            self.heard = heard_by_daemon;
+        }
+        let Some(request) = session.request.take() else { return Some(Notice::Frame(frame)) };
+        if request.id == HELLO_ID {
+            let reply = parse::<HelloReply>(&frame.payload).unwrap();
+            return Some(Notice::Established(reply.daemon.unwrap().incarnation));
+        }
+        assert!(frame.flags.has(Flags::RESP), "an event has overtaken the answer to START");
+        let daemon = session.daemon;
+        self.handle_started(daemon, network);
+        Some(Notice::Started(frame.payload))
+    }
+
+    fn handle_started(&mut self, daemon: Host, network: &Network) {
+        trace!(network, "client {} is at daemon {daemon}", self.host);
+        self.preferred = Some(daemon);
+        self.avoided = None;
+        self.backoff_ms = MIN_BACKOFF_MS;
+        self.started_at = network.now;
+    }
+
+    /// The daemon has refused a request, or has ended the stream. A correct client gets only a few codes for that.
+    fn handle_rejection(&mut self, frame: &Frame, network: &mut Network) {
+        trace!(network, "client {} gets {} {:?}", self.host, frame.code, frame.payload);
+        let is_expected = match frame.code {
+            200 | 429 | 503 => true,
+            400 | 409 => frame.app == AppProto::VALUES,
+            _ => false,
+        };
+        assert!(is_expected, "a client gets {} {:?}", frame.code, frame.payload);
+        self.rejection = Some(frame.payload.clone());
+        self.leave(network);
     }
 
     /// Opens the stream.
     pub(super) fn start(&mut self, operation: Bytes, network: &mut Network) {
         let State::Open(session) = &mut self.state else { return };
         trace!(network, "client {} asks daemon {} for {operation:?}", self.host, session.daemon);
-        session.stream_id = session.next_id;
-        session.next_id += 2;
-        session.awaited = Some((session.stream_id, network.now + ANSWER_MS));
-        let start = Frame::new(Flags::REQ | Flags::START, self.protocol, self.tenant, session.stream_id, operation);
-        network.send(session.socket, [start], 0);
+        let id = session.take_id();
+        session.stream_id = id;
+        session.request = Some(PendingRequest { id, deadline: network.now + START_TIMEOUT_MS });
+        session.send(Frame::new(Flags::REQ | Flags::START, self.protocol, self.tenant, id, operation), network);
     }
 
+    /// Sends a further frame of the stream.
     pub(super) fn send(&mut self, payload: Bytes, network: &mut Network) {
         let State::Open(session) = &self.state else { return };
-        network.send(
-            session.socket,
-            [Frame::new(Flags::REQ, self.protocol, self.tenant, session.stream_id, payload)],
-            0,
-        );
+        session.send(Frame::new(Flags::REQ, self.protocol, self.tenant, session.stream_id, payload), network);
     }
 
     /// Ends the session, and prefers other daemons for the next.
@@ -268,7 +328,8 @@ impl Connection {
 
     /// Ends the session, and prefers this daemon for the next.
     pub(super) fn move_to(&mut self, daemon: Host, network: &mut Network) {
-        (self.preferred, self.avoided) = (Some(daemon), None);
+        self.preferred = Some(daemon);
+        self.avoided = None;
         self.close(network);
     }
 
@@ -280,7 +341,8 @@ impl Connection {
     }
 
     fn back_off(&mut self, network: &mut Network) {
-        self.state = State::Closed(network.now + network.random.within(self.pause_ms..2 * self.pause_ms));
-        self.pause_ms = MAX_PAUSE_MS.min(2 * self.pause_ms);
+        let delay_ms = network.random.within(self.backoff_ms..2 * self.backoff_ms);
+        self.state = State::Closed { dials_at: network.now + delay_ms };
+        self.backoff_ms = MAX_BACKOFF_MS.min(2 * self.backoff_ms);
     }
 }

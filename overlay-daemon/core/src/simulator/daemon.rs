@@ -1,94 +1,84 @@
-//! The shell around a [`Node`]: sockets, dialers, and the steps of stopping as in `src/run/daemon.rs`.
+//! A [`Node`] has no sockets and no clock, so it needs a shell. This one connects it to the simulated network, dials its
+//! peers, and stops it in the same steps as the daemon's `src/run/daemon.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock::Clock;
+use super::credentials::{daemon_name, grant, identity, is_daemon, principal};
 use super::dialer::{Dialer, HANDSHAKE_TIMEOUT_MS};
-use super::excuses::Retention;
-use super::ledger::Ledger;
-use super::network::{Heard, Host, Input, MAX_DAEMONS, Network, Socket};
+use super::ledger::{Ledger, Retention};
+use super::network::{Host, Input, Network, Socket};
+use super::process_set::ProcessSet;
 use crate::config::{
     DaemonConfig, Drain, FORMAT, KeyExchange, Peer, PeerIndex, PeerTable, PeersConfig, Profile, Tls, Token,
 };
 use crate::frame::{AppProto, Flags, Frame};
-use crate::grant::{Claims, Grant, LOCAL_SUBJECT, ObjectRights, Principal, SignedBy, TokenKey, ValueRights};
-use crate::identity::{Incarnation, SpiffeId, TenantId, TopicFilter};
+use crate::identity::Incarnation;
 use crate::message::MessageId;
 use crate::node::{NewSession, Node, Output, SessionId};
 use crate::readiness::{Condition, ReadinessReport};
 use crate::record::Record;
 use crate::transport::Transport;
 
+/// The defaults of a daemon. Its addresses and paths are never used.
 pub(super) fn default_config() -> DaemonConfig {
-    let any = "127.0.0.1:1".parse().unwrap();
+    let address = "127.0.0.1:1".parse().unwrap();
     let tls =
         Tls { certificate: "c".into(), key: "k".into(), ca: "a".into(), key_exchange: KeyExchange::RequireHybrid };
     let token = Token { keys: "k".into(), file: "t".into() };
-    DaemonConfig::with_defaults(Profile::Micronode, any, any, tls, token, "s".into())
-}
-
-fn name(host: Host) -> String {
-    format!("mesh-{host}")
-}
-
-fn identity(host: Host) -> SpiffeId {
-    format!("spiffe://example.org/ns/a/overlaynode/mesh/pod/{}", name(host)).parse().unwrap()
-}
-
-fn peer(host: &Host) -> Peer {
-    Peer { name: name(*host), address: host.to_string(), identity: identity(*host), transport: Transport::Tcp }
-}
-
-fn principal(host: Host) -> Principal {
-    if host < MAX_DAEMONS { Principal::Certificate(identity(host)) } else { Principal::Local }
-}
-
-/// A token that allows everything, and is valid whatever a clock says.
-fn grant(holder: Host) -> Grant {
-    let mesh = identity(0).without_pod();
-    let claims = Claims {
-        aud: mesh.clone(),
-        sub: if holder < MAX_DAEMONS { mesh.to_string() } else { LOCAL_SUBJECT.into() },
-        tenants: vec![TenantId(0), TenantId(1)],
-        publish: vec![TopicFilter::all()],
-        subscribe: vec![TopicFilter::all()],
-        objects: ObjectRights::default(),
-        values: ValueRights::all(),
-        admin: false,
-        nbf: 0,
-        exp: u64::MAX / 1000,
-    };
-    Grant::new(claims, SignedBy { key: TokenKey([7; 32]), generation: 1 }, &mesh, &principal(holder), 0).unwrap()
+    DaemonConfig::with_defaults(Profile::Micronode, address, address, tls, token, "s".into())
 }
 
 /// The peers file of a daemon. `newcomers` are those of the whole mesh.
 pub(super) fn peers_file(host: Host, peers: &BTreeSet<Host>, newcomers: &BTreeSet<Host>) -> PeersConfig {
-    let own_newcomers = newcomers.iter().filter(|other| **other == host || peers.contains(other));
+    let own_newcomers = newcomers.iter().copied().filter(|other| *other == host || peers.contains(other));
     PeersConfig {
         format: FORMAT,
-        name: name(host),
-        newcomers: own_newcomers.map(|other| name(*other)).collect(),
-        peers: peers.iter().map(peer).collect(),
+        name: daemon_name(host),
+        newcomers: own_newcomers.map(daemon_name).collect(),
+        peers: peers.iter().copied().map(peer_entry).collect(),
     }
 }
 
+fn peer_entry(host: Host) -> Peer {
+    Peer { name: daemon_name(host), address: host.to_string(), identity: identity(host), transport: Transport::Tcp }
+}
+
+fn dialer_for(peer: &Peer) -> Dialer {
+    Dialer::new(peer.address.parse().unwrap())
+}
+
+fn session_of(socket: Socket) -> SessionId {
+    SessionId(socket.0 as u64)
+}
+
+fn socket_of(session: SessionId) -> Socket {
+    Socket(session.0 as usize)
+}
+
+/// How far a daemon has come in stopping.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Running,
-    /// It got SIGTERM, and drains at this time.
-    Unready(u64),
-    /// It drains until this time at most.
-    Draining(u64),
+    /// It got SIGTERM and reports that it is not ready, but still serves.
+    Unready {
+        drains_at: u64,
+    },
+    /// It accepts no connections, and finishes what it has begun.
+    Draining {
+        deadline: u64,
+    },
     Stopped,
 }
 
-/// Frames that a daemon has sent to other daemons.
+/// What a daemon has sent to other daemons.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Traffic {
     /// Pings and their answers.
     pub(super) pings: u64,
+    /// All other frames.
     pub(super) others: u64,
-    /// The bytes of all of them.
+    /// The bytes of both kinds.
     pub(super) bytes: u64,
 }
 
@@ -96,16 +86,17 @@ pub(super) struct Daemon {
     pub(super) node: Node,
     pub(super) clock: Clock,
     pub(super) stage: Stage,
-    pub(super) heard: Heard,
+    /// The processes that it has heard of, including its own.
+    pub(super) heard: ProcessSet,
     pub(super) traffic: Traffic,
     host: Host,
     drain: Drain,
-    table: PeerTable,
+    peer_table: PeerTable,
     dialers: BTreeMap<PeerIndex, Dialer>,
     /// The host at the other end of each socket.
-    sockets: BTreeMap<Socket, Host>,
+    remote_hosts: BTreeMap<Socket, Host>,
     /// The peer whose gossip came last. If a publisher gets 200 now, that peer has confirmed its message.
-    last_speaker: Option<Host>,
+    last_gossip_from: Option<Host>,
 }
 
 impl Daemon {
@@ -117,30 +108,33 @@ impl Daemon {
         ledger: &mut Ledger,
     ) -> Self {
         let clock = Clock::new(&mut network.random);
-        let drain = config.drain.clone();
+        let incarnation = Incarnation(network.random.within(1..u64::MAX));
+        trace!(network, "daemon {host} starts as {incarnation:?} ({:x})", incarnation.0);
         let retention = Retention {
             ms: config.gossip.dedupe_window_ms,
             messages: config.gossip.dedupe_entries as usize,
             bytes: config.gossip.store_bytes,
         };
-        let incarnation = Incarnation(network.random.within(1..u64::MAX));
-        trace!(network, "daemon {host} starts as {incarnation:?} ({:x})", incarnation.0);
+        let own_process = ledger.handle_start(host, retention);
+
+        let drain = config.drain.clone();
         let mut node = Node::new(config, peers, identity(host), incarnation, clock.at(network.now).now);
         node.handle_readiness(ReadinessReport { ready: true, has_joined: false, conditions: Vec::new() }, false);
-        network.listen(host, true);
-        let table = PeerTable::new(&peers.peers);
+        network.listen(host);
+        let peer_table = PeerTable::new(&peers.peers);
+        let dialers = peer_table.iter().map(|(index, peer)| (index, dialer_for(peer))).collect();
         Self {
             node,
             clock,
             stage: Stage::Running,
-            heard: ledger.handle_start(host, retention),
+            heard: own_process,
             traffic: Traffic::default(),
             host,
             drain,
-            dialers: table.iter().map(|(index, peer)| (index, Dialer::new(peer.address.parse().unwrap()))).collect(),
-            table,
-            sockets: BTreeMap::new(),
-            last_speaker: None,
+            peer_table,
+            dialers,
+            remote_hosts: BTreeMap::new(),
+            last_gossip_from: None,
         }
     }
 
@@ -150,77 +144,99 @@ impl Daemon {
 
     /// Whether it dials a daemon, or still has a session with it.
     pub(super) fn is_linked_with(&self, other: Host) -> bool {
-        self.peers().chain(self.sockets.values().copied()).any(|peer| peer == other)
+        self.peers().any(|peer| peer == other) || self.remote_hosts.values().any(|remote| *remote == other)
     }
 
     pub(super) fn has_all_sessions(&self) -> bool {
         self.node.ready_peers() as usize == self.dialers.len()
     }
 
-    pub(super) fn set_peers(&mut self, file: &PeersConfig, now: u64) {
-        self.table.newcomers.clone_from(&file.newcomers);
-        for index in self.table.update(&file.peers) {
-            self.dialers.remove(&index);
-            self.dialers.extend(self.table.get(index).map(|peer| (index, Dialer::new(peer.address.parse().unwrap()))));
-        }
-        self.node.handle_peers(self.table.clone(), self.clock.at(now));
+    pub(super) fn is_starting(&self, now: u64) -> bool {
+        self.node.is_starting(self.clock.at(now).now)
     }
 
-    /// SIGTERM.
-    pub(super) fn terminate(&mut self, now: u64) {
-        if self.stage == Stage::Running {
-            let since_ms = self.clock.at(now).unix_ms;
-            let draining = Condition { name: "draining", ok: false, reason: "it is stopping".into(), since_ms };
-            self.node.handle_readiness(
-                ReadinessReport { ready: false, has_joined: false, conditions: vec![draining] },
-                false,
-            );
-            self.stage = Stage::Unready(now + self.drain.delay_ms);
+    /// Reloads the peers file.
+    pub(super) fn set_peers(&mut self, file: &PeersConfig, now: u64) {
+        self.peer_table.newcomers.clone_from(&file.newcomers);
+        let changed = self.peer_table.update(&file.peers);
+        for index in changed {
+            self.dialers.remove(&index);
+            if let Some(peer) = self.peer_table.get(index) {
+                self.dialers.insert(index, dialer_for(peer));
+            }
         }
+        self.node.handle_peers(self.peer_table.clone(), self.clock.at(now));
+    }
+
+    /// Handles SIGTERM.
+    pub(super) fn terminate(&mut self, now: u64) {
+        if self.stage != Stage::Running {
+            return;
+        }
+        let since_ms = self.clock.at(now).unix_ms;
+        let draining = Condition { name: "draining", ok: false, reason: "it is stopping".into(), since_ms };
+        let report = ReadinessReport { ready: false, has_joined: false, conditions: vec![draining] };
+        self.node.handle_readiness(report, false);
+        self.stage = Stage::Unready { drains_at: now + self.drain.delay_ms };
     }
 
     pub(super) fn poll_timeout(&self) -> Option<u64> {
-        let stage = match self.stage {
-            Stage::Unready(at) | Stage::Draining(at) => Some(at),
+        let next_stage = match self.stage {
+            Stage::Unready { drains_at } => Some(drains_at),
+            Stage::Draining { deadline } => Some(deadline),
             Stage::Running | Stage::Stopped => None,
         };
-        let node = self.node.poll_timeout().map(|at| self.clock.when(at));
-        self.dialers.values().filter_map(Dialer::poll_timeout).chain(stage).chain(node).min()
+        let next_dial = self.dialers.values().filter_map(Dialer::poll_timeout).min();
+        let node_timeout = self.node.poll_timeout().map(|at| self.clock.when(at));
+        [next_stage, next_dial, node_timeout].into_iter().flatten().min()
     }
 
     pub(super) fn handle(&mut self, input: Input, network: &mut Network, ledger: &mut Ledger) {
-        let time = self.clock.at(network.now);
         match input {
-            Input::Connected { socket, to, .. } => {
-                let dialer = self.dialers.iter_mut().find(|(_, dialer)| dialer.peer == to);
-                match dialer.and_then(|(index, dialer)| Some((*index, dialer.handle_connected(socket, network.now)?))) {
-                    Some((index, deadline)) => self.open(socket, to, Some(index), deadline, network),
-                    None => network.close(socket),
-                }
-            }
-            Input::DialFailed(to) => {
-                if let Some((index, dialer)) = self.dialers.iter_mut().find(|(_, dialer)| dialer.peer == to) {
-                    dialer.handle_failure(network);
-                    self.node.handle_dial_failed(*index, "no answer".into());
-                }
-            }
+            Input::Connected { socket, to, .. } => self.handle_connected(socket, to, network),
+            Input::DialFailed { caller: peer } => self.handle_dial_failed(peer, network),
             Input::Accepted { socket, from } if network.is_open(socket) => {
                 self.open(socket, from, None, network.now + HANDSHAKE_TIMEOUT_MS, network);
             }
-            Input::Frame(socket, frame, heard) if network.is_open(socket) => {
-                self.receive(socket, frame, heard, network)
+            Input::Frame { socket, frame, heard } if network.is_open(socket) => {
+                self.receive(socket, frame, heard, network);
             }
-            Input::Sent(socket) if network.is_open(socket) => self.node.handle_sent(session(socket), time.now),
+            Input::Sent(socket) if network.is_open(socket) => {
+                self.node.handle_sent(session_of(socket), self.clock.at(network.now).now);
+            }
             Input::Closed(socket) if network.is_open(socket) => self.close(socket, network),
             Input::Timeout => self.handle_timeout(network),
-            _ => {}
+            // This daemon has closed the socket meanwhile.
+            Input::Accepted { .. } | Input::Frame { .. } | Input::Sent(_) | Input::Closed(_) => {}
         }
         self.flush(network, ledger);
-        if matches!(self.stage, Stage::Draining(until) if self.node.is_drained() || until <= network.now) {
+        self.stop_if_drained(network, ledger);
+    }
+
+    fn stop_if_drained(&mut self, network: &mut Network, ledger: &mut Ledger) {
+        let Stage::Draining { deadline } = self.stage else { return };
+        if self.node.is_drained() || deadline <= network.now {
             self.node.handle_shutdown();
             self.flush(network, ledger);
             self.stage = Stage::Stopped;
         }
+    }
+
+    fn handle_connected(&mut self, socket: Socket, peer: Host, network: &mut Network) {
+        let Some((&index, dialer)) = self.dialers.iter_mut().find(|(_, dialer)| dialer.peer == peer) else {
+            network.close(socket);
+            return;
+        };
+        match dialer.handle_connected(socket, network.now) {
+            Some(hello_deadline) => self.open(socket, peer, Some(index), hello_deadline, network),
+            None => network.close(socket),
+        }
+    }
+
+    fn handle_dial_failed(&mut self, peer: Host, network: &mut Network) {
+        let Some((&index, dialer)) = self.dialers.iter_mut().find(|(_, dialer)| dialer.peer == peer) else { return };
+        dialer.handle_failure(network);
+        self.node.handle_dial_failed(index, "no answer".into());
     }
 
     fn handle_timeout(&mut self, network: &mut Network) {
@@ -228,89 +244,128 @@ impl Daemon {
         if self.node.poll_timeout().is_some_and(|at| at <= time.now) {
             self.node.handle_timeout(time);
         }
-        if matches!(self.stage, Stage::Unready(at) if at <= network.now) {
-            network.listen(self.host, false);
+        if matches!(self.stage, Stage::Unready { drains_at } if drains_at <= network.now) {
+            network.stop_listening(self.host);
             self.node.handle_drain();
-            self.stage = Stage::Draining(network.now + self.drain.timeout_ms);
+            self.stage = Stage::Draining { deadline: network.now + self.drain.timeout_ms };
         }
-        self.dialers.values_mut().for_each(|dialer| dialer.dial_if_due(self.host, network));
+        for dialer in self.dialers.values_mut() {
+            dialer.dial_if_due(self.host, network);
+        }
     }
 
-    fn open(&mut self, socket: Socket, other: Host, dialed: Option<PeerIndex>, deadline: u64, network: &mut Network) {
-        let new = NewSession {
-            principal: principal(other),
-            dialed_peer: dialed,
-            transport: (other < MAX_DAEMONS).then_some(Transport::Tcp),
-            ..NewSession::local(self.clock.at(deadline).now)
+    fn open(
+        &mut self,
+        socket: Socket,
+        remote: Host,
+        dialed_peer: Option<PeerIndex>,
+        hello_deadline: u64,
+        network: &mut Network,
+    ) {
+        let session = NewSession {
+            principal: principal(remote),
+            dialed_peer,
+            transport: is_daemon(remote).then_some(Transport::Tcp),
+            ..NewSession::local(self.clock.at(hello_deadline).now)
         };
-        self.sockets.insert(socket, other);
-        if !self.node.handle_open(session(socket), new, self.clock.at(network.now).now) {
+        self.remote_hosts.insert(socket, remote);
+        let is_admitted = self.node.handle_open(session_of(socket), session, self.clock.at(network.now).now);
+        if !is_admitted {
             self.close(socket, network);
         }
     }
 
-    fn receive(&mut self, socket: Socket, frame: Frame, heard: Heard, network: &Network) {
-        let from = self.sockets[&socket];
+    fn receive(&mut self, socket: Socket, frame: Frame, heard_by_sender: ProcessSet, network: &Network) {
+        let sender = self.remote_hosts[&socket];
         if frame.app == AppProto::GOSSIP && frame.flags == Flags::REQ {
-            (self.heard, self.last_speaker) = (self.heard | heard, Some(from));
+            self.heard.add(heard_by_sender);
+            self.last_gossip_from = Some(sender);
         }
-        let token = frame.flags.has(Flags::START).then(|| Ok(grant(from)));
-        self.node.handle_frame(session(socket), frame, token, self.clock.at(network.now));
+        let token = frame.flags.has(Flags::START).then(|| Ok(grant(sender)));
+        self.node.handle_frame(session_of(socket), frame, token, self.clock.at(network.now));
     }
 
     fn close(&mut self, socket: Socket, network: &mut Network) {
         network.close(socket);
-        if let Some(other) = self.sockets.remove(&socket) {
-            trace!(network, "daemon {} ends session {} with {other}", self.host, socket.0 / 2);
-            self.node.handle_disconnected(session(socket), "the connection was lost");
-            self.dialers.values_mut().for_each(|dialer| dialer.handle_closed(socket, network));
+        let Some(remote) = self.remote_hosts.remove(&socket) else { return };
+        trace!(network, "daemon {} ends session {} with {remote}", self.host, socket.0 / 2);
+        self.node.handle_disconnected(session_of(socket), "the connection was lost");
+        for dialer in self.dialers.values_mut() {
+            dialer.handle_closed(socket, network);
         }
     }
 
     /// Does what the node asks for, until it asks for nothing more.
     fn flush(&mut self, network: &mut Network, ledger: &mut Ledger) {
-        let now = self.clock.at(network.now).now;
         loop {
-            while let Some((id, frames)) = self.node.poll_transmit(now) {
-                let socket = Socket(id.0 as usize);
-                frames.iter().for_each(|frame| self.observe(self.sockets[&socket], frame, network, ledger));
-                if network.send(socket, frames, self.heard) {
-                    self.node.handle_sent(id, now);
-                }
-            }
+            self.transmit(network, ledger);
             let Some(output) = self.node.poll_output() else { return };
-            match output {
-                Output::Close(id) => self.close(Socket(id.0 as usize), network),
-                Output::PauseReading(id, until) => network.pause_reading(Socket(id.0 as usize), self.clock.when(until)),
-                Output::PeerStatus { peer, connected } => {
-                    trace!(network, "daemon {} has a session with {:?}: {connected}", self.host, self.host_of(peer));
-                    self.dialers.entry(peer).and_modify(|dialer| dialer.is_connected = connected);
-                }
-                Output::Rejected(reason) => trace!(network, "daemon {} rejects: {reason:?}", self.host),
-                _ => {}
+            self.handle_output(output, network);
+        }
+    }
+
+    fn transmit(&mut self, network: &mut Network, ledger: &mut Ledger) {
+        let now = self.clock.at(network.now).now;
+        while let Some((session, frames)) = self.node.poll_transmit(now) {
+            let socket = socket_of(session);
+            for frame in &frames {
+                let receiver = self.remote_hosts[&socket];
+                self.trace_frame(receiver, frame, network);
+                self.record_frame(receiver, frame, ledger);
+            }
+            let is_taken = network.send(socket, frames, self.heard);
+            if is_taken {
+                self.node.handle_sent(session, now);
             }
         }
     }
 
-    fn host_of(&self, peer: PeerIndex) -> Option<Host> {
-        self.dialers.get(&peer).map(|dialer| dialer.peer)
+    fn handle_output(&mut self, output: Output, network: &mut Network) {
+        match output {
+            Output::Close(session) => self.close(socket_of(session), network),
+            Output::PauseReading(session, until) => network.pause_reading(socket_of(session), self.clock.when(until)),
+            Output::PeerStatus { peer, connected } => {
+                let peer_host = self.dialers.get(&peer).map(|dialer| dialer.peer);
+                trace!(network, "daemon {} has a session with {peer_host:?}: {connected}", self.host);
+                if let Some(dialer) = self.dialers.get_mut(&peer) {
+                    dialer.is_connected = connected;
+                }
+            }
+            Output::Rejected(reason) => trace!(network, "daemon {} rejects: {reason:?}", self.host),
+            _ => {}
+        }
     }
 
-    fn observe(&mut self, to: Host, frame: &Frame, network: &Network, ledger: &mut Ledger) {
-        if super::trace_level() > 1 && frame.app != AppProto::CONTROL {
-            let record = Record::decode(frame.payload.clone()).filter(|_| !frame.flags.has(Flags::START));
-            let text = record.map_or_else(|| format!("{} {:?}", frame.code, frame.payload), |r| format!("{r:?}"));
-            trace!(network, "  {} > {to}: {text:.900}", self.host);
+    fn trace_frame(&self, receiver: Host, frame: &Frame, network: &Network) {
+        if super::trace_level() < 2 || frame.app == AppProto::CONTROL {
+            return;
         }
-        if to < MAX_DAEMONS {
-            *if frame.app == AppProto::CONTROL { &mut self.traffic.pings } else { &mut self.traffic.others } += 1;
+        let text = match Record::decode(frame.payload.clone()) {
+            Some(record) if !frame.flags.has(Flags::START) => format!("{record:?}"),
+            _ => format!("{} {:?}", frame.code, frame.payload),
+        };
+        trace!(network, "  {} > {receiver}: {text:.900}", self.host);
+    }
+
+    /// Counts a frame for a peer, or tells the ledger who holds a message that a frame accepts.
+    fn record_frame(&mut self, receiver: Host, frame: &Frame, ledger: &mut Ledger) {
+        if is_daemon(receiver) {
+            if frame.app == AppProto::CONTROL {
+                self.traffic.pings += 1;
+            } else {
+                self.traffic.others += 1;
+            }
             self.traffic.bytes += frame.wire_len() as u64;
-        } else if let (AppProto::PUBSUB, 200, Ok(id)) = (frame.app, frame.code, frame.payload[..].try_into()) {
-            ledger.handle_holders(MessageId(id), self.host, self.last_speaker);
+        } else if let Some(id) = accepted_message(frame) {
+            ledger.handle_confirmed(id, self.host, self.last_gossip_from);
         }
     }
 }
 
-fn session(socket: Socket) -> SessionId {
-    SessionId(socket.0 as u64)
+/// The id of the message, if this frame tells a publisher that one is accepted.
+fn accepted_message(frame: &Frame) -> Option<MessageId> {
+    if frame.app != AppProto::PUBSUB || frame.code != 200 {
+        return None;
+    }
+    frame.payload[..].try_into().ok().map(MessageId)
 }

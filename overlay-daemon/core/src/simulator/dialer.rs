@@ -1,54 +1,71 @@
-//! When a daemon dials a peer, as in `src/dial/schedule.rs`.
+//! How soon a mesh recovers depends on when its daemons dial again. That schedule is not part of the core, so this
+//! module mirrors the daemon's `src/dial/schedule.rs`: exponential backoff with jitter, which a stable session resets.
 
 use super::network::{Host, Network, Socket};
 
 pub(super) const HANDSHAKE_TIMEOUT_MS: u64 = 3_000;
-const MIN_PAUSE_MS: u64 = 100;
-const MAX_PAUSE_MS: u64 = 10_000;
+const MIN_BACKOFF_MS: u64 = 100;
+const MAX_BACKOFF_MS: u64 = 10_000;
 const STABLE_AFTER_MS: u64 = 10_000;
 
+#[derive(Clone, Copy)]
+struct DialedSession {
+    socket: Socket,
+    began_at: u64,
+}
+
+/// Dials one peer whenever there is no session with it.
 pub(super) struct Dialer {
     pub(super) peer: Host,
     /// Whether there is a session with the peer, whichever side dialed it.
     pub(super) is_connected: bool,
     /// The deadline of the dial that is under way.
     dialing_until: Option<u64>,
-    not_before: u64,
-    pause_ms: u64,
-    /// The newest dialed session, and when it began.
-    newest: Option<(Socket, u64)>,
+    next_dial_at: u64,
+    backoff_ms: u64,
+    newest_session: Option<DialedSession>,
 }
 
 impl Dialer {
     pub(super) fn new(peer: Host) -> Self {
-        Self { peer, is_connected: false, dialing_until: None, not_before: 0, pause_ms: MIN_PAUSE_MS, newest: None }
+        Self {
+            peer,
+            is_connected: false,
+            dialing_until: None,
+            next_dial_at: 0,
+            backoff_ms: MIN_BACKOFF_MS,
+            newest_session: None,
+        }
     }
 
     pub(super) fn poll_timeout(&self) -> Option<u64> {
-        (!self.is_connected && self.dialing_until.is_none()).then_some(self.not_before)
+        let needs_dial = !self.is_connected && self.dialing_until.is_none();
+        needs_dial.then_some(self.next_dial_at)
     }
 
-    pub(super) fn dial_if_due(&mut self, own: Host, network: &mut Network) {
+    pub(super) fn dial_if_due(&mut self, from: Host, network: &mut Network) {
         if self.poll_timeout().is_some_and(|at| at <= network.now) {
             self.dialing_until = Some(network.now + HANDSHAKE_TIMEOUT_MS);
-            network.dial(own, self.peer, vec![self.peer], HANDSHAKE_TIMEOUT_MS);
+            network.dial(from, self.peer, vec![self.peer], HANDSHAKE_TIMEOUT_MS);
         }
     }
 
-    /// Returns when HELLO must be answered. None if an earlier dialer of this peer asked for the connection.
+    /// Takes a new connection, and returns the deadline for the answer to HELLO. Returns None if this dialer did not ask
+    /// for the connection, because it has replaced the one that did.
     pub(super) fn handle_connected(&mut self, socket: Socket, now: u64) -> Option<u64> {
-        self.not_before = self.dialing_until.take()?;
-        self.newest = Some((socket, now));
-        Some(self.not_before)
+        let deadline = self.dialing_until.take()?;
+        self.next_dial_at = deadline;
+        self.newest_session = Some(DialedSession { socket, began_at: now });
+        Some(deadline)
     }
 
     pub(super) fn handle_closed(&mut self, socket: Socket, network: &mut Network) {
-        if let Some((_, began)) = self.newest.take_if(|(newest, _)| *newest == socket) {
-            if network.now - began >= STABLE_AFTER_MS {
-                self.pause_ms = MIN_PAUSE_MS;
-            }
-            self.back_off(network);
+        let Some(session) = self.newest_session.filter(|session| session.socket == socket) else { return };
+        self.newest_session = None;
+        if network.now - session.began_at >= STABLE_AFTER_MS {
+            self.backoff_ms = MIN_BACKOFF_MS;
         }
+        self.back_off(network);
     }
 
     pub(super) fn handle_failure(&mut self, network: &mut Network) {
@@ -57,7 +74,7 @@ impl Dialer {
     }
 
     fn back_off(&mut self, network: &mut Network) {
-        self.not_before = network.now + network.random.within(self.pause_ms..2 * self.pause_ms);
-        self.pause_ms = MAX_PAUSE_MS.min(2 * self.pause_ms);
+        self.next_dial_at = network.now + network.random.within(self.backoff_ms..2 * self.backoff_ms);
+        self.backoff_ms = MAX_BACKOFF_MS.min(2 * self.backoff_ms);
     }
 }

@@ -1,32 +1,15 @@
-//! Why an application may lack a message. Each excuse covers single messages, by what has really happened to them.
+//! A mesh that answered every difficulty with a gap would never lose anything silently, and would be useless. So a
+//! missing message needs an excuse, which is decided for that one message from what has really happened to it.
+//!
+//! A [`Loss`] excuses it if the application also got a gap. An [`Exemption`] excuses it without one.
 
-use super::ledger::{DELAY_MS, Gaps, Ledger, Serial};
-use super::network::Heard;
-
-/// What the smallest log of a mesh keeps.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Retention {
-    pub(super) ms: u64,
-    pub(super) messages: usize,
-    pub(super) bytes: u64,
-}
-
-impl Retention {
-    pub(super) const UNLIMITED: Self = Self { ms: u64::MAX, messages: usize::MAX, bytes: u64::MAX };
-
-    pub(super) fn min(self, other: Self) -> Self {
-        Self {
-            ms: self.ms.min(other.ms),
-            messages: self.messages.min(other.messages),
-            bytes: self.bytes.min(other.bytes),
-        }
-    }
-}
+use super::ledger::{DELAY_MS, Gaps, Ledger, MessageIndex};
+use super::process_set::ProcessSet;
 
 /// Bytes that a log needs for a message besides its payload, at most.
 const ENTRY_BYTES: u64 = 1_024;
 
-/// Why the mesh may be unable to deliver a message. A gap stands only for messages that have such a cause when it comes.
+/// Why the mesh may be unable to deliver a message. A gap covers only the messages that have such a cause when it comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
     /// It is older than the retention.
@@ -39,7 +22,7 @@ pub(super) enum Loss {
     Overtaken,
 }
 
-/// The limits of completeness in `docs/promises.md`: why an application may lack a message without a gap.
+/// Why an application may lack a message without a gap. These are the limits of completeness in `docs/promises.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exemption {
     /// Both holders have ended, and nobody has heard of either.
@@ -53,104 +36,52 @@ pub(super) enum Exemption {
 
 impl Ledger {
     /// Why a message that was sent may be lost by now.
-    pub(super) fn loss(&self, serial: Serial, now: u64) -> Option<Loss> {
-        let message = &self.messages[serial];
+    pub(super) fn loss(&self, index: MessageIndex, now: u64) -> Option<Loss> {
+        let message = &self.messages[index];
         let sent_at = message.sent_at?;
         if now - sent_at >= self.retention.ms {
-            Some(Loss::Expired)
-        } else if self.is_evicted(message.disturbed_since.unwrap_or(sent_at).min(sent_at)) {
-            Some(Loss::Evicted)
-        } else if message.accepted_at.is_some() && message.holders & self.living == 0 {
-            Some(Loss::HoldersEnded)
-        } else {
-            self.is_overtaken(serial, sent_at).then_some(Loss::Overtaken)
+            return Some(Loss::Expired);
         }
-    }
-
-    /// Whether the messages from `since` on fill a log. After a disturbance, a log gets those of that time in any order.
-    fn is_evicted(&self, since: u64) -> bool {
-        let since = since.saturating_sub(DELAY_MS);
-        let later = || self.messages.iter().filter(|message| message.sent_at >= Some(since));
-        let bytes: u64 = later().map(|message| message.size as u64 + ENTRY_BYTES).sum();
-        later().count() >= self.retention.messages || bytes >= self.retention.bytes
-    }
-
-    fn is_overtaken(&self, serial: Serial, sent_at: u64) -> bool {
-        let publisher = self.messages[serial].publisher;
-        let mut later = self.messages[serial + 1..].iter().filter(|message| message.publisher == publisher);
-        // Within one origin's count, no message passes another.
-        later.any(|message| message.sent_at.is_some()) && self.has_moved_since(publisher, sent_at)
-    }
-
-    /// Why an application may lack a message silently, if it has heard of these processes.
-    pub(super) fn exemption(&self, serial: Serial, heard: Heard) -> Option<Exemption> {
-        let holders = self.messages[serial].holders;
-        let unheard = holders & !(self.heard_by_survivors | heard);
-        if self.gaps != Gaps::Allowed || holders & self.living != 0 {
-            None
-        } else if unheard == holders {
-            Some(Exemption::UnheardHolders)
-        } else {
-            (unheard & self.after_drain != 0).then_some(Exemption::UnheardSuccessor)
+        // A log gets the messages of a disturbance in any order, so even an earlier one can evict this one.
+        let competes_since = message.disturbed_since.unwrap_or(sent_at).min(sent_at);
+        if self.is_log_filled_since(competes_since.saturating_sub(DELAY_MS)) {
+            return Some(Loss::Evicted);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::clock::Drift;
-    use super::super::witness::Witness;
-    use super::*;
-    use crate::message::MessageId;
-
-    const RETENTION: Retention = Retention { ms: 30_000, ..Retention::UNLIMITED };
-
-    /// An application that began at 0, and lacks a message that two daemons accepted at 10 s.
-    fn lacking_one() -> (Witness, Ledger) {
-        let mut ledger = Ledger::new(Gaps::Allowed);
-        ledger.heard_by_survivors = ledger.handle_start(0, RETENTION) | ledger.handle_start(1, RETENTION);
-        let mut witness = Witness::new("it".to_owned(), &["news"]);
-        witness.handle_first_position(0, 0, &mut ledger);
-        let serial = ledger.add("news", 1, 16);
-        ledger.handle_sent(serial, 10_000);
-        ledger.handle_holders(MessageId([0; 32]), 0, Some(1));
-        ledger.handle_accepted(serial, MessageId([0; 32]), 10_000);
-        (witness, ledger)
+        if message.accepted_at.is_some() && !message.holders.overlaps(self.living) {
+            return Some(Loss::HoldersEnded);
+        }
+        self.may_be_overtaken(index, sent_at).then_some(Loss::Overtaken)
     }
 
-    fn judge_after_gap(at: u64) -> u64 {
-        let (mut witness, mut ledger) = lacking_one();
-        witness.handle_gap(None, 0, at, &mut ledger);
-        witness.handle_state(true, 60_000, &mut ledger);
-        ledger.tally.reported
+    /// Whether the messages that were sent from this time on are enough to fill the smallest log.
+    fn is_log_filled_since(&self, since: u64) -> bool {
+        let mut messages = 0;
+        let mut bytes = 0;
+        for message in self.messages.iter().filter(|message| message.sent_at >= Some(since)) {
+            messages += 1;
+            bytes += message.size as u64 + ENTRY_BYTES;
+        }
+        messages >= self.retention.messages || bytes >= self.retention.bytes
     }
 
-    #[test]
-    fn a_gap_stands_for_a_message_that_has_expired() {
-        assert_eq!(judge_after_gap(40_000), 1);
+    /// One daemon keeps a publisher's messages in order. So a later message can pass only if the publisher has moved.
+    fn may_be_overtaken(&self, index: MessageIndex, sent_at: u64) -> bool {
+        let publisher = self.messages[index].publisher;
+        let later = &self.messages[index + 1..];
+        let has_successor = later.iter().any(|message| message.publisher == publisher && message.sent_at.is_some());
+        has_successor && self.has_moved_since(publisher, sent_at)
     }
 
-    #[test]
-    #[should_panic(expected = "is current, and lacks")]
-    fn a_gap_does_not_stand_for_a_message_that_is_lost_only_later() {
-        judge_after_gap(39_999);
-    }
-
-    fn judge_after_clock_was_set_back(back_ms: u64) -> u64 {
-        let (mut witness, mut ledger) = lacking_one();
-        witness.handle_drift(Drift { back_ms, ahead_ms: 0 }, 5_000, 20_000);
-        witness.handle_state(true, 60_000, &mut ledger);
-        ledger.tally.exempt
-    }
-
-    #[test]
-    fn a_clock_that_was_set_back_excuses_the_messages_that_it_skips() {
-        assert_eq!(judge_after_clock_was_set_back(5_000), 1);
-    }
-
-    #[test]
-    #[should_panic(expected = "is current, and lacks")]
-    fn a_clock_that_was_set_back_excuses_no_later_message() {
-        judge_after_clock_was_set_back(4_999);
+    /// Why an application may lack a message without a gap.
+    pub(super) fn exemption(&self, index: MessageIndex, heard_by_application: ProcessSet) -> Option<Exemption> {
+        let holders = self.messages[index].holders;
+        if self.gaps != Gaps::Allowed || holders.overlaps(self.living) {
+            return None;
+        }
+        let unheard = holders.without(self.heard_by_survivors).without(heard_by_application);
+        if unheard == holders {
+            return Some(Exemption::UnheardHolders);
+        }
+        unheard.overlaps(self.started_after_drain).then_some(Exemption::UnheardSuccessor)
     }
 }

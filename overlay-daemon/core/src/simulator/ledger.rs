@@ -1,115 +1,111 @@
-//! What really happened: the messages, the faults, and how much of it was checked.
+//! The checks must not take the mesh's word for what has happened. So the simulator keeps the ground truth itself:
+//! every message, every daemon process, and every fault.
+//!
+//! A *disturbance* begins with a cut, a pause or the crash of a machine. It lasts until the mesh has been whole for
+//! [`RECOVERY_MS`].
 
 use std::collections::BTreeMap;
 
-use super::excuses::Retention;
-use super::network::{Heard, Host, MAX_DAEMONS};
+use super::coverage::Coverage;
+use super::network::{Host, MAX_DAEMONS};
+use super::process_set::ProcessSet;
 use crate::message::MessageId;
 
 /// A subscription that is current has everything that was accepted more than this long ago.
 pub(super) const CURRENT_MS: u64 = 10_000;
 /// This long after the network is whole, every subscription is current.
 pub(super) const RECOVERY_MS: u64 = 30_000;
-/// The mesh's delay: how long a message or a client may be on its way while the network is whole.
+/// How long a message or a client may be on its way while the network is whole.
 pub(super) const DELAY_MS: u64 = 3_000;
 
-/// The index of a message among all of a simulation.
-pub(super) type Serial = usize;
+/// The index of a message in [`Ledger::messages`].
+pub(super) type MessageIndex = usize;
 
 #[derive(Debug)]
 pub(super) struct Message {
     pub(super) topic: &'static str,
+    /// The nonce of its publisher.
     pub(super) publisher: u64,
     pub(super) size: usize,
     /// When it first left its publisher.
     pub(super) sent_at: Option<u64>,
-    /// When the disturbance began during which it was sent.
+    /// If it was sent during a disturbance, when that began.
     pub(super) disturbed_since: Option<u64>,
     pub(super) accepted_at: Option<u64>,
     /// The process that accepted it, and the one that confirmed it.
-    pub(super) holders: Heard,
+    pub(super) holders: ProcessSet,
 }
 
-/// How much the checker has judged.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tally {
-    /// Pairs of an application and a message that it had to have.
-    pub(super) delivered: u64,
-    pub(super) reported: u64,
-    /// Those that it lacks silently, each with an [`super::excuses::Exemption`].
-    pub(super) exempt: u64,
-    pub(super) gaps: u64,
-    /// Gaps that say how many messages were lost.
-    pub(super) counted_gaps: u64,
-    /// Old messages that a new subscription must not get, and did not.
-    pub(super) history: u64,
-    pub(super) resumptions: u64,
-    /// Times at which an application had to say that it is current, or that it is not.
-    pub(super) current: u64,
-    pub(super) not_current: u64,
-    /// Positions in a settled mesh of five.
-    pub(super) short_positions: u64,
-    pub(super) idle_pings: u64,
+/// The limits of a daemon's log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Retention {
+    pub(super) ms: u64,
+    pub(super) messages: usize,
+    pub(super) bytes: u64,
 }
 
-impl std::ops::AddAssign for Tally {
-    fn add_assign(&mut self, other: Self) {
-        self.delivered += other.delivered;
-        self.reported += other.reported;
-        self.exempt += other.exempt;
-        self.gaps += other.gaps;
-        self.counted_gaps += other.counted_gaps;
-        self.history += other.history;
-        self.resumptions += other.resumptions;
-        self.current += other.current;
-        self.not_current += other.not_current;
-        self.short_positions += other.short_positions;
-        self.idle_pings += other.idle_pings;
+impl Retention {
+    pub(super) const UNLIMITED: Self = Self { ms: u64::MAX, messages: usize::MAX, bytes: u64::MAX };
+
+    fn min(self, other: Self) -> Self {
+        Self {
+            ms: self.ms.min(other.ms),
+            messages: self.messages.min(other.messages),
+            bytes: self.bytes.min(other.bytes),
+        }
     }
 }
 
-/// Which gaps a scenario can explain.
+/// Which gaps a scenario allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gaps {
     Never,
-    /// Only on the topic of a publisher that moved across a cut.
+    /// Only on the topic of a publisher that has moved across a cut.
     AfterMoves,
     Allowed,
 }
 
-struct Move {
-    publisher: u64,
-    topic: &'static str,
-    from: Host,
-    to: Host,
-    at: u64,
+/// A publisher has gone on at another daemon.
+pub(super) struct PublisherMove {
+    pub(super) publisher: u64,
+    pub(super) topic: &'static str,
+    pub(super) from: Host,
+    pub(super) to: Host,
+    pub(super) at: u64,
 }
 
+/// The ground truth of a simulation.
 pub(super) struct Ledger {
     pub(super) messages: Vec<Message>,
-    /// The accepted messages, in the order of their answers.
-    pub(super) accepted: Vec<Serial>,
-    pub(super) gaps: Gaps,
-    pub(super) tally: Tally,
-    pub(super) retention: Retention,
+    /// The accepted messages, in the order in which their publishers got the answers.
+    pub(super) accepted: Vec<MessageIndex>,
+    /// The holders of each message that a daemon has accepted. The answer may still be on its way to the publisher.
+    holders: BTreeMap<MessageId, ProcessSet>,
+    moves: Vec<PublisherMove>,
+
     /// The processes that run.
-    pub(super) living: Heard,
-    /// What the living daemons have heard of, themselves included.
-    pub(super) heard_by_survivors: Heard,
-    /// When the cuts and pauses began from which the mesh may not have recovered yet.
-    pub(super) disturbed_since: Option<u64>,
-    /// The last time at which one daemon was hidden from another.
-    pub(super) hidden_at: [[Option<u64>; MAX_DAEMONS]; MAX_DAEMONS],
-    /// The bit of the latest process of each daemon.
-    processes: [Heard; MAX_DAEMONS],
+    pub(super) living: ProcessSet,
+    /// The processes that any running daemon has heard of, including the running ones.
+    pub(super) heard_by_survivors: ProcessSet,
+    /// The processes that have drained before they ended.
+    drained: ProcessSet,
+    /// The processes whose predecessor on the same host has drained.
+    pub(super) started_after_drain: ProcessSet,
+    /// The latest process of each daemon.
+    latest_process: [ProcessSet; MAX_DAEMONS],
     starts: u32,
-    /// The processes that have drained, and those that have followed one of these.
-    drained: Heard,
-    pub(super) after_drain: Heard,
-    holders: BTreeMap<MessageId, Heard>,
-    moves: Vec<Move>,
-    /// When each cut or pause began that followed another before the mesh had recovered.
+    /// The lowest limits that any daemon has had.
+    pub(super) retention: Retention,
+
+    /// When the present disturbance began.
+    pub(super) disturbed_since: Option<u64>,
+    /// When each cut began that was not the first of its disturbance.
     further_cuts: Vec<u64>,
+    /// `last_unreachable_at[from][to]` is the last time at which no path led from one daemon to the other.
+    pub(super) last_unreachable_at: [[Option<u64>; MAX_DAEMONS]; MAX_DAEMONS],
+
+    pub(super) gaps: Gaps,
+    pub(super) coverage: Coverage,
 }
 
 impl Ledger {
@@ -117,42 +113,47 @@ impl Ledger {
         Self {
             messages: Vec::new(),
             accepted: Vec::new(),
-            gaps,
-            tally: Tally::default(),
-            retention: Retention::UNLIMITED,
-            living: 0,
-            heard_by_survivors: 0,
-            disturbed_since: None,
-            hidden_at: Default::default(),
-            processes: Default::default(),
-            starts: 0,
-            drained: 0,
-            after_drain: 0,
             holders: BTreeMap::new(),
             moves: Vec::new(),
+            living: ProcessSet::EMPTY,
+            heard_by_survivors: ProcessSet::EMPTY,
+            drained: ProcessSet::EMPTY,
+            started_after_drain: ProcessSet::EMPTY,
+            latest_process: Default::default(),
+            starts: 0,
+            retention: Retention::UNLIMITED,
+            disturbed_since: None,
             further_cuts: Vec::new(),
+            last_unreachable_at: Default::default(),
+            gaps,
+            coverage: Coverage::default(),
         }
     }
 
-    /// Returns the bit of a new process. Bits are used again in long runs, which only exempts fewer messages.
-    pub(super) fn handle_start(&mut self, daemon: Host, retention: Retention) -> Heard {
-        self.retention = self.retention.min(retention);
-        let before = std::mem::replace(&mut self.processes[daemon], 1 << (self.starts % Heard::BITS));
-        self.after_drain |= self.processes[daemon] * Heard::from(before & self.drained != 0);
+    /// Records the start of a daemon. Returns its new process.
+    pub(super) fn handle_start(&mut self, daemon: Host, retention: Retention) -> ProcessSet {
+        let process = ProcessSet::single(self.starts);
         self.starts += 1;
-        self.living |= self.processes[daemon];
-        self.processes[daemon]
-    }
-
-    pub(super) fn handle_end(&mut self, daemon: Host) {
-        self.living &= !self.processes[daemon];
+        let predecessor = self.latest_process[daemon];
+        if predecessor.overlaps(self.drained) {
+            self.started_after_drain.add(process);
+        }
+        self.latest_process[daemon] = process;
+        self.living.add(process);
+        self.retention = self.retention.min(retention);
+        process
     }
 
     pub(super) fn handle_drained(&mut self, daemon: Host) {
-        self.drained |= self.processes[daemon];
+        self.drained.add(self.latest_process[daemon]);
     }
 
-    pub(super) fn add(&mut self, topic: &'static str, publisher: u64, size: usize) -> Serial {
+    pub(super) fn handle_end(&mut self, daemon: Host) {
+        self.living = self.living.without(self.latest_process[daemon]);
+    }
+
+    /// Records a message that has not been sent yet.
+    pub(super) fn add_message(&mut self, topic: &'static str, publisher: u64, size: usize) -> MessageIndex {
         self.messages.push(Message {
             topic,
             publisher,
@@ -160,61 +161,80 @@ impl Ledger {
             sent_at: None,
             disturbed_since: None,
             accepted_at: None,
-            holders: 0,
+            holders: ProcessSet::EMPTY,
         });
         self.messages.len() - 1
     }
 
-    pub(super) fn handle_sent(&mut self, serial: Serial, now: u64) {
-        let message = &mut self.messages[serial];
+    /// Records that a publisher sends a message, or repeats it.
+    pub(super) fn handle_sent(&mut self, index: MessageIndex, now: u64) {
+        let message = &mut self.messages[index];
         message.sent_at.get_or_insert(now);
         message.disturbed_since = message.disturbed_since.or(self.disturbed_since);
     }
 
-    pub(super) fn handle_holders(&mut self, id: MessageId, origin: Host, peer: Option<Host>) {
-        self.holders.insert(id, self.processes[origin] | peer.map_or(0, |peer| self.processes[peer]));
+    /// Records that the daemon `origin` answers a publisher with 200.
+    pub(super) fn handle_confirmed(&mut self, id: MessageId, origin: Host, confirmer: Option<Host>) {
+        let mut holders = self.latest_process[origin];
+        if let Some(confirmer) = confirmer {
+            holders.add(self.latest_process[confirmer]);
+        }
+        self.holders.insert(id, holders);
     }
 
-    pub(super) fn handle_accepted(&mut self, serial: Serial, id: MessageId, now: u64) {
-        let message = &mut self.messages[serial];
-        (message.accepted_at, message.holders) = (Some(now), self.holders[&id]);
-        self.accepted.push(serial);
+    /// Records that this answer has reached the publisher.
+    pub(super) fn handle_accepted(&mut self, index: MessageIndex, id: MessageId, now: u64) {
+        let message = &mut self.messages[index];
+        message.accepted_at = Some(now);
+        message.holders = self.holders[&id];
+        self.accepted.push(index);
     }
 
-    pub(super) fn handle_move(&mut self, publisher: u64, topic: &'static str, from: Host, to: Host, at: u64) {
-        self.moves.push(Move { publisher, topic, from, to, at });
+    pub(super) fn handle_move(&mut self, moved: PublisherMove) {
+        self.moves.push(moved);
     }
 
-    /// Whether a publisher has gone on at another process since that time.
     pub(super) fn has_moved_since(&self, publisher: u64, since: u64) -> bool {
         self.moves.iter().any(|moved| moved.publisher == publisher && moved.at >= since)
     }
 
-    /// A cut, a pause or a silent crash begins.
+    /// Records a cut, or a fault that looks like one: a pause, or the crash of a machine.
     pub(super) fn handle_cut(&mut self, now: u64) {
-        if *self.disturbed_since.get_or_insert(now) < now {
-            self.further_cuts.push(now);
+        match self.disturbed_since {
+            None => self.disturbed_since = Some(now),
+            Some(since) if since < now => self.further_cuts.push(now),
+            Some(_) => {}
         }
     }
 
-    /// When a subscription must have noticed what was hidden from it at `since`. A further cut can hold back the news
-    /// of the first, and is itself noticed only by its silence.
+    /// The deadline by which a subscription must know of something that happened at `since`, or stop being current.
+    ///
+    /// That is normally [`CURRENT_MS`] later. But a further cut can hold back the news of the first, and is itself
+    /// noticed only by its silence. With cuts at 0 s and at 8 s, the deadline for time 0 is 18 s.
     pub(super) fn noticed_by(&self, since: u64) -> u64 {
-        let extend =
-            |deadline: u64, cut: &u64| if *cut <= deadline { deadline.max(cut + CURRENT_MS) } else { deadline };
-        self.further_cuts.iter().fold(since + CURRENT_MS, extend)
+        let mut deadline = since + CURRENT_MS;
+        for &cut_at in &self.further_cuts {
+            if cut_at <= deadline {
+                deadline = deadline.max(cut_at + CURRENT_MS);
+            }
+        }
+        deadline
     }
 
-    /// Whether the scenario explains a gap on a topic for which `concerns` is true.
-    pub(super) fn explains_gap(&self, concerns: impl Fn(&str) -> bool) -> bool {
-        // Daemons are apart until they have dialed each other again.
-        let is_across = |Move { from, to, at, .. }: &Move| {
-            self.hidden_at[*from][*to].max(self.hidden_at[*to][*from]).is_some_and(|hidden| *at <= hidden + RECOVERY_MS)
-        };
+    /// Whether the scenario allows a gap on any of the topics that `is_in_scope` selects.
+    pub(super) fn allows_gap(&self, is_in_scope: impl Fn(&str) -> bool) -> bool {
         match self.gaps {
             Gaps::Never => false,
-            Gaps::AfterMoves => self.moves.iter().any(|moved| concerns(moved.topic) && is_across(moved)),
+            Gaps::AfterMoves => self.moves.iter().any(|moved| is_in_scope(moved.topic) && self.crosses_cut(moved)),
             Gaps::Allowed => true,
         }
+    }
+
+    /// Whether a publisher has moved between daemons that were apart. After a cut, they stay apart until they have
+    /// dialed each other again.
+    fn crosses_cut(&self, moved: &PublisherMove) -> bool {
+        let forward = self.last_unreachable_at[moved.from][moved.to];
+        let backward = self.last_unreachable_at[moved.to][moved.from];
+        forward.max(backward).is_some_and(|apart_at| moved.at <= apart_at + RECOVERY_MS)
     }
 }

@@ -1,12 +1,17 @@
-//! Simulates whole meshes with their clients, and checks that every application has everything or knows that it may
-//! not. It runs the real [`crate::node::Node`] and [`crate::subscriber`], and judges only by what applications see.
+//! A deterministic simulator of whole meshes and their clients.
 //!
-//! A seed decides everything, and the clock jumps to the next event.
+//! The mesh promises that a subscriber has every message, or is told that it may lack some. What breaks that promise
+//! is usually a rare order of crashes, partitions and restarts, which a test with real processes seldom meets and
+//! cannot repeat. So the simulator runs the real [`crate::node::Node`] and [`crate::subscriber`] on a simulated network.
+//! A seed decides everything, and the clock jumps to the next event. The checks compare what applications were told
+//! with what really happened, and never trust a daemon's own bookkeeping.
 //!
 //! | Variable | Effect |
 //! | --- | --- |
 //! | `OVERLAY_SEEDS=FIRST..END` | runs the random scenarios with these seeds |
 //! | `OVERLAY_TRACE=1` | prints faults, sessions and what applications see; `2` adds the records that daemons send |
+//!
+//! A time without a type is in milliseconds since the simulation began.
 
 /// Prints a line with the time, if `OVERLAY_TRACE` is set.
 macro_rules! trace {
@@ -17,14 +22,21 @@ macro_rules! trace {
     };
 }
 
+// The environment.
 mod random;
-mod network;
 mod clock;
+mod process_set;
+mod network;
+
+// What really happened, and the checks of one application.
+mod coverage;
 mod ledger;
 mod excuses;
-mod witness;
+mod checker;
 
+// The processes.
 mod dialer;
+mod credentials;
 mod daemon;
 mod connection;
 mod publisher;
@@ -32,9 +44,20 @@ mod feed;
 mod application;
 mod subscriber;
 
-mod world;
+// The checks that need the whole mesh.
+mod connectivity;
 mod audit;
+
+// The world, and what a scenario does with it.
+mod world;
+mod faults;
+mod clients;
+mod verdict;
+
+// The scenarios.
+mod random_scene;
 mod modes;
+mod directed;
 mod cases;
 mod nodes;
 mod scaling;

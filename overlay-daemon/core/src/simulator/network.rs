@@ -1,212 +1,151 @@
-//! Virtual time, and connections that behave like TCP's: ordered, delayed, and limited in bandwidth. A cut holds
-//! bytes back until it heals.
+//! The simulated network and the queue of events, which together stand in for the kernel and for time.
+//!
+//! Many faults show only because TCP hides a failure for a while. So connections behave like TCP's: they are ordered,
+//! delayed and limited in bandwidth. A cut drops nothing and resets nothing. It holds packets back until it heals, and
+//! a writer notices it only when its socket's buffer is full.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::process_set::ProcessSet;
 use super::random::Random;
 use crate::frame::{Frame, MAX_FRAME_BYTES};
 
-/// The address of a machine, which runs one process at a time. Daemons have those below [`MAX_DAEMONS`].
+/// The address of a machine, which runs one process at a time. Daemons have the addresses below [`MAX_DAEMONS`].
 pub(super) type Host = usize;
 pub(super) const MAX_DAEMONS: usize = 12;
 pub(super) const MAX_HOSTS: usize = 64;
 
 /// Bytes that a socket takes while nothing is acknowledged.
 const SOCKET_BUFFER_BYTES: usize = 128 * 1024;
-/// A writer that cannot write for this long ends its session: the default of `overlay.write_timeout_ms`.
+/// A writer that cannot write for this long ends its session. This is the default of `overlay.write_timeout_ms`.
 const WRITE_TIMEOUT_MS: u64 = 5_000;
 /// A dial tries the next address after this time without an answer.
 const NEXT_ADDRESS_MS: u64 = 250;
 const SYN_RETRY_MS: u64 = 1_000;
+/// The handshakes of TCP and TLS cross the network this many times.
+const HANDSHAKE_TRIPS: u64 = 4;
+/// A packet for a socket that is not being read is offered again after this time at the latest.
+const READ_RETRY_MS: u64 = 1_000;
+/// After a cut has healed, a connection retransmits within this time.
+const MAX_RETRANSMISSION_MS: u64 = 1_500;
 
-/// One end of a connection. The two ends differ in the lowest bit.
+/// One end of a connection. The numbers of the two ends differ in the lowest bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Socket(pub(super) usize);
 
 impl Socket {
-    fn other(self) -> Self {
+    fn other_end(self) -> Self {
         Self(self.0 ^ 1)
     }
 }
 
-/// The daemon processes that a process may have heard of, directly or through others: one bit each. Only the checker
-/// reads it.
-pub(super) type Heard = u128;
+/// What fails when a process is killed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Crash {
+    /// Only the process ends. Its kernel resets its connections.
+    Process,
+    /// The machine loses power. Other hosts notice only its silence.
+    Machine,
+}
 
-/// What happens to a process.
+/// What the network tells a process.
 #[derive(Debug)]
 pub(super) enum Input {
-    /// A dial has succeeded. `caller` is the number that the process gave it.
+    /// A dial has succeeded. `caller` is the number that the process gave to [`Network::dial`].
     Connected {
         socket: Socket,
         to: Host,
         caller: usize,
     },
-    /// No address has answered the dial of this caller.
-    DialFailed(usize),
+    /// No address of a dial has accepted the connection.
+    DialFailed {
+        caller: usize,
+    },
     Accepted {
         socket: Socket,
         from: Host,
     },
-    Frame(Socket, Frame, Heard),
+    /// A frame has arrived. `heard` is what its sender had heard of.
+    Frame {
+        socket: Socket,
+        frame: Frame,
+        heard: ProcessSet,
+    },
+    /// The socket has taken the frames of a write that had to wait.
     Sent(Socket),
     Closed(Socket),
     Timeout,
 }
 
+/// An input, and the host whose process gets it.
+pub(super) struct Delivery {
+    pub(super) host: Host,
+    pub(super) input: Input,
+}
+
+/// A dial that is under way. It tries its addresses in turn, and starts over if one of them was silent.
 struct Dial {
     from: Host,
     caller: usize,
+    /// The generation of the machine when the dial began. A dial ends with its process.
     generation: u64,
     addresses: Vec<Host>,
-    next: usize,
-    met_silence: bool,
+    next_address: usize,
+    has_met_silence: bool,
     deadline: u64,
 }
 
 enum Event {
-    Input(Host, Input),
+    Deliver(Delivery),
+    /// A dial tries its next address.
     Dial(Dial),
-    /// The oldest packet of this sender may have arrived.
+    /// The oldest packet that this socket has sent may have arrived.
     Arrival(Socket),
+    /// All that was written to this socket has had the time to leave.
     Departure(Socket),
-    WriteTimeout(Socket, u64),
+    WriteTimeout {
+        socket: Socket,
+        stalled_since: u64,
+    },
+}
+
+/// The key of an event in the queue. Events of the same time happen in the order in which they were scheduled.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct EventKey {
+    at: u64,
+    sequence: u64,
+}
+
+enum Payload {
+    Frame { frame: Frame, heard: ProcessSet },
+    Close,
 }
 
 struct Packet {
     arrives_at: u64,
-    /// None closes the connection.
-    frame: Option<Frame>,
-    heard: Heard,
+    payload: Payload,
 }
 
-/// A socket, with what it has sent and the other end has not yet read.
+/// The state of a socket.
 struct Endpoint {
     host: Host,
     is_open: bool,
     latency_ms: u64,
+    /// What it has sent and the other end has not read yet.
     packets: VecDeque<Packet>,
+    /// Whether the oldest packet has an [`Event::Arrival`], or is held at a cut.
     has_arrival_event: bool,
+    /// When its last byte will have left, in microseconds.
     busy_until_us: u64,
-    /// Since when its writer waits for room in the socket's buffer.
+    /// Since when its writer has waited for room in the socket's buffer.
     stalled_since: Option<u64>,
+    /// Its process reads nothing before this time.
     reads_from: u64,
 }
 
-#[derive(Clone, Copy, Default)]
-struct Machine {
-    generation: u64,
-    is_listening: bool,
-    /// It answers no packet at all, as after a power failure.
-    is_off: bool,
-    is_paused: bool,
-    /// A bit for each host that its packets do not reach.
-    blocked: u64,
-}
-
-pub(super) struct Network {
-    pub(super) now: u64,
-    pub(super) random: Random,
-    pub(super) bytes_per_ms: u64,
-    /// The bytes per millisecond from one host to another, where they are fewer.
-    pub(super) slow: BTreeMap<(Host, Host), u64>,
-    pub(super) max_latency_ms: u64,
-    events: BTreeMap<(u64, u64), Event>,
-    scheduled: u64,
-    endpoints: Vec<Endpoint>,
-    machines: [Machine; MAX_HOSTS],
-    /// Senders whose packets wait at a cut.
-    held: BTreeSet<Socket>,
-}
-
-impl Network {
-    pub(super) fn new(mut random: Random) -> Self {
+impl Endpoint {
+    fn new(host: Host, latency_ms: u64) -> Self {
         Self {
-            now: 0,
-            bytes_per_ms: random.pick(&[1_000, 10_000, 100_000]),
-            max_latency_ms: random.pick(&[1, 5, 40]),
-            random,
-            events: BTreeMap::new(),
-            scheduled: 0,
-            endpoints: Vec::new(),
-            machines: [Machine::default(); MAX_HOSTS],
-            held: BTreeSet::new(),
-            slow: BTreeMap::new(),
-        }
-    }
-
-    fn schedule(&mut self, at: u64, event: Event) {
-        self.scheduled += 1;
-        self.events.insert((at.max(self.now), self.scheduled), event);
-    }
-
-    pub(super) fn wake(&mut self, host: Host, at: u64) {
-        self.schedule(at, Event::Input(host, Input::Timeout));
-    }
-
-    /// Jumps to the next input of any process, or to `until` if there is none before.
-    pub(super) fn next(&mut self, until: u64) -> Option<(Host, Input)> {
-        while let Some(entry) = self.events.first_entry().filter(|entry| entry.key().0 <= until) {
-            self.now = entry.key().0;
-            let input = match entry.remove() {
-                Event::Input(host, input) => Some((host, input)),
-                Event::Dial(dial) => self.attempt(dial),
-                Event::Arrival(sender) => self.arrive(sender),
-                Event::Departure(sender) => self.depart(sender),
-                Event::WriteTimeout(socket, since) => self.time_out(socket, since),
-            };
-            if input.is_some() {
-                return input;
-            }
-        }
-        self.now = until;
-        None
-    }
-
-    pub(super) fn reaches(&self, from: Host, to: Host) -> bool {
-        self.machines[from].blocked & (1 << to) == 0
-    }
-
-    pub(super) fn is_open(&self, socket: Socket) -> bool {
-        self.endpoints[socket.0].is_open
-    }
-
-    /// Connects to the first of the addresses that answers.
-    pub(super) fn dial(&mut self, from: Host, caller: usize, addresses: Vec<Host>, timeout_ms: u64) {
-        let generation = self.machines[from].generation;
-        let deadline = self.now + timeout_ms;
-        let at = self.now + 4 * self.random.within(1..self.max_latency_ms + 1);
-        self.schedule(
-            at,
-            Event::Dial(Dial { from, caller, generation, addresses, next: 0, met_silence: false, deadline }),
-        );
-    }
-
-    fn attempt(&mut self, mut dial: Dial) -> Option<(Host, Input)> {
-        let from = dial.from;
-        if self.machines[from].generation != dial.generation {
-            return None;
-        }
-        let to = dial.addresses.get(dial.next).copied().filter(|_| self.now < dial.deadline);
-        let Some(to) = to else {
-            if !dial.met_silence || self.now >= dial.deadline {
-                return Some((from, Input::DialFailed(dial.caller)));
-            }
-            let at = dial.deadline.min(self.now + SYN_RETRY_MS - NEXT_ADDRESS_MS);
-            self.schedule(at, Event::Dial(Dial { next: 0, met_silence: false, ..dial }));
-            return None;
-        };
-        let target = self.machines[to];
-        let is_frozen = target.is_off || target.is_paused || self.machines[from].is_paused;
-        let is_silent = is_frozen || !self.reaches(from, to) || !self.reaches(to, from);
-        if is_silent || !target.is_listening {
-            (dial.next, dial.met_silence) = (dial.next + 1, dial.met_silence || is_silent);
-            self.schedule(self.now + if is_silent { NEXT_ADDRESS_MS } else { 1 }, Event::Dial(dial));
-            return None;
-        }
-        let socket = Socket(self.endpoints.len());
-        let latency_ms = self.random.within(1..self.max_latency_ms + 1);
-        self.endpoints.extend([from, to].map(|host| Endpoint {
             host,
             is_open: true,
             latency_ms,
@@ -215,104 +154,282 @@ impl Network {
             busy_until_us: 0,
             stalled_since: None,
             reads_from: 0,
-        }));
-        self.schedule(self.now, Event::Input(to, Input::Accepted { socket: socket.other(), from }));
-        Some((from, Input::Connected { socket, to, caller: dial.caller }))
+        }
     }
 
-    /// Writes frames. Returns whether the socket took them at once; otherwise [`Input::Sent`] follows.
-    pub(super) fn send(&mut self, socket: Socket, frames: impl IntoIterator<Item = Frame>, heard: Heard) -> bool {
-        let is_cut = self.is_cut(socket);
-        let hosts = (self.endpoints[socket.0].host, self.endpoints[socket.other().0].host);
-        let bytes_per_ms = self.slow.get(&hosts).copied().unwrap_or(self.bytes_per_ms);
-        let endpoint = &mut self.endpoints[socket.0];
-        if !endpoint.is_open {
+    fn busy_until(&self) -> u64 {
+        self.busy_until_us / 1_000
+    }
+
+    fn unread_bytes(&self) -> usize {
+        let bytes_of = |packet: &Packet| match &packet.payload {
+            Payload::Frame { frame, .. } => frame.wire_len(),
+            Payload::Close => 0,
+        };
+        self.packets.iter().map(bytes_of).sum()
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Machine {
+    /// How many of its processes have ended.
+    generation: u64,
+    is_listening: bool,
+    /// It answers no packet at all, as after a power failure.
+    is_off: bool,
+    is_paused: bool,
+    /// A bit for each host that its packets do not reach.
+    blocked_hosts: u64,
+}
+
+pub(super) struct Network {
+    pub(super) now: u64,
+    pub(super) random: Random,
+    pub(super) bytes_per_ms: u64,
+    /// The bytes per millisecond from the first host to the second, for links that are slower than the others.
+    pub(super) slow: BTreeMap<(Host, Host), u64>,
+    pub(super) max_latency_ms: u64,
+    events: BTreeMap<EventKey, Event>,
+    last_sequence: u64,
+    /// The state of each [`Socket`], by its number.
+    endpoints: Vec<Endpoint>,
+    machines: [Machine; MAX_HOSTS],
+    /// The sockets whose packets wait at a cut.
+    held_senders: BTreeSet<Socket>,
+}
+
+impl Network {
+    pub(super) fn new(mut random: Random) -> Self {
+        let bytes_per_ms = random.pick(&[1_000, 10_000, 100_000]);
+        let max_latency_ms = random.pick(&[1, 5, 40]);
+        Self {
+            now: 0,
+            random,
+            bytes_per_ms,
+            slow: BTreeMap::new(),
+            max_latency_ms,
+            events: BTreeMap::new(),
+            last_sequence: 0,
+            endpoints: Vec::new(),
+            machines: [Machine::default(); MAX_HOSTS],
+            held_senders: BTreeSet::new(),
+        }
+    }
+
+    fn schedule(&mut self, at: u64, event: Event) {
+        self.last_sequence += 1;
+        let key = EventKey { at: at.max(self.now), sequence: self.last_sequence };
+        self.events.insert(key, event);
+    }
+
+    /// Schedules an [`Input::Timeout`].
+    pub(super) fn wake(&mut self, host: Host, at: u64) {
+        self.schedule(at, Event::Deliver(Delivery { host, input: Input::Timeout }));
+    }
+
+    /// Advances the time to the next input of any process, or to `until` if there is none before.
+    pub(super) fn next(&mut self, until: u64) -> Option<Delivery> {
+        while let Some(entry) = self.events.first_entry() {
+            if entry.key().at > until {
+                break;
+            }
+            self.now = entry.key().at;
+            let delivery = match entry.remove() {
+                Event::Deliver(delivery) => Some(delivery),
+                Event::Dial(dial) => self.try_next_address(dial),
+                Event::Arrival(sender) => self.arrive(sender),
+                Event::Departure(sender) => self.depart(sender),
+                Event::WriteTimeout { socket, stalled_since } => self.time_out_write(socket, stalled_since),
+            };
+            if delivery.is_some() {
+                return delivery;
+            }
+        }
+        self.now = until;
+        None
+    }
+
+    /// Whether packets get from one host to another.
+    pub(super) fn reaches(&self, from: Host, to: Host) -> bool {
+        self.machines[from].blocked_hosts & (1 << to) == 0
+    }
+
+    pub(super) fn is_open(&self, socket: Socket) -> bool {
+        self.endpoints[socket.0].is_open
+    }
+
+    fn host_of(&self, socket: Socket) -> Host {
+        self.endpoints[socket.0].host
+    }
+
+    fn is_cut(&self, sender: Socket) -> bool {
+        !self.reaches(self.host_of(sender), self.host_of(sender.other_end()))
+    }
+
+    fn draw_latency_ms(&mut self) -> u64 {
+        self.random.within(1..self.max_latency_ms + 1)
+    }
+
+    /// Connects to the first of the addresses that accepts. The result names `caller`, so that a process can tell its
+    /// dials apart.
+    pub(super) fn dial(&mut self, from: Host, caller: usize, addresses: Vec<Host>, timeout_ms: u64) {
+        let dial = Dial {
+            from,
+            caller,
+            generation: self.machines[from].generation,
+            addresses,
+            next_address: 0,
+            has_met_silence: false,
+            deadline: self.now + timeout_ms,
+        };
+        let handshake_ms = HANDSHAKE_TRIPS * self.draw_latency_ms();
+        self.schedule(self.now + handshake_ms, Event::Dial(dial));
+    }
+
+    fn try_next_address(&mut self, mut dial: Dial) -> Option<Delivery> {
+        if self.machines[dial.from].generation != dial.generation {
+            return None;
+        }
+        let has_tried_all = dial.next_address == dial.addresses.len();
+        let all_have_refused = has_tried_all && !dial.has_met_silence;
+        if all_have_refused || self.now >= dial.deadline {
+            return Some(Delivery { host: dial.from, input: Input::DialFailed { caller: dial.caller } });
+        }
+        if has_tried_all {
+            let retry_at = dial.deadline.min(self.now + SYN_RETRY_MS - NEXT_ADDRESS_MS);
+            self.schedule(retry_at, Event::Dial(Dial { next_address: 0, has_met_silence: false, ..dial }));
+            return None;
+        }
+
+        let to = dial.addresses[dial.next_address];
+        dial.next_address += 1;
+        if self.is_silent(dial.from, to) {
+            dial.has_met_silence = true;
+            self.schedule(self.now + NEXT_ADDRESS_MS, Event::Dial(dial));
+            return None;
+        }
+        if !self.machines[to].is_listening {
+            self.schedule(self.now + 1, Event::Dial(dial));
+            return None;
+        }
+        Some(self.connect(&dial, to))
+    }
+
+    /// Whether a dial gets no answer at all, not even a refusal.
+    fn is_silent(&self, from: Host, to: Host) -> bool {
+        let is_paused = self.is_paused(from) || self.is_paused(to);
+        let is_cut = !self.reaches(from, to) || !self.reaches(to, from);
+        self.machines[to].is_off || is_paused || is_cut
+    }
+
+    fn connect(&mut self, dial: &Dial, to: Host) -> Delivery {
+        let socket = Socket(self.endpoints.len());
+        let latency_ms = self.draw_latency_ms();
+        self.endpoints.push(Endpoint::new(dial.from, latency_ms));
+        self.endpoints.push(Endpoint::new(to, latency_ms));
+        let accepted = Input::Accepted { socket: socket.other_end(), from: dial.from };
+        self.schedule(self.now, Event::Deliver(Delivery { host: to, input: accepted }));
+        Delivery { host: dial.from, input: Input::Connected { socket, to, caller: dial.caller } }
+    }
+
+    /// Writes frames. Returns whether the socket has taken them at once. If an open one has not, [`Input::Sent`] follows.
+    pub(super) fn send(&mut self, socket: Socket, frames: impl IntoIterator<Item = Frame>, heard: ProcessSet) -> bool {
+        if !self.is_open(socket) {
             return false;
         }
+        let link = (self.host_of(socket), self.host_of(socket.other_end()));
+        let bytes_per_ms = self.slow.get(&link).copied().unwrap_or(self.bytes_per_ms);
+        let endpoint = &mut self.endpoints[socket.0];
         endpoint.busy_until_us = endpoint.busy_until_us.max(self.now * 1_000);
         for frame in frames {
             assert!(frame.wire_len() <= MAX_FRAME_BYTES, "a frame has {} bytes", frame.wire_len());
             endpoint.busy_until_us += frame.wire_len() as u64 * 1_000 / bytes_per_ms;
-            let arrives_at = endpoint.busy_until_us / 1_000 + endpoint.latency_ms;
-            endpoint.packets.push_back(Packet { arrives_at, frame: Some(frame), heard });
+            let arrives_at = endpoint.busy_until() + endpoint.latency_ms;
+            endpoint.packets.push_back(Packet { arrives_at, payload: Payload::Frame { frame, heard } });
         }
-        let departs_at = endpoint.busy_until_us / 1_000;
-        self.expect_arrival(socket, self.now);
-        let is_sent = departs_at == self.now && !is_cut;
-        if !is_sent {
+        let departs_at = endpoint.busy_until();
+        self.schedule_arrival(socket, self.now);
+        let is_taken = departs_at == self.now && !self.is_cut(socket);
+        if !is_taken {
             self.schedule(departs_at, Event::Departure(socket));
         }
-        is_sent
+        is_taken
     }
 
-    fn is_cut(&self, sender: Socket) -> bool {
-        !self.reaches(self.endpoints[sender.0].host, self.endpoints[sender.other().0].host)
-    }
-
-    fn depart(&mut self, socket: Socket) -> Option<(Host, Input)> {
-        let is_cut = self.is_cut(socket);
-        let endpoint = &mut self.endpoints[socket.0];
-        let frames = endpoint.packets.iter().filter_map(|packet| packet.frame.as_ref());
-        if is_cut && frames.map(Frame::wire_len).sum::<usize>() > SOCKET_BUFFER_BYTES {
-            endpoint.stalled_since = Some(self.now);
-            self.schedule(self.now + WRITE_TIMEOUT_MS, Event::WriteTimeout(socket, self.now));
+    /// Ends a write, unless a cut has filled the socket's buffer.
+    fn depart(&mut self, socket: Socket) -> Option<Delivery> {
+        if self.is_cut(socket) && self.endpoints[socket.0].unread_bytes() > SOCKET_BUFFER_BYTES {
+            self.endpoints[socket.0].stalled_since = Some(self.now);
+            self.schedule(self.now + WRITE_TIMEOUT_MS, Event::WriteTimeout { socket, stalled_since: self.now });
             return None;
         }
-        endpoint.is_open.then_some((endpoint.host, Input::Sent(socket)))
+        self.deliver_if_open(socket, Input::Sent(socket))
     }
 
-    fn time_out(&mut self, socket: Socket, since: u64) -> Option<(Host, Input)> {
-        let endpoint = &self.endpoints[socket.0];
-        (endpoint.is_open && endpoint.stalled_since == Some(since)).then_some((endpoint.host, Input::Closed(socket)))
-    }
-
-    fn expect_arrival(&mut self, sender: Socket, not_before: u64) {
-        let endpoint = &mut self.endpoints[sender.0];
-        if let Some(packet) = endpoint.packets.front().filter(|_| !endpoint.has_arrival_event) {
-            let at = packet.arrives_at.max(not_before);
-            endpoint.has_arrival_event = true;
-            self.schedule(at, Event::Arrival(sender));
+    fn time_out_write(&self, socket: Socket, stalled_since: u64) -> Option<Delivery> {
+        if self.endpoints[socket.0].stalled_since != Some(stalled_since) {
+            return None;
         }
+        self.deliver_if_open(socket, Input::Closed(socket))
     }
 
-    fn arrive(&mut self, sender: Socket) -> Option<(Host, Input)> {
-        let receiver = sender.other();
-        let Endpoint { host, is_open, reads_from, .. } = self.endpoints[receiver.0];
+    fn deliver_if_open(&self, socket: Socket, input: Input) -> Option<Delivery> {
+        self.is_open(socket).then_some(Delivery { host: self.host_of(socket), input })
+    }
+
+    /// Schedules the arrival of a socket's oldest packet, unless that is done.
+    fn schedule_arrival(&mut self, sender: Socket, not_before: u64) {
+        let endpoint = &mut self.endpoints[sender.0];
+        if endpoint.has_arrival_event {
+            return;
+        }
+        let Some(packet) = endpoint.packets.front() else { return };
+        let at = packet.arrives_at.max(not_before);
+        endpoint.has_arrival_event = true;
+        self.schedule(at, Event::Arrival(sender));
+    }
+
+    /// Passes a socket's oldest packet to the other end, if that can read it now.
+    fn arrive(&mut self, sender: Socket) -> Option<Delivery> {
         if self.is_cut(sender) {
-            self.held.insert(sender);
+            self.held_senders.insert(sender);
             return None;
         }
         self.endpoints[sender.0].has_arrival_event = false;
+        let receiver = sender.other_end();
+        let Endpoint { host, is_open, reads_from, .. } = self.endpoints[receiver.0];
         if is_open && reads_from > self.now {
-            self.expect_arrival(sender, reads_from.min(self.now + 1_000));
+            self.schedule_arrival(sender, reads_from.min(self.now + READ_RETRY_MS));
             return None;
         }
+
         let packet = self.endpoints[sender.0].packets.pop_front()?;
-        self.expect_arrival(sender, self.now);
-        match packet.frame {
-            Some(frame) if is_open => Some((host, Input::Frame(receiver, frame, packet.heard))),
-            None if is_open => Some((host, Input::Closed(receiver))),
-            Some(_) if !self.machines[host].is_off => {
-                self.send_close(receiver); // a reset
-                None
-            }
-            _ => None,
+        self.schedule_arrival(sender, self.now);
+        let Payload::Frame { frame, heard } = packet.payload else {
+            return self.deliver_if_open(receiver, Input::Closed(receiver));
+        };
+        if !is_open && !self.machines[host].is_off {
+            // A kernel answers data for a closed socket with a reset.
+            self.send_close(receiver);
         }
+        self.deliver_if_open(receiver, Input::Frame { socket: receiver, frame, heard })
     }
 
     fn send_close(&mut self, socket: Socket) {
         let endpoint = &mut self.endpoints[socket.0];
-        let arrives_at = self.now.max(endpoint.busy_until_us / 1_000) + endpoint.latency_ms;
-        endpoint.packets.push_back(Packet { arrives_at, frame: None, heard: 0 });
-        self.expect_arrival(socket, self.now);
+        let arrives_at = self.now.max(endpoint.busy_until()) + endpoint.latency_ms;
+        endpoint.packets.push_back(Packet { arrives_at, payload: Payload::Close });
+        self.schedule_arrival(socket, self.now);
     }
 
     /// Closes a socket after what it has sent. The kernel may give up on what waits at a cut, or deliver it late.
     pub(super) fn close(&mut self, socket: Socket) {
-        if !std::mem::take(&mut self.endpoints[socket.0].is_open) {
+        if !self.is_open(socket) {
             return;
         }
-        if self.is_cut(socket) && !self.random.one_in(3) {
+        self.endpoints[socket.0].is_open = false;
+        let gives_up = self.is_cut(socket) && !self.random.one_in(3);
+        if gives_up {
             self.endpoints[socket.0].packets.clear();
         } else {
             self.send_close(socket);
@@ -323,49 +440,71 @@ impl Network {
         self.endpoints[socket.0].reads_from = until;
     }
 
-    pub(super) fn listen(&mut self, host: Host, is_listening: bool) {
-        (self.machines[host].is_listening, self.machines[host].is_off) = (is_listening, false);
+    /// Turns a machine on, and lets it accept connections.
+    pub(super) fn listen(&mut self, host: Host) {
+        self.machines[host].is_off = false;
+        self.machines[host].is_listening = true;
     }
 
-    pub(super) fn set_paused(&mut self, host: Host, is_paused: bool) {
-        self.machines[host].is_paused = is_paused;
+    pub(super) fn stop_listening(&mut self, host: Host) {
+        self.machines[host].is_listening = false;
+    }
+
+    pub(super) fn pause(&mut self, host: Host) {
+        self.machines[host].is_paused = true;
+    }
+
+    pub(super) fn unpause(&mut self, host: Host) {
+        self.machines[host].is_paused = false;
     }
 
     pub(super) fn is_paused(&self, host: Host) -> bool {
         self.machines[host].is_paused
     }
 
-    /// Ends the process of a host. What has not left the machine is lost. Unless `is_silent`, its connections are reset.
-    pub(super) fn kill(&mut self, host: Host, is_silent: bool) {
-        let Machine { generation, blocked, .. } = self.machines[host];
-        self.machines[host] = Machine { generation: generation + 1, blocked, is_off: is_silent, ..Machine::default() };
+    /// Ends the process of a host. What has not left the machine is lost.
+    pub(super) fn kill(&mut self, host: Host, crash: Crash) {
+        let machine = &mut self.machines[host];
+        machine.generation += 1;
+        machine.is_listening = false;
+        machine.is_paused = false;
+        machine.is_off = crash == Crash::Machine;
         for socket in (0..self.endpoints.len()).map(Socket) {
-            if self.endpoints[socket.0].host != host || !self.is_open(socket) {
-                continue;
-            }
-            let is_cut = self.is_cut(socket);
-            let endpoint = &mut self.endpoints[socket.0];
-            let sent_by = self.now + endpoint.latency_ms;
-            endpoint.packets.retain(|packet| !is_cut && packet.arrives_at < sent_by);
-            (endpoint.is_open, endpoint.busy_until_us) = (false, 0);
-            if !is_silent {
-                self.send_close(socket);
+            if self.host_of(socket) == host && self.is_open(socket) {
+                self.abort(socket, crash);
             }
         }
     }
 
+    fn abort(&mut self, socket: Socket, crash: Crash) {
+        let is_cut = self.is_cut(socket);
+        let endpoint = &mut self.endpoints[socket.0];
+        let arrival_if_sent_now = self.now + endpoint.latency_ms;
+        let has_left = |packet: &Packet| !is_cut && packet.arrives_at < arrival_if_sent_now;
+        endpoint.packets.retain(has_left);
+        endpoint.is_open = false;
+        endpoint.busy_until_us = 0;
+        if crash == Crash::Process {
+            self.send_close(socket);
+        }
+    }
+
+    /// Cuts a link in one direction.
     pub(super) fn block(&mut self, from: Host, to: Host) {
-        self.machines[from].blocked |= 1 << to;
+        self.machines[from].blocked_hosts |= 1 << to;
     }
 
     /// Ends all cuts. Each connection goes on with its next retransmission.
     pub(super) fn heal(&mut self) {
-        self.machines.iter_mut().for_each(|machine| machine.blocked = 0);
-        for sender in std::mem::take(&mut self.held) {
-            let at = self.now + self.random.within(0..1_500);
-            self.schedule(at, Event::Arrival(sender));
-            if self.endpoints[sender.0].stalled_since.take().is_some() {
-                self.schedule(at, Event::Departure(sender));
+        for machine in &mut self.machines {
+            machine.blocked_hosts = 0;
+        }
+        for sender in std::mem::take(&mut self.held_senders) {
+            let retransmits_at = self.now + self.random.within(0..MAX_RETRANSMISSION_MS);
+            self.schedule(retransmits_at, Event::Arrival(sender));
+            let stalled_since = self.endpoints[sender.0].stalled_since.take();
+            if stalled_since.is_some() {
+                self.schedule(retransmits_at, Event::Departure(sender));
             }
         }
     }

@@ -1,8 +1,9 @@
-//! Directed scenarios with several daemons on one node.
+//! Daemons on one Kubernetes node fail together, so a message needs a confirmation from another node. These directed
+//! scenarios lose or cut off a whole node.
 
-use super::cases::{NEWS, assert_cause, assert_seen, five, started, subscribe};
+use super::directed::{NEWS, assert_cause, assert_got, assert_got_with_gap, five, started, subscribe};
 use super::ledger::Gaps;
-use super::network::Host;
+use super::network::{Crash, Host};
 use super::publisher::SMALL;
 use super::world::{At, World};
 use crate::counts::Cause;
@@ -26,12 +27,12 @@ fn the_loss_of_a_node_loses_nothing_and_leaves_the_others_current() {
     let far = subscribe(&mut world, NEWS, At::Only(4));
     let publisher = world.add_publisher("news", At::First(0), None);
     world.publish(publisher, 3, SMALL);
-    FIRST_NODE.iter().for_each(|host| world.crash(*host, true));
+    world.crash_together(FIRST_NODE, Crash::Machine);
     world.publish(publisher, 3, SMALL);
     world.run(60_000);
     assert_cause(&mut world, far, None);
     world.finish();
-    assert_seen(&mut world, far, 6, false);
+    assert_got(&mut world, far, 6);
 }
 
 #[test]
@@ -48,7 +49,7 @@ fn a_node_that_is_cut_off_accepts_nothing_and_says_that_it_is_not_current() {
     assert_cause(&mut world, near, Some(Cause::Partition));
     assert_cause(&mut world, far, None);
     world.finish();
-    assert_seen(&mut world, far, 2, false);
+    assert_got(&mut world, far, 2);
 }
 
 #[test]
@@ -57,8 +58,8 @@ fn daemons_that_start_on_a_node_that_is_cut_off_accept_nothing() {
     let far = subscribe(&mut world, NEWS, At::Only(4));
     let publisher = world.add_publisher("news", At::Only(0), None);
     world.cut(FIRST_NODE, OTHERS);
-    FIRST_NODE.iter().for_each(|host| world.crash(*host, false));
-    FIRST_NODE.iter().for_each(|host| world.start(*host));
+    world.crash_together(FIRST_NODE, Crash::Process);
+    world.start_all();
     world.run(1_000);
     world.send(publisher, SMALL);
     world.run(15_000);
@@ -99,10 +100,10 @@ fn a_number_that_only_a_lost_node_had_keeps_nobody_in_doubt() {
     world.cut(&[0], OTHERS);
     world.send(publisher, 1_000_000);
     world.run(2_700);
-    FIRST_NODE.iter().for_each(|host| world.crash(*host, true));
+    world.crash_together(FIRST_NODE, Crash::Machine);
     world.run(40_000);
     assert_cause(&mut world, far, None);
-    assert_seen(&mut world, far, 1, true);
+    assert_got_with_gap(&mut world, far, 1);
 }
 
 #[test]
@@ -123,14 +124,16 @@ fn on_two_nodes_the_other_one_confirms_while_it_can() {
     assert_eq!(world.ledger.accepted.len(), 3, "the other node is known to be out of reach");
     assert_cause(&mut world, far, Some(Cause::Partition));
     world.finish();
-    assert_seen(&mut world, far, 3, false);
+    assert_got(&mut world, far, 3);
 }
 
 #[test]
 fn a_tree_that_begins_on_its_own_node_still_reaches_another_one() {
     let mut world = five(Gaps::Never);
     world.place(&[0, 0, 0, 0, 1]);
-    world.configs.iter_mut().for_each(|config| config.gossip.fanout = 1);
+    for config in &mut world.configs {
+        config.gossip.fanout = 1;
+    }
     let mut world = started(world);
     for host in 0..4 {
         let publisher = world.add_publisher("news", At::Only(host), None);
@@ -141,12 +144,12 @@ fn a_tree_that_begins_on_its_own_node_still_reaches_another_one() {
     }
 }
 
-/// With a DNS cache, two new pods dial each other's old addresses.
+/// Two running daemons can lack a session if a DNS cache gives each the old address of the other.
 #[test]
 fn a_daemon_knows_that_it_lacks_a_session_with_a_running_peer_but_not_with_a_dead_one() {
     let mut world = started(five(Gaps::Never));
     let lacking = |world: &World| Vec::from_iter(world.daemons.values().map(|daemon| daemon.node.lacks_session()));
-    world.crash(4, false);
+    world.crash(4, Crash::Process);
     world.run(15_000);
     assert_eq!(lacking(&world), [false; 4]);
     world.cut(&[3], &[4]);

@@ -1,74 +1,94 @@
-//! A publisher on one topic. It repeats what got no answer, at another daemon if need be, and counts only 200 as
-//! accepted.
+//! The mesh owes subscribers only the messages that it has accepted. A simulated publisher finds out which ones these
+//! are, as the client library does: it repeats a message that has no answer, at another daemon if need be, and counts
+//! only 200 as accepted.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
 use super::connection::{Connection, Notice};
-use super::ledger::{Ledger, Serial};
+use super::ledger::{Ledger, MessageIndex, PublisherMove};
 use super::network::{Host, Input, Network};
 use crate::control::{LastMessage, Operation, json};
 use crate::frame::CHUNK_BYTES;
 use crate::message::{MessageId, PublisherNonce};
 use crate::record::{Publish, split_chunks};
 
+/// The size of most messages.
 pub(super) const SMALL: usize = 16;
 /// The size of a message that travels in chunks.
 pub(super) const LARGE: usize = CHUNK_BYTES + 1_000;
-const WINDOW: usize = 8;
+const MAX_IN_FLIGHT: usize = 8;
 /// Without an answer for this long, a publisher leaves its daemon.
-const SILENCE_MS: u64 = 5_000;
-/// After this time, it gives up its messages, and goes on as a new publisher.
+const ANSWER_TIMEOUT_MS: u64 = 5_000;
+/// If a message is not accepted within this time, the publisher gives up all its messages, and takes a new nonce.
 const GIVE_UP_MS: u64 = 10_000;
 
-/// What a publisher does by itself.
+/// What a publisher sends without being told to by the scenario.
 #[derive(Clone, Copy)]
-pub(super) struct Habit {
+pub(super) struct Workload {
     /// The mean time between two messages.
     pub(super) every_ms: u64,
     /// One message in this many is larger than [`SMALL`].
     pub(super) large_one_in: u64,
-    /// Whether it is a new publisher after each message, so that no later message reveals a loss.
+    /// Whether it takes a new nonce after each message, so that no later message reveals a loss.
     pub(super) sends_once: bool,
 }
 
+/// A message that has no answer yet.
+#[derive(Clone, Copy)]
+struct PendingMessage {
+    index: MessageIndex,
+    size: usize,
+    deadline: u64,
+}
+
+/// A publisher on one topic.
 pub(super) struct Publisher {
-    pub(super) connection: Connection,
-    /// Its habit, and when its next message is due.
-    pub(super) habit: Option<(Habit, u64)>,
+    connection: Connection,
     topic: &'static str,
+    /// Identifies it to the mesh, which keeps the messages of one nonce in order.
     nonce: u64,
-    last: Option<LastMessage>,
-    /// Messages without an answer, oldest first, each with its size and deadline.
-    queue: VecDeque<(Serial, usize, u64)>,
-    /// How many of them were sent in this session.
+    pub(super) workload: Option<Workload>,
+    /// When the workload's next message is due.
+    next_message_at: u64,
+    last_accepted: Option<LastMessage>,
+    /// The oldest message is first.
+    pending: VecDeque<PendingMessage>,
+    /// How many of the pending messages were sent in this session.
     in_flight: usize,
+    /// Since when it has waited for the next answer.
     waiting_since: u64,
+    /// The daemon to which it last sent a message.
     last_daemon: Option<Host>,
 }
 
 impl Publisher {
-    pub(super) fn new(connection: Connection, topic: &'static str, network: &mut Network) -> Self {
-        let nonce = network.random.within(0..u64::MAX);
-        let queue = VecDeque::new();
+    pub(super) fn new(
+        connection: Connection,
+        topic: &'static str,
+        workload: Option<Workload>,
+        network: &mut Network,
+    ) -> Self {
         Self {
             connection,
-            habit: None,
             topic,
-            nonce,
-            last: None,
-            queue,
+            nonce: network.random.within(0..u64::MAX),
+            workload,
+            next_message_at: network.now,
+            last_accepted: None,
+            pending: VecDeque::new(),
             in_flight: 0,
             waiting_since: 0,
             last_daemon: None,
         }
     }
 
-    pub(super) fn publish(&mut self, size: usize, network: &Network, ledger: &mut Ledger) -> Serial {
-        let serial = ledger.add(self.topic, self.nonce, size);
-        self.queue.push_back((serial, size, network.now + GIVE_UP_MS));
-        serial
+    /// Queues a new message.
+    pub(super) fn publish(&mut self, size: usize, network: &Network, ledger: &mut Ledger) -> MessageIndex {
+        let index = ledger.add_message(self.topic, self.nonce, size);
+        self.pending.push_back(PendingMessage { index, size, deadline: network.now + GIVE_UP_MS });
+        index
     }
 
     pub(super) fn move_to(&mut self, daemon: Host, network: &mut Network) {
@@ -76,24 +96,34 @@ impl Publisher {
         self.in_flight = 0;
     }
 
+    fn wants_session(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    fn leaves_at(&self) -> Option<u64> {
+        (self.in_flight > 0).then_some(self.waiting_since + ANSWER_TIMEOUT_MS)
+    }
+
+    fn gives_up_at(&self) -> Option<u64> {
+        self.pending.front().map(|message| message.deadline)
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<u64> {
-        let silence = (self.in_flight > 0).then_some(self.waiting_since + SILENCE_MS);
-        let give_up = self.queue.front().map(|(.., deadline)| *deadline);
-        let session = self.connection.poll_timeout(!self.queue.is_empty());
-        [silence, give_up, session, self.habit.map(|(_, at)| at)].into_iter().flatten().min()
+        let connection = self.connection.poll_timeout(self.wants_session());
+        let next_message = self.workload.is_some().then_some(self.next_message_at);
+        [self.leaves_at(), self.gives_up_at(), connection, next_message].into_iter().flatten().min()
     }
 
     pub(super) fn handle(&mut self, input: Input, network: &mut Network, ledger: &mut Ledger) {
-        self.handle_timeout(network, ledger);
-        match self.connection.handle(input, !self.queue.is_empty(), network) {
-            Some(Notice::Established(_)) => {
-                let topic = self.topic.parse().unwrap();
-                let nonce = Some(PublisherNonce(self.nonce.into()));
-                self.connection.start(json(&Operation::Publish { topic, nonce, after: self.last }), network);
-            }
+        self.handle_deadlines(network);
+        self.run_workload(network, ledger);
+        let wants_session = self.wants_session();
+        match self.connection.handle(input, wants_session, network) {
+            Some(Notice::Established(_)) => self.start_stream(network),
             Some(Notice::Frame(frame)) => {
                 assert_eq!(frame.code, 200);
-                self.handle_accepted(MessageId(frame.payload[..].try_into().unwrap()), network, ledger);
+                let id = MessageId(frame.payload[..].try_into().unwrap());
+                self.handle_accepted(id, network, ledger);
             }
             Some(Notice::Lost) => self.in_flight = 0,
             Some(Notice::Started(_) | Notice::Pong(_) | Notice::Finished(_)) | None => {}
@@ -101,73 +131,103 @@ impl Publisher {
         self.transmit(network, ledger);
     }
 
-    fn handle_timeout(&mut self, network: &mut Network, ledger: &mut Ledger) {
-        let now = network.now;
-        if self.in_flight > 0 && self.waiting_since + SILENCE_MS <= now {
+    fn handle_deadlines(&mut self, network: &mut Network) {
+        if self.leaves_at().is_some_and(|at| at <= network.now) {
             self.connection.leave(network);
             self.in_flight = 0;
         }
-        if self.queue.front().is_some_and(|(.., deadline)| *deadline <= now) {
-            self.begin_anew(network);
+        if self.gives_up_at().is_some_and(|at| at <= network.now) {
+            self.become_new_publisher(network);
         }
-        if let Some((habit, _)) = self.habit.filter(|(_, at)| *at <= now) {
-            self.habit = Some((habit, now + network.random.within(1..2 * habit.every_ms)));
-            let is_large = network.random.one_in(habit.large_one_in);
-            let size = if is_large { network.random.pick(&[5_000, 30_000, LARGE]) } else { SMALL };
-            self.publish(size, network, ledger);
+    }
+
+    fn run_workload(&mut self, network: &mut Network, ledger: &mut Ledger) {
+        let Some(workload) = self.workload else { return };
+        if network.now < self.next_message_at {
+            return;
         }
+        self.next_message_at = network.now + network.random.within(1..2 * workload.every_ms);
+        let is_large = network.random.one_in(workload.large_one_in);
+        let size = if is_large { network.random.pick(&[5_000, 30_000, LARGE]) } else { SMALL };
+        self.publish(size, network, ledger);
+    }
+
+    fn start_stream(&mut self, network: &mut Network) {
+        let operation = Operation::Publish {
+            topic: self.topic.parse().unwrap(),
+            nonce: Some(PublisherNonce(self.nonce.into())),
+            after: self.last_accepted,
+        };
+        self.connection.start(json(&operation), network);
+    }
+
+    fn accepted_count(&self) -> u64 {
+        self.last_accepted.map_or(0, |last| last.number)
     }
 
     fn handle_accepted(&mut self, id: MessageId, network: &mut Network, ledger: &mut Ledger) {
-        let (serial, ..) = self.queue.pop_front().unwrap();
-        trace!(network, "message {serial} on {} is accepted by daemon {:?}", self.topic, self.last_daemon);
-        ledger.handle_accepted(serial, id, network.now);
-        self.last = Some(LastMessage { number: self.last.map_or(1, |last| last.number + 1), id });
-        (self.in_flight, self.waiting_since) = (self.in_flight - 1, network.now);
-        if self.queue.is_empty() && self.habit.is_some_and(|(habit, _)| habit.sends_once) {
-            self.begin_anew(network);
+        let index = self.pending.pop_front().unwrap().index;
+        trace!(network, "message {index} on {} is accepted by daemon {:?}", self.topic, self.last_daemon);
+        ledger.handle_accepted(index, id, network.now);
+        self.last_accepted = Some(LastMessage { number: self.accepted_count() + 1, id });
+        self.in_flight -= 1;
+        self.waiting_since = network.now;
+        if self.pending.is_empty() && self.workload.is_some_and(|workload| workload.sends_once) {
+            self.become_new_publisher(network);
         }
     }
 
-    fn begin_anew(&mut self, network: &mut Network) {
+    fn become_new_publisher(&mut self, network: &mut Network) {
         self.connection.close(network);
-        self.queue.clear();
-        (self.nonce, self.last) = (network.random.within(0..u64::MAX), None);
-        (self.in_flight, self.last_daemon) = (0, None);
+        self.nonce = network.random.within(0..u64::MAX);
+        self.last_accepted = None;
+        self.pending.clear();
+        self.in_flight = 0;
+        self.last_daemon = None;
     }
 
     fn transmit(&mut self, network: &mut Network, ledger: &mut Ledger) {
         let Some(daemon) = self.connection.daemon() else { return };
-        while let Some((serial, size, _)) = self.queue.get(self.in_flight).copied().filter(|_| self.in_flight < WINDOW)
-        {
-            if let Some(from) = self.last_daemon.replace(daemon).filter(|from| *from != daemon) {
-                ledger.handle_move(self.nonce, self.topic, from, daemon, network.now);
-            }
+        while self.in_flight < self.pending.len().min(MAX_IN_FLIGHT) {
+            self.record_daemon(daemon, network.now, ledger);
             if self.in_flight == 0 {
                 self.waiting_since = network.now;
             }
+            let message = self.pending[self.in_flight];
             self.in_flight += 1;
-            ledger.handle_sent(serial, network.now);
-            let number = self.last.map_or(0, |last| last.number) + self.in_flight as u64;
-            records(serial, size, number).iter().for_each(|record| self.connection.send(record.encode(), network));
+            ledger.handle_sent(message.index, network.now);
+            let number = self.accepted_count() + self.in_flight as u64;
+            for record in records(message, number) {
+                self.connection.send(record.encode(), network);
+            }
         }
+    }
+
+    /// Tells the ledger if the last message went to another daemon than this one.
+    fn record_daemon(&mut self, daemon: Host, now: u64, ledger: &mut Ledger) {
+        if let Some(from) = self.last_daemon.filter(|last| *last != daemon) {
+            ledger.handle_move(PublisherMove { publisher: self.nonce, topic: self.topic, from, to: daemon, at: now });
+        }
+        self.last_daemon = Some(daemon);
     }
 }
 
-/// The records of a message. Its payload begins with its serial.
-fn records(serial: Serial, size: usize, number: u64) -> Vec<Publish> {
-    let mut payload = vec![0; size];
-    payload[..8].copy_from_slice(&(serial as u64).to_be_bytes());
+/// The records of a message. Its payload begins with its index, by which the checks recognise it.
+fn records(message: PendingMessage, number: u64) -> Vec<Publish> {
+    let mut payload = vec![0; message.size];
+    payload[..8].copy_from_slice(&(message.index as u64).to_be_bytes());
     let payload = Bytes::from(payload);
     let headers = Bytes::new();
-    if size <= CHUNK_BYTES {
+    if message.size <= CHUNK_BYTES {
         return vec![Publish::Message { number, headers, payload }];
     }
     let hash = blake3::hash(&payload).into();
-    let begin = Publish::Begin { number, headers, size: size as u32, hash };
-    std::iter::once(begin).chain(split_chunks(&payload, hash).map(Publish::Chunk)).collect()
+    let mut records = vec![Publish::Begin { number, headers, size: message.size as u32, hash }];
+    records.extend(split_chunks(&payload, hash).map(Publish::Chunk));
+    records
 }
 
-pub(super) fn serial_of(payload: &[u8]) -> Serial {
-    u64::from_be_bytes(payload[..8].try_into().unwrap()) as Serial
+/// The index of the message that has this payload.
+pub(super) fn index_of(payload: &[u8]) -> MessageIndex {
+    u64::from_be_bytes(payload[..8].try_into().unwrap()) as MessageIndex
 }

@@ -1,8 +1,15 @@
-//! The only source of chance, and the seeds of a test.
+//! A failure must be repeatable, so every random choice of a simulation comes from one seeded generator.
+//!
+//! The order of the draws is part of what a seed means. Adding or moving a draw changes the scenarios of all seeds,
+//! including those that tests name because they lead to a rare fault.
 
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::backoff::Jitter;
+
+/// A test stops after this many of its seeds have failed.
+const MAX_FAILURES: usize = 20;
 
 pub(super) struct Random(Jitter);
 
@@ -28,24 +35,33 @@ impl Random {
     }
 
     pub(super) fn shuffle<T>(&mut self, items: &mut [T]) {
-        (1..items.len()).rev().for_each(|last| items.swap(last, self.index(last + 1)));
+        for last in (1..items.len()).rev() {
+            let other = self.index(last + 1);
+            items.swap(last, other);
+        }
     }
 }
 
 /// Runs a test with each seed, or with those of `OVERLAY_SEEDS`. It goes on after a failure, and at the end prints how
-/// to repeat each.
+/// to repeat each one.
 pub(super) fn for_each_seed(seeds: Range<u64>, mut run: impl FnMut(u64)) {
-    const MAX_FAILURES: usize = 20;
-    let chosen = std::env::var("OVERLAY_SEEDS").ok().map(|seeds| {
-        let (first, end) = seeds.split_once("..").expect("OVERLAY_SEEDS=FIRST..END");
-        first.parse().unwrap()..end.parse().unwrap()
-    });
     let test = std::thread::current().name().unwrap_or("simulator").to_owned();
-    let fails = |seed: &u64| {
-        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(*seed)));
-        result.inspect_err(|_| eprintln!("seed {seed} has failed")).is_err()
-    };
-    let repeat = |seed| format!("OVERLAY_SEEDS={seed}..{} cargo test --workspace --lib {test}", seed + 1);
-    let failures: Vec<String> = chosen.unwrap_or(seeds).filter(fails).take(MAX_FAILURES).map(repeat).collect();
-    assert!(failures.is_empty(), "repeat with OVERLAY_TRACE=1 (or 2, for frames) and:\n{}", failures.join("\n"));
+    let mut commands = Vec::new();
+    for seed in seeds_from_environment().unwrap_or(seeds) {
+        let result = catch_unwind(AssertUnwindSafe(|| run(seed)));
+        if result.is_err() {
+            eprintln!("seed {seed} has failed");
+            commands.push(format!("OVERLAY_SEEDS={seed}..{} cargo test --workspace --lib {test}", seed + 1));
+        }
+        if commands.len() == MAX_FAILURES {
+            break;
+        }
+    }
+    assert!(commands.is_empty(), "repeat with OVERLAY_TRACE=1 (or 2, for frames) and:\n{}", commands.join("\n"));
+}
+
+fn seeds_from_environment() -> Option<Range<u64>> {
+    let text = std::env::var("OVERLAY_SEEDS").ok()?;
+    let (first, end) = text.split_once("..").expect("OVERLAY_SEEDS=FIRST..END");
+    Some(first.parse().unwrap()..end.parse().unwrap())
 }

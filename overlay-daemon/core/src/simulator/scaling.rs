@@ -1,44 +1,22 @@
-//! Meshes that grow and shrink by several daemons at once, as the operator scales them.
+//! A daemon that is planned but does not run yet looks like one that is cut off. So scaling could make subscribers doubt
+//! for no reason, or hide a real partition. These scenarios add and remove several daemons at once, as the operator does.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
-use super::cases::{NEWS, assert_cause, assert_seen, started, subscribe};
+use super::directed::{NEWS, assert_cause, assert_got, started, subscribe};
 use super::ledger::Gaps;
 use super::network::{Host, MAX_DAEMONS};
-use super::publisher::{Habit, SMALL};
+use super::publisher::{SMALL, Workload};
 use super::random::{Random, for_each_seed};
 use super::world::{At, World};
 use crate::counts::Cause;
 
-/// Sessions with former peers last so much longer than the recovery after which a mesh must be idle.
+/// Sessions with former peers outlast the recovery by this much. A scenario that scales waits this long before it
+/// finishes, since the mesh must be idle then.
 pub(super) const LINGER_MS: u64 = 6_000;
 const OLD: &[Host] = &[0, 1, 2];
 const NEW: &[Host] = &[3, 4];
-
-impl World {
-    /// Names further members as newcomers in all peers files. They don't run yet.
-    pub(super) fn announce_newcomers(&mut self, members: usize) {
-        self.newcomers.extend(self.plan.len()..members);
-        self.replan(members);
-        self.reload_all_peers();
-    }
-
-    /// Lets the running members read their peers files, one after the other.
-    fn reload_all_peers(&mut self) {
-        let mut running = self.members();
-        running.retain(|host| self.daemons.contains_key(host));
-        for host in self.shuffled(running) {
-            self.reload_peers(host);
-            self.run_within(0..300);
-        }
-    }
-
-    fn shuffled(&mut self, hosts: impl IntoIterator<Item = Host>) -> Vec<Host> {
-        let mut hosts = Vec::from_iter(hosts);
-        self.random().shuffle(&mut hosts);
-        hosts
-    }
-}
 
 /// Starts further members at any time, often several at once.
 fn grow(world: &mut World, members: usize) {
@@ -67,7 +45,7 @@ fn shrink(world: &mut World, members: usize) {
     world.await_ready();
 }
 
-fn restart_in_turn(world: &mut World) {
+fn rolling_restart(world: &mut World) {
     for host in world.members().into_iter().rev() {
         world.stop(host);
         world.run_within(0..3_000);
@@ -76,6 +54,7 @@ fn restart_in_turn(world: &mut World) {
     }
 }
 
+/// Scales or restarts a mesh three times, and asserts that its applications were current throughout.
 fn operate(seed: u64) {
     const SIZES: Range<u64> = 2..MAX_DAEMONS as u64 - 2;
     let mut random = Random::new(seed);
@@ -83,25 +62,26 @@ fn operate(seed: u64) {
     let mut world = started(World::new(random, members, 6, Gaps::Never));
     let mut applications = subscribe(&mut world, NEWS, At::First(0)).to_vec();
     applications.extend(subscribe(&mut world, NEWS, At::First(1)));
-    let habit = Habit { every_ms: 1_000, large_one_in: 12, sends_once: false };
-    world.add_publisher("news", At::First(members - 1), Some(habit));
+    let workload = Workload { every_ms: 1_000, large_one_in: 12, sends_once: false };
+    world.add_publisher("news", At::First(members - 1), Some(workload));
     for id in &applications {
         world.application(*id).causes.clear();
     }
     for _ in 0..3 {
         let members = world.random().within(SIZES) as usize;
         match members.cmp(&world.plan.len()) {
-            std::cmp::Ordering::Greater => grow(&mut world, members),
-            std::cmp::Ordering::Less => shrink(&mut world, members),
-            std::cmp::Ordering::Equal => restart_in_turn(&mut world),
+            Ordering::Greater => grow(&mut world, members),
+            Ordering::Less => shrink(&mut world, members),
+            Ordering::Equal => rolling_restart(&mut world),
         }
         world.run_within(0..10_000);
     }
     world.run(LINGER_MS);
-    assert!(world.finish().delivered > 0);
+    let coverage = world.finish();
+    assert!(coverage.delivered > 0);
     for id in applications {
         let application = world.application(id);
-        assert!(application.causes.is_empty(), "{} was told {:?}", application.witness.name, application.causes);
+        assert!(application.causes.is_empty(), "{} was told {:?}", application.checker.name, application.causes);
     }
 }
 
@@ -143,14 +123,13 @@ fn newcomers_that_are_cut_off_accept_nothing_and_cause_no_doubt() {
         }
         assert_eq!(world.ledger.accepted.len(), 0);
         for host in new {
-            let daemon = &world.daemons[&host];
-            assert!(daemon.node.is_starting(daemon.clock.at(world.now()).now), "daemon {host} is ready");
+            assert!(world.daemons[&host].is_starting(world.now()), "daemon {host} is ready");
         }
         world.heal();
         world.await_ready();
         world.publish(publisher, 1, SMALL);
         world.finish();
-        assert_seen(&mut world, applications, 1, false);
+        assert_got(&mut world, applications, 1);
     }
 }
 
@@ -169,7 +148,7 @@ fn a_newcomer_that_was_introduced_causes_doubt_when_it_is_cut_off_with_one_that_
     world.run(20_000);
     assert_cause(&mut world, applications, Some(Cause::Partition));
     world.finish();
-    assert_seen(&mut world, applications, 2, false);
+    assert_got(&mut world, applications, 2);
 }
 
 #[test]
@@ -185,7 +164,7 @@ fn a_member_that_is_cut_off_with_newcomers_causes_doubt() {
     world.run(20_000);
     assert_cause(&mut world, applications, Some(Cause::Partition));
     world.finish();
-    assert_seen(&mut world, applications, 2, false);
+    assert_got(&mut world, applications, 2);
 }
 
 #[test]

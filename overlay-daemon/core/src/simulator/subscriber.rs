@@ -1,26 +1,29 @@
-//! A process with subscriptions: an application that uses the library, or a sidecar with several applications.
+//! An application subscribes through the library or through a sidecar, and the promise must hold either way. This module
+//! simulates both kinds of process.
 //!
-//! A sidecar has one live feed with the topics of all its applications. One that resumes where that feed's buffer does
-//! not reach gets a feed of its own, until it can move to the live one.
+//! With the library, each subscription has a feed of its own. A sidecar has one *live* feed with the topics of all its
+//! applications, which read its buffer. An application that resumes at a position before that buffer gets a feed of its
+//! own, until it has caught up and can move to the live one.
 
 use std::collections::BTreeMap;
 
-use super::application::{Application, Source};
-use super::clock::Clock;
+use super::application::{Application, Source, UNTIL_RESUMED};
+use super::checker::Checker;
+use super::clock::{Clock, Jump};
 use super::connection::Settings;
 use super::feed::Feed;
 use super::ledger::Ledger;
 use super::network::{Host, Input, Network};
-use super::witness::Witness;
 use crate::identity::Topic;
 use crate::subscriber::{Item, Position, Read, Reader, Start};
 
 /// The number of a sidecar's live feed.
 const LIVE: usize = 0;
 
+/// A process with subscriptions.
 pub(super) struct Subscriber {
-    pub(super) settings: Settings,
-    pub(super) clock: Clock,
+    settings: Settings,
+    clock: Clock,
     pub(super) applications: Vec<Application>,
     pub(super) feeds: BTreeMap<usize, Feed>,
     is_sidecar: bool,
@@ -28,35 +31,41 @@ pub(super) struct Subscriber {
 }
 
 impl Subscriber {
-    /// With `live_topics`, it is a sidecar.
-    pub(super) fn new(settings: Settings, live_topics: Option<&[&str]>, network: &mut Network) -> Self {
+    /// A process that uses the library.
+    pub(super) fn library(settings: Settings, network: &mut Network) -> Self {
         let clock = Clock::new(&mut network.random);
-        let is_sidecar = live_topics.is_some();
-        let mut new =
-            Self { settings, clock, applications: Vec::new(), feeds: BTreeMap::new(), is_sidecar, next_feed: 0 };
-        if let Some(topics) = live_topics {
-            new.open_feed(topics, Start::Now, network);
-        }
-        new
+        Self { settings, clock, applications: Vec::new(), feeds: BTreeMap::new(), is_sidecar: false, next_feed: 0 }
     }
 
+    /// A sidecar whose live feed has these topics.
+    pub(super) fn sidecar(settings: Settings, topics: &[&str], network: &mut Network) -> Self {
+        let mut sidecar = Self { is_sidecar: true, ..Self::library(settings, network) };
+        sidecar.open_feed(topics, Start::Now, network);
+        sidecar
+    }
+
+    /// Returns the index of the new application.
     pub(super) fn add_application(&mut self, topics: &'static [&'static str]) -> usize {
-        let name = format!("application {}.{} {topics:?}", self.settings.host, self.applications.len());
-        self.applications.push(Application::new(Witness::new(name, topics)));
-        self.applications.len() - 1
+        let index = self.applications.len();
+        let name = format!("application {}.{index} {topics:?}", self.settings.host);
+        self.applications.push(Application::new(Checker::new(name, topics)));
+        index
     }
 
+    /// Returns the number of the new feed.
     fn open_feed(&mut self, topics: &[&str], start: Start, network: &Network) -> usize {
         let number = self.next_feed;
+        self.next_feed += 1;
         let time = self.clock.at(network.now);
-        let current_at = if start == Start::Now { network.now } else { 0 };
+        let starts_now = start == Start::Now;
         let mut feed = Feed::new(self.settings.clone(), number, topics, start, time);
-        feed.current_at = current_at;
+        if starts_now {
+            feed.last_current_at = network.now;
+        }
         if self.is_sidecar {
             feed.add_buffer(time);
         }
         self.feeds.insert(number, feed);
-        self.next_feed += 1;
         number
     }
 
@@ -69,143 +78,196 @@ impl Subscriber {
         }
     }
 
+    /// Sets its wall clock to a random time.
+    pub(super) fn jump_clock(&mut self, network: &mut Network) {
+        let by_ms = self.clock.jump(&mut network.random);
+        for application in &mut self.applications {
+            application.clock_jumps.push(Jump { at: network.now, by_ms });
+        }
+    }
+
+    /// The position of an application, unless it is away.
     pub(super) fn position(&self, index: usize, now: u64) -> Option<Position> {
         match &self.applications[index].source {
-            Source::Away(_) => None,
-            Source::Follower(feed) => Some(self.feeds[feed].follower.position(self.clock.at(now))),
-            Source::Buffer(_, reader) => Some(reader.position()),
+            Source::Away { .. } => None,
+            Source::Library { feed } => Some(self.feeds[feed].follower.position(self.clock.at(now))),
+            Source::Sidecar { reader, .. } => Some(reader.position()),
         }
     }
 
-    pub(super) fn leave(&mut self, index: usize, for_ms: u64, network: &Network, ledger: &mut Ledger) {
+    /// Ends the subscription of an application, if it has one.
+    pub(super) fn leave(&mut self, index: usize, away_ms: u64, network: &Network, ledger: &mut Ledger) {
         if let Some(position) = self.position(index, network.now) {
-            self.applications[index].leave(&position, for_ms, network, ledger);
+            self.applications[index].leave(&position, away_ms, network, ledger);
         }
     }
 
-    /// When an application subscribes. A sidecar has no position to give before a daemon has accepted its live feed.
+    /// When an application that is away will subscribe.
     fn subscribes_at(&self, application: &Application) -> Option<u64> {
-        let Source::Away(at) = application.source else { return None };
-        (at < u64::MAX && (!self.is_sidecar || self.feeds[&LIVE].has_started)).then_some(at)
+        let Source::Away { returns_at } = application.source else { return None };
+        // A sidecar has no position to give before a daemon has accepted its live feed.
+        let is_ready = !self.is_sidecar || self.feeds[&LIVE].has_started;
+        (is_ready && returns_at != UNTIL_RESUMED).then_some(returns_at)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<u64> {
+        let feeds = self.feeds.values().filter_map(|feed| feed.poll_timeout(self.clock));
         let applications = self.applications.iter().filter_map(|application| self.subscribes_at(application));
-        self.feeds.values().filter_map(|feed| feed.poll_timeout(self.clock)).chain(applications).min()
+        feeds.chain(applications).min()
     }
 
     pub(super) fn handle(&mut self, input: Input, network: &mut Network, ledger: &mut Ledger) {
-        if let Some((number, feed)) = self.feeds.iter_mut().find(|(_, feed)| feed.connection.owns(&input)) {
-            let number = *number;
-            feed.handle(input, self.clock, network);
-            self.deliver(number, network, ledger);
+        let owner = self.feeds.values().find(|feed| feed.connection.owns(&input));
+        if let Some(number) = owner.map(|feed| feed.connection.number) {
+            self.drive_feed(number, input, network, ledger);
         } else if let Input::Connected { socket, .. } = input {
+            // The feed that dialed has been closed meanwhile.
             network.close(socket);
         } else if let Input::Timeout = input {
-            for number in self.feeds.keys().copied().collect::<Vec<_>>() {
-                self.feeds.get_mut(&number).unwrap().handle(Input::Timeout, self.clock, network);
-                self.deliver(number, network, ledger);
-            }
-            for index in 0..self.applications.len() {
-                if self.subscribes_at(&self.applications[index]).is_some_and(|at| at <= network.now) {
-                    self.subscribe(index, network, ledger);
-                }
-            }
+            self.handle_timeout(network, ledger);
         }
-        let is_used = |number| self.applications.iter().any(|application| application.feed() == Some(number));
-        let is_kept = |number| is_used(number) || self.is_sidecar && number == LIVE;
-        let numbers: Vec<_> = self.feeds.keys().copied().filter(|number| !is_kept(*number)).collect();
-        let unused = numbers.iter().filter_map(|number| self.feeds.remove_entry(number));
-        unused.for_each(|(_, mut feed)| feed.connection.close(network));
+        self.close_unused_feeds(network);
     }
 
-    fn subscribe(&mut self, index: usize, network: &Network, ledger: &mut Ledger) {
-        let application = &mut self.applications[index];
-        let topics = application.witness.topics;
-        let position = application.resume(network, ledger);
-        if !self.is_sidecar {
-            let feed = self.open_feed(topics, position.map_or(Start::Now, Start::After), network);
-            self.applications[index].source = Source::Follower(feed);
-            return;
+    fn feed_numbers(&self) -> Vec<usize> {
+        self.feeds.keys().copied().collect()
+    }
+
+    fn handle_timeout(&mut self, network: &mut Network, ledger: &mut Ledger) {
+        for number in self.feed_numbers() {
+            self.drive_feed(number, Input::Timeout, network, ledger);
         }
-        let live = self.feeds[&LIVE].buffer.as_ref().unwrap();
-        let head = live.seek_head().since(self.clock.at(network.now).unix_ms);
-        let (feed, point) = match position.as_ref().map_or(Some(head), |position| live.seek(position)) {
-            Some(point) => (LIVE, point),
-            None => {
-                let feed = self.open_feed(topics, Start::After(position.unwrap()), network);
-                (feed, self.feeds[&feed].buffer.as_ref().unwrap().seek_head())
+        for index in 0..self.applications.len() {
+            let is_due = self.subscribes_at(&self.applications[index]).is_some_and(|at| at <= network.now);
+            if is_due && self.is_sidecar {
+                self.subscribe_at_sidecar(index, network, ledger);
+            } else if is_due {
+                self.subscribe_with_library(index, network, ledger);
             }
+        }
+    }
+
+    fn close_unused_feeds(&mut self, network: &mut Network) {
+        for number in self.feed_numbers() {
+            let is_live = self.is_sidecar && number == LIVE;
+            let is_read = self.applications.iter().any(|application| application.feed() == Some(number));
+            if !is_live && !is_read {
+                let mut feed = self.feeds.remove(&number).unwrap();
+                feed.connection.close(network);
+            }
+        }
+    }
+
+    fn subscribe_with_library(&mut self, index: usize, network: &Network, ledger: &mut Ledger) {
+        let topics = self.applications[index].checker.topics;
+        let position = self.applications[index].subscribe(network, ledger);
+        let feed = self.open_feed(topics, position.map_or(Start::Now, Start::After), network);
+        self.applications[index].source = Source::Library { feed };
+    }
+
+    fn subscribe_at_sidecar(&mut self, index: usize, network: &Network, ledger: &mut Ledger) {
+        let unix_ms = self.clock.at(network.now).unix_ms;
+        let topics = self.applications[index].checker.topics;
+        let position = self.applications[index].subscribe(network, ledger);
+
+        let live_buffer = self.feeds[&LIVE].buffer();
+        let point_in_live_buffer = match &position {
+            Some(position) => live_buffer.seek(position),
+            None => Some(live_buffer.seek_head().since(unix_ms)),
         };
-        let mut reader = Box::new(Reader::new(point, topics.len(), self.clock.at(network.now).unix_ms));
-        reader.settle(self.feeds[&feed].buffer.as_ref().unwrap(), |topic| topics.contains(&topic.as_str()));
+        let number = match point_in_live_buffer {
+            Some(_) => LIVE,
+            None => self.open_feed(topics, Start::After(position.unwrap()), network),
+        };
+        let feed = &self.feeds[&number];
+        let point = point_in_live_buffer.unwrap_or_else(|| feed.buffer().seek_head());
+        let mut reader = Box::new(Reader::new(point, topics.len(), unix_ms));
+        reader.settle(feed.buffer(), |topic| topics.contains(&topic.as_str()));
+
         let application = &mut self.applications[index];
-        trace!(network, "{} reads feed {feed}", application.witness.name);
-        application.witness.hear(self.feeds[&feed].connection.heard);
+        trace!(network, "{} reads feed {number}", application.checker.name);
+        application.checker.hear(feed.connection.heard);
         if !application.has_begun() {
-            application.begin(&reader.position(), self.feeds[&feed].connected_at(network.now), network, ledger);
+            application.begin(&reader.position(), feed.up_to_date_at(network.now), network, ledger);
         }
         application.handle_doubt(reader.doubt(), network, ledger);
-        application.source = Source::Buffer(feed, reader);
-        self.read(index, network, ledger);
+        application.source = Source::Sidecar { feed: number, reader };
+        self.read_buffer(index, network, ledger);
     }
 
-    /// Passes what a feed has received to its applications.
-    fn deliver(&mut self, number: usize, network: &Network, ledger: &mut Ledger) {
+    /// Gives a feed an input, and passes what comes of it to the applications.
+    fn drive_feed(&mut self, number: usize, input: Input, network: &mut Network, ledger: &mut Ledger) {
+        let feed = self.feeds.get_mut(&number).unwrap();
+        feed.handle(input, self.clock, network);
+        if self.is_sidecar {
+            feed.fill_buffer(self.clock.at(network.now));
+            for index in 0..self.applications.len() {
+                self.read_buffer(index, network, ledger);
+            }
+        } else {
+            self.read_own_feed(number, network, ledger);
+        }
+    }
+
+    /// Lets an application that uses the library read all that its feed has.
+    fn read_own_feed(&mut self, number: usize, network: &Network, ledger: &mut Ledger) {
         let time = self.clock.at(network.now);
         let feed = self.feeds.get_mut(&number).unwrap();
-        if self.is_sidecar {
-            while feed.poll_item(time).is_some() {}
-            return (0..self.applications.len()).for_each(|index| self.read(index, network, ledger));
-        }
-        let Some(application) = self.applications.iter_mut().find(|own| own.feed() == Some(number)) else { return };
-        application.witness.hear(feed.connection.heard);
+        let owner = self.applications.iter_mut().find(|application| application.feed() == Some(number));
+        let Some(application) = owner else { return };
+        application.checker.hear(feed.connection.heard);
         if feed.has_started && !application.has_begun() {
             application.begin(&feed.follower.position(time), network.now, network, ledger);
         }
         while let Some(item) = feed.poll_item(time) {
-            if let Some(for_ms) = application.handle_item(item, network, ledger) {
-                return application.leave(&feed.follower.position(time), for_ms, network, ledger);
+            application.handle_item(item, network, ledger);
+            if let Some(plan) = application.due_leave() {
+                application.leave(&feed.follower.position(time), plan.away_ms, network, ledger);
+                return;
             }
         }
         application.handle_doubt(feed.follower.doubt(), network, ledger);
         application.handle_position(&feed.follower.position(time), ledger);
     }
 
-    /// Lets an application of a sidecar read all that there is.
-    fn read(&mut self, index: usize, network: &Network, ledger: &mut Ledger) {
+    /// Lets an application of a sidecar read all that its feed's buffer has.
+    fn read_buffer(&mut self, index: usize, network: &Network, ledger: &mut Ledger) {
         let application = &mut self.applications[index];
-        let topics = application.witness.topics;
+        let topics = application.checker.topics;
         let unix_ms = self.clock.at(network.now).unix_ms;
-        let wants = |topic: &Topic| topics.contains(&topic.as_str());
-        while let Source::Buffer(number, reader) = &mut application.source {
+        let is_wanted = |topic: &Topic| topics.contains(&topic.as_str());
+        while let Source::Sidecar { feed: number, reader } = &mut application.source {
             let feed = &self.feeds[number];
-            application.witness.hear(feed.connection.heard);
-            match reader.read(feed.buffer.as_ref().unwrap(), wants, unix_ms) {
-                Read::Item(mut item) => {
+            let is_live = *number == LIVE;
+            application.checker.hear(feed.connection.heard);
+            match reader.read(feed.buffer(), is_wanted, unix_ms) {
+                Read::Item(Item::Gap { topic: None, .. }) if is_live => {
                     // The live feed may have counted messages on topics that this application does not want.
-                    if let (Item::Gap { topic: None, missed }, LIVE) = (&mut item, *number) {
-                        *missed = 0;
-                    }
-                    if let Some(for_ms) = application.handle_item(item, network, ledger) {
-                        return self.leave(index, for_ms, network, ledger);
-                    }
+                    application.handle_item(Item::Gap { topic: None, missed: 0 }, network, ledger);
                 }
+                Read::Item(item) => application.handle_item(item, network, ledger),
                 Read::Doubt => {
                     let doubt = reader.doubt();
                     application.handle_doubt(doubt, network, ledger);
                 }
-                Read::CaughtUp
-                    if *number != LIVE && reader.move_to(self.feeds[&LIVE].buffer.as_ref().unwrap(), false) =>
-                {
-                    trace!(network, "{} moves to the live feed", application.witness.name);
+                Read::CaughtUp => {
+                    let has_moved = !is_live && reader.move_to(self.feeds[&LIVE].buffer(), false);
+                    if !has_moved {
+                        let position = reader.position();
+                        application.handle_position(&position, ledger);
+                        return;
+                    }
+                    trace!(network, "{} moves to the live feed", application.checker.name);
                     *number = LIVE;
                 }
-                Read::CaughtUp => {
-                    let position = reader.position();
-                    return application.handle_position(&position, ledger);
+                Read::Evicted => {
+                    self.leave(index, 0, network, ledger);
+                    return;
                 }
-                Read::Evicted => return self.leave(index, 0, network, ledger),
+            }
+            if let Some(plan) = application.due_leave() {
+                self.leave(index, plan.away_ms, network, ledger);
+                return;
             }
         }
     }

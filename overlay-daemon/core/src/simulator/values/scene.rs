@@ -9,7 +9,7 @@ use super::history::{History, Rules};
 use super::job::{Job, Outcome};
 use crate::config::Values;
 use crate::simulator::ledger::Gaps;
-use crate::simulator::network::Host;
+use crate::simulator::network::{Crash, Host};
 use crate::simulator::random::Random;
 use crate::simulator::world::{At, World};
 use crate::values::{Entry, Kind, Mode};
@@ -161,7 +161,7 @@ impl Scene {
     /// Kills a daemon, as [`World::crash`] does.
     pub(super) fn crash(&mut self, daemon: Host, is_silent: bool) {
         self.excuses.handle_crash(daemon);
-        self.world.crash(daemon, is_silent);
+        self.world.crash(daemon, if is_silent { Crash::Machine } else { Crash::Process });
     }
 
     pub(super) fn restart_all(&mut self) {

@@ -1,0 +1,401 @@
+//! Checks the promise of completeness for one application, from nothing but what the application is told.
+//!
+//! - While its subscription says that it is current, it has each message that was accepted long enough ago, or it got a
+//!   gap for it.
+//! - One subscription gets no message twice, and each publisher's messages in order.
+//! - It gets no *history*, that is, no message that was accepted well before its first position.
+//! - Each gap has a cause, and the gaps together count no more messages than the application lacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::clock::Drift;
+use super::excuses::Exemption;
+use super::ledger::{DELAY_MS, Gaps, Ledger, Message, MessageIndex};
+use super::process_set::ProcessSet;
+
+/// What the first position of an application means for the checks.
+#[derive(Clone, Copy)]
+struct Beginning {
+    /// The application must get the messages that are sent after this time.
+    at: u64,
+    /// It must not get those that were accepted before this time.
+    history_until: u64,
+    /// That holds only for messages whose holders are all in this set. A daemon that has never heard of a process can't
+    /// tell its old messages from new ones. So during a disturbance, the set shrinks to what the application's daemons
+    /// have heard of.
+    known_holders: ProcessSet,
+}
+
+/// A gap that the application was told.
+#[derive(Debug)]
+pub(super) struct Gap {
+    at: u64,
+    /// None stands for all topics of the subscription.
+    topic: Option<String>,
+    /// How many messages were lost, or 0 if that is unknown.
+    missed: u64,
+}
+
+impl Gap {
+    fn concerns(&self, topic: &str) -> bool {
+        self.topic.as_deref().is_none_or(|own| own == topic)
+    }
+}
+
+/// What an application has seen since it last subscribed.
+#[derive(Default)]
+struct Subscription {
+    delivered: BTreeSet<MessageIndex>,
+    last_by_publisher: BTreeMap<u64, MessageIndex>,
+    /// The index of its first gap in [`Checker::gaps`].
+    first_gap: usize,
+    /// Whether the clock was set ahead before it resumed, so that it may ask for more than the mesh has ever had.
+    asks_too_early: bool,
+}
+
+/// The checker of one application.
+pub(super) struct Checker {
+    pub(super) name: String,
+    pub(super) topics: &'static [&'static str],
+    /// Whether the subscription says that it is current.
+    pub(super) is_current: bool,
+    pub(super) delivered: BTreeSet<MessageIndex>,
+    pub(super) gaps: Vec<Gap>,
+    /// The messages that these gaps cover.
+    reported: BTreeSet<MessageIndex>,
+    /// How many of [`Ledger::accepted`] have been checked.
+    checked: usize,
+    subscription: Subscription,
+    beginning: Option<Beginning>,
+    /// Whether the application has had a position with counts. One without them is only a time.
+    has_counts: bool,
+    /// Messages that were sent until this time may be skipped, because the clock was set back before it resumed.
+    may_skip_until: u64,
+    /// The topics on which it got a message that had overtaken another. Its position does not include such a message.
+    overtaking_topics: BTreeSet<&'static str>,
+    /// Those topics when it last resumed. The subscription can't tell such a message from a lost one.
+    ambiguous_topics: BTreeSet<&'static str>,
+    /// The processes that any of its daemons had heard of.
+    heard: ProcessSet,
+    /// The processes that its present daemon has heard of.
+    heard_by_daemon: ProcessSet,
+}
+
+impl Checker {
+    pub(super) fn new(name: String, topics: &'static [&'static str]) -> Self {
+        Self {
+            name,
+            topics,
+            is_current: false,
+            delivered: BTreeSet::new(),
+            gaps: Vec::new(),
+            reported: BTreeSet::new(),
+            checked: 0,
+            subscription: Subscription::default(),
+            beginning: None,
+            has_counts: false,
+            may_skip_until: 0,
+            overtaking_topics: BTreeSet::new(),
+            ambiguous_topics: BTreeSet::new(),
+            heard: ProcessSet::EMPTY,
+            heard_by_daemon: ProcessSet::EMPTY,
+        }
+    }
+
+    /// Records what the application's present daemon has heard of.
+    pub(super) fn hear(&mut self, heard_by_daemon: ProcessSet) {
+        self.heard.add(heard_by_daemon);
+        self.heard_by_daemon = heard_by_daemon;
+    }
+
+    /// The application gets its first position, from a feed that was last up to date at `up_to_date_at`.
+    pub(super) fn handle_first_position(&mut self, up_to_date_at: u64, now: u64, ledger: &mut Ledger) {
+        let undisturbed_until = ledger.disturbed_since.unwrap_or(now);
+        let history_until = undisturbed_until.min(up_to_date_at).saturating_sub(DELAY_MS);
+        self.beginning = Some(Beginning { at: now, history_until, known_holders: ProcessSet::ALL });
+        let is_own_history = |message: &&Message| self.topics.contains(&message.topic) && self.is_history(message);
+        ledger.coverage.history += ledger.messages.iter().filter(is_own_history).count() as u64;
+    }
+
+    fn is_history(&self, message: &Message) -> bool {
+        let Some(beginning) = self.beginning else { return false };
+        let is_old = message.accepted_at.is_some_and(|at| at < beginning.history_until);
+        is_old && message.holders.is_subset_of(beginning.known_holders)
+    }
+
+    /// The application has a position with counts. Only the first such position matters.
+    pub(super) fn handle_counts(&mut self, ledger: &Ledger) {
+        if !self.has_counts {
+            self.has_counts = true;
+            self.narrow_history(ledger);
+        }
+    }
+
+    /// An application that began at a time has a position with counts from an isolated daemon. If these are its first
+    /// counts, they end the filter by time before that daemon could fetch the old messages. So it may get any history,
+    /// which is a limit of the promise.
+    pub(super) fn handle_counts_from_isolated_daemon(&mut self) {
+        if self.has_counts {
+            return;
+        }
+        self.has_counts = true;
+        if let Some(beginning) = &mut self.beginning {
+            beginning.known_holders = ProcessSet::EMPTY;
+        }
+    }
+
+    fn narrow_history(&mut self, ledger: &Ledger) {
+        let Some(beginning) = &mut self.beginning else { return };
+        if ledger.disturbed_since.is_some() {
+            beginning.known_holders = beginning.known_holders.intersection(self.heard_by_daemon);
+        }
+    }
+
+    /// The application resumes at a position that is only a time, which it saved at `saved_at`. That time is wrong by the
+    /// drift of its clock.
+    pub(super) fn handle_drift(&mut self, drift: Drift, saved_at: u64, now: u64) {
+        if drift.back_ms > 0 {
+            let skipped_until = now.min(saved_at + drift.back_ms);
+            self.may_skip_until = self.may_skip_until.max(skipped_until);
+        }
+        if let Some(beginning) = &mut self.beginning {
+            beginning.history_until = beginning.history_until.saturating_sub(drift.ahead_ms);
+        }
+        self.subscription.asks_too_early = drift.ahead_ms > 0;
+    }
+
+    /// The application gets a message that has overtaken an earlier one from the same daemon.
+    pub(super) fn handle_overtaking(&mut self, topic: &'static str) {
+        self.overtaking_topics.insert(topic);
+    }
+
+    /// The application resumes at a position that includes every message that it got.
+    pub(super) fn handle_exact_resumption(&mut self) {
+        self.overtaking_topics.clear();
+        self.ambiguous_topics.clear();
+    }
+
+    /// The application resumes at a position that may leave out messages that have overtaken others.
+    pub(super) fn handle_inexact_resumption(&mut self) {
+        self.ambiguous_topics.clone_from(&self.overtaking_topics);
+    }
+
+    pub(super) fn handle_message(&mut self, index: MessageIndex, now: u64, ledger: &mut Ledger) {
+        self.check_completeness(now, ledger);
+        let name = &self.name;
+        let message = &ledger.messages[index];
+        assert!(self.topics.contains(&message.topic), "{now}: {name} gets a foreign message: {index} {message:?}");
+        assert!(!self.is_history(message), "{now}: {name} gets history: {index} {message:?}");
+        let is_new = self.subscription.delivered.insert(index);
+        assert!(is_new, "{now}: {name} gets a message twice: {index} {message:?}");
+        let previous = self.subscription.last_by_publisher.insert(message.publisher, index);
+        assert!(previous < Some(index), "{now}: {name} gets messages out of order: {index} after {previous:?}");
+        self.delivered.insert(index);
+    }
+
+    pub(super) fn handle_gap(&mut self, topic: Option<String>, missed: u64, now: u64, ledger: &mut Ledger) {
+        self.check_completeness(now, ledger);
+        let gap = Gap { at: now, topic, missed };
+        assert!(self.has_cause(&gap, ledger), "{now}: {} gets a gap without a cause: {gap:?}", self.name);
+        assert!(self.topics.iter().any(|topic| gap.concerns(topic)), "{now}: {} gets a foreign {gap:?}", self.name);
+        ledger.coverage.gaps += 1;
+        if missed > 0 {
+            ledger.coverage.counted_gaps += 1;
+        }
+        for (index, message) in ledger.messages.iter().enumerate() {
+            let is_lacking = gap.concerns(message.topic) && !self.delivered.contains(&index);
+            if is_lacking && ledger.loss(index, now).is_some() {
+                self.reported.insert(index);
+            }
+        }
+        self.gaps.push(gap);
+    }
+
+    fn has_cause(&self, gap: &Gap, ledger: &Ledger) -> bool {
+        if ledger.allows_gap(|topic| self.topics.contains(&topic) && gap.concerns(topic)) {
+            return true;
+        }
+        if gap.missed > 0 {
+            return false;
+        }
+        // After a cut, a message that had overtaken another can come again behind its successors. A gap then comes in
+        // its place, which is a limit of the promise.
+        let is_ambiguous = gap.topic.as_deref().is_some_and(|topic| self.ambiguous_topics.contains(topic));
+        (is_ambiguous && ledger.gaps == Gaps::AfterMoves) || self.subscription.asks_too_early
+    }
+
+    /// The subscription says that it is current.
+    pub(super) fn handle_current(&mut self, now: u64, ledger: &mut Ledger) {
+        self.check_completeness(now, ledger);
+        self.is_current = true;
+        self.narrow_history(ledger);
+        self.check_completeness(now, ledger);
+    }
+
+    /// The subscription says that it is not current.
+    pub(super) fn handle_not_current(&mut self, now: u64, ledger: &mut Ledger) {
+        self.check_completeness(now, ledger);
+        self.is_current = false;
+    }
+
+    /// If the subscription says that it is current, checks the accepted messages that are old enough by now.
+    pub(super) fn check_completeness(&mut self, now: u64, ledger: &mut Ledger) {
+        let Some(beginning) = self.beginning else { return };
+        if !self.is_current {
+            return;
+        }
+        while let Some(&index) = ledger.accepted.get(self.checked) {
+            let message = &ledger.messages[index];
+            if ledger.noticed_by(message.accepted_at.unwrap()) >= now {
+                return;
+            }
+            self.checked += 1;
+            let is_owed = self.topics.contains(&message.topic) && message.sent_at.unwrap() > beginning.at;
+            if is_owed {
+                self.check_owed_message(index, now, ledger);
+            }
+        }
+    }
+
+    fn check_owed_message(&self, index: MessageIndex, now: u64, ledger: &mut Ledger) {
+        if self.delivered.contains(&index) {
+            ledger.coverage.delivered += 1;
+            return;
+        }
+        if self.reported.contains(&index) {
+            ledger.coverage.reported += 1;
+            return;
+        }
+        let message = &ledger.messages[index];
+        let may_be_skipped = message.sent_at.unwrap() <= self.may_skip_until;
+        let clock_exemption = may_be_skipped.then_some(Exemption::ClockSetBack);
+        let Some(exemption) = ledger.exemption(index, self.heard).or(clock_exemption) else {
+            panic!("{now}: {} is current, and lacks {index} {message:?}. Its gaps: {:?}", self.name, self.gaps);
+        };
+        if super::trace_level() > 0 {
+            eprintln!("{now:>7} {} may lack message {index}: {exemption:?}", self.name);
+        }
+        ledger.coverage.exempt += 1;
+    }
+
+    /// The subscription ends. Checks the counts of its gaps, for each topic and for all topics together.
+    pub(super) fn handle_end(&mut self, now: u64, ledger: &mut Ledger) {
+        self.handle_not_current(now, ledger);
+        for topic in self.topics {
+            self.check_gap_counts(&[*topic], now, ledger);
+        }
+        self.check_gap_counts(self.topics, now, ledger);
+        self.subscription = Subscription { first_gap: self.gaps.len(), ..Subscription::default() };
+    }
+
+    /// Checks that the subscription's gaps within these topics never count more messages than the application lacks.
+    fn check_gap_counts(&self, topics: &[&str], now: u64, ledger: &Ledger) {
+        let gaps = &self.gaps[self.subscription.first_gap..];
+        let mut missed = 0;
+        for gap in gaps {
+            let is_within_topics = match gap.topic.as_deref() {
+                Some(topic) => topics.contains(&topic),
+                None => topics == self.topics,
+            };
+            if is_within_topics {
+                missed += gap.missed;
+                let lost = self.count_lacking(topics, gap.at, ledger);
+                assert!(missed <= lost, "{now}: {} is told of {missed} losses, but has {lost}: {gaps:?}", self.name);
+            }
+        }
+    }
+
+    /// How many messages on these topics the application lacks, of those that were sent by a certain time.
+    fn count_lacking(&self, topics: &[&str], sent_by: u64, ledger: &Ledger) -> u64 {
+        let mut lacking = 0;
+        for (index, message) in ledger.messages.iter().enumerate() {
+            let was_sent = topics.contains(&message.topic) && message.sent_at.is_some_and(|at| at <= sent_by);
+            if was_sent && !self.delivered.contains(&index) && !self.is_history(message) {
+                lacking += 1;
+            }
+        }
+        lacking
+    }
+
+    /// The application goes back to its first position, and must get everything again.
+    pub(super) fn rewind(&mut self) {
+        self.delivered.clear();
+        self.gaps.clear();
+        self.reported.clear();
+        self.checked = 0;
+        self.subscription = Subscription::default();
+        self.has_counts = false;
+        self.may_skip_until = 0;
+    }
+
+    /// The application goes back to a position that is only a time, and so names no process.
+    pub(super) fn forget_processes(&mut self) {
+        self.heard = ProcessSet::EMPTY;
+    }
+
+    /// How many lost messages its gaps have counted.
+    pub(super) fn missed(&self) -> u64 {
+        self.gaps.iter().map(|gap| gap.missed).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::ledger::Retention;
+    use super::*;
+    use crate::message::MessageId;
+
+    const RETENTION: Retention = Retention { ms: 30_000, ..Retention::UNLIMITED };
+
+    /// An application that began at 0, and lacks a message that two daemons accepted at 10 s.
+    fn lacking_one() -> (Checker, Ledger) {
+        let mut ledger = Ledger::new(Gaps::Allowed);
+        for daemon in [0, 1] {
+            let process = ledger.handle_start(daemon, RETENTION);
+            ledger.heard_by_survivors.add(process);
+        }
+        let mut checker = Checker::new("it".to_owned(), &["news"]);
+        checker.handle_first_position(0, 0, &mut ledger);
+        let index = ledger.add_message("news", 1, 16);
+        ledger.handle_sent(index, 10_000);
+        ledger.handle_confirmed(MessageId([0; 32]), 0, Some(1));
+        ledger.handle_accepted(index, MessageId([0; 32]), 10_000);
+        (checker, ledger)
+    }
+
+    fn reported_by_gap_at(at: u64) -> u64 {
+        let (mut checker, mut ledger) = lacking_one();
+        checker.handle_gap(None, 0, at, &mut ledger);
+        checker.handle_current(60_000, &mut ledger);
+        ledger.coverage.reported
+    }
+
+    #[test]
+    fn a_gap_stands_for_a_message_that_has_expired() {
+        assert_eq!(reported_by_gap_at(40_000), 1);
+    }
+
+    #[test]
+    #[should_panic(expected = "is current, and lacks")]
+    fn a_gap_does_not_stand_for_a_message_that_is_lost_only_later() {
+        reported_by_gap_at(39_999);
+    }
+
+    fn exempt_after_clock_was_set_back(back_ms: u64) -> u64 {
+        let (mut checker, mut ledger) = lacking_one();
+        checker.handle_drift(Drift { back_ms, ahead_ms: 0 }, 5_000, 20_000);
+        checker.handle_current(60_000, &mut ledger);
+        ledger.coverage.exempt
+    }
+
+    #[test]
+    fn a_clock_that_was_set_back_excuses_the_messages_that_it_skips() {
+        assert_eq!(exempt_after_clock_was_set_back(5_000), 1);
+    }
+
+    #[test]
+    #[should_panic(expected = "is current, and lacks")]
+    fn a_clock_that_was_set_back_excuses_no_later_message() {
+        exempt_after_clock_was_set_back(4_999);
+    }
+}

@@ -1,0 +1,120 @@
+//! What a scenario can do with clients: add publishers and applications, publish, and let them leave or move.
+
+use super::application::{Application, Source};
+use super::connection::{Connection, Settings};
+use super::ledger::MessageIndex;
+use super::network::{Host, MAX_DAEMONS};
+use super::publisher::{Publisher, Workload};
+use super::subscriber::Subscriber;
+use super::world::{At, World};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ApplicationId {
+    /// The host of its process.
+    pub(super) host: Host,
+    /// Its index among the applications of that process.
+    pub(super) index: usize,
+}
+
+impl World {
+    /// The settings of a new client, which gets the next free host.
+    pub(super) fn settings(&self, at: At) -> Settings {
+        let host = MAX_DAEMONS + self.publishers.len() + self.subscribers.len() + self.value_clients.len();
+        let addresses = match at {
+            At::Only(daemon) => vec![daemon],
+            At::First(_) => (0..MAX_DAEMONS).collect(),
+        };
+        let (At::Only(preferred) | At::First(preferred)) = at;
+        Settings { host, tenant: self.tenant, addresses, preferred: Some(preferred) }
+    }
+
+    /// Adds a publisher. Without a workload, it sends only what the scenario gives it.
+    pub(super) fn add_publisher(&mut self, topic: &'static str, at: At, workload: Option<Workload>) -> Host {
+        let settings = self.settings(at);
+        let host = settings.host;
+        let connection = Connection::new(settings, 0);
+        let publisher = Publisher::new(connection, topic, workload, &mut self.network);
+        self.publishers.insert(host, publisher);
+        self.wake(host);
+        host
+    }
+
+    /// Gives a publisher a message, without waiting for anything.
+    pub(super) fn send(&mut self, host: Host, size: usize) -> MessageIndex {
+        let publisher = self.publishers.get_mut(&host).unwrap();
+        let index = publisher.publish(size, &self.network, &mut self.ledger);
+        self.wake(host);
+        index
+    }
+
+    /// Publishes messages one after the other, and waits until each is accepted.
+    pub(super) fn publish(&mut self, publisher: Host, count: usize, size: usize) {
+        for _ in 0..count {
+            let index = self.send(publisher, size);
+            self.run_until("a message is accepted", |world| world.ledger.messages[index].accepted_at.is_some());
+        }
+    }
+
+    /// Adds a process with one application, which uses the library.
+    pub(super) fn add_library_application(&mut self, topics: &'static [&'static str], at: At) -> ApplicationId {
+        let settings = self.settings(at);
+        let host = settings.host;
+        let subscriber = Subscriber::library(settings, &mut self.network);
+        self.subscribers.insert(host, subscriber);
+        self.add_application(host, topics)
+    }
+
+    /// Adds a sidecar that has no applications yet. Its live feed has these topics.
+    pub(super) fn add_topic_sidecar(&mut self, topics: &[&str], at: At) -> Host {
+        let settings = self.settings(at);
+        let host = settings.host;
+        let sidecar = Subscriber::sidecar(settings, topics, &mut self.network);
+        self.subscribers.insert(host, sidecar);
+        host
+    }
+
+    pub(super) fn add_application(&mut self, host: Host, topics: &'static [&'static str]) -> ApplicationId {
+        let index = self.subscribers.get_mut(&host).unwrap().add_application(topics);
+        self.wake(host);
+        ApplicationId { host, index }
+    }
+
+    pub(super) fn applications(&self) -> Vec<ApplicationId> {
+        let mut ids = Vec::new();
+        for (&host, subscriber) in &self.subscribers {
+            for index in 0..subscriber.applications.len() {
+                ids.push(ApplicationId { host, index });
+            }
+        }
+        ids
+    }
+
+    pub(super) fn application(&mut self, id: ApplicationId) -> &mut Application {
+        &mut self.subscribers.get_mut(&id.host).unwrap().applications[id.index]
+    }
+
+    /// Ends the subscription of an application. It resumes after `away_ms`.
+    pub(super) fn leave(&mut self, id: ApplicationId, away_ms: u64) {
+        let subscriber = self.subscribers.get_mut(&id.host).unwrap();
+        subscriber.leave(id.index, away_ms, &self.network, &mut self.ledger);
+        self.wake(id.host);
+    }
+
+    /// Lets an application that is away resume now.
+    pub(super) fn resume(&mut self, id: ApplicationId) {
+        if let Source::Away { returns_at } = &mut self.application(id).source {
+            *returns_at = 0;
+        }
+        self.wake(id.host);
+    }
+
+    /// Ends the sessions of a client. It goes on at this daemon, if it is configured with it and reaches it.
+    pub(super) fn move_client(&mut self, client: Host, daemon: Host) {
+        trace!(self.network, "client {client} moves to daemon {daemon}");
+        match self.publishers.get_mut(&client) {
+            Some(publisher) => publisher.move_to(daemon, &mut self.network),
+            None => self.subscribers.get_mut(&client).unwrap().move_to(daemon, &mut self.network),
+        }
+        self.wake(client);
+    }
+}

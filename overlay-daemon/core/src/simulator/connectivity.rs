@@ -1,0 +1,179 @@
+//! A subscription must stop saying that it is current when messages could be accepted where its daemon cannot hear of
+//! them. This module works out from the real faults since when that has been so.
+//!
+//! Accepting a message takes two daemons: its origin, and a peer that confirms it. If five daemons are cut into three and
+//! two, each side can accept messages, so each is a blind spot of the other. If one daemon is cut off alone, it is no
+//! blind spot of the other four, since nobody can confirm its messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::daemon::{Daemon, Stage};
+use super::ledger::{CURRENT_MS, Ledger, RECOVERY_MS};
+use super::network::{Host, MAX_DAEMONS, Network};
+
+/// Daemons that could accept a message without a certain other daemon hearing of it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum BlindSpot {
+    /// It hears no other daemon at all, so it can't know which of them run.
+    AllOthers,
+    Pair {
+        origin: Host,
+        confirmer: Host,
+    },
+}
+
+/// No path leads from one running daemon to another.
+struct Unreachable {
+    from: Host,
+    to: Host,
+}
+
+/// The parts of the world that decide who hears whom.
+pub(super) struct MeshView<'a> {
+    pub(super) network: &'a Network,
+    pub(super) daemons: &'a BTreeMap<Host, Daemon>,
+    /// The peers of each member of the mesh.
+    pub(super) plan: &'a [BTreeSet<Host>],
+    pub(super) newcomers: &'a BTreeSet<Host>,
+    /// The Kubernetes node of each daemon that has one.
+    pub(super) nodes: &'a [usize],
+    /// Whether anything is cut or paused.
+    pub(super) has_faults: bool,
+}
+
+impl MeshView<'_> {
+    /// The running daemons from which no path leads to this one.
+    fn unheard_by(&self, host: Host) -> Vec<Host> {
+        if !self.daemons.contains_key(&host) {
+            return Vec::new();
+        }
+        let mut unheard: Vec<Host> = self.daemons.keys().copied().filter(|other| *other != host).collect();
+        let mut to_visit = vec![host];
+        while let Some(to) = to_visit.pop() {
+            let (senders, others): (Vec<Host>, Vec<Host>) = unheard.iter().partition(|from| self.has_link(**from, to));
+            to_visit.extend(senders);
+            unheard = others;
+        }
+        unheard
+    }
+
+    /// Whether one running daemon can send directly to another.
+    fn has_link(&self, from: Host, to: Host) -> bool {
+        let are_peers = self.daemons[&from].is_linked_with(to) || self.daemons[&to].is_linked_with(from);
+        let is_paused = self.network.is_paused(from) || self.network.is_paused(to);
+        are_peers && self.network.reaches(from, to) && !is_paused
+    }
+
+    /// Whether a daemon lets a peer confirm its messages, even after it has met all its peers.
+    fn may_confirm(&self, origin: Host, peer: Host) -> bool {
+        // Two newcomers may do so only after an introduction. The applications' checkers judge what they accept.
+        let are_newcomers = self.newcomers.contains(&origin) && self.newcomers.contains(&peer);
+        let share_node = self.nodes.get(origin).is_some_and(|node| self.nodes.get(peer) == Some(node));
+        let has_three_nodes = self.nodes.iter().any(|node| *node >= 2);
+        let needs_other_node = share_node && has_three_nodes;
+        !are_newcomers && !needs_other_node
+    }
+
+    /// The blind spots of a daemon that does not hear the daemons `unheard`.
+    fn blind_spots(&self, host: Host, unheard: &[Host]) -> Vec<BlindSpot> {
+        let is_accepting = |other: &Host| unheard.contains(other) && self.daemons[other].stage == Stage::Running;
+        let mut spots = Vec::new();
+        for origin in unheard.iter().copied().filter(is_accepting) {
+            for confirmer in self.daemons[&origin].peers().filter(is_accepting) {
+                if self.may_confirm(origin, confirmer) {
+                    spots.push(BlindSpot::Pair { origin, confirmer });
+                }
+            }
+        }
+        let hears_nobody = !unheard.is_empty() && unheard.len() + 1 == self.daemons.len();
+        if hears_nobody && self.could_accept_without(host) {
+            spots.push(BlindSpot::AllOthers);
+        }
+        spots
+    }
+
+    /// Whether the plan has two other members that could accept a message. In a mesh of two, it has not.
+    fn could_accept_without(&self, host: Host) -> bool {
+        let has_confirmer =
+            |origin: Host| self.plan[origin].iter().any(|peer| *peer != host && self.may_confirm(origin, *peer));
+        (0..self.plan.len()).any(|origin| origin != host && has_confirmer(origin))
+    }
+
+    /// Whether exactly the members run, and nothing is cut or paused.
+    fn is_whole(&self) -> bool {
+        let runs_members = self.daemons.keys().copied().eq(0..self.plan.len());
+        let none_stops = self.daemons.values().all(|daemon| daemon.stage == Stage::Running);
+        runs_members && none_stops && !self.has_faults
+    }
+}
+
+/// Who hears whom, and since when.
+#[derive(Default)]
+pub(super) struct Connectivity {
+    /// Since when the mesh has been whole and unchanged.
+    whole_since: Option<u64>,
+    /// The blind spots of each daemon, and since when it has had each.
+    blind_spots: [BTreeMap<BlindSpot, u64>; MAX_DAEMONS],
+    unreachable: Vec<Unreachable>,
+}
+
+impl Connectivity {
+    /// Takes a change of the daemons or of the network into account.
+    pub(super) fn update(&mut self, mesh: &MeshView, ledger: &mut Ledger) {
+        let now = mesh.network.now;
+        // The daemons that were apart before this change have been so until now.
+        self.record_unreachable(now, ledger);
+        self.unreachable.clear();
+        for host in 0..MAX_DAEMONS {
+            let unheard = mesh.unheard_by(host);
+            let spots_before = std::mem::take(&mut self.blind_spots[host]);
+            for spot in mesh.blind_spots(host, &unheard) {
+                let since = spots_before.get(&spot).copied().unwrap_or(now);
+                self.blind_spots[host].insert(spot, since);
+            }
+            for from in unheard {
+                self.unreachable.push(Unreachable { from, to: host });
+            }
+        }
+        self.record_unreachable(now, ledger);
+        if mesh.has_faults || !self.unreachable.is_empty() {
+            ledger.disturbed_since.get_or_insert(now);
+        }
+        self.whole_since = mesh.is_whole().then_some(now);
+    }
+
+    /// Tells the ledger that time has passed without a change.
+    pub(super) fn advance(&self, now: u64, ledger: &mut Ledger) {
+        self.record_unreachable(now, ledger);
+        if self.is_settled(now) {
+            ledger.disturbed_since = None;
+        }
+    }
+
+    fn record_unreachable(&self, now: u64, ledger: &mut Ledger) {
+        for pair in &self.unreachable {
+            ledger.last_unreachable_at[pair.from][pair.to] = Some(now);
+        }
+    }
+
+    /// Whether the mesh has been whole for so long that it must have recovered.
+    pub(super) fn is_settled(&self, now: u64) -> bool {
+        self.settles_at().is_some_and(|at| at <= now)
+    }
+
+    fn settles_at(&self) -> Option<u64> {
+        self.whole_since.map(|since| since + RECOVERY_MS)
+    }
+
+    /// Since when a daemon has had its oldest blind spot.
+    pub(super) fn blind_since(&self, daemon: Host) -> Option<u64> {
+        self.blind_spots[daemon].values().copied().min()
+    }
+
+    /// The next time at which subscriptions must have noticed a blind spot, or must have recovered.
+    pub(super) fn next_deadline(&self, now: u64) -> Option<u64> {
+        let blind_since = (0..MAX_DAEMONS).filter_map(|daemon| self.blind_since(daemon));
+        let deadlines = blind_since.map(|since| since + CURRENT_MS).chain(self.settles_at());
+        deadlines.filter(|at| *at > now).min()
+    }
+}

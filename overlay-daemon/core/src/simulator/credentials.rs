@@ -1,0 +1,41 @@
+//! A `Node` expects that its shell has checked certificates and tokens. The simulator has no cryptography, so it derives
+//! the results from a host's address: its name, its identity, and a token that allows everything.
+
+use super::network::{Host, MAX_DAEMONS};
+use crate::grant::{Claims, Grant, LOCAL_SUBJECT, ObjectRights, Principal, SignedBy, TokenKey, ValueRights};
+use crate::identity::{SpiffeId, TenantId, TopicFilter};
+
+pub(super) fn is_daemon(host: Host) -> bool {
+    host < MAX_DAEMONS
+}
+
+pub(super) fn daemon_name(host: Host) -> String {
+    format!("mesh-{host}")
+}
+
+pub(super) fn identity(host: Host) -> SpiffeId {
+    format!("spiffe://example.org/ns/a/overlaynode/mesh/pod/{}", daemon_name(host)).parse().unwrap()
+}
+
+pub(super) fn principal(host: Host) -> Principal {
+    if is_daemon(host) { Principal::Certificate(identity(host)) } else { Principal::Local }
+}
+
+/// A token that allows everything, and is valid whatever a clock says.
+pub(super) fn grant(holder: Host) -> Grant {
+    let mesh = identity(0).without_pod();
+    let claims = Claims {
+        aud: mesh.clone(),
+        sub: if is_daemon(holder) { mesh.to_string() } else { LOCAL_SUBJECT.into() },
+        tenants: vec![TenantId(0), TenantId(1)],
+        publish: vec![TopicFilter::all()],
+        subscribe: vec![TopicFilter::all()],
+        objects: ObjectRights::default(),
+        values: ValueRights::all(),
+        admin: false,
+        nbf: 0,
+        exp: u64::MAX / 1000,
+    };
+    let signed_by = SignedBy { key: TokenKey([7; 32]), generation: 1 };
+    Grant::new(claims, signed_by, &mesh, &principal(holder), 0).unwrap()
+}

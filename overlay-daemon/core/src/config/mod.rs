@@ -23,6 +23,7 @@ mod read;
 mod tor;
 mod values;
 
+pub use crate::limits::MAX_PEERS;
 pub use objects::{Cache, ObjectLimits, Storage};
 pub use peer_table::{PeerIndex, PeerTable};
 pub use read::{ConfigError, ignored_fields, parse_daemon, parse_peers, parse_peers_for};
@@ -287,9 +288,6 @@ pub struct PeersConfig {
     #[serde(rename = "peer", skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<Peer>,
 }
-
-/// Peers of a daemon, at most. This also bounds the metric label `peer`.
-pub const MAX_PEERS: usize = 64;
 
 /// `[[peer]]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -6,9 +6,10 @@ use unsigned_varint::{decode, encode};
 use super::{decode_all, decode_flag};
 use crate::counts::{MAX_COUNT, Serial};
 use crate::identity::Incarnation;
+use crate::limits::MAX_PEERS;
 
 /// Entries in the list of a [`Row`], at most: each configured peer, and as many sessions with others.
-const MAX_ROW_PEERS: usize = 2 * crate::config::MAX_PEERS;
+const MAX_ROW_PEERS: usize = 2 * MAX_PEERS;
 
 /// The changes of the sender's table since its last such record in this session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

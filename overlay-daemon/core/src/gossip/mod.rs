@@ -75,7 +75,7 @@ pub use compat::version::PeerVersion;
 pub use confirmations::CONFIRM_MS;
 pub use cursor::{Cursor, Events, Step};
 pub use ledger::{Doubt, Loss};
-pub(crate) use ledger::{MAX_ORIGINS, Pursuit};
+pub(crate) use ledger::{MAX_LAG_MS, MAX_ORIGINS, Pursuit};
 pub use link_id::LinkId;
 pub use links::{MAX_LINKS, Remote};
 pub use log::{Content, Entry, Standing};

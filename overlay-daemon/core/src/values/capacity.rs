@@ -1,6 +1,9 @@
-//! Whether a write fits. Only live values, and tombstones that some daemon may still need, can cause a refusal. Nothing
-//! else is ever evicted, since that would make a key absent.
+//! Decides whether a write fits into the limits of a daemon, and which tombstones make way if it does not.
+//!
+//! A cache would evict old values for new ones. That would make their keys absent, so here the new write is refused
+//! instead. Only tombstones are ever removed for room.
 
+use std::iter::Sum;
 use std::ops::{Add, AddAssign};
 
 use super::entry::Entry;
@@ -9,16 +12,17 @@ use super::reports::is_report;
 use crate::config::ValueLimits;
 use crate::status::{Refusal, Rejection, Status};
 
-/// What peers send may exceed the limits by this factor, since two sides of a partition can both fill them.
-const HARD_CAP: u64 = 2;
-/// A purge frees this part of the limits more than is needed, so that the next writes don't wait for another.
-const PURGE_SHARE: u64 = 8;
-/// Reports may take this part of `values.memory`, in addition to it.
-const REPORT_SHARE: u64 = 4;
+/// The *hard cap* is this multiple of the limits. It applies to what peers send, since the two sides of a partition can
+/// each fill the limits.
+const HARD_CAP_FACTOR: u64 = 2;
+/// A purge frees an eighth of the limits more than is needed, so that the next writes don't wait for another one.
+const PURGE_RESERVE_DIVISOR: u64 = 8;
+/// Reports may take a quarter of `values.memory`, in addition to it.
+const REPORT_DIVISOR: u64 = 4;
 
 pub(super) const NO_ROOM: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "the mesh has no room for the value", 30_000);
-/// Why tombstones don't make way.
+/// The remarks for [`no_room`] that say why tombstones don't make way.
 pub(super) const KEPT_FOR_DAEMONS: &str =
     ". Deleted and expired keys make way only while every daemon is connected and of version 0.4";
 pub(super) const KEPT_FOR_REPLACE: &str =
@@ -41,20 +45,24 @@ impl Usage {
     }
 
     pub(super) fn limit(limits: &ValueLimits) -> Self {
-        Self { keys: limits.max_keys, bytes: limits.memory_bytes, report_bytes: limits.memory_bytes / REPORT_SHARE }
+        Self { keys: limits.max_keys, bytes: limits.memory_bytes, report_bytes: limits.memory_bytes / REPORT_DIVISOR }
     }
 
-    /// All its bytes.
+    fn hard_cap(limits: &ValueLimits) -> Self {
+        Self::limit(limits).scaled(HARD_CAP_FACTOR, 1)
+    }
+
+    /// The bytes of values and reports together.
     pub(super) fn memory(self) -> u64 {
         self.bytes + self.report_bytes
     }
 
-    pub(super) fn without_reports(self) -> Self {
+    fn without_reports(self) -> Self {
         Self { report_bytes: 0, ..self }
     }
 
-    /// Combines each part with the same part of `other`.
-    fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+    /// Combines each field with the same field of `other`.
+    fn combine(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             keys: combine(self.keys, other.keys),
             bytes: combine(self.bytes, other.bytes),
@@ -67,19 +75,28 @@ impl Usage {
         Self { keys: scale(self.keys), bytes: scale(self.bytes), report_bytes: scale(self.report_bytes) }
     }
 
-    /// By how much it exceeds `other`, in each part.
-    pub(super) fn beyond(self, other: Self) -> Self {
-        self.zip(other, u64::saturating_sub)
+    /// By how much it exceeds `other`, in each field.
+    pub(super) fn saturating_sub(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_sub)
+    }
+
+    pub(super) fn min_of_each(self, other: Self) -> Self {
+        self.combine(other, u64::min)
+    }
+
+    pub(super) fn fits_into(self, other: Self) -> bool {
+        self.saturating_sub(other).is_zero()
     }
 
     pub(super) fn is_zero(self) -> bool {
         self == Self::default()
     }
 
-    /// What is lacking to grow by `growth` within `limit`. A part that does not grow lacks nothing.
-    fn lack(self, growth: Self, limit: Self) -> Self {
-        let excess = (self + growth).beyond(limit);
-        excess.zip(growth, |excess, growth| if growth > 0 { excess } else { 0 })
+    /// How much has to be freed before this usage can grow by `growth` within `limit`. A field that does not grow needs
+    /// nothing, even if it is above the limit.
+    fn shortfall(self, growth: Self, limit: Self) -> Self {
+        let excess = (self + growth).saturating_sub(limit);
+        excess.combine(growth, |excess, growth| if growth > 0 { excess } else { 0 })
     }
 }
 
@@ -87,7 +104,7 @@ impl Add for Usage {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        self.zip(other, u64::add)
+        self.combine(other, u64::add)
     }
 }
 
@@ -97,67 +114,82 @@ impl AddAssign for Usage {
     }
 }
 
+impl Sum for Usage {
+    fn sum<I: Iterator<Item = Self>>(usages: I) -> Self {
+        usages.fold(Self::default(), Self::add)
+    }
+}
+
 /// How a write changes a table.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Growth {
     added: Usage,
     removed: Usage,
-    /// The tombstones of keys that the write leaves out of a prefix.
-    swept: Usage,
+    /// The tombstones for the keys that a fill or replace leaves out.
+    left_out: Usage,
 }
 
 impl Growth {
+    /// Counts an entry, and the one that it replaces.
     pub(super) fn count(&mut self, entry: &Entry, held: Option<&Entry>) {
         self.added += Usage::of(entry);
         self.removed += held.map(Usage::of).unwrap_or_default();
     }
 
-    /// The limits apply to the result of a replace, so its tombstones count only against the hard cap.
-    pub(super) fn count_swept(&mut self, tombstone: &Entry, held: &Entry) {
-        self.swept += Usage::of(tombstone);
+    /// Counts the tombstone for a key that is left out. The limits apply to the result of a replace, so such a
+    /// tombstone counts only against the hard cap.
+    pub(super) fn count_left_out(&mut self, tombstone: &Entry, held: &Entry) {
+        self.left_out += Usage::of(tombstone);
         self.removed += Usage::of(held);
     }
 
-    /// What a daemon that has `used` lacks for a client's write.
-    pub(super) fn lack(self, used: Usage, limits: &ValueLimits) -> Usage {
-        let for_result = used.lack(self.added.beyond(self.removed), Usage::limit(limits));
-        let for_all = self.lack_below_hard_cap(used, limits);
-        for_result.zip(for_all, u64::max)
+    /// How much a daemon that uses `used` has to free before it can store this write of a client.
+    pub(super) fn shortfall(self, used: Usage, limits: &ValueLimits) -> Usage {
+        let growth_of_result = self.added.saturating_sub(self.removed);
+        let at_limit = used.shortfall(growth_of_result, Usage::limit(limits));
+        let at_hard_cap = self.shortfall_at_hard_cap(used, limits);
+        at_limit.combine(at_hard_cap, u64::max)
     }
 
-    /// The same for what a peer has accepted.
-    pub(super) fn lack_below_hard_cap(self, used: Usage, limits: &ValueLimits) -> Usage {
-        used.lack((self.added + self.swept).beyond(self.removed), Usage::limit(limits).scaled(HARD_CAP, 1))
+    /// How much it has to free to stay below the hard cap, which is all that a peer's entry needs.
+    pub(super) fn shortfall_at_hard_cap(self, used: Usage, limits: &ValueLimits) -> Usage {
+        let growth = (self.added + self.left_out).saturating_sub(self.removed);
+        used.shortfall(growth, Usage::hard_cap(limits))
     }
 }
 
-/// Whether peers could send a third more before the hard cap.
+/// Whether a full daemon is down to three quarters of the hard cap, and so can fetch what it has dropped.
 pub(super) fn has_recovered(used: Usage, limits: &ValueLimits) -> bool {
-    used.without_reports().beyond(Usage::limit(limits).scaled(3 * HARD_CAP, 4)).is_zero()
+    let threshold = Usage::limit(limits).scaled(3 * HARD_CAP_FACTOR, 4);
+    used.without_reports().fits_into(threshold)
 }
 
-/// Chooses the oldest tombstones that free `lack` and some more. None if all of them free too little.
-pub(super) fn choose_tombstones(mut tombstones: Vec<&Entry>, lack: Usage, limits: &ValueLimits) -> Option<Watermark> {
+/// Chooses the oldest tombstones that free `shortfall` and a reserve. None if all of them don't free `shortfall`.
+pub(super) fn choose_tombstones(
+    mut tombstones: Vec<&Entry>,
+    shortfall: Usage,
+    limits: &ValueLimits,
+) -> Option<Watermark> {
     tombstones.sort_unstable_by_key(|tombstone| tombstone.stamp().at_ms);
-    let spare = Usage::limit(limits).scaled(1, PURGE_SHARE);
-    let wanted = lack.zip(spare, |lack, spare| if lack > 0 { lack + spare } else { 0 });
+    let reserve = Usage::limit(limits).scaled(1, PURGE_RESERVE_DIVISOR);
+    let wanted = shortfall.combine(reserve, |needed, reserve| if needed > 0 { needed + reserve } else { 0 });
     let mut freed = Usage::default();
     let mut watermark = Watermark::default();
     for tombstone in tombstones {
-        if wanted.beyond(freed).is_zero() {
+        if wanted.fits_into(freed) {
             break;
         }
         freed += Usage::of(tombstone);
         watermark = watermark.join(Watermark::of(tombstone));
     }
-    lack.beyond(freed).is_zero().then_some(watermark)
+    shortfall.fits_into(freed).then_some(watermark)
 }
 
-/// Names the limit that a write exceeds. `remark` follows that.
-pub(super) fn no_room(lack: Usage, limits: &ValueLimits, remark: &str) -> Refusal {
-    let detail = if lack.keys > 0 {
+/// The refusal of a write that does not fit. It names the limit, and ends with `remark`.
+pub(super) fn no_room(shortfall: Usage, limits: &ValueLimits, remark: &str) -> Refusal {
+    let detail = if shortfall.keys > 0 {
         format!(" within its limit of {} keys: raise values.maxKeys{remark}", limits.max_keys)
-    } else if lack.bytes == 0 {
+    } else if shortfall.bytes == 0 {
         let kib = Usage::limit(limits).report_bytes >> 10;
         format!(" within the {kib} KiB for the reports of followers: raise values.memory{remark}")
     } else {
@@ -166,7 +198,7 @@ pub(super) fn no_room(lack: Usage, limits: &ValueLimits, remark: &str) -> Refusa
     Refusal(NO_ROOM, detail)
 }
 
-/// A write waits for a purge, and that for a daemon.
+/// The refusal of a write whose purge can't end, because a daemon is missing.
 pub(super) fn waits_for_daemons() -> Refusal {
     Refusal(NO_ROOM, format!(" for now{KEPT_FOR_DAEMONS}"))
 }

@@ -1,8 +1,8 @@
-//! Which clock a client asks for when it writes. It is above every clock that the client has used or seen, so its writes win
-//! in the order in which it has made them, whatever the daemons know.
+//! Chooses the clock for a client's write. It is above every clock that the client has used or seen, so the client's
+//! writes win in the order in which it has made them, even at daemons that lack the earlier ones.
 //!
-//! To ask a daemon for a clock takes a round trip. A client saves that while a quick answer has lately told it the time of
-//! the mesh: it then proposes a clock itself, which the daemon checks.
+//! Asking a daemon for a clock takes a round trip. A client saves that while a recent and quick answer has told it the
+//! time of the mesh. It then proposes a clock itself, which the daemon checks.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::time::{Millis, Time};
 const MAX_ROUND_TRIP_MS: u64 = 20;
 /// For how long an answer tells the time.
 const MAX_AGE_MS: u64 = 10_000;
-/// Keys whose clocks are far ahead. When there are more, one is dropped.
+/// The most keys whose clocks are remembered as far ahead. When there are more, one is dropped.
 const MAX_AHEAD: usize = 256;
 
 /// The time of the mesh in a daemon's answer.
@@ -22,6 +22,7 @@ const MAX_AHEAD: usize = 256;
 struct Reading {
     mesh_ms: u64,
     received: Time,
+    /// The answer came within [`MAX_ROUND_TRIP_MS`].
     is_exact: bool,
 }
 
@@ -36,14 +37,15 @@ pub(super) struct ClientClock {
 }
 
 impl ClientClock {
-    /// A daemon has told its time, in the answer to what was sent at `sent_at`.
+    /// Takes the time in a daemon's answer to a frame that was sent at `sent_at`.
     pub(super) fn handle_answer(&mut self, mesh_ms: u64, sent_at: Millis, received: Time) {
         let is_exact = received.now.since(sent_at) <= MAX_ROUND_TRIP_MS;
         self.reading = Some(Reading { mesh_ms, received, is_exact });
     }
 
     fn mesh_ms(&self, time: Time) -> u64 {
-        self.reading.map_or(time.unix_ms, |it| it.mesh_ms.saturating_add(time.now.since(it.received.now)))
+        let Some(reading) = self.reading else { return time.unix_ms };
+        reading.mesh_ms.saturating_add(time.now.since(reading.received.now))
     }
 
     fn is_far_ahead(&self, clock: u64, time: Time) -> bool {
@@ -54,17 +56,20 @@ impl ClientClock {
     pub(super) fn now(&self, time: Time) -> Option<u64> {
         let reading = self.reading.filter(|reading| reading.is_exact)?;
         let age_ms = time.now.since(reading.received.now);
-        // The monotonic clock stands still while a machine is suspended.
+        // The monotonic clock stands still while a machine is suspended, and the wall clock does not.
         let wall_age_ms = time.unix_ms.abs_diff(reading.received.unix_ms);
-        let is_known = age_ms <= MAX_AGE_MS && wall_age_ms.abs_diff(age_ms) <= MAX_ROUND_TRIP_MS;
-        is_known.then(|| Version::clock_at(self.mesh_ms(time)))
+        let was_suspended = wall_age_ms.abs_diff(age_ms) > MAX_ROUND_TRIP_MS;
+        if age_ms > MAX_AGE_MS || was_suspended {
+            return None;
+        }
+        Some(Version::clock_at(self.mesh_ms(time)))
     }
 
     pub(super) fn handle_seen(&mut self, clock: u64) {
         self.seen = self.seen.max(clock);
     }
 
-    /// A write of `key` may take effect with this clock.
+    /// Records that a write of `key` may take effect with this clock.
     pub(super) fn handle_used(&mut self, key: &str, clock: u64, time: Time) {
         if !self.is_far_ahead(clock, time) {
             self.used = self.used.max(clock);
@@ -78,8 +83,12 @@ impl ClientClock {
 
     /// The lowest clock for the next write of a key. `known` is the clock with which the client knows that key.
     pub(super) fn lowest(&self, key: &str, known: u64, time: Time) -> u64 {
-        let of_all_keys = [self.used, self.seen].into_iter().filter(|clock| !self.is_far_ahead(*clock, time));
-        let of_this_key = self.ahead.get(key).copied().unwrap_or(0).max(known);
-        of_all_keys.fold(of_this_key, u64::max).saturating_add(1)
+        let mut highest = known.max(self.ahead.get(key).copied().unwrap_or(0));
+        for clock in [self.used, self.seen] {
+            if !self.is_far_ahead(clock, time) {
+                highest = highest.max(clock);
+            }
+        }
+        highest.saturating_add(1)
     }
 }

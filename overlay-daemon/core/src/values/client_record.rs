@@ -1,15 +1,13 @@
-//! What clients ask of a daemon about values, and what it answers. `docs/client-protocol.md` has the bytes.
+//! The requests of clients about values, and the updates with which a daemon answers readers. The answers to writers
+//! are in `write_record`. `docs/client-protocol.md` has the bytes.
 
 use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
-use super::entry::{Entry, Kind, STAMP_BYTES, Stamp};
-use super::marks::Unfilled;
-use super::store::Store;
-use super::wire::{Batch, Horizon, decode_filter, encode_filter, pack, unpack};
-use crate::counts::Cause;
+use super::entry::Entry;
+use super::standing::Standing;
+use super::wire::{Batch, pack, unpack};
 use crate::identity::{Topic, TopicFilter};
-use crate::subscriber::Doubt;
 
 /// The operation of a START in protocol 5.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,10 +23,10 @@ pub enum Request {
         /// From 1 to 64 keys or prefixes.
         keys: Vec<TopicFilter>,
     },
-    /// Watch the keys that the [`KeyChange`]s which follow add. The answers are [`Update`]s.
+    /// Watch keys that later [`KeyChange`]s add and remove. The answers are [`Update`]s.
     Copy,
-    /// Write the [`Batch`]es that follow, up to an empty frame, as version 0.3 does. The answers are the [`Stamp`]s of the
-    /// entries.
+    /// Write the [`Batch`]es that follow, up to an empty frame, as version 0.3 does. The answers are the
+    /// [`Stamp`](super::Stamp)s of the entries.
     Write {
         /// A random number, which stays the same if the request is repeated.
         id: u64,
@@ -40,7 +38,7 @@ pub enum Request {
     Commit {
         /// A random number, which stays the same if the request is repeated.
         id: u64,
-        /// What it does to the keys that it does not list.
+        /// What the write does to the keys that it does not list.
         #[serde(default, skip_serializing_if = "Scope::is_keys")]
         scope: Scope,
         /// Whether the request may be repeated by somebody who does not know its clock.
@@ -49,7 +47,7 @@ pub enum Request {
     },
     /// Give a source the clock for a replace, before it reads its original.
     Begin {
-        /// What it is going to replace.
+        /// The prefix that the source is going to replace.
         prefix: TopicFilter,
         /// The clock is at least this one, unless that is far ahead.
         #[serde(default)]
@@ -63,7 +61,8 @@ pub(super) const MAX_CHANGED_KEYS: usize = 250;
 /// What a client changes of the keys and prefixes of a [`Request::Copy`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct KeyChange {
-    /// The client has the entries of the added ones up to this position, from an earlier stream at the same daemon.
+    /// Set if the client has the entries of the added keys up to this position, from an earlier stream at the same
+    /// daemon.
     pub after: Option<u64>,
     pub(super) added: Vec<TopicFilter>,
     pub(super) removed: Vec<TopicFilter>,
@@ -86,10 +85,14 @@ impl KeyChange {
     /// None if the payload is not well-formed, or names too many keys.
     #[must_use]
     pub fn decode(mut payload: &[u8]) -> Option<Self> {
-        let after = Some(payload.try_get_u64().ok()?).filter(|position| *position > 0);
-        let mut change = Self { after, ..Self::default() };
-        for (index, line) in str::from_utf8(payload).ok()?.split_terminator('\n').enumerate() {
-            match line.split_at_checked(1).filter(|_| index < MAX_CHANGED_KEYS)? {
+        let position = payload.try_get_u64().ok()?;
+        let mut change = Self { after: (position > 0).then_some(position), ..Self::default() };
+        let lines = str::from_utf8(payload).ok()?.split_terminator('\n');
+        for (index, line) in lines.enumerate() {
+            if index >= MAX_CHANGED_KEYS {
+                return None;
+            }
+            match line.split_at_checked(1)? {
                 ("+", filter) => change.added.push(filter.parse().ok()?),
                 ("-", filter) => change.removed.push(filter.parse().ok()?),
                 _ => return None,
@@ -103,14 +106,15 @@ impl KeyChange {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scope {
-    /// It leaves them.
+    /// The write leaves them alone.
     #[default]
     Keys,
-    /// It marks this prefix as complete, which has a source. If that was unknown, the keys from before are deleted.
+    /// A *fill*: it marks this prefix, which has a source, as complete. If the prefix was unknown, the unlisted keys
+    /// from before that are deleted.
     Complete(TopicFilter),
-    /// It deletes the older ones under this prefix, and marks the sources within that as complete.
+    /// A *replace*: it deletes the older keys under this prefix, and marks the sources within the prefix as complete.
     Replace(TopicFilter),
-    /// It lists none, and deletes the older ones under this prefix.
+    /// The write lists no keys, and deletes the older keys under this prefix.
     Delete(TopicFilter),
 }
 
@@ -119,168 +123,19 @@ impl Scope {
         *self == Self::Keys
     }
 
+    /// The prefix for which the write leaves a cutoff.
+    pub(super) fn replaced_prefix(&self) -> Option<&TopicFilter> {
+        match self {
+            Self::Keys | Self::Complete(_) => None,
+            Self::Replace(prefix) | Self::Delete(prefix) => Some(prefix),
+        }
+    }
+
     pub(super) fn prefix(&self) -> Option<&TopicFilter> {
         match self {
             Self::Keys => None,
             Self::Complete(prefix) | Self::Replace(prefix) | Self::Delete(prefix) => Some(prefix),
         }
-    }
-}
-
-/// What a client understands of a daemon's updates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientVersion {
-    /// It is sent neither cutoffs nor the causes of unknown prefixes.
-    BeforeCommits,
-    /// It understands all.
-    Current,
-}
-
-/// Reads the stamps in the answer to a write.
-pub(super) fn stamps(payload: &[u8]) -> impl Iterator<Item = Stamp> {
-    payload.chunks_exact(STAMP_BYTES).map(Stamp::decode)
-}
-
-/// A prefix with a source. A key whose content is lost looks like a source that has not filled it, so that clients of
-/// version 0.3 take it for unknown too.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Source {
-    pub(super) keys: TopicFilter,
-    /// When it was last marked as complete. None while it is unknown.
-    pub(super) filled_ms: Option<u64>,
-    /// Why it is unknown, if the daemon says so.
-    pub(super) cause: Option<Unfilled>,
-}
-
-/// How far a daemon's values can be trusted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
-    /// Why it may lack writes that were accepted more than 10 s ago.
-    pub doubt: Option<Doubt>,
-    /// It has dropped values for lack of memory.
-    pub(super) is_full: bool,
-    /// How far back its values go.
-    pub horizon: Horizon,
-    /// The sources that overlap with what the client has asked for.
-    pub(super) sources: Vec<Source>,
-}
-
-/// Why a daemon can't tell an absent key from one that it has forgotten.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum Unknown {
-    /// This prefix has a source, which has not filled it since the mesh lost its memory.
-    #[error("the keys {0} are unknown until their source fills them and marks them as complete")]
-    Unfilled(TopicFilter),
-    /// The daemon has dropped values.
-    #[error("the daemon has more values than it can hold: raise values.memory and values.maxKeys")]
-    Full,
-    /// No daemon has the object of this key's large value any more.
-    #[error("the content of {0} is lost or was removed: set the key again, or delete it")]
-    LostContent(Topic),
-}
-
-impl Standing {
-    /// Why the client may lack keys although the daemon is current.
-    #[must_use]
-    pub fn unknown(&self) -> Option<Unknown> {
-        if self.is_full {
-            return Some(Unknown::Full);
-        }
-        let keys = &self.unfilled()?.keys;
-        Some(keys.topic().map_or_else(|| Unknown::Unfilled(keys.clone()), Unknown::LostContent))
-    }
-
-    fn unfilled(&self) -> Option<&Source> {
-        self.sources.iter().find(|source| source.filled_ms.is_none())
-    }
-
-    /// Why the prefix of [`Unknown::Unfilled`] waits for its source.
-    pub(super) fn unfilled_cause(&self) -> Option<Unfilled> {
-        self.unfilled().filter(|_| !self.is_full)?.cause
-    }
-
-    fn prefixes(&self) -> impl Iterator<Item = &Source> {
-        self.sources.iter().filter(|source| source.keys.prefix().is_some())
-    }
-
-    /// Whether any of the client's keys has a source.
-    #[must_use]
-    pub fn has_source(&self) -> bool {
-        self.prefixes().next().is_some()
-    }
-
-    /// What a client is told that asks for these keys. `lost` has the keys whose content is lost.
-    pub(super) fn for_client(&self, keys: &[TopicFilter], lost: &Store, version: ClientVersion) -> Self {
-        let first_lost = keys.iter().find_map(|keys| lost.matching(keys).next()?.key().parse().ok());
-        let mut sources = Vec::from_iter(first_lost.map(|keys| Source { keys, filled_ms: None, cause: None }));
-        for source in &self.sources {
-            if keys.iter().any(|key| key.covers(&source.keys) || source.keys.covers(key)) {
-                let cause = source.cause.filter(|_| version == ClientVersion::Current);
-                sources.push(Source { cause, ..source.clone() });
-            }
-        }
-        Self { sources, ..*self }
-    }
-
-    /// The same with only those prefixes with a source that are `wanted`, and without the keys whose content is lost.
-    pub(super) fn with_sources(&self, is_wanted: impl Fn(&TopicFilter) -> bool) -> Self {
-        Self { sources: self.prefixes().filter(|source| is_wanted(&source.keys)).cloned().collect(), ..*self }
-    }
-
-    /// Whether a value that the daemon lacks must have been deleted. Otherwise the mesh has forgotten it, or it has not
-    /// come to this daemon yet.
-    pub(super) fn rules_out(&self, entry: &Entry) -> bool {
-        let is_forgotten = entry.version().unix_ms() < self.horizon.remembers_since_ms();
-        let is_ruled_out = match self.prefixes().find(|source| entry.matches(&source.keys)) {
-            // A fill replaces only what the mesh has lost. Any other key may be on its way, however old it is.
-            Some(Source { filled_ms: Some(filled_ms), .. }) if entry.kind() == Kind::Forgotten => {
-                entry.stamp().at_ms < *filled_ms
-            }
-            Some(source) => source.filled_ms.is_some() && !self.may_expect(entry),
-            None => !is_forgotten && !self.may_expect(entry),
-        };
-        is_ruled_out && self.doubt.is_none() && !self.is_full
-    }
-
-    /// Whether a value that the daemon lacks may simply be on its way: it is neither forgotten, nor as old as a purged one.
-    pub(super) fn may_expect(&self, entry: &Entry) -> bool {
-        let written_ms = entry.version().unix_ms();
-        written_ms >= self.horizon.remembers_since_ms() && written_ms > self.horizon.purged_ms
-    }
-
-    fn encode(&self, to: &mut Vec<u8>) {
-        let has_causes = self.sources.iter().any(|source| source.cause.is_some());
-        to.put_slice(&[pack([self.is_full, has_causes]), self.doubt.map_or(0, |doubt| doubt.cause as u8)]);
-        to.put_u64(self.doubt.map_or(0, |doubt| doubt.since_unix_ms));
-        self.horizon.encode(to);
-        to.put_u8(u8::try_from(self.sources.len()).unwrap_or(u8::MAX));
-        for source in &self.sources {
-            to.put_u64(source.filled_ms.unwrap_or(0));
-            encode_filter(&source.keys, to);
-            if has_causes {
-                to.put_u8(source.cause.map_or(0, |cause| cause as u8));
-            }
-        }
-    }
-
-    fn decode(from: &mut &[u8]) -> Option<Self> {
-        let [is_full, has_causes] = unpack(from)?;
-        let code = from.try_get_u8().ok()?;
-        let since_unix_ms = from.try_get_u64().ok()?;
-        // A later version may know more causes.
-        let cause = Cause::ALL.into_iter().find(|cause| *cause as u8 == code).unwrap_or(Cause::Behind);
-        let doubt = (code != 0).then_some(Doubt { cause, since_unix_ms });
-        let horizon = Horizon::decode(from)?;
-        let mut sources = Vec::new();
-        for _ in 0..from.try_get_u8().ok()? {
-            let filled_ms = Some(from.try_get_u64().ok()?).filter(|ms| *ms > 0);
-            let keys = decode_filter(from)?;
-            let code = if has_causes { from.try_get_u8().ok()? } else { 0 };
-            let cause = Unfilled::ALL.into_iter().find(|cause| *cause as u8 == code);
-            sources.push(Source { keys, filled_ms, cause });
-        }
-        Some(Self { doubt, is_full, horizon, sources })
     }
 }
 
@@ -295,19 +150,29 @@ pub struct Update {
     pub(super) entries: Vec<Entry>,
 }
 
-/// What an update for a [`Request::Copy`] says besides.
+/// The fields that only the updates of a [`Request::Copy`] have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct CopyProgress {
     /// The update is the first one after a [`KeyChange`].
     pub(super) follows_change: bool,
-    /// Once the daemon has nothing more to send: the position in its table up to which it has sent all.
+    /// The position in the daemon's table up to which it has sent all changes. Present if it has nothing more to send.
     pub(super) position: Option<u64>,
 }
 
-impl Update {
-    pub(super) fn encode(is_drained: bool, standing: Option<&Standing>, progress: CopyProgress, batch: Batch) -> Bytes {
-        let mut head =
-            vec![pack([is_drained, standing.is_some(), progress.follows_change, progress.position.is_some()])];
+/// An [`Update`] without its entries, as the daemon builds it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UpdateHead<'a> {
+    pub(super) is_drained: bool,
+    pub(super) standing: Option<&'a Standing>,
+    pub(super) progress: CopyProgress,
+}
+
+impl UpdateHead<'_> {
+    /// The payload of the update with these entries.
+    pub(super) fn encode(self, batch: Batch) -> Bytes {
+        let Self { is_drained, standing, progress } = self;
+        let flags = pack([is_drained, standing.is_some(), progress.follows_change, progress.position.is_some()]);
+        let mut head = vec![flags];
         if let Some(standing) = standing {
             standing.encode(&mut head);
         }
@@ -316,7 +181,9 @@ impl Update {
         }
         batch.encode(&head)
     }
+}
 
+impl Update {
     /// None if the payload is not well-formed.
     #[must_use]
     pub fn decode(mut payload: &[u8]) -> Option<Self> {

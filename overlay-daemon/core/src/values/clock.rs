@@ -1,9 +1,10 @@
-//! The time of the mesh, from which versions and lifetimes are made. A daemon uses its own clock, unless most of its peers
-//! show that it is wrong.
+//! Finds the *time of the mesh*, from which versions and lifetimes are made. One daemon with a wrong clock must neither
+//! win all writes nor expire everybody's values, so each daemon uses the median of its own clock and those of its
+//! peers.
 //!
-//! A record only shows that its sender's clock is *at least* the time in it, since it may have been delayed. A daemon that
-//! was paused for 5 s reads records that look 5 s slow. Only the answer to a request also shows what that clock is *at
-//! most*, as in NTP.
+//! A record only shows that its sender's clock is *at least* the time in it, since it may have been delayed. For
+//! example, a daemon that was paused for 5 s reads records that look 5 s slow. Only the answer to a request also shows
+//! what that clock is *at most*, as in NTP.
 
 use crate::time::{Millis, Time};
 
@@ -37,25 +38,30 @@ impl Offset {
 /// What is known of a peer's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PeerClock {
+    /// The clock is at least this.
     earliest: Offset,
-    /// None until the peer has answered, and again after its clock was set forward.
+    /// The clock is at most this. None until the peer has answered, and again after its clock was set forward.
     latest: Option<Offset>,
 }
 
 impl PeerClock {
-    /// A record with this time has arrived.
+    /// Takes the time in a record that has just arrived.
     pub(super) fn handle_record(&mut self, unix_ms: u64, now: Millis) {
         self.earliest = Offset::new(unix_ms, now);
-        self.latest = self.latest.filter(|latest| !self.earliest.is_clearly_after(*latest));
+        let was_set_forward = self.latest.is_some_and(|latest| self.earliest.is_clearly_after(latest));
+        if was_set_forward {
+            self.latest = None;
+        }
     }
 
-    /// That record answers a request which was sent at `asked_at`.
+    /// Takes the time in the answer to a request that was sent at `asked_at`.
     pub(super) fn handle_answer(&mut self, unix_ms: u64, asked_at: Millis) {
         self.latest = Some(Offset::new(unix_ms, asked_at));
     }
 
-    /// The peer's clock as far as it contradicts `own`, and otherwise `own`. None if it may or may not.
-    fn compare(self, own: Offset) -> Option<Offset> {
+    /// The peer's clock if that provably differs from `own`, and otherwise `own`. None if the peer's records look slow,
+    /// and no round trip has shown yet whether they were only delayed.
+    fn estimate(self, own: Offset) -> Option<Offset> {
         if self.earliest.is_clearly_after(own) {
             return Some(self.earliest);
         }
@@ -72,28 +78,34 @@ pub(super) struct MeshClock {
     own: Offset,
     /// None until a peer has said its time. It stays while no peer is connected.
     median: Option<Offset>,
-    is_far: bool,
+    is_far_from_peers: bool,
 }
 
 impl MeshClock {
-    /// Reads this daemon's clock. Returns whether that has been set.
+    /// Reads this daemon's clock. Returns whether that has jumped.
     pub(super) fn handle_time(&mut self, time: Time) -> bool {
-        let before = std::mem::replace(&mut self.own, Offset::new(time.unix_ms, time.now));
+        let before = self.own;
+        self.own = Offset::new(time.unix_ms, time.now);
         before.differs(self.own, TOLERANCE_MS)
     }
 
-    /// Takes the clocks of the peers that are connected. Of two medians the earlier counts, so that nothing expires early.
-    pub(super) fn update(&mut self, peers: impl Iterator<Item = PeerClock>, has_peers: bool) {
-        let mut all: Vec<Offset> = peers.filter_map(|peer| peer.compare(self.own)).collect();
-        let far = all.iter().filter(|peer| peer.differs(self.own, MAX_SKEW_MS)).count();
-        self.is_far = 2 * far > all.len();
-        if !all.is_empty() {
-            all.push(self.own);
-            all.sort_unstable();
-            self.median = all.get((all.len() - 1) / 2).copied();
-        } else if !has_peers {
-            self.median = None;
+    /// Goes back to the daemon's own clock. Call it when no peers are configured any more.
+    pub(super) fn forget_peers(&mut self) {
+        self.median = None;
+    }
+
+    /// Takes the clocks of the connected peers.
+    pub(super) fn update(&mut self, peers: impl Iterator<Item = PeerClock>) {
+        let mut clocks: Vec<Offset> = peers.filter_map(|peer| peer.estimate(self.own)).collect();
+        let far_peers = clocks.iter().filter(|peer| peer.differs(self.own, MAX_SKEW_MS)).count();
+        self.is_far_from_peers = 2 * far_peers > clocks.len();
+        if clocks.is_empty() {
+            return;
         }
+        clocks.push(self.own);
+        clocks.sort_unstable();
+        // Of two medians the earlier one counts, so that nothing expires early.
+        self.median = clocks.get((clocks.len() - 1) / 2).copied();
     }
 
     /// Whether it takes another round trip to tell if a peer's records are late or its clock differs.
@@ -103,8 +115,8 @@ impl MeshClock {
     }
 
     /// Whether this daemon's clock is far from those of most of its peers.
-    pub(super) fn is_far(&self) -> bool {
-        self.is_far
+    pub(super) fn is_far_from_peers(&self) -> bool {
+        self.is_far_from_peers
     }
 
     pub(super) fn own_ms(&self, now: Millis) -> u64 {
@@ -138,7 +150,7 @@ mod tests {
             }
             let mut clock = MeshClock::default();
             clock.handle_time(NOW);
-            clock.update([peer, peer].into_iter(), true);
+            clock.update([peer, peer].into_iter());
             assert_eq!(clock.mesh_ms(NOW.now), expected_ms, "{case}");
         }
     }

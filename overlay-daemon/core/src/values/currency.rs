@@ -1,86 +1,102 @@
-//! Whether a daemon's values are current.
+//! Decides whether a daemon's values are *current*: whether it has every write that was accepted more than 10 s ago.
 //!
-//! Gossip knows whether anything can be hidden from the daemon. When that doubt ends, the values from the other side may
-//! still be several hops away. So the daemon begins a *round*, in which it counts its *depth*: it has what all daemons
-//! within so many hops have. That is one more than the least depth of its peers. A peer's depth counts only if it names this
-//! round, and so was sent behind all its entries after the round began.
-//!
-//! A *holdup* says that entries still wait at some link, so that nobody gives up a write that may be among them. It is
-//! highest at that link, and one less with each hop. So it can't keep itself alive in a cycle.
+//! A daemon can't see the writes that it lacks, so it has to rule out each way of lacking one. [`Evidence`] has the
+//! findings, and [`doubt`] is the only place that combines them. `promise` adds up their timers.
 
 use crate::counts::Cause;
 use crate::subscriber::Doubt;
 
-/// The depth of a daemon that has caught up with the whole mesh.
-pub(super) const SETTLED: u8 = u8::MAX;
-/// No daemon is more hops away than this. The planned topology has about ten with a thousand daemons.
-pub(super) const MAX_HOPS: u8 = 32;
-
-#[derive(Debug, Default)]
-pub(super) struct Currency {
-    round: u32,
-    depth: u8,
-    holdup: u8,
-    doubt: Option<Doubt>,
-    /// The round has begun after gossip's last doubt.
-    is_under_way: bool,
+/// What a daemon knows about the writes that it may lack.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Evidence {
+    /// Why gossip is not current. A write has two holders, as a message has, and gossip knows whether both may be out
+    /// of reach.
+    pub(super) gossip_cause: Option<Cause>,
+    /// The daemon has got the entries of its peers since it started.
+    pub(super) is_loaded: bool,
+    /// The entries of the whole mesh have arrived since the last partition or start. See `catch_up`.
+    pub(super) has_caught_up: bool,
+    /// The daemon has the writes that gossip had announced 5 s ago. See `write_counts`.
+    pub(super) has_announced_writes: bool,
+    /// Some peer has had more entries to send for over 5 s, so its link does not keep up with the writes.
+    pub(super) has_lagging_link: bool,
+    /// Every connected peer is out of memory, and passes on only some of the entries that it gets.
+    pub(super) has_only_full_peers: bool,
 }
 
-impl Currency {
-    pub(super) fn round(&self) -> u32 {
-        self.round
+/// Why a part of the mesh may be hidden from the daemon. It can't begin to catch up while there is such a cause.
+pub(super) fn hidden_by(gossip_cause: Option<Cause>, is_loaded: bool) -> Option<Cause> {
+    match gossip_cause {
+        // Gossip is behind if it lacks messages, which says nothing about values.
+        None | Some(Cause::Behind) if is_loaded => None,
+        None | Some(Cause::Behind) => Some(Cause::Starting),
+        Some(cause) => Some(cause),
     }
+}
 
-    pub(super) fn depth(&self) -> u8 {
-        self.depth
-    }
+/// Why the values are not current, or None if they are. `previous` is the result of the last call.
+pub(super) fn doubt(evidence: Evidence, previous: Option<Doubt>, unix_ms: u64) -> Option<Doubt> {
+    let cause = if let Some(cause) = hidden_by(evidence.gossip_cause, evidence.is_loaded) {
+        cause
+    } else if !evidence.has_caught_up {
+        // Readers keep seeing the original cause, such as a partition, until the daemon has recovered from it.
+        previous.map_or(Cause::Behind, |doubt| doubt.cause)
+    } else if !evidence.has_announced_writes || evidence.has_lagging_link || evidence.has_only_full_peers {
+        Cause::Behind
+    } else {
+        return None;
+    };
+    let since_unix_ms = previous.map_or(unix_ms, |doubt| doubt.since_unix_ms);
+    Some(Doubt { cause, since_unix_ms })
+}
 
-    pub(super) fn holdup(&self) -> u8 {
-        self.holdup
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::counts::Cause::{Behind, Isolated, Partition, Starting};
 
-    /// Each link either holds up entries itself, or has brought its peer's holdup.
-    pub(super) fn update_holdup(&mut self, links: impl Iterator<Item = (bool, u8)>) {
-        let of = |(is_held_up, theirs): (bool, u8)| {
-            if is_held_up { MAX_HOPS } else { theirs.min(MAX_HOPS).saturating_sub(1) }
-        };
-        self.holdup = links.map(of).max().unwrap_or(0);
-    }
+    const HEALTHY: Evidence = Evidence {
+        gossip_cause: None,
+        is_loaded: true,
+        has_caught_up: true,
+        has_announced_writes: true,
+        has_lagging_link: false,
+        has_only_full_peers: false,
+    };
 
-    pub(super) fn doubt(&self) -> Option<Doubt> {
-        self.doubt
-    }
-
-    /// The daemon has to catch up with the whole mesh again.
-    pub(super) fn restart(&mut self) {
-        (self.depth, self.is_under_way) = (0, false);
-    }
-
-    /// `cause` is gossip's doubt, and `depths` has each peer's depth with the round that it names. A daemon `is_behind` if
-    /// it has lacked something for a long time.
-    pub(super) fn update(
-        &mut self,
-        cause: Option<Cause>,
-        (depths, daemons): (impl Iterator<Item = Option<(u32, u8)>>, usize),
-        is_behind: bool,
-        unix_ms: u64,
-    ) {
-        if cause.is_some() {
-            self.restart();
-        } else if self.depth < SETTLED {
-            if !std::mem::replace(&mut self.is_under_way, true) {
-                self.round = self.round.wrapping_add(1);
-            }
-            let reached = |peer: Option<(u32, u8)>| {
-                peer.filter(|(round, _)| *round == self.round).map_or(0, |it| it.1.saturating_add(1))
-            };
-            let depth = depths.map(reached).min().unwrap_or(SETTLED).max(self.depth);
-            self.depth = if usize::from(depth) >= daemons.clamp(1, MAX_HOPS.into()) { SETTLED } else { depth };
+    #[test]
+    fn each_finding_alone_is_a_cause_for_doubt() {
+        let gossip = |cause| Evidence { gossip_cause: Some(cause), ..HEALTHY };
+        for (case, evidence, expected) in [
+            ("nothing is wrong", HEALTHY, None),
+            ("gossip only lacks messages", gossip(Behind), None),
+            ("gossip sees a partition", gossip(Partition), Some(Partition)),
+            ("the daemon is loading", Evidence { is_loaded: false, ..HEALTHY }, Some(Starting)),
+            ("it is loading and lacks messages", Evidence { is_loaded: false, ..gossip(Behind) }, Some(Starting)),
+            ("it is loading and has no peer", Evidence { is_loaded: false, ..gossip(Isolated) }, Some(Isolated)),
+            ("it is catching up", Evidence { has_caught_up: false, ..HEALTHY }, Some(Behind)),
+            ("a write is overdue", Evidence { has_announced_writes: false, ..HEALTHY }, Some(Behind)),
+            ("a link lags", Evidence { has_lagging_link: true, ..HEALTHY }, Some(Behind)),
+            ("all peers are full", Evidence { has_only_full_peers: true, ..HEALTHY }, Some(Behind)),
+        ] {
+            let expected = expected.map(|cause| Doubt { cause, since_unix_ms: 9_000 });
+            assert_eq!(doubt(evidence, None, 9_000), expected, "{case}");
         }
-        // The cause stays the same while the daemon catches up after it.
-        let catching_up = (self.depth < SETTLED).then(|| self.doubt.map_or(Cause::Behind, |doubt| doubt.cause));
-        let since_unix_ms = self.doubt.map_or(unix_ms, |doubt| doubt.since_unix_ms);
-        let cause = cause.or(catching_up).or(is_behind.then_some(Cause::Behind));
-        self.doubt = cause.map(|cause| Doubt { cause, since_unix_ms });
+    }
+
+    #[test]
+    fn a_doubt_keeps_its_start_and_keeps_its_cause_while_the_daemon_catches_up() {
+        let previous = Some(Doubt { cause: Partition, since_unix_ms: 1_000 });
+        let catching_up = Evidence { has_caught_up: false, ..HEALTHY };
+        for (case, evidence, expected) in [
+            ("it is catching up", catching_up, Some(Partition)),
+            ("a link lags meanwhile", Evidence { has_lagging_link: true, ..catching_up }, Some(Partition)),
+            ("it loses its peers meanwhile", Evidence { gossip_cause: Some(Isolated), ..catching_up }, Some(Isolated)),
+            ("it has caught up, and a link lags", Evidence { has_lagging_link: true, ..HEALTHY }, Some(Behind)),
+            ("it has caught up", HEALTHY, None),
+        ] {
+            let expected = expected.map(|cause| Doubt { cause, since_unix_ms: 1_000 });
+            assert_eq!(doubt(evidence, previous, 9_000), expected, "{case}");
+        }
     }
 }

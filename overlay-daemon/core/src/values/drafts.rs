@@ -1,13 +1,15 @@
-//! The entries of a write, before they have versions. A fill can have millions of tiny ones, so they are kept in little more
-//! than the bytes of their keys and contents, and become entries only while they are sent.
+//! The drafts of one write, in the client. A fill can have millions of tiny ones, and an [`Entry`] for each would take
+//! several times their size. So they are packed into one buffer, and become entries only while they are sent.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use super::entry::{Entry, Kind};
-use super::wire::Batch;
+use super::wire::{Batch, decode_text, encode_text};
 
-/// A bit beside the kind: a content type follows. Otherwise it is that of the entry before.
+/// A bit in the byte of the kind. It says that a content type follows. Otherwise the previous draft's type applies.
 const HAS_TYPE: u8 = 0x80;
+/// The bytes for the length of a content.
+const LENGTH_BYTES: usize = 3;
 
 /// A sequence of entries. Their lifetimes are given when they are read.
 #[derive(Clone, Default)]
@@ -17,16 +19,6 @@ pub struct Drafts {
     len: usize,
 }
 
-fn put_text(text: &str, to: &mut Vec<u8>) {
-    to.put_u8(u8::try_from(text.len()).unwrap_or(u8::MAX));
-    to.put_slice(text.as_bytes());
-}
-
-fn take_text<'a>(from: &mut &'a [u8]) -> Option<&'a str> {
-    let length = from.try_get_u8().ok()?.into();
-    str::from_utf8(from.split_off(..length)?).ok()
-}
-
 impl Drafts {
     /// Adds an entry at the end.
     pub fn push(&mut self, draft: &Entry) {
@@ -34,11 +26,11 @@ impl Drafts {
             self.bytes.put_u8(draft.kind() as u8);
         } else {
             self.bytes.put_u8(draft.kind() as u8 | HAS_TYPE);
-            put_text(draft.content_type(), &mut self.bytes);
+            encode_text(draft.content_type(), &mut self.bytes);
             draft.content_type().clone_into(&mut self.last_type);
         }
-        put_text(draft.key(), &mut self.bytes);
-        self.bytes.put_uint(draft.content().len() as u64, 3);
+        encode_text(draft.key(), &mut self.bytes);
+        self.bytes.put_uint(draft.content().len() as u64, LENGTH_BYTES);
         self.bytes.put_slice(draft.content());
         self.len += 1;
     }
@@ -62,12 +54,13 @@ impl Drafts {
         std::iter::from_fn(move || {
             let head = rest.try_get_u8().ok()?;
             if head & HAS_TYPE != 0 {
-                content_type = take_text(&mut rest)?;
+                content_type = decode_text(&mut rest)?;
             }
-            let key = take_text(&mut rest)?;
-            let length = rest.try_get_uint(3).ok()?.try_into().ok()?;
+            let key = decode_text(&mut rest)?;
+            let length = rest.try_get_uint(LENGTH_BYTES).ok()?.try_into().ok()?;
             let kind = *Kind::ALL.get(usize::from(head & !HAS_TYPE))?;
-            Entry::new(kind, key, content_type, rest.split_off(..length)?, ttl_ms)
+            let content = rest.split_off(..length)?;
+            Entry::new(kind, key, content_type, content, ttl_ms)
         })
     }
 
@@ -76,7 +69,13 @@ impl Drafts {
         let mut drafts = self.iter(ttl_ms).peekable();
         std::iter::from_fn(move || {
             let mut batch = Batch::default();
-            while drafts.next_if(|draft| batch.push(draft)).is_some() {}
+            while let Some(draft) = drafts.peek() {
+                let fits = batch.push(draft);
+                if !fits {
+                    break;
+                }
+                drafts.next();
+            }
             (!batch.is_empty()).then(|| batch.encode(&[]))
         })
     }

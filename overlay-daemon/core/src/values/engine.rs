@@ -1,30 +1,33 @@
-//! The values of all tenants of a daemon, as the rest of the daemon sees them.
+//! The one type through which the rest of the daemon uses values.
+//!
+//! The `handle_*` methods only change state. [`Engine::flush`] then works out what peers and clients have to be sent,
+//! so that a burst of changes costs one pass.
 
-use super::capacity;
 use super::client_record::{KeyChange, Request};
 use super::entry::Entry;
-use super::objects::Leases;
+use super::objects::NamedObjects;
 use super::peer_record::PeerRecord;
+use super::promise::PAUSE_MS;
 use super::replica::Replica;
 use super::stats::ValueStats;
-use super::table::Rules;
-use super::tenant::{Caller, Tenant, Tenants};
-use super::watcher::Outboxes;
-use super::writer::{Effect, Writer};
+use super::table::TableContext;
+use super::tenant::{Caller, Tenant};
+use super::tenants::Tenants;
+use super::watchers::Outboxes;
+use super::writer::{Writer, WriterEffect};
+use super::{capacity, purging};
 use crate::config::ValueLimits;
 use crate::gossip::{self, LinkId};
+use crate::grant::{Action, Grant};
 use crate::identity::{Incarnation, TenantId};
 use crate::object::ObjectName;
 use crate::status::{Refusal, Rejection, Status};
-use crate::time::{Millis, TICK_MS, Time};
-use crate::transfer::{Command, StreamId};
+use crate::time::{Millis, Time};
+use crate::transfer::{Command, Event, Naming, StreamId};
 
 const NO_TENANT: Rejection = Rejection::new(Status::Forbidden, "no such tenant");
 const NO_WRITE: Rejection = Rejection::new(Status::BadRequest, "only a write or a copy takes further frames");
 const PAUSED: Rejection = Rejection::unavailable("the daemon was paused, and does not know yet whether it is current");
-
-/// Without a tick for this long, the process has been paused.
-const PAUSE_MS: u64 = 3 * TICK_MS;
 
 /// The values of a daemon. Call [`Self::flush`] before the outboxes are emptied, and then carry out
 /// [`Self::take_commands`].
@@ -36,9 +39,11 @@ pub struct Engine {
     has_news: bool,
     /// The last flush has met a full outbox.
     is_blocked: bool,
-    /// Until the first tick, the time of day is not known.
+    /// None before the first tick. Until then, the time of day is not known.
     ticked_at: Option<Millis>,
-    pub(super) leases: Leases,
+    objects: NamedObjects,
+    /// [`Self::poll_loaded`] has returned its event.
+    has_reported_loaded: bool,
     writes: u64,
     capacity_refusals: u64,
 }
@@ -53,17 +58,18 @@ impl Engine {
             has_news: false,
             is_blocked: false,
             ticked_at: None,
-            leases: Leases::default(),
+            objects: NamedObjects::default(),
+            has_reported_loaded: false,
             writes: 0,
             capacity_refusals: 0,
         }
     }
 
-    /// A tenant that is about to change, and the rules for that.
-    fn change(&mut self, id: TenantId, time: Time) -> Option<(&mut Tenant, Rules<'_>)> {
+    /// Schedules a flush, and sets a tenant's clock. Returns that tenant, and the context for changing its table.
+    fn prepare_change(&mut self, id: TenantId, time: Time) -> Option<(&mut Tenant, TableContext<'_>)> {
         self.has_news = true;
         self.tenants.by_id.get_mut(&id)?.replica.handle_time(time);
-        self.tenants.with_rules(id, time.now)
+        self.tenants.with_context(id, time.now)
     }
 
     /// Applies other limits. Nothing is evicted for them.
@@ -75,19 +81,19 @@ impl Engine {
         self.tenants.limits = limits;
     }
 
-    /// Gossip may see the mesh differently now.
+    /// Schedules a flush, because gossip may see the mesh differently now.
     pub fn handle_gossip_news(&mut self) {
         self.has_news = true;
     }
 
-    /// A writer has sent its batch, so an outbox may have room again.
+    /// Schedules a flush if the last one was blocked. Call it when a session has sent something from its outbox.
     pub fn handle_sent(&mut self) {
         self.has_news |= self.is_blocked;
     }
 
     /// A peer has accepted this daemon's stream. What was sent to it before may be lost.
     pub fn handle_stream_up(&mut self, link: LinkId, tenant: TenantId, time: Time) {
-        if let Some((tenant, _)) = self.change(tenant, time) {
+        if let Some((tenant, _)) = self.prepare_change(tenant, time) {
             tenant.replica.handle_stream_up(link);
         }
     }
@@ -103,11 +109,11 @@ impl Engine {
     /// Handles a record of a peer. Returns false if it is not well-formed.
     pub fn handle_record(&mut self, link: LinkId, id: TenantId, payload: &[u8], time: Time) -> bool {
         let Some(record) = PeerRecord::decode(payload) else { return false };
-        let Some((tenant, _)) = self.change(id, time) else { return false };
+        let Some((tenant, _)) = self.prepare_change(id, time) else { return false };
         // The record may show that this daemon's clock is wrong, and its entries must not expire by that clock.
-        tenant.replica.read_clock(link, &record, time.now);
-        let Some((tenant, rules)) = self.tenants.with_rules(id, time.now) else { return false };
-        tenant.replica.handle_record(link, record, rules, time.now);
+        tenant.replica.read_peer_clock(link, &record, time.now);
+        let Some((tenant, cx)) = self.tenants.with_context(id, time.now) else { return false };
+        tenant.replica.handle_record(link, record, cx, time.now);
         true
     }
 
@@ -122,13 +128,13 @@ impl Engine {
         caller: Caller<'_>,
         time: Time,
     ) -> Result<(), Rejection> {
-        // A read is answered at once, and so perhaps before the timers that show how long peers have been silent.
+        // After a pause, a read could be answered before the timers have shown that the peers are silent.
         let was_paused = self.ticked_at.is_some_and(|at| time.now.since(at) > PAUSE_MS);
         if was_paused && matches!(request, Request::Read { .. }) {
             return Err(PAUSED);
         }
-        let (tenant, rules) = self.change(id, time).ok_or(NO_TENANT)?;
-        let answer = tenant.handle_start(request, caller, rules, time.now)?;
+        let (tenant, cx) = self.prepare_change(id, time).ok_or(NO_TENANT)?;
+        let answer = tenant.handle_start(request, caller, cx, time.now)?;
         self.commands.extend(answer);
         Ok(())
     }
@@ -145,44 +151,54 @@ impl Engine {
     /// The token does not allow to read them, or they are too many. The stream must then end.
     pub fn handle_key_change(&mut self, stream: StreamId, id: TenantId, change: &KeyChange) -> Result<(), Rejection> {
         self.has_news = true;
-        let room = self.tenants.limits.memory_bytes.saturating_sub(self.tenants.copied_bytes());
-        self.tenants.by_id.get_mut(&id).ok_or(NO_TENANT)?.change_keys(stream, change, room)
+        let spare_bytes = self.tenants.limits.memory_bytes.saturating_sub(self.tenants.copied_name_bytes());
+        self.tenants.by_id.get_mut(&id).ok_or(NO_TENANT)?.change_keys(stream, change, spare_bytes)
     }
 
-    /// Handles a further frame of any other stream of a client.
+    /// Handles a frame that follows the START of a write.
     pub fn handle_request(&mut self, stream: StreamId, id: TenantId, payload: &[u8], time: Time) {
-        let staged = self.tenants.staged_bytes();
-        let Some((Tenant { replica, writers, .. }, rules)) = self.change(id, time) else { return };
+        let all_staged_bytes = self.tenants.staged_bytes();
+        let Some((Tenant { replica, writers, .. }, cx)) = self.prepare_change(id, time) else { return };
         let effect = match writers.get_mut(&stream) {
-            Some(writer) => writer.handle_frame(payload, staged, replica, rules, time.now),
+            Some(writer) => writer.handle_frame(payload, all_staged_bytes, replica, cx, time.now),
             None => Err(NO_WRITE.into()),
         };
         self.handle_effect(stream, id, effect, time.now);
     }
 
-    fn handle_effect(&mut self, stream: StreamId, id: TenantId, effect: Result<Effect, Refusal>, now: Millis) {
-        if let Err(Refusal(rejection, detail)) = effect.and_then(|effect| self.carry_out(stream, id, effect, now)) {
-            self.capacity_refusals += u64::from(rejection == capacity::NO_ROOM);
+    /// Carries out what a writer asks for, or ends its stream with a refusal.
+    fn handle_effect(&mut self, stream: StreamId, id: TenantId, effect: Result<WriterEffect, Refusal>, now: Millis) {
+        let result = match effect {
+            Ok(effect) => self.carry_out(stream, id, effect, now),
+            Err(refusal) => Err(refusal),
+        };
+        if let Err(Refusal(rejection, detail)) = result {
+            if rejection == capacity::NO_ROOM {
+                self.capacity_refusals += 1;
+            }
             self.commands.push(Command::Reject(stream, rejection, detail));
             self.handle_closed(stream, id);
         }
     }
 
-    fn carry_out(&mut self, stream: StreamId, id: TenantId, effect: Effect, now: Millis) -> Result<(), Refusal> {
+    fn carry_out(&mut self, stream: StreamId, id: TenantId, effect: WriterEffect, now: Millis) -> Result<(), Refusal> {
         match effect {
-            Effect::Send(payload) => self.commands.push(Command::Send(stream, payload)),
-            Effect::Stored { keys, stamps } => {
+            WriterEffect::Send(payload) => self.commands.push(Command::Send(stream, payload)),
+            WriterEffect::Stored { keys, stamps } => {
                 self.writes += keys;
                 self.tenants.purge_excess(now);
-                self.commands.extend(stamps.map(|stamps| Command::Send(stream, stamps)));
+                if let Some(stamps) = stamps {
+                    self.commands.push(Command::Send(stream, stamps));
+                }
             }
-            Effect::Lacks(lack) => {
-                self.tenants.make_room(lack, now)?;
-                let writer = self.tenants.by_id.get(&id).and_then(|tenant| tenant.writers.get(&stream));
-                writer.map_or(Ok(()), Writer::handle_purging)?;
+            WriterEffect::NeedsRoom(shortfall) => {
+                self.tenants.make_room(shortfall, now)?;
+                if let Some(writer) = self.tenants.by_id.get(&id).and_then(|tenant| tenant.writers.get(&stream)) {
+                    writer.check_can_await_purge()?;
+                }
             }
-            Effect::Exceeds(lack) => return Err(capacity::no_room(lack, &self.tenants.limits, "")),
-            Effect::None => {}
+            WriterEffect::TooLarge(excess) => return Err(capacity::no_room(excess, &self.tenants.limits, "")),
+            WriterEffect::None => {}
         }
         Ok(())
     }
@@ -206,67 +222,75 @@ impl Engine {
         }
     }
 
-    /// Does what is due, about once a second.
+    /// Expires entries, and starts the comparisons that are due. Call it about once a second.
     pub fn tick(&mut self, time: Time) {
         for id in self.tenants.ids() {
-            if let Some((tenant, rules)) = self.change(id, time) {
-                tenant.replica.tick(rules, time.now);
+            if let Some((tenant, cx)) = self.prepare_change(id, time) {
+                tenant.replica.tick(cx, time.now);
             }
         }
         self.ticked_at = Some(time.now);
     }
 
-    /// Nothing is sent until the first tick.
+    /// Whether [`Self::tick`] was called. Nothing is sent before that.
     #[must_use]
     pub fn has_ticked(&self) -> bool {
         self.ticked_at.is_some()
     }
 
-    /// Sends what peers and watchers lack, and answers the writers that wait no longer.
+    /// Sends what peers and watchers lack, and answers the writes that have ended.
     pub fn flush(&mut self, gossip: &mut gossip::Engine, now: Millis, out: &mut impl Outboxes) {
-        if !self.has_ticked() || !std::mem::take(&mut self.has_news) {
+        if !self.has_ticked() || !self.has_news {
             return;
         }
+        self.has_news = false;
         let ids = self.tenants.ids();
         for &id in &ids {
-            let Some((tenant, rules)) = self.tenants.with_rules(id, now) else { continue };
-            tenant.exchange_writes(gossip, now);
-            tenant.replica.review(gossip.situation(id, out), |origin| gossip.reaches(id, origin), now);
-            tenant.replica.review_purge(rules);
+            let Some((tenant, cx)) = self.tenants.with_context(id, now) else { continue };
+            tenant.report_writes(gossip, now);
+            tenant.take_announcements(gossip);
+            let situation = gossip.situation(id, out);
+            tenant.replica.review(situation, |origin| gossip.reaches(id, origin), now);
+            purging::advance(&mut tenant.replica, cx);
         }
         for id in ids {
             self.review_writers(id, now);
         }
-        self.is_blocked = false;
+        let mut has_sent_all = true;
         for (id, tenant) in &mut self.tenants.by_id {
-            self.is_blocked |= !tenant.replica.flush(*id, now, out);
-            if tenant.watchers.len() > 0 {
+            has_sent_all &= tenant.replica.flush(*id, now, out);
+            if !tenant.watchers.is_empty() {
                 let standing = tenant.replica.standing(&self.tenants.limits);
-                self.is_blocked |= !tenant.watchers.serve(&tenant.replica.table, standing, &mut self.commands, out);
+                has_sent_all &= tenant.watchers.flush(&tenant.replica.table, standing, &mut self.commands, out);
             }
             tenant.answer_writers(gossip, &mut self.commands, now);
         }
+        self.is_blocked = !has_sent_all;
     }
 
-    /// Goes on with the writes that have waited for a purge, and ends those that have waited too long for anything.
+    /// Resumes the writes whose purge has ended, and refuses those that have waited too long.
     fn review_writers(&mut self, id: TenantId, now: Millis) {
-        let has_purged = !self.replicas().any(Replica::awaits_purge);
+        let has_purge_ended = !self.tenants.is_any_purging();
         let Some(tenant) = self.tenants.by_id.get(&id) else { return };
-        let is_due = |it: &Writer| has_purged && it.is_purging() || it.poll_timeout(&tenant.replica, now).is_some();
-        let due: Vec<StreamId> =
-            tenant.writers.iter().filter(|(_, it)| is_due(it)).map(|(stream, _)| *stream).collect();
+        let mut due = Vec::new();
+        for (stream, writer) in &tenant.writers {
+            let can_resume = has_purge_ended && writer.awaits_purge();
+            if can_resume || writer.timeout_refusal(&tenant.replica, now).is_some() {
+                due.push(*stream);
+            }
+        }
         for stream in due {
-            let Some((Tenant { replica, writers, .. }, rules)) = self.tenants.with_rules(id, now) else { return };
+            let Some((Tenant { replica, writers, .. }, cx)) = self.tenants.with_context(id, now) else { return };
             let Some(writer) = writers.get_mut(&stream) else { continue };
-            let effect = match writer.poll_timeout(replica, now) {
+            let effect = match writer.timeout_refusal(replica, now) {
                 Some(refusal) => Err(refusal),
-                None => writer.resume(replica, rules, now),
+                None => writer.resume(replica, cx, now),
             };
             self.handle_effect(stream, id, effect, now);
         }
     }
 
-    /// What is to be done on the streams of clients.
+    /// Takes the answers for the streams of clients.
     pub fn take_commands(&mut self) -> Vec<Command> {
         std::mem::take(&mut self.commands)
     }
@@ -276,52 +300,117 @@ impl Engine {
         self.tenants.by_id.iter().flat_map(|(id, tenant)| tenant.replica.table.objects().map(|entry| (*id, entry)))
     }
 
-    /// The objects that clients' writes have named since the last call, whether those have won or not.
-    pub(super) fn take_written_objects(&mut self) -> Vec<(TenantId, ObjectName)> {
-        let mut written = Vec::new();
-        for (id, tenant) in &mut self.tenants.by_id {
-            written.extend(std::mem::take(&mut tenant.replica.written_objects).into_iter().map(|name| (*id, name)));
-        }
-        written
-    }
-
     /// A number that grows whenever [`Self::large_values`] changes.
     #[must_use]
     pub fn large_value_changes(&self) -> u64 {
-        self.replicas().map(|replica| replica.table.counts().object_changes).sum()
+        self.tenants.replicas().map(|replica| replica.table.stats().object_changes).sum()
     }
 
     /// No daemon has the object that this value names. Nothing happens if the key has a later version by now.
     pub fn handle_lost_content(&mut self, tenant: TenantId, value: &Entry, time: Time) {
-        if let Some((tenant, rules)) = self.change(tenant, time) {
-            tenant.replica.table.forget_content(value, rules);
+        if let Some((tenant, cx)) = self.prepare_change(tenant, time) {
+            tenant.replica.table.forget_content(value, cx);
         }
     }
 
-    fn replicas(&self) -> impl Iterator<Item = &Replica> {
-        self.tenants.replicas()
+    /// What has changed about the objects that values name. Call it after each change, since a value that comes and
+    /// goes between two calls is not seen.
+    pub fn poll_object_events(&mut self) -> Vec<Event> {
+        let mut events = Vec::new();
+        let changes = self.large_value_changes();
+        if changes != self.objects.seen_changes {
+            self.objects.seen_changes = changes;
+            for (id, tenant) in &self.tenants.by_id {
+                self.objects.update(*id, tenant.replica.table.objects());
+            }
+            events = self.objects.take_events();
+        }
+        let superseded = self.take_superseded_objects();
+        if !superseded.is_empty() {
+            events.push(Event::Superseded(superseded));
+        }
+        events
+    }
+
+    /// The objects that clients' writes have named since the last call, and that no value names because those writes
+    /// lost.
+    fn take_superseded_objects(&mut self) -> Vec<(TenantId, ObjectName)> {
+        let mut superseded = Vec::new();
+        for (id, tenant) in &mut self.tenants.by_id {
+            for name in std::mem::take(&mut tenant.replica.written_objects) {
+                if !self.objects.contains(*id, name) {
+                    superseded.push((*id, name));
+                }
+            }
+        }
+        superseded
+    }
+
+    /// Says once that the daemon has the values of the mesh. Call it about once a second, after
+    /// [`Self::poll_object_events`].
+    pub fn poll_loaded(&mut self) -> Option<Event> {
+        if self.has_reported_loaded || !self.is_current() {
+            return None;
+        }
+        self.has_reported_loaded = true;
+        Some(Event::ValuesLoaded)
+    }
+
+    /// Whether any value names an object.
+    #[must_use]
+    pub fn names_objects(&self) -> bool {
+        !self.objects.is_empty()
+    }
+
+    /// Forgets the values that name these objects, which no daemon has any more.
+    ///
+    /// A daemon that is not current ignores this, and is told again later. Its values may have been replaced long ago,
+    /// in which case their objects were rightly evicted.
+    pub fn handle_lost_objects(&mut self, lost: &[Naming], time: Time) {
+        if !self.is_current() {
+            return;
+        }
+        for (tenant, entry) in self.objects.values_naming(lost) {
+            self.handle_lost_content(tenant, &entry, time);
+        }
+    }
+
+    /// Whether a value that the token may read names this object.
+    #[must_use]
+    pub fn shows_object(&self, name: ObjectName, grant: &Grant, id: TenantId) -> bool {
+        let Some(tenant) = self.tenants.by_id.get(&id) else { return false };
+        let names_it = |entry: &Entry| entry.object_name() == Some(name);
+        let may_read =
+            |entry: &Entry| entry.key().parse().is_ok_and(|key| grant.permit(Action::Read(&key), id).is_ok());
+        tenant.replica.table.objects().any(|entry| names_it(entry) && may_read(entry))
+    }
+
+    fn is_current(&self) -> bool {
+        self.tenants.replicas().all(Replica::is_current)
     }
 
     /// Whether the daemon has just started, and is getting the values of its connected peers.
     #[must_use]
     pub fn is_loading(&self) -> bool {
-        self.replicas().any(Replica::is_loading)
+        self.tenants.replicas().any(Replica::is_loading)
     }
 
     /// Whether every write has its answer, and peers have all values.
     #[must_use]
     pub fn has_handed_over(&self) -> bool {
-        let is_done = |it: &Tenant| it.replica.has_handed_over() && !it.writers.values().any(Writer::is_waiting);
+        let is_done = |tenant: &Tenant| {
+            tenant.replica.has_handed_over() && !tenant.writers.values().any(Writer::awaits_confirmation)
+        };
         self.tenants.by_id.values().all(is_done)
     }
 
     /// The bytes that values take, with those of writes that are not stored yet and the names of copied keys.
     #[must_use]
     pub fn memory(&self) -> u64 {
-        self.tenants.usage().memory() + self.tenants.staged_bytes() + self.tenants.copied_bytes()
+        self.tenants.usage().memory() + self.tenants.staged_bytes() + self.tenants.copied_name_bytes()
     }
 
-    /// The present figures.
+    /// The figures for metrics and `status`.
     #[must_use]
     pub fn stats(&self) -> ValueStats {
         let limits = &self.tenants.limits;

@@ -1,4 +1,13 @@
-//! One version of one key. It is stored in the form in which it travels, and all who hold it share its memory.
+//! One version of one key: a value, or a tombstone.
+//!
+//! A daemon holds millions of entries and sends each to many readers. So an entry is one shared allocation, in the form
+//! in which it travels:
+//!
+//! | stamp | kind | length of the key | length of the content type | key | content type | content |
+//! | --- | --- | --- | --- | --- | --- | --- |
+//! | 24 bytes | 1 | 1 | 1 | | | the rest |
+//!
+//! A *draft* is an entry as a writer sends it. It has no version yet, and its stamp has only its lifetime.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,10 +28,13 @@ pub const NEVER: u64 = u64::MAX;
 
 /// The bytes of a [`Stamp`], with which an entry begins.
 pub(super) const STAMP_BYTES: usize = 24;
-/// The stamp is followed by the kind, the length of the key, and that of the content type.
+const KIND_INDEX: usize = STAMP_BYTES;
+const KEY_LENGTH_INDEX: usize = STAMP_BYTES + 1;
+const TYPE_LENGTH_INDEX: usize = STAMP_BYTES + 2;
+/// The bytes before the key.
 const HEAD_BYTES: usize = STAMP_BYTES + 3;
-/// A bit beside the kind: the daemon has chosen the lifetime, not the writer.
-const IMPOSED: u8 = 0x80;
+/// A bit in the byte of the kind. It says that the writer has chosen no lifetime, so that `values.maxLifetime` applies.
+const DEFAULT_LIFETIME: u8 = 0x80;
 /// The bytes of an object's name and size.
 const OBJECT_BYTES: usize = 40;
 /// What the allocator and the indexes of a store take for each entry.
@@ -30,8 +42,8 @@ const OVERHEAD_BYTES: u64 = 112;
 /// The bits of a clock that count writes within a millisecond.
 const COUNTER_BITS: u32 = 16;
 
-/// Remarks stand in the place of a tombstone's content type, which daemons of version 0.3 pass on unread. This one is
-/// followed by the time at which the value would have ended.
+/// A tombstone has a *remark* in place of a content type, which daemons of version 0.3 pass on unread. This remark says
+/// that the value's object is lost. It is followed by the time at which the value would have expired.
 const LOST_REMARK: &str = "lost until ";
 
 /// Orders the writes to a key: the higher one wins.
@@ -54,12 +66,15 @@ impl Version {
         clock >> COUNTER_BITS
     }
 
-    /// What is displayed, without an allocation.
+    /// The 32 hexadecimal digits of its text, without an allocation.
     #[doc(hidden)]
     #[must_use]
     pub fn digits(self) -> [u8; 32] {
         let number = u128::from(self.clock) << 64 | u128::from(self.tag);
-        std::array::from_fn(|index| b"0123456789abcdef"[(number >> (124 - 4 * index) & 15) as usize])
+        std::array::from_fn(|index| {
+            let digit = (number >> (124 - 4 * index)) & 0xf;
+            b"0123456789abcdef"[digit as usize]
+        })
     }
 
     /// When it was written, in milliseconds since 1970.
@@ -101,19 +116,21 @@ impl FromStr for Version {
 pub struct Stamp {
     /// The version.
     pub version: Version,
-    /// When a value ends, or when a tombstone began, in milliseconds since 1970. In a write, it is the lifetime or 0.
+    /// When a value ends, or when a tombstone began, in milliseconds since 1970. In a draft, it is the lifetime or 0.
     pub at_ms: u64,
 }
 
 impl Stamp {
     pub(super) fn encode(self) -> [u8; STAMP_BYTES] {
         let mut bytes = [0; STAMP_BYTES];
-        bytes.copy_from_slice([self.version.clock, self.version.tag, self.at_ms].map(u64::to_be_bytes).as_flattened());
+        let numbers = [self.version.clock, self.version.tag, self.at_ms].map(u64::to_be_bytes);
+        bytes.copy_from_slice(numbers.as_flattened());
         bytes
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Self {
-        let number = |index: usize| bytes.as_chunks().0.get(index).copied().map_or(0, u64::from_be_bytes);
+        let (numbers, _) = bytes.as_chunks();
+        let number = |index: usize| numbers.get(index).copied().map_or(0, u64::from_be_bytes);
         Self { version: Version { clock: number(0), tag: number(1) }, at_ms: number(2) }
     }
 }
@@ -142,7 +159,7 @@ impl Kind {
 pub struct Entry(Arc<[u8]>);
 
 impl Entry {
-    /// An entry as a writer sends it. None if the key, the content type or the content is not valid.
+    /// A draft. None if the key, the content type or the content is not valid.
     #[must_use]
     pub fn new(kind: Kind, key: &str, content_type: &str, content: &[u8], ttl_ms: Option<u64>) -> Option<Self> {
         let head = [kind as u8, key.len().try_into().ok()?, content_type.len().try_into().ok()?];
@@ -160,52 +177,59 @@ impl Entry {
         let ([.., kind, key_bytes, type_bytes], rest) = bytes.split_first_chunk::<HEAD_BYTES>()?;
         let (key, rest) = rest.split_at_checked((*key_bytes).into())?;
         let (content_type, content) = rest.split_at_checked((*type_bytes).into())?;
-        let key = str::from_utf8(key).ok().filter(|key| (1..=MAX_TOPIC_BYTES).contains(&key.len()))?;
-        let is_valid = !key.strip_suffix('*').unwrap_or(key).contains(|c: char| c.is_control() || c == '*')
-            && content_type.iter().all(|byte| (b' '..=b'~').contains(byte))
-            && match Kind::ALL.get(usize::from(kind & !IMPOSED))? {
-                Kind::Bytes => content.len() <= MAX_CONTENT_BYTES,
-                Kind::Object => content.len() == OBJECT_BYTES,
-                Kind::Deleted | Kind::Expired | Kind::Forgotten => content.is_empty(),
-            };
-        is_valid.then(|| Self(bytes.into()))
+        let key = str::from_utf8(key).ok()?;
+        let stem = key.strip_suffix('*').unwrap_or(key);
+        let is_key_valid =
+            (1..=MAX_TOPIC_BYTES).contains(&key.len()) && !stem.contains(|c: char| c.is_control() || c == '*');
+        let is_type_printable = content_type.iter().all(|byte| (b' '..=b'~').contains(byte));
+        let is_content_valid = match Kind::ALL.get(usize::from(kind & !DEFAULT_LIFETIME))? {
+            Kind::Bytes => content.len() <= MAX_CONTENT_BYTES,
+            Kind::Object => content.len() == OBJECT_BYTES,
+            Kind::Deleted | Kind::Expired | Kind::Forgotten => content.is_empty(),
+        };
+        (is_key_valid && is_type_printable && is_content_valid).then(|| Self(bytes.into()))
     }
 
     pub(super) fn encoded(&self) -> &[u8] {
         &self.0
     }
 
-    /// The same with another stamp.
+    /// A copy with another stamp.
     #[must_use]
     pub fn stamped(&self, stamp: Stamp) -> Self {
         Self([&stamp.encode(), &self.0[STAMP_BYTES..]].concat().into())
     }
 
-    /// What a writer's draft is stored as. Its lifetime begins at `start_ms`, and is `max_ttl_ms` unless it has its own.
+    /// The lifetime that the writer of a draft has chosen, or 0.
+    pub(super) fn draft_ttl_ms(&self) -> u64 {
+        self.stamp().at_ms
+    }
+
+    /// The entry that a draft becomes. Its lifetime begins at `start_ms`, and is `max_ttl_ms` unless it has its own.
     pub(super) fn written(&self, version: Version, start_ms: u64, max_ttl_ms: u64) -> Self {
-        let ttl_ms = self.stamp().at_ms;
-        let is_imposed = ttl_ms == 0 && !self.is_tombstone();
-        let lasts_ms = match ttl_ms {
-            _ if self.is_tombstone() => 0,
-            0 => max_ttl_ms,
-            ttl_ms => ttl_ms,
-        };
-        let stamp = Stamp { version, at_ms: start_ms.saturating_add(lasts_ms) };
-        let kind = self.kind() as u8 | if is_imposed { IMPOSED } else { 0 };
-        Self([&stamp.encode()[..], &[kind], &self.0[STAMP_BYTES + 1..]].concat().into())
+        let mut kind = self.kind() as u8;
+        let mut ttl_ms = self.draft_ttl_ms();
+        if self.is_tombstone() {
+            ttl_ms = 0;
+        } else if ttl_ms == 0 {
+            ttl_ms = max_ttl_ms;
+            kind |= DEFAULT_LIFETIME;
+        }
+        let stamp = Stamp { version, at_ms: start_ms.saturating_add(ttl_ms) };
+        Self([&stamp.encode()[..], &[kind], &self.0[KEY_LENGTH_INDEX..]].concat().into())
     }
 
     fn tombstone(&self, kind: Kind, stamp: Stamp, remark: &str) -> Self {
-        let head = [kind as u8, self.0[STAMP_BYTES + 1], u8::try_from(remark.len()).unwrap_or(0)];
+        let head = [kind as u8, self.0[KEY_LENGTH_INDEX], u8::try_from(remark.len()).unwrap_or(0)];
         Self([&stamp.encode()[..], &head, self.key_bytes(), remark.as_bytes()].concat().into())
     }
 
-    /// The tombstone of this very version.
+    /// A tombstone with the version of this entry.
     pub(super) fn ended(&self, kind: Kind, at_ms: u64) -> Self {
         self.tombstone(kind, Stamp { at_ms, ..self.stamp() }, "")
     }
 
-    /// The tombstone of this very version, with a short remark on why the mesh has forgotten it.
+    /// A tombstone with the version of this entry, and a short remark on why the mesh has forgotten it.
     pub(super) fn forgotten(&self, at_ms: u64, remark: &str) -> Self {
         self.tombstone(Kind::Forgotten, Stamp { at_ms, ..self.stamp() }, remark)
     }
@@ -215,7 +239,12 @@ impl Entry {
         self.forgotten(at_ms, &format!("{LOST_REMARK}{}", self.stamp().at_ms))
     }
 
-    /// If it is the tombstone of a large value whose object is lost: when that value would have ended.
+    /// Whether it is the tombstone of a large value whose object is lost.
+    pub(super) fn is_lost_content(&self) -> bool {
+        self.lost_until_ms().is_some()
+    }
+
+    /// For the tombstone of a lost content, the time at which the value would have expired.
     pub(super) fn lost_until_ms(&self) -> Option<u64> {
         if self.kind() != Kind::Forgotten {
             return None;
@@ -230,25 +259,32 @@ impl Entry {
         self.tombstone(kind, Stamp { version, at_ms }, "")
     }
 
-    /// The tombstone that a replace with the clock `cutoff` leaves of this entry, if it deletes it. That tombstone is just
-    /// below the clock, so that it loses to the replace's own value for the key.
+    /// The tombstone that a replace with the clock `cutoff` leaves of this entry. None if the replace does not delete
+    /// it.
+    ///
+    /// The tombstone's clock is just below the cutoff, so that it loses to the replace's own value for the key.
     pub(super) fn cut_off(&self, cutoff: u64, at_ms: u64) -> Option<Self> {
-        let is_deleted = self.version().clock < cutoff && self.may_be_held() && !self.is_mark();
+        let is_deleted = self.version().clock < cutoff && self.may_have_value() && !self.is_mark();
         is_deleted.then(|| self.superseding_tombstone(Kind::Deleted, cutoff - 1, at_ms))
     }
 
-    /// The same for the cutoff that a client has heard of, if this entry is under its prefix.
+    /// Like [`Self::cut_off`], for a cutoff in the form of [`Self::of_cutoff`]. None if this entry is outside its
+    /// prefix.
     pub(super) fn cut_off_by(&self, cutoff: &Self) -> Option<Self> {
         let prefix = cutoff.key_bytes().strip_suffix(b"*")?;
-        self.key_bytes().starts_with(prefix).then(|| self.cut_off(cutoff.version().clock, cutoff.stamp().at_ms))?
+        if !self.key_bytes().starts_with(prefix) {
+            return None;
+        }
+        self.cut_off(cutoff.version().clock, cutoff.stamp().at_ms)
     }
 
-    /// Whether readers may hold a value of this key. They are not told when the mesh forgets one.
-    pub(super) fn may_be_held(&self) -> bool {
+    /// Whether readers may have a value for this key. That includes a forgotten key, since they are not told to drop
+    /// it.
+    pub(super) fn may_have_value(&self) -> bool {
         !matches!(self.kind(), Kind::Deleted | Kind::Expired)
     }
 
-    /// How a client hears that a replace has deleted the older keys of a prefix.
+    /// A cutoff in the form in which clients get it: a deletion whose key is the prefix with its `*`.
     pub(super) fn of_cutoff(prefix: &TopicFilter, clock: u64) -> Option<Self> {
         let stamp = Stamp { version: Version { clock, tag: 0 }, at_ms: Version::ms_of(clock) };
         Some(Self::new(Kind::Deleted, prefix.as_str(), "", &[], None)?.stamped(stamp))
@@ -272,10 +308,10 @@ impl Entry {
         (self.version(), self.is_tombstone()) > (other.version(), other.is_tombstone())
     }
 
-    /// What it says.
+    /// What it says about its key.
     #[must_use]
     pub fn kind(&self) -> Kind {
-        Kind::ALL.get(usize::from(self.0[STAMP_BYTES] & !IMPOSED)).copied().unwrap_or(Kind::Forgotten)
+        Kind::ALL.get(usize::from(self.0[KIND_INDEX] & !DEFAULT_LIFETIME)).copied().unwrap_or(Kind::Forgotten)
     }
 
     /// Whether the key has no value.
@@ -284,15 +320,22 @@ impl Entry {
         !matches!(self.kind(), Kind::Bytes | Kind::Object)
     }
 
-    pub(super) fn is_imposed(&self) -> bool {
-        self.0[STAMP_BYTES] & IMPOSED != 0
+    /// Whether it is a value whose lifetime is over.
+    pub(super) fn has_expired(&self, now_ms: u64) -> bool {
+        !self.is_tombstone() && self.stamp().at_ms <= now_ms
     }
 
+    /// Whether it has `values.maxLifetime` because its writer has chosen no lifetime.
+    pub(super) fn has_default_lifetime(&self) -> bool {
+        self.0[KIND_INDEX] & DEFAULT_LIFETIME != 0
+    }
+
+    /// Whether its key is a prefix. In a table that is a mark or its tombstone, and in an update for a client a cutoff.
     pub(super) fn is_mark(&self) -> bool {
         self.key_bytes().ends_with(b"*")
     }
 
-    /// Whether a filter asks for it. None asks for a mark.
+    /// Whether a filter asks for it. No filter asks for a mark.
     #[must_use]
     pub fn matches(&self, filter: &TopicFilter) -> bool {
         match filter.prefix() {
@@ -302,11 +345,11 @@ impl Entry {
     }
 
     fn key_end(&self) -> usize {
-        HEAD_BYTES + usize::from(self.0[STAMP_BYTES + 1])
+        HEAD_BYTES + usize::from(self.0[KEY_LENGTH_INDEX])
     }
 
     fn content_start(&self) -> usize {
-        self.key_end() + usize::from(self.0[STAMP_BYTES + 2])
+        self.key_end() + usize::from(self.0[TYPE_LENGTH_INDEX])
     }
 
     pub(super) fn key_bytes(&self) -> &[u8] {
@@ -340,8 +383,15 @@ impl Entry {
     /// The name and size of the object that is its content.
     #[must_use]
     pub fn object(&self) -> Option<(ObjectName, u64)> {
-        let (name, size) = self.content().split_first_chunk().filter(|_| self.kind() == Kind::Object)?;
+        if self.kind() != Kind::Object {
+            return None;
+        }
+        let (name, size) = self.content().split_first_chunk()?;
         Some((ObjectName(*name), u64::from_be_bytes(size.try_into().ok()?)))
+    }
+
+    pub(super) fn object_name(&self) -> Option<ObjectName> {
+        self.object().map(|(name, _size)| name)
     }
 
     /// The bytes that it takes in a store.

@@ -1,42 +1,54 @@
-//! A map from keys and prefixes. A client may watch thousands of them, so none is found by trying them all.
+//! Finds the filters that ask for a key. A filter is a key, or a prefix that ends with `*`. A client may watch
+//! thousands of them, so they are searched in a sorted map instead of being tried one by one.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use crate::identity::TopicFilter;
 
-/// The text of a prefix without its `*`, or that of a key.
+/// The *stem* of a filter: its text without the `*`.
 pub(super) fn stem(filter: &TopicFilter) -> &str {
     filter.prefix().unwrap_or(filter.as_str())
 }
 
-/// The values of those `stems` that `text` begins with, the longest first.
-pub(super) fn beginnings<'a, V>(stems: &'a BTreeMap<Box<[u8]>, V>, text: &[u8]) -> impl Iterator<Item = &'a V> {
-    let mut rest = Some(text);
-    std::iter::from_fn(move || {
-        loop {
-            let text = rest?;
-            let (candidate, value) = stems.range::<[u8], _>((Bound::Unbounded, Bound::Included(text))).next_back()?;
-            let common = candidate.iter().zip(text).take_while(|(one, other)| one == other).count();
-            if common == candidate.len() {
-                rest = common.checked_sub(1).map(|shorter| &text[..shorter]);
-                return Some(value);
-            }
-            rest = Some(&text[..common]);
+/// Whether two filters have a key in common.
+pub(super) fn overlap(one: &TopicFilter, other: &TopicFilter) -> bool {
+    one.covers(other) || other.covers(one)
+}
+
+/// The values of all stems that `text` begins with, the longest stem first.
+pub(super) fn prefixes_of_text<'a, V>(stems: &'a BTreeMap<Box<[u8]>, V>, text: &[u8]) -> impl Iterator<Item = &'a V> {
+    let longest = longest_prefix(stems, text);
+    let all = std::iter::successors(longest, |(stem, _)| {
+        let (_last_byte, shorter) = stem.split_last()?;
+        longest_prefix(stems, shorter)
+    });
+    all.map(|(_, value)| value)
+}
+
+/// The longest stem that `text` begins with, and its value.
+///
+/// The candidate is the last stem that sorts before the text. For `a/bb` that may be `a/ba`, which is no prefix of it.
+/// Any real prefix is then also one of their common part `a/b`, so the search goes on with that.
+fn longest_prefix<'a, V>(stems: &'a BTreeMap<Box<[u8]>, V>, mut text: &[u8]) -> Option<(&'a [u8], &'a V)> {
+    loop {
+        let (candidate, value) = stems.range::<[u8], _>((Bound::Unbounded, Bound::Included(text))).next_back()?;
+        let common = candidate.iter().zip(text).take_while(|(one, other)| one == other).count();
+        if common == candidate.len() {
+            return Some((candidate, value));
         }
-    })
-}
-
-/// These filters in their order, without those that another one covers.
-pub(super) fn distinct<'a>(filters: impl IntoIterator<Item = &'a TopicFilter>) -> Vec<TopicFilter> {
-    let mut all = FilterMap::default();
-    for filter in filters {
-        all.insert(filter.clone(), ());
+        text = &text[..common];
     }
-    all.filters().filter(|filter| all.covering(filter).count() == 1).cloned().collect()
 }
 
-/// Its owner bounds it.
+/// These filters, sorted, without those that another one covers.
+pub(super) fn distinct<'a>(filters: impl IntoIterator<Item = &'a TopicFilter>) -> Vec<TopicFilter> {
+    let all = FilterMap::from_iter(filters);
+    let is_covered_only_by_itself = |filter: &&TopicFilter| all.covering(filter).count() == 1;
+    all.filters().filter(is_covered_only_by_itself).cloned().collect()
+}
+
+/// A map whose keys are filters. Its owner bounds it.
 #[derive(Debug)]
 pub(super) struct FilterMap<V> {
     by_filter: BTreeMap<TopicFilter, V>,
@@ -50,6 +62,16 @@ impl<V> Default for FilterMap<V> {
     }
 }
 
+impl<'a> FromIterator<&'a TopicFilter> for FilterMap<()> {
+    fn from_iter<T: IntoIterator<Item = &'a TopicFilter>>(filters: T) -> Self {
+        let mut map = Self::default();
+        for filter in filters {
+            map.insert(filter.clone(), ());
+        }
+        map
+    }
+}
+
 impl<V> FilterMap<V> {
     pub(super) fn len(&self) -> usize {
         self.by_filter.len()
@@ -57,6 +79,10 @@ impl<V> FilterMap<V> {
 
     pub(super) fn has_prefixes(&self) -> bool {
         !self.prefixes.is_empty()
+    }
+
+    pub(super) fn contains(&self, filter: &TopicFilter) -> bool {
+        self.by_filter.contains_key(filter)
     }
 
     pub(super) fn get(&self, filter: &TopicFilter) -> Option<&V> {
@@ -94,7 +120,7 @@ impl<V> FilterMap<V> {
     }
 
     fn prefixes_of(&self, text: &str) -> impl Iterator<Item = (&TopicFilter, &V)> {
-        beginnings(&self.prefixes, text.as_bytes()).filter_map(|prefix| self.by_filter.get_key_value(prefix))
+        prefixes_of_text(&self.prefixes, text.as_bytes()).filter_map(|prefix| self.by_filter.get_key_value(prefix))
     }
 
     /// The filters that ask for a key, the narrowest first.
@@ -104,12 +130,13 @@ impl<V> FilterMap<V> {
 
     /// Whether any filter asks for a key.
     pub(super) fn matches(&self, key: &str) -> bool {
-        beginnings(&self.prefixes, key.as_bytes()).next().is_some() || self.by_filter.contains_key(key)
+        longest_prefix(&self.prefixes, key.as_bytes()).is_some() || self.by_filter.contains_key(key)
     }
 
-    /// The filters that ask for all that `filter` does, the narrowest first.
+    /// The filters that ask for every key of `filter`, the narrowest first.
     pub(super) fn covering(&self, filter: &TopicFilter) -> impl Iterator<Item = (&TopicFilter, &V)> {
-        let same_key = self.by_filter.get_key_value(filter).filter(|_| filter.prefix().is_none());
+        // If `filter` is a prefix, it is found among the prefixes of its own stem.
+        let same_key = if filter.prefix().is_none() { self.by_filter.get_key_value(filter) } else { None };
         same_key.into_iter().chain(self.prefixes_of(stem(filter)))
     }
 

@@ -1,116 +1,146 @@
-//! What comes from one peer: which records are expected, and when they are acknowledged.
+//! The receiving half of a link: detects lost records, and decides when to acknowledge.
+//!
+//! The peer numbers its records, beginning with a number that this daemon chooses in each comparison. A gap in the
+//! numbers means that a record was lost, and the remedy is a new comparison. The first numbers of two comparisons are
+//! 2^32 apart, so a late record of the old one can't be taken for one of the new.
 
 use super::entry::Entry;
-use super::peer_record::Progress;
+use super::peer_record::{Entries, Progress};
+use super::promise::{BACKLOG_MS, LINK_LAG_MS};
 use crate::time::Millis;
 
-/// Records that a peer may send before the first of them is acknowledged.
+/// The most records that a peer may send without an acknowledgement.
 pub(super) const WINDOW: u64 = 16;
-/// Marks that may wait for the end of what a peer has to send. Further ones come again with the next comparison.
-const MAX_MARKS: usize = 256;
-/// A daemon is behind if a peer has had more to send for this long.
-const MAX_LAG_MS: u64 = 5_000;
-/// After this time already, it tells the mesh that entries are held up.
-const HOLDUP_MS: u64 = 1_000;
+/// The most marks that are held back. Further ones are dropped, and come again with the next comparison.
+const MAX_HELD_MARKS: usize = 256;
+
+/// Whether a record is the one that was expected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Arrival {
+    InOrder,
+    /// An earlier record is missing, or this one belongs to an earlier comparison.
+    OutOfOrder,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Inbound {
-    /// How many comparisons this daemon has asked for.
+    /// How many comparisons this daemon has sent.
     comparisons: u32,
-    /// When it has last done so.
+    /// When it sent the last one.
     compared_at: Millis,
-    /// The number of the next record. None while a comparison is owed.
-    expected: Option<u64>,
-    /// Records since the last acknowledgement.
+    /// The number of the next record. None while a comparison has to be sent.
+    expected_number: Option<u64>,
+    /// How many records have come since the last acknowledgement.
     unacknowledged: u64,
     owes_ack: bool,
-    /// A mark counts only once everything has come that its sender had, so that it cannot overtake its keys.
-    marks: Vec<Entry>,
-    /// Since when the peer has had more to send.
-    open_since: Option<Millis>,
-    /// What the peer said when it last had no more entries to send.
+    /// Marks wait here until the peer has sent all its entries, so that a mark can't overtake the keys of its prefix.
+    held_marks: Vec<Entry>,
+    /// Since when the peer has had more to send. None if its last record had a progress.
+    busy_since: Option<Millis>,
     progress: Option<Progress>,
 }
 
+/// The number of the first record that answers a comparison.
+fn first_number_of(comparison: u32) -> u64 {
+    u64::from(comparison) << 32
+}
+
 impl Inbound {
+    /// What the peer reported when it last had no more entries to send.
     pub(super) fn progress(&self) -> Option<Progress> {
         self.progress
     }
 
     pub(super) fn is_lagging(&self, now: Millis) -> bool {
-        self.open_since.is_some_and(|since| now.since(since) > MAX_LAG_MS)
+        self.busy_since.is_some_and(|since| now.since(since) > LINK_LAG_MS)
     }
 
-    pub(super) fn is_held_up(&self, now: Millis) -> bool {
-        self.open_since.is_some_and(|since| now.since(since) > HOLDUP_MS)
+    pub(super) fn has_backlog(&self, now: Millis) -> bool {
+        self.busy_since.is_some_and(|since| now.since(since) > BACKLOG_MS)
     }
 
-    /// Records may have been lost, or it is time to compare again.
-    pub(super) fn restart(&mut self) {
-        (self.expected, self.unacknowledged, self.owes_ack) = (None, 0, false);
-        self.marks.clear();
+    /// Abandons the present comparison, so that the next flush sends a new one.
+    pub(super) fn compare_again(&mut self) {
+        self.expected_number = None;
+        self.unacknowledged = 0;
+        self.owes_ack = false;
+        self.held_marks.clear();
     }
 
     pub(super) fn owes_comparison(&self) -> bool {
-        self.expected.is_none()
+        self.expected_number.is_none()
     }
 
     pub(super) fn has_compared(&self) -> bool {
         self.comparisons > 0
     }
 
-    /// The first number of the next comparison.
-    pub(super) fn next_first(&self) -> u64 {
-        u64::from(self.comparisons.wrapping_add(1)) << 32
-    }
-
-    /// When the comparison was asked for that this record begins to answer, if it does.
-    pub(super) fn asked_at(&self, number: u64) -> Option<Millis> {
-        let first = u64::from(self.comparisons) << 32;
-        (number == first && self.expected == Some(first)).then_some(self.compared_at)
-    }
-
-    /// Whether the peer has answered the last comparison in full, which is at least `ms` old.
-    pub(super) fn is_idle_for(&self, ms: u64, now: Millis) -> bool {
-        let is_answered = self.expected.is_some_and(|number| self.asked_at(number).is_none());
-        is_answered && self.open_since.is_none() && now.since(self.compared_at) >= ms
+    /// The first number to ask for in the next comparison.
+    pub(super) fn next_first_number(&self) -> u64 {
+        first_number_of(self.comparisons.wrapping_add(1))
     }
 
     pub(super) fn handle_comparison_sent(&mut self, now: Millis) {
         self.compared_at = now;
-        (self.expected, self.comparisons) = (Some(self.next_first()), self.comparisons.wrapping_add(1));
+        self.expected_number = Some(self.next_first_number());
+        self.comparisons = self.comparisons.wrapping_add(1);
     }
 
-    /// Whether a record is the next one. The entries of any other are as good, but it says nothing about what has come.
-    pub(super) fn accept(&mut self, number: u64, wants_ack: bool, now: Millis) -> bool {
-        if self.expected != Some(number) {
-            if self.expected.is_some_and(|expected| expected < number) {
-                self.restart();
-            }
-            return false;
+    /// If the record with this number is the first answer to the last comparison: when that comparison was sent.
+    pub(super) fn round_trip_start(&self, number: u64) -> Option<Millis> {
+        let is_first_answer = self.awaits_first_answer() && self.expected_number == Some(number);
+        is_first_answer.then_some(self.compared_at)
+    }
+
+    fn awaits_first_answer(&self) -> bool {
+        self.expected_number == Some(first_number_of(self.comparisons))
+    }
+
+    /// Whether the last comparison is answered in full, and was sent at least `ms` ago.
+    pub(super) fn is_idle_for(&self, ms: u64, now: Millis) -> bool {
+        let is_answered = !self.owes_comparison() && !self.awaits_first_answer() && self.busy_since.is_none();
+        is_answered && now.since(self.compared_at) >= ms
+    }
+
+    /// Checks the number of a record, and counts the record if it is in order.
+    pub(super) fn handle_record(&mut self, record: &Entries, now: Millis) -> Arrival {
+        let Some(expected) = self.expected_number else { return Arrival::OutOfOrder };
+        if record.number > expected {
+            self.compare_again();
         }
-        (self.expected, self.unacknowledged) = (number.checked_add(1), self.unacknowledged + 1);
-        self.owes_ack |= wants_ack || self.unacknowledged >= WINDOW / 2;
-        self.open_since.get_or_insert(now);
-        true
+        if record.number != expected {
+            return Arrival::OutOfOrder;
+        }
+        self.expected_number = expected.checked_add(1);
+        self.unacknowledged += 1;
+        if record.wants_ack || self.unacknowledged >= WINDOW / 2 {
+            self.owes_ack = true;
+        }
+        self.busy_since.get_or_insert(now);
+        Arrival::InOrder
     }
 
-    pub(super) fn hold(&mut self, mark: Entry) {
-        self.marks.extend((self.marks.len() < MAX_MARKS).then_some(mark));
+    pub(super) fn hold_mark(&mut self, mark: Entry) {
+        if self.held_marks.len() < MAX_HELD_MARKS {
+            self.held_marks.push(mark);
+        }
     }
 
-    /// The peer has no more entries to send. Returns its marks.
+    /// Records that the peer has no more entries to send. Returns the marks that were held back until then.
     pub(super) fn handle_progress(&mut self, progress: Progress) -> Vec<Entry> {
-        (self.progress, self.open_since) = (Some(progress), None);
-        std::mem::take(&mut self.marks)
+        self.progress = Some(progress);
+        self.busy_since = None;
+        std::mem::take(&mut self.held_marks)
     }
 
-    /// The number to acknowledge now.
+    /// The number to acknowledge now, if any.
     pub(super) fn due_ack(&self) -> Option<u64> {
-        self.expected.filter(|_| self.owes_ack).map(|expected| expected - 1)
+        let expected = self.expected_number?;
+        self.owes_ack.then(|| expected - 1)
     }
 
     pub(super) fn handle_ack_sent(&mut self) {
-        (self.unacknowledged, self.owes_ack) = (0, false);
+        self.unacknowledged = 0;
+        self.owes_ack = false;
     }
 }

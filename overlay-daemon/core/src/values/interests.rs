@@ -1,8 +1,8 @@
-//! Which keys and prefixes a mirror holds. A pod should pay only for what it uses, so that is what its application has
-//! asked for lately.
+//! Decides which keys and prefixes a mirror holds. These are its *interests*.
 //!
-//! An interest is *watched* while a reader has it open. Any other was only read, and leaves when it is no longer used or
-//! its room is needed.
+//! A pod should pay only for the values that it uses, so the interests are what its application has asked for lately.
+//! An interest is *watched* while a reader has it open. Any other interest was only read, and is evicted when it is no
+//! longer used or its room is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +12,13 @@ use crate::time::Millis;
 
 /// The most keys and prefixes that the readers of one mirror may have open.
 pub const MAX_WATCHED_KEYS: usize = 8_192;
-/// The most that it holds besides. Beyond that, the eighth that was used least recently leaves.
+/// The most unwatched interests of one mirror. Above that, the eighth of them that was used least recently is evicted.
 const MAX_UNWATCHED_KEYS: usize = 2_048;
 /// How long an interest stays after its last use.
 pub(super) const IDLE_MS: u64 = 600_000;
 /// After reads of so many different keys under one prefix, the mirror holds the whole prefix.
 const MANY_KEYS: usize = 64;
-/// The same for the prefix `*`, since keys that have nothing in common say little about the next one.
+/// The prefix `*` needs more reads, since keys that have nothing in common say little about the next one.
 const MANY_UNRELATED_KEYS: usize = 1_024;
 /// How many prefixes that did not fit are remembered.
 const MAX_OVERSIZED: usize = 64;
@@ -30,7 +30,7 @@ pub struct ReaderId(pub(super) u64);
 /// Why a reader can't go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadError {
-    /// It was so slow that a tombstone was purged before it came to it.
+    /// The reader was so slow that a tombstone was purged before it had read it.
     TooSlow,
     /// Its values do not fit.
     TooLarge,
@@ -40,21 +40,21 @@ pub enum ReadError {
 
 /// How much a mirror has of an interest's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Progress {
+pub(super) enum LoadState {
     /// No daemon has begun to send them.
     Requested,
     Loading,
-    /// It has had them all once. They may be old, which the mirror's doubt says.
+    /// The mirror has had them all once. If they may be old by now, its doubt says so.
     Loaded,
 }
 
 #[derive(Debug)]
 pub(super) struct Interest {
-    pub(super) progress: Progress,
+    pub(super) load_state: LoadState,
     pub(super) used_at: Millis,
     readers: BTreeSet<ReaderId>,
-    /// The highest position of one of its tombstones that was purged.
-    purged: u64,
+    /// The highest position in the mirror's store from which a tombstone of this interest was purged.
+    purged_position: u64,
 }
 
 impl Interest {
@@ -66,8 +66,8 @@ impl Interest {
 #[derive(Debug, Default)]
 pub(super) struct Interests {
     by_filter: FilterMap<Interest>,
-    /// How many of them are watched.
-    watched: usize,
+    /// How many interests are watched.
+    watched_count: usize,
     /// Each open reader, and the reason if it has to end.
     readers: BTreeMap<ReaderId, Option<ReadError>>,
     /// The readers that have news.
@@ -81,12 +81,12 @@ impl Interests {
         &self.by_filter
     }
 
-    pub(super) fn watched(&self) -> usize {
-        self.watched
+    pub(super) fn watched_count(&self) -> usize {
+        self.watched_count
     }
 
     pub(super) fn has_unwatched(&self) -> bool {
-        self.by_filter.len() > self.watched
+        self.by_filter.len() > self.watched_count
     }
 
     pub(super) fn unwatched(&self) -> impl Iterator<Item = (&TopicFilter, &Interest)> {
@@ -96,16 +96,17 @@ impl Interests {
     /// The narrowest loaded interest that has all keys of `filter`.
     pub(super) fn loaded_cover(&self, filter: &TopicFilter) -> Option<&TopicFilter> {
         let mut covering = self.by_filter.covering(filter);
-        covering.find(|(_, interest)| interest.progress == Progress::Loaded).map(|(cover, _)| cover)
+        covering.find(|(_, interest)| interest.load_state == LoadState::Loaded).map(|(cover, _)| cover)
     }
 
     /// Whether a daemon has sent all that it had of a key.
     pub(super) fn is_loaded(&self, key: &str) -> bool {
-        self.by_filter.matching(key).any(|(_, interest)| interest.progress == Progress::Loaded)
+        self.by_filter.matching(key).any(|(_, interest)| interest.load_state == LoadState::Loaded)
     }
 
-    /// Whether there are so many interests under a prefix that its next key will probably be another one.
-    pub(super) fn is_busy(&self, stem: &str) -> bool {
+    /// Whether there are so many interests under a prefix that the next read there will probably be for yet another
+    /// key.
+    pub(super) fn has_many_under(&self, stem: &str) -> bool {
         let many = if stem.is_empty() { MANY_UNRELATED_KEYS } else { MANY_KEYS };
         self.by_filter.len() >= many && self.by_filter.within(stem).nth(many - 1).is_some()
     }
@@ -118,36 +119,44 @@ impl Interests {
 
     /// Returns whether the interest is new.
     pub(super) fn add(&mut self, filter: &TopicFilter, now: Millis) -> bool {
-        if self.by_filter.get(filter).is_some() {
+        if self.by_filter.contains(filter) {
             return false;
         }
-        let progress = if self.loaded_cover(filter).is_some() { Progress::Loaded } else { Progress::Requested };
-        self.by_filter.insert(filter.clone(), Interest { progress, used_at: now, readers: BTreeSet::new(), purged: 0 });
+        let load_state = if self.loaded_cover(filter).is_some() { LoadState::Loaded } else { LoadState::Requested };
+        self.by_filter.insert(
+            filter.clone(),
+            Interest { load_state, used_at: now, readers: BTreeSet::new(), purged_position: 0 },
+        );
         true
     }
 
     /// Ends the readers of an interest.
     pub(super) fn end_readers(&mut self, filter: &TopicFilter, error: ReadError) {
-        for reader in self.by_filter.get(filter).into_iter().flat_map(|interest| &interest.readers) {
+        let Some(interest) = self.by_filter.get(filter) else { return };
+        for reader in &interest.readers {
             self.readers.insert(*reader, Some(error));
             self.woken.insert(*reader);
         }
     }
 
     pub(super) fn remove(&mut self, filter: &TopicFilter) {
-        let was_watched = self.by_filter.remove(filter).is_some_and(|interest| interest.is_watched());
-        self.watched -= usize::from(was_watched);
+        let Some(interest) = self.by_filter.remove(filter) else { return };
+        if interest.is_watched() {
+            self.watched_count -= 1;
+        }
     }
 
-    /// The least progress among these interests.
-    pub(super) fn progress(&self, filters: &[TopicFilter]) -> Progress {
-        let of = |filter| self.by_filter.get(filter).map_or(Progress::Requested, |interest| interest.progress);
-        filters.iter().map(of).min().unwrap_or(Progress::Requested)
+    /// The state of the one among these interests that is loaded least.
+    pub(super) fn load_state(&self, filters: &[TopicFilter]) -> LoadState {
+        let of = |filter| self.by_filter.get(filter).map_or(LoadState::Requested, |interest| interest.load_state);
+        filters.iter().map(of).min().unwrap_or(LoadState::Requested)
     }
 
-    pub(super) fn advance(&mut self, filter: &TopicFilter, progress: Progress) {
-        if let Some(interest) = self.by_filter.get_mut(filter).filter(|interest| interest.progress < progress) {
-            interest.progress = progress;
+    /// Raises the state of an interest, and wakes its readers if that is a change.
+    pub(super) fn advance(&mut self, filter: &TopicFilter, load_state: LoadState) {
+        let Some(interest) = self.by_filter.get_mut(filter) else { return };
+        if interest.load_state < load_state {
+            interest.load_state = load_state;
             self.woken.extend(&interest.readers);
         }
     }
@@ -155,7 +164,7 @@ impl Interests {
     /// Nothing counts as loaded until a daemon has sent it again.
     pub(super) fn unload(&mut self) {
         for interest in self.by_filter.values_mut() {
-            interest.progress = Progress::Requested;
+            interest.load_state = LoadState::Requested;
         }
     }
 
@@ -164,7 +173,9 @@ impl Interests {
         self.readers.insert(reader, None);
         for filter in filters {
             if let Some(interest) = self.by_filter.get_mut(filter) {
-                self.watched += usize::from(!interest.is_watched());
+                if !interest.is_watched() {
+                    self.watched_count += 1;
+                }
                 interest.readers.insert(reader);
             }
         }
@@ -174,28 +185,34 @@ impl Interests {
         self.readers.remove(&reader);
         self.woken.remove(&reader);
         for filter in filters {
-            if let Some(interest) = self.by_filter.get_mut(filter)
-                && interest.readers.remove(&reader)
-            {
-                self.watched -= usize::from(!interest.is_watched());
-                interest.used_at = now;
+            let Some(interest) = self.by_filter.get_mut(filter) else { continue };
+            let was_reader = interest.readers.remove(&reader);
+            if !was_reader {
+                continue;
+            }
+            interest.used_at = now;
+            if !interest.is_watched() {
+                self.watched_count -= 1;
             }
         }
     }
 
-    /// Why a reader can't go on that has read the changes of its interests up to `position`.
+    /// Why a reader can't go on, if it has read the changes of its interests up to `position`.
     pub(super) fn error(&self, reader: ReaderId, filters: &[TopicFilter], position: u64) -> Option<ReadError> {
+        if let Some(Some(error)) = self.readers.get(&reader) {
+            return Some(*error);
+        }
         let mut interests = filters.iter().filter_map(|filter| self.by_filter.get(filter));
-        let has_missed = interests.any(|interest| interest.purged > position);
-        self.readers.get(&reader).copied().flatten().or(has_missed.then_some(ReadError::TooSlow))
+        let has_missed_deletion = interests.any(|interest| interest.purged_position > position);
+        has_missed_deletion.then_some(ReadError::TooSlow)
     }
 
-    /// The tombstone of `key` at this position is gone.
+    /// Records that the tombstone of `key` at this position was purged.
     pub(super) fn handle_purge(&mut self, key: &str, position: u64) {
         let filters: Vec<TopicFilter> = self.by_filter.matching(key).map(|(filter, _)| filter.clone()).collect();
         for filter in &filters {
             if let Some(interest) = self.by_filter.get_mut(filter) {
-                interest.purged = interest.purged.max(position);
+                interest.purged_position = interest.purged_position.max(position);
             }
         }
     }
@@ -221,19 +238,19 @@ impl Interests {
         std::mem::take(&mut self.woken)
     }
 
-    /// The interests that have to leave because there are too many. Those without values go first, since each read that
+    /// The interests to evict because there are too many. Those that are not loaded go first, since each read that
     /// fails in an outage adds one.
     pub(super) fn surplus(&self) -> Vec<TopicFilter> {
-        if self.by_filter.len() - self.watched <= MAX_UNWATCHED_KEYS {
+        if self.by_filter.len() - self.watched_count <= MAX_UNWATCHED_KEYS {
             return Vec::new();
         }
         let mut unwatched: Vec<_> = self.unwatched().collect();
-        unwatched.sort_by_key(|(_, interest)| (interest.progress, interest.used_at));
+        unwatched.sort_by_key(|(_, interest)| (interest.load_state, interest.used_at));
         unwatched.truncate(unwatched.len() - MAX_UNWATCHED_KEYS / 8 * 7);
         unwatched.into_iter().map(|(filter, _)| filter.clone()).collect()
     }
 
-    /// A prefix did not fit, so reads don't ask for it again for a while.
+    /// Records that a prefix did not fit, so that reads don't ask for it again for a while.
     pub(super) fn handle_oversized(&mut self, prefix: &TopicFilter, now: Millis) {
         self.oversized.retain(|_, at| now.since(*at) < IDLE_MS);
         if self.oversized.len() < MAX_OVERSIZED {
@@ -241,17 +258,23 @@ impl Interests {
         }
     }
 
-    /// The narrowest prefix of `key` under which many keys were read. It ends with a separator, or is one that the token names.
+    /// The narrowest prefix of `key` under which many keys were read. It ends with a separator, or is the widest prefix
+    /// that the token allows to read.
     ///
     /// Most lookups in a list of revoked keys are misses, each for another key. Only the whole list can answer those.
-    pub(super) fn busy_prefix(&self, key: &TopicFilter, readable: &[TopicFilter], now: Millis) -> Option<TopicFilter> {
+    pub(super) fn popular_prefix(
+        &self,
+        key: &TopicFilter,
+        readable: &[TopicFilter],
+        now: Millis,
+    ) -> Option<TopicFilter> {
         let text = key.as_str();
-        let granted = readable.iter().filter(|grant| grant.covers(key)).min_by_key(|grant| stem(grant).len())?;
-        let shortest = granted.prefix()?.len();
-        let separators = text.rmatch_indices(['/', '.', ':']).map(|(index, _)| index + 1);
-        let lengths = separators.filter(|length| *length > shortest).chain([shortest]);
-        let busy = lengths.filter_map(|length| text.get(..length)).find(|stem| self.is_busy(stem))?;
-        let prefix: TopicFilter = format!("{busy}*").parse().ok()?;
+        let widest = readable.iter().filter(|granted| granted.covers(key)).min_by_key(|granted| stem(granted).len())?;
+        let shortest_length = widest.prefix()?.len();
+        let after_separators = text.rmatch_indices(['/', '.', ':']).map(|(index, _)| index + 1);
+        let lengths = after_separators.filter(|length| *length > shortest_length).chain([shortest_length]);
+        let popular = lengths.filter_map(|length| text.get(..length)).find(|stem| self.has_many_under(stem))?;
+        let prefix: TopicFilter = format!("{popular}*").parse().ok()?;
         let is_oversized = self.oversized.iter().any(|(other, at)| prefix.covers(other) && now.since(*at) < IDLE_MS);
         (!is_oversized).then_some(prefix)
     }
@@ -282,7 +305,7 @@ mod tests {
             for number in 0..count {
                 interests.add(&key(number), Millis(0));
             }
-            assert_eq!(interests.busy_prefix(&key(0), &[filter(granted)], Millis(0)), want.map(filter), "{keys}");
+            assert_eq!(interests.popular_prefix(&key(0), &[filter(granted)], Millis(0)), want.map(filter), "{keys}");
         }
     }
 
@@ -294,7 +317,7 @@ mod tests {
         }
         interests.open(ReaderId(1), &[filter("0")]);
         assert_eq!(interests.surplus(), []);
-        interests.advance(&filter("1"), Progress::Loaded);
+        interests.advance(&filter("1"), LoadState::Loaded);
         interests.add(&filter("last"), Millis(9_000));
         assert_eq!(interests.surplus(), Vec::from_iter((2..=258).map(|number| filter(&number.to_string()))));
     }

@@ -1,10 +1,13 @@
-//! Whether a prefix with a source is complete. A source ends its fill or replace with a *mark*: an entry whose key is the
-//! prefix with its `*`. The prefix is unknown while it has no mark, while the mark is older than a loss of writes, and after
-//! the mark has become a tombstone.
+//! Decides whether a prefix with a source is complete, so that a key without a value there is really absent.
+//!
+//! A source ends its fill or replace with a *mark*: an entry whose key is the prefix with its `*`, such as `revoked/*`.
+//! The prefix is unknown while it has no mark, while the mark is older than a loss of writes, and after the mark has
+//! become a tombstone.
 
 use super::entry::{Entry, Kind};
+use super::horizon::Horizon;
 use super::store::Store;
-use super::wire::Horizon;
+use crate::config::ValueLimits;
 use crate::identity::TopicFilter;
 
 /// Why a prefix waits for its source.
@@ -38,7 +41,12 @@ impl Unfilled {
         }
     }
 
-    /// What the tombstone of a mark says about it.
+    fn of_remark(remark: &str) -> Self {
+        let with_remark = [Self::ReturnedKey, Self::LostContent];
+        with_remark.into_iter().find(|cause| cause.remark() == remark).unwrap_or(Self::Lifetime)
+    }
+
+    /// The text with which the tombstone of a mark records this cause.
     pub(super) fn remark(self) -> &'static str {
         match self {
             Self::ReturnedKey => "returned key",
@@ -50,36 +58,34 @@ impl Unfilled {
 
 /// What is known of a prefix with a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fill {
+pub(super) enum FillState {
     Complete {
         since_ms: u64,
     },
-    /// The time is 0 if it never was complete.
+    /// `since_ms` is the time of the last loss, or 0 if there was none.
     Unknown {
         since_ms: u64,
         cause: Unfilled,
     },
 }
 
-impl Fill {
+impl FillState {
     pub(super) fn of(source: &TopicFilter, store: &Store, horizon: Horizon) -> Self {
-        match store.get(source.as_str().as_bytes()) {
-            Some(mark) if mark.is_tombstone() => {
-                let cause = [Unfilled::ReturnedKey, Unfilled::LostContent]
-                    .into_iter()
-                    .find(|cause| cause.remark() == mark.content_type())
-                    .unwrap_or(Unfilled::Lifetime);
-                Self::Unknown { since_ms: mark.stamp().at_ms.max(horizon.lost_ms), cause }
-            }
-            Some(mark) if mark.version().unix_ms() > horizon.lost_ms => {
-                Self::Complete { since_ms: mark.version().unix_ms() }
-            }
-            Some(_) => Self::Unknown { since_ms: horizon.lost_ms, cause: Unfilled::LostWrites },
-            None => Self::Unknown { since_ms: horizon.lost_ms, cause: Unfilled::NeverFilled },
+        let Some(mark) = store.get(source.as_str().as_bytes()) else {
+            return Self::Unknown { since_ms: horizon.lost_ms, cause: Unfilled::NeverFilled };
+        };
+        if mark.is_tombstone() {
+            let since_ms = mark.stamp().at_ms.max(horizon.lost_ms);
+            return Self::Unknown { since_ms, cause: Unfilled::of_remark(mark.content_type()) };
         }
+        let filled_ms = mark.version().unix_ms();
+        if filled_ms <= horizon.lost_ms {
+            return Self::Unknown { since_ms: horizon.lost_ms, cause: Unfilled::LostWrites };
+        }
+        Self::Complete { since_ms: filled_ms }
     }
 
-    /// A fill with `complete` deletes the keys that it leaves out, if they were set until this time.
+    /// The keys that were set until this time are *stale*. The next fill deletes those of them that it leaves out.
     pub(super) fn stale_ms(self) -> u64 {
         match self {
             Self::Complete { .. } => 0,
@@ -88,7 +94,12 @@ impl Fill {
     }
 }
 
-/// A mark without its version.
+/// Whether an entry is under a prefix with a source.
+pub(super) fn has_source(entry: &Entry, limits: &ValueLimits) -> bool {
+    limits.sources.iter().any(|source| entry.matches(source))
+}
+
+/// The mark of a prefix, before it has a version.
 pub(super) fn draft(source: &TopicFilter) -> Option<Entry> {
     Entry::new(Kind::Bytes, source.as_str(), "", &[], None)
 }

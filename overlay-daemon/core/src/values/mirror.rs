@@ -1,20 +1,22 @@
-//! A client's copy of the values that it reads and watches. It outlasts sessions and daemons, and any number of readers
-//! follow it.
+//! A client's copy of the values that it reads and watches. It lets the client answer at once, also while no daemon can
+//! be reached. So it outlasts sessions and daemons, and any number of readers follow it.
 //!
-//! The shell calls [`Mirror::handle_start`] for each session, passes on its updates and the answers to its pings, and does
-//! what [`Mirror::poll_step`] says.
+//! The shell calls [`Mirror::handle_start`] for each session, passes on its updates and the answers to its pings, and
+//! does what [`Mirror::poll_step`] says.
 //!
-//! Answers use the standing of the last moment at which the mirror was *drained*: its daemon had been told all loaded
-//! interests, and had nothing more to send. So they stay the same while a new session is still loading.
+//! A mirror is *drained* when its daemon knows all loaded interests, and has nothing more to send. Only then is it as
+//! current as that daemon. Answers use the standing of the last such moment, so they stay the same while a new session
+//! is still loading.
 
 use std::collections::BTreeSet;
 
-use super::client_record::{Request, Standing, Update};
+use super::client_record::{Request, Update};
 use super::entry::Entry;
 use super::filters::distinct;
-use super::holdings::Holdings;
-use super::interests::{Interests, Progress, ReadError};
+use super::interests::{Interests, LoadState, ReadError};
+use super::mirror_entries::MirrorEntries;
 use super::selection::{Mode, Selection, Step};
+use super::standing::Standing;
 use super::store::Store;
 use crate::control::MAX_TOPICS;
 use crate::counts::Cause;
@@ -22,32 +24,30 @@ use crate::identity::{Incarnation, TopicFilter};
 use crate::subscriber::{Doubt, GRACE_MS, SILENCE_MS};
 use crate::time::{Millis, Time};
 
-mod reading;
-mod room;
-
-pub use reading::Reader;
+pub(super) mod reading;
+mod eviction;
 
 /// How often [`Mirror::review_daemon`] is to be called.
 pub const MOVE_MS: u64 = 2_500;
 
-/// A frame has ended a long silence. It may have been under way for all that time, so it shows nothing about the present,
-/// and the client has to begin a new session.
+/// A frame has ended a long silence. It may have been under way for all that time, so it shows nothing about the
+/// present, and the client has to begin a new session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the daemon was silent for too long")]
 pub struct StaleSession;
 
 /// What the present session has brought.
 #[derive(Debug, Default)]
-struct Session {
+struct MirrorSession {
     daemon: Option<Incarnation>,
     selection: Selection,
     /// None until the daemon has accepted the token.
     standing: Option<Standing>,
     /// The position in the daemon's table up to which it has sent all changes.
     position: Option<u64>,
-    /// The daemon has once sent all that was loaded before this session.
+    /// The daemon has sent all interests that were loaded before this session.
     has_caught_up: bool,
-    /// It has done that, and had nothing more to send with its last update.
+    /// The daemon has caught up, and had nothing more to send with its last update.
     is_drained: bool,
     /// An update has come since the daemon was last reviewed.
     has_advanced: bool,
@@ -58,41 +58,41 @@ struct Session {
 #[derive(Debug)]
 pub struct Mirror {
     interests: Interests,
-    holdings: Holdings,
+    entries: MirrorEntries,
     /// What the token allows to read, if the shell has said so.
     readable: Vec<TopicFilter>,
-    session: Session,
+    session: MirrorSession,
     /// A daemon has accepted the token.
     is_admitted: bool,
     /// What a daemon has said when it last had nothing more to send.
     standing: Option<Standing>,
-    /// It is in doubt from then on, unless a daemon shows that it has nothing more to send.
+    /// When the mirror counts as disconnected, unless a daemon shows until then that it has nothing more to send.
     doubt_at: Millis,
-    /// Its doubt, once that time has passed.
-    disconnected: Option<Doubt>,
+    /// The doubt that it has once that time has passed.
+    disconnection: Option<Doubt>,
     used_at: Millis,
-    /// When the mirror of a newer token took over from it, unless it has been used since.
-    succeeded_at: Option<Millis>,
+    /// When the mirror of a newer token inherited its values. None if it has been used since.
+    inherited_at: Option<Millis>,
 }
 
 impl Mirror {
     pub(super) fn new(now: Millis) -> Self {
         Self {
             interests: Interests::default(),
-            holdings: Holdings::default(),
+            entries: MirrorEntries::default(),
             readable: Vec::new(),
-            session: Session::default(),
+            session: MirrorSession::default(),
             is_admitted: false,
             standing: None,
             doubt_at: now.after(SILENCE_MS),
-            disconnected: None,
+            disconnection: None,
             used_at: now,
-            succeeded_at: None,
+            inherited_at: None,
         }
     }
 
     pub(super) fn store(&self) -> &Store {
-        self.holdings.store()
+        self.entries.store()
     }
 
     pub(super) fn wants(&self, entry: &Entry) -> bool {
@@ -102,13 +102,14 @@ impl Mirror {
     /// Takes an entry that the client has come to know in another session.
     pub(super) fn learn(&mut self, entry: &Entry) {
         if self.is_admitted && self.wants(entry) {
-            self.holdings.learn(entry, &mut self.interests);
+            self.entries.learn(entry, &mut self.interests);
         }
     }
 
     fn add_interest(&mut self, filter: &TopicFilter, now: Millis) {
         let is_sent_anyway = self.session.selection.mode() == Mode::Fixed && self.has_fixed_cover(filter);
-        if self.interests.add(filter, now) && !is_sent_anyway {
+        let is_new = self.interests.add(filter, now);
+        if is_new && !is_sent_anyway {
             self.session.selection.add(filter, None);
         }
     }
@@ -123,10 +124,10 @@ impl Mirror {
     fn remove_interest(&mut self, filter: &TopicFilter) {
         self.interests.remove(filter);
         self.session.selection.remove(filter);
-        self.holdings.evict(filter, &self.interests);
+        self.entries.evict(filter, &self.interests);
     }
 
-    /// The token of the next session allows to read these keys. All others are dropped.
+    /// Takes the keys that the token of the next session allows to read. All other interests are dropped.
     pub fn handle_rights(&mut self, readable: &[TopicFilter]) {
         self.readable = readable.to_vec();
         let forbidden = self.interests.all().filters().filter(|filter| !self.is_readable(filter));
@@ -140,43 +141,54 @@ impl Mirror {
         self.readable.iter().any(|granted| granted.covers(filter))
     }
 
-    /// A daemon has refused the client a session. Only open watches keep their values, until one accepts it again.
+    /// Handles a daemon's refusal of a session. Only open watches keep their values, until a daemon accepts the client
+    /// again.
     pub fn handle_refusal(&mut self) {
         self.interests.unload();
         self.session.has_caught_up = false;
     }
 
-    /// The position of this daemon up to which the mirror has the interests that are not outstanding.
-    fn position_at(&self, daemon: Option<Incarnation>) -> Option<u64> {
-        let is_valid = self.session.has_caught_up && daemon.is_some() && daemon == self.session.daemon;
-        self.session.position.filter(|position| is_valid && *position > 0)
-    }
-
-    /// A new session begins. Returns its request. The daemon sends everything again, unless it is that of the last session.
-    pub fn handle_start(&mut self, daemon: Option<Incarnation>, mode: Mode, now: Millis) -> Request {
-        let position = self.position_at(daemon).filter(|_| mode == Mode::Changing);
-        if position.is_none() {
-            self.holdings.handle_new_daemon();
+    /// The position from which a session with this daemon can resume. Positions are valid only at the daemon that gave
+    /// them.
+    fn resume_position(&self, daemon: Option<Incarnation>) -> Option<u64> {
+        let is_same_daemon = daemon.is_some() && daemon == self.session.daemon;
+        if !is_same_daemon || !self.session.has_caught_up {
+            return None;
         }
-        let filters: Vec<TopicFilter> = self.interests.all().filters().cloned().collect();
-        let mut selection = Selection::default();
-        let request = if mode == Mode::Fixed {
-            selection = Selection::fixed(filters);
-            Request::Watch { keys: self.keys_to_watch() }
-        } else {
-            for filter in &filters {
-                selection.add(filter, position);
-            }
-            for filter in self.session.selection.outstanding() {
-                selection.add(filter, None);
-            }
-            Request::Copy
-        };
-        self.session = Session { daemon, selection, heard_at: now, ..Session::default() };
-        request
+        self.session.position.filter(|position| *position > 0)
     }
 
-    /// A watch has few keys. If the interests are more, it asks for the prefixes of the token, which are as few.
+    /// Begins a session, and returns its request. The daemon sends everything again, unless it is that of the last
+    /// session.
+    pub fn handle_start(&mut self, daemon: Option<Incarnation>, mode: Mode, now: Millis) -> Request {
+        let position = if mode == Mode::Changing { self.resume_position(daemon) } else { None };
+        if position.is_none() {
+            self.entries.handle_new_daemon();
+        }
+        let selection = match mode {
+            Mode::Fixed => Selection::fixed(self.interests.all().filters().cloned().collect()),
+            Mode::Changing => self.selection_from(position),
+        };
+        self.session = MirrorSession { daemon, selection, heard_at: now, ..MirrorSession::default() };
+        match mode {
+            Mode::Fixed => Request::Watch { keys: self.keys_to_watch() },
+            Mode::Changing => Request::Copy,
+        }
+    }
+
+    /// A selection that asks for all interests. Those that the last session has sent in full resume at `position`.
+    fn selection_from(&self, position: Option<u64>) -> Selection {
+        let mut selection = Selection::default();
+        for filter in self.interests.all().filters() {
+            selection.add(filter, position);
+        }
+        for filter in self.session.selection.outstanding() {
+            selection.add(filter, None);
+        }
+        selection
+    }
+
+    /// The keys for a fixed session. If the interests are too many for one, it asks for the token's prefixes instead.
     fn keys_to_watch(&self) -> Vec<TopicFilter> {
         let keys = distinct(self.interests.all().filters());
         if keys.len() <= MAX_TOPICS {
@@ -185,36 +197,41 @@ impl Mirror {
         distinct(self.readable.iter().filter(|granted| keys.iter().any(|key| granted.covers(key))))
     }
 
-    /// Takes over what the mirror of an earlier token has, as far as this token allows it. Call it between the first update
-    /// and the first step: the daemon has then accepted this token, and need not send those values again.
+    /// Takes over what the mirror of an earlier token has, as far as this token allows it. Call it between the first
+    /// update and the first step: the daemon has then accepted this token, and need not send those values again.
     pub(super) fn inherit(&mut self, earlier: &mut Self, now: Millis) {
         if self.session.standing.is_none() || self.session.selection.mode() == Mode::Fixed {
             return;
         }
-        let position = earlier.position_at(self.session.daemon);
+        let position = earlier.resume_position(self.session.daemon);
         let outstanding: BTreeSet<_> = earlier.session.selection.outstanding().collect();
         for (filter, interest) in earlier.interests.all().iter() {
-            if interest.progress == Progress::Loaded && self.is_readable(filter) {
-                self.interests.add(filter, if interest.is_watched() { now } else { interest.used_at });
-                self.interests.advance(filter, Progress::Loaded);
-                self.holdings.inherit(&earlier.holdings, filter, &mut self.interests);
-                self.session.selection.add(filter, position.filter(|_| !outstanding.contains(filter)));
-                self.session.has_caught_up = false;
-                self.session.is_drained = false;
-                self.standing = None;
-                earlier.succeeded_at = Some(now);
+            if interest.load_state != LoadState::Loaded || !self.is_readable(filter) {
+                continue;
             }
+            let used_at = if interest.is_watched() { now } else { interest.used_at };
+            self.interests.add(filter, used_at);
+            self.interests.advance(filter, LoadState::Loaded);
+            self.entries.inherit(&earlier.entries, filter, &mut self.interests);
+            let resume_after = if outstanding.contains(filter) { None } else { position };
+            self.session.selection.add(filter, resume_after);
+            // The mirror answers nothing until the daemon has sent the changes to what it has inherited.
+            self.session.has_caught_up = false;
+            self.session.is_drained = false;
+            self.standing = None;
+            earlier.inherited_at = Some(now);
         }
     }
 
     /// What to do so that the daemon knows all interests.
     pub fn poll_step(&mut self) -> Option<Step> {
+        // The daemon's first update says that it has accepted the token. Nothing is sent before that.
         self.session.standing.as_ref()?;
         self.session.selection.poll_step()
     }
 
-    /// The session has ended. Its daemon may have been cut off for seconds without knowing, so there is little time for the
-    /// next one.
+    /// Handles the end of the session. Its daemon may have been cut off for seconds without knowing, so the mirror
+    /// stays current only for a short grace period.
     pub fn handle_disconnected(&mut self, time: Time) {
         if self.standing.is_some() {
             self.doubt_at = self.doubt_at.min(time.now.after(GRACE_MS));
@@ -226,8 +243,8 @@ impl Mirror {
         self.session.is_drained
     }
 
-    /// A frame has come.
-    pub(super) fn hear(&mut self, now: Millis) -> Result<(), StaleSession> {
+    /// Records that a frame has come, unless it ends a long silence.
+    pub(super) fn handle_frame(&mut self, now: Millis) -> Result<(), StaleSession> {
         if now.since(self.session.heard_at) >= SILENCE_MS {
             return Err(StaleSession);
         }
@@ -235,72 +252,90 @@ impl Mirror {
         Ok(())
     }
 
-    /// The interests whose entries begin with this update, and the daemon's standing.
-    pub(super) fn begun_by<'a>(&'a self, update: &'a Update) -> Option<(&'a [TopicFilter], &'a Standing)> {
-        let pending = self.session.selection.begins(update)?;
-        Some((&pending.added, update.standing.as_ref().or(self.session.standing.as_ref())?))
+    /// The interests whose entries begin with this update.
+    pub(super) fn interests_begun_by(&self, update: &Update) -> &[TopicFilter] {
+        self.session.selection.change_begun_by(update).map_or(&[], |change| &change.added)
+    }
+
+    /// The last standing that the daemon of this session has sent.
+    pub(super) fn session_standing(&self) -> Option<&Standing> {
+        self.session.standing.as_ref()
     }
 
     /// `known` is what the client has from elsewhere of the interests that begin with this update.
     pub(super) fn handle_update(&mut self, update: Update, known: &[Entry], time: Time) {
         self.is_admitted = true;
         for entry in known {
-            self.holdings.learn(entry, &mut self.interests);
+            self.entries.learn(entry, &mut self.interests);
         }
-        if let Some(pending) = self.session.selection.begins(&update) {
-            for filter in &pending.added {
-                self.interests.advance(filter, Progress::Loading);
-            }
-            for filter in distinct(&pending.added).iter().filter(|_| !pending.is_resumed) {
-                self.holdings.expect(filter);
-            }
-        }
+        self.begin_loading(&update);
         for entry in &update.entries {
             if entry.is_mark() {
-                self.holdings.handle_cutoff(entry, &mut self.interests);
+                self.entries.handle_cutoff(entry, &mut self.interests);
             } else {
-                self.holdings.handle_entry(entry, &mut self.interests);
+                self.entries.handle_entry(entry, &mut self.interests);
             }
         }
         self.session.selection.handle_update(&update);
         if let Some(standing) = update.standing {
+            // The keys whose content is lost are dropped here, since the mirror finds them among its entries.
             self.session.standing = Some(standing.with_sources(|_| true));
-            self.holdings.review_soon();
+            self.entries.review_soon();
         }
         if update.is_drained && !self.session.has_caught_up {
-            let is_loaded = |filter| self.interests.progress(std::slice::from_ref(filter)) == Progress::Loaded;
-            let lacks_loaded = self.session.selection.outstanding().any(is_loaded);
-            self.session.has_caught_up = !lacks_loaded;
+            self.session.has_caught_up = !self.awaits_loaded_interest();
         }
-        self.session.position = update.progress.position.or(self.session.position);
+        if let Some(position) = update.progress.position {
+            self.session.position = Some(position);
+        }
         self.session.is_drained = update.is_drained && self.session.has_caught_up;
         self.session.has_advanced = true;
         self.review(time);
     }
 
-    /// The daemon has answered a ping.
+    /// Prepares for the entries of added interests, if this update is the first to bring them.
+    fn begin_loading(&mut self, update: &Update) {
+        let Some(change) = self.session.selection.change_begun_by(update) else { return };
+        for filter in &change.added {
+            self.interests.advance(filter, LoadState::Loading);
+        }
+        if !change.is_resumed {
+            for filter in &distinct(&change.added) {
+                self.entries.begin_listing(filter);
+            }
+        }
+    }
+
+    /// Whether the daemon has yet to send an interest for which the mirror already answers.
+    fn awaits_loaded_interest(&self) -> bool {
+        let is_loaded = |filter| self.interests.load_state(std::slice::from_ref(filter)) == LoadState::Loaded;
+        self.session.selection.outstanding().any(is_loaded)
+    }
+
+    /// Handles the daemon's answer to a ping.
     ///
     /// # Errors
-    /// That was too late.
+    /// The answer has come too late.
     pub fn handle_pong(&mut self, time: Time) -> Result<(), StaleSession> {
-        self.hear(time.now)?;
+        self.handle_frame(time.now)?;
         self.review(time);
         Ok(())
     }
 
-    /// The mirror is as current as its daemon, if that has nothing more to send.
+    /// Takes the daemon's standing if the mirror is drained. Otherwise the time until it is in doubt runs on.
     fn review(&mut self, time: Time) {
         let Some(standing) = self.session.standing.as_ref().filter(|_| self.session.is_drained) else {
-            return self.handle_timeout(time);
+            self.handle_timeout(time);
+            return;
         };
         for filter in self.session.selection.take_listed() {
-            self.interests.advance(&filter, Progress::Loaded);
-            self.holdings.review_soon();
+            self.interests.advance(&filter, LoadState::Loaded);
+            self.entries.review_soon();
         }
-        self.holdings.review(standing, time.unix_ms, &mut self.interests);
+        self.entries.review(standing, time.unix_ms, &mut self.interests);
         self.doubt_at = time.now.after(SILENCE_MS);
-        if self.disconnected.is_some() || self.standing.as_ref() != Some(standing) {
-            self.disconnected = None;
+        if self.disconnection.is_some() || self.standing.as_ref() != Some(standing) {
+            self.disconnection = None;
             self.standing = Some(standing.clone());
             self.interests.wake_all();
         }
@@ -309,20 +344,21 @@ impl Mirror {
     /// When [`Self::handle_timeout`] has something to do.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
-        self.disconnected.is_none().then_some(self.doubt_at)
+        self.disconnection.is_none().then_some(self.doubt_at)
     }
 
-    /// Notes that no daemon has been heard for too long, or that no session has followed the last one.
+    /// Puts the mirror in doubt if no daemon has been heard for too long, or if no session has followed the last one.
     pub fn handle_timeout(&mut self, time: Time) {
         if self.poll_timeout().is_some_and(|at| at <= time.now) {
             let since_unix_ms = self.doubt().map_or(time.unix_ms, |doubt| doubt.since_unix_ms);
-            self.disconnected = Some(Doubt { cause: Cause::Disconnected, since_unix_ms });
+            self.disconnection = Some(Doubt { cause: Cause::Disconnected, since_unix_ms });
             self.interests.wake_all();
         }
     }
 
     fn doubt(&self) -> Option<Doubt> {
-        self.disconnected.or(self.standing.as_ref().and_then(|standing| standing.doubt))
+        let of_daemon = self.standing.as_ref().and_then(|standing| standing.doubt);
+        self.disconnection.or(of_daemon)
     }
 
     /// Whether to go to another daemon now. One that is still sending its values is not left, since another one would

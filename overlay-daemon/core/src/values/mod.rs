@@ -1,74 +1,107 @@
-//! Values: the newest content of each key, which every daemon has in memory. `docs/values-design.md` has the invariants,
-//! and why they hold.
+//! Values: a key-value store that every daemon has in memory, and that clients read, watch and write.
 //!
-//! The [`Engine`] stands beside gossip, and uses its links, its lanes and its doubt. A client keeps a [`View`].
+//! There is no leader. Any daemon accepts a write, the higher version wins, and changes flood the mesh. The hard part
+//! is to tell each reader honestly whether it may lack something. `docs/values-design.md` has the invariants, and why
+//! they hold.
 //!
-//! | Module | Decides |
+//! A daemon has an [`Engine`], which shares gossip's links. A client has a [`View`]. The modules build on each other in
+//! this order:
+//!
+//! | Modules | Subject |
 //! | --- | --- |
-//! | `entry`, `filters`, `store`, `notes` | what a version is, and in which order readers get entries and notes |
-//! | `reports`, `purge`, `capacity`, `marks`, `table` | which entry wins, what fits, what ends, and which prefixes are complete |
-//! | `wire`, `peer_record`, `client_record`, `write_record` | what is sent |
-//! | `clock`, `currency`, `tally` | what time it is in the mesh, and whether the daemon is current |
-//! | `inbound`, `outbound`, `replica` | what crosses a link, and when a write is confirmed |
-//! | `stage`, `versioning`, `writer` | which version a write gets, and what it changes |
-//! | `watcher`, `tenant`, `stats`, `engine` | what a client's stream gets next |
-//! | `objects` | which objects are kept for large values |
-//! | `interests`, `selection`, `holdings` | which keys a client copies, what its daemon knows of that, and which entries stay |
-//! | `state`, `mirror`, `view` | what a client shows its application |
-//! | `drafts`, `client_clock`, `write` | how a client writes, and repeats a write |
+//! | `entry`, `filters`, `store`, `cursor`, `wire` | versions of keys, and the order in which readers get them |
+//! | `horizon`, `notes`, `marks`, `reports`, `purge`, `capacity`, `accounting`, `table` | which entry wins, what fits, and what expires |
+//! | `hop_countdown`, `peer_record`, `standing`, `client_record`, `write_record` | what is sent |
+//! | `promise`, `clock`, `catch_up`, `write_counts`, `currency` | the time of the mesh, and whether a daemon is current |
+//! | `inbound`, `feed`, `outbound`, `link`, `peers`, `replica`, `purging`, `admission` | how tables become equal, and when a write is confirmed |
+//! | `stage`, `versioning`, `storing`, `write_rights`, `commit`, `legacy_write`, `writer` | which version a write gets, and what it changes |
+//! | `watcher`, `watchers`, `tenant`, `tenants`, `objects`, `stats`, `engine` | the streams of clients, and the rest of the daemon |
+//! | `state`, `interests`, `selection`, `mirror_entries`, `mirror` | a client's copy of the keys that it uses |
+//! | `recent`, `client_clock`, `view`, `drafts`, `write` | what a client shows its application, and how it writes |
 
 mod entry;
 mod filters;
 mod store;
+mod cursor;
 mod wire;
+
+mod horizon;
 mod notes;
+mod marks;
 mod reports;
 mod purge;
 mod capacity;
-mod marks;
+mod accounting;
 mod table;
+
+mod hop_countdown;
 mod peer_record;
+mod standing;
 mod client_record;
 mod write_record;
+
+mod promise;
 mod clock;
+mod catch_up;
+mod write_counts;
 mod currency;
-mod tally;
+
 mod inbound;
+mod feed;
 mod outbound;
+mod link;
+mod peers;
 mod replica;
+mod purging;
+mod admission;
+
 mod stage;
 mod versioning;
+mod storing;
+mod write_rights;
+mod commit;
+mod legacy_write;
 mod writer;
+
 mod watcher;
+mod watchers;
 mod tenant;
+mod tenants;
+mod objects;
 mod stats;
 mod engine;
-mod objects;
+
 mod state;
 mod interests;
 mod selection;
-mod holdings;
+mod mirror_entries;
 mod mirror;
+
+mod recent;
 mod client_clock;
 mod view;
 mod drafts;
 mod write;
 
-pub use client_record::{ClientVersion, KeyChange, Request, Scope, Standing, Unknown, Update};
+pub use client_record::{KeyChange, Request, Scope, Update};
 pub use drafts::Drafts;
 pub use engine::Engine;
 pub use entry::{Entry, InvalidVersion, Kind, MAX_CONTENT_BYTES, MAX_CONTENT_TYPE_BYTES, NEVER, Stamp, Version};
+pub use horizon::Horizon;
 pub use interests::{MAX_WATCHED_KEYS, ReadError, ReaderId};
 pub use marks::Unfilled;
-pub use mirror::{MOVE_MS, Mirror, Reader, StaleSession};
-pub use objects::LEASE_MS;
+pub use mirror::reading::Reader;
+pub use mirror::{MOVE_MS, Mirror, StaleSession};
 pub use peer_record::RECORD_KIND;
 pub use selection::{Mode, Step};
+pub use standing::{ClientVersion, Standing, Unknown};
 pub use state::{Answer, Change, State};
 pub use stats::ValueStats;
 pub use tenant::Caller;
 pub use view::{MirrorId, View};
-pub use watcher::Outboxes;
-pub use wire::{Batch, Horizon};
+pub use watchers::Outboxes;
+pub use wire::Batch;
 pub use write::{Write, WriteError, WriteId, begin, handle_begun};
 pub use writer::UNCONFIRMED;
+
+pub use crate::object::LEASE_MS;

@@ -1,11 +1,16 @@
-//! What daemons remember about requests, beside the entries that these have written. Notes spread like entries and behind
-//! them, so whoever has a note also has the entries that it speaks of. Daemons of version 0.3 get none.
+//! Some effects of a request can't be read from its entries. A *note* records such an effect:
+//!
+//! - A receipt says that a request was stored, so that a repetition of it is recognised after its entries are replaced.
+//! - The note on a prefix says that a replace has deleted all older keys, including those that the daemon has not seen.
+//!
+//! Notes spread like entries and behind them, so whoever has a note also has the entries of its request. Daemons of
+//! version 0.3 get none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, BufMut};
 
-use super::filters::beginnings;
+use super::filters::{overlap, prefixes_of_text};
 use super::wire::{decode_filter, encode_filter};
 use crate::identity::TopicFilter;
 
@@ -18,17 +23,19 @@ pub(super) const MAX_NOTE_BYTES: usize = 1 + 5 * 8 + 1 + 255;
 const RECEIPT: u8 = 0;
 const PREFIX: u8 = 1;
 
-/// What replaces have done to a prefix. Each part only grows.
+/// What replaces have done to a prefix. Each field only grows, so two notes are merged by taking the higher of each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PrefixClocks {
     /// The clock of the last replace. Older entries under the prefix are deleted, whenever they arrive.
     pub(super) cutoff: u64,
     /// The clock that a source was given before it began to read.
     pub(super) begun: u64,
-    /// A replace with a version up to this time can't tell any more what has happened under the prefix since it began.
+    /// A replace that began up to this time is refused, because a later tombstone under the prefix may have been
+    /// purged.
     pub(super) outdated_ms: u64,
-    /// The clock of the last replace that has asked to be stored above the fence, and the time at which one was.
+    /// The clock of the last replace that has asked to be lifted above the fence. See `versioning`.
     pub(super) claimed: u64,
+    /// The time to which a replace was last lifted.
     pub(super) lifted_ms: u64,
 }
 
@@ -43,8 +50,14 @@ impl PrefixClocks {
         }
     }
 
+    /// The clock of the last replace, whether that has ended or not.
     pub(super) fn last_clock(self) -> u64 {
         self.cutoff.max(self.begun)
+    }
+
+    /// Whether a source has begun to read, and its replace has not come yet.
+    pub(super) fn awaits_replace(self) -> bool {
+        self.cutoff < self.begun
     }
 }
 
@@ -80,24 +93,32 @@ impl Note {
 
     pub(super) fn decode(from: &mut &[u8]) -> Option<Self> {
         match from.try_get_u8().ok()? {
-            RECEIPT => Some(Self::Receipt { tag: from.try_get_u64().ok()?, clock: from.try_get_u64().ok()? }),
+            RECEIPT => {
+                let tag = from.try_get_u64().ok()?;
+                let clock = from.try_get_u64().ok()?;
+                Some(Self::Receipt { tag, clock })
+            }
             PREFIX => {
                 let prefix = decode_filter(from).filter(|filter| filter.prefix().is_some())?;
-                let mut number = || from.try_get_u64().ok();
-                Some(Self::Prefix(
-                    prefix,
-                    PrefixClocks {
-                        cutoff: number()?,
-                        begun: number()?,
-                        outdated_ms: number()?,
-                        claimed: number()?,
-                        lifted_ms: number()?,
-                    },
-                ))
+                let clocks = PrefixClocks {
+                    cutoff: from.try_get_u64().ok()?,
+                    begun: from.try_get_u64().ok()?,
+                    outdated_ms: from.try_get_u64().ok()?,
+                    claimed: from.try_get_u64().ok()?,
+                    lifted_ms: from.try_get_u64().ok()?,
+                };
+                Some(Self::Prefix(prefix, clocks))
             }
             _ => None,
         }
     }
+}
+
+/// A receipt, ordered by its age.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ReceiptKey {
+    clock: u64,
+    tag: u64,
 }
 
 /// Notes in the order of their arrival. As in a store, one that changes moves to the end.
@@ -105,9 +126,9 @@ impl Note {
 pub(super) struct Notes {
     by_position: BTreeMap<u64, Note>,
     head: u64,
-    /// The position of each receipt by its tag, and the clock and tag of each.
+    /// The position of each receipt, by its tag.
     receipts: BTreeMap<u64, u64>,
-    receipts_by_clock: BTreeSet<(u64, u64)>,
+    receipts_by_age: BTreeSet<ReceiptKey>,
     /// The position of each prefix, by its text without the `*`.
     prefixes: BTreeMap<Box<[u8]>, u64>,
 }
@@ -140,27 +161,29 @@ impl Notes {
     }
 
     pub(super) fn add_receipt(&mut self, tag: u64, clock: u64) {
-        let known = self.receipt(tag);
-        // A receipt that was evicted must not come back from a peer, or it would circle for ever.
-        let is_evicted = self.receipts.len() == MAX_RECEIPTS && self.receipts_by_clock.first() > Some(&(clock, tag));
-        if is_evicted || known.is_some_and(|known| known >= clock) {
-            return;
-        }
-        if let Some(known) = known {
-            self.remove_receipt(known, tag);
+        let receipt = ReceiptKey { clock, tag };
+        if let Some(known_clock) = self.receipt(tag) {
+            if known_clock >= clock {
+                return;
+            }
+            self.remove_receipt(ReceiptKey { clock: known_clock, tag });
         } else if self.receipts.len() == MAX_RECEIPTS
-            && let Some(&(oldest_clock, oldest_tag)) = self.receipts_by_clock.first()
+            && let Some(&oldest) = self.receipts_by_age.first()
         {
-            self.remove_receipt(oldest_clock, oldest_tag);
+            // A receipt that was evicted must not come back from a peer, or it would circle for ever.
+            if receipt < oldest {
+                return;
+            }
+            self.remove_receipt(oldest);
         }
         let position = self.push(Note::Receipt { tag, clock });
         self.receipts.insert(tag, position);
-        self.receipts_by_clock.insert((clock, tag));
+        self.receipts_by_age.insert(receipt);
     }
 
-    fn remove_receipt(&mut self, clock: u64, tag: u64) {
-        self.receipts_by_clock.remove(&(clock, tag));
-        if let Some(position) = self.receipts.remove(&tag) {
+    fn remove_receipt(&mut self, receipt: ReceiptKey) {
+        self.receipts_by_age.remove(&receipt);
+        if let Some(position) = self.receipts.remove(&receipt.tag) {
             self.by_position.remove(&position);
         }
     }
@@ -172,38 +195,40 @@ impl Notes {
         }
     }
 
-    pub(super) fn prefixes(&self) -> impl Iterator<Item = (&TopicFilter, PrefixClocks)> {
+    fn prefixes(&self) -> impl Iterator<Item = (&TopicFilter, PrefixClocks)> {
         self.prefixes.values().filter_map(|position| self.prefix_at(*position))
     }
 
     pub(super) fn prefix(&self, prefix: &TopicFilter) -> Option<PrefixClocks> {
-        Some(self.prefix_at(*self.prefixes.get(stem(prefix))?)?.1)
+        let position = self.prefixes.get(stem(prefix))?;
+        let (_, clocks) = self.prefix_at(*position)?;
+        Some(clocks)
     }
 
     /// What is known of the prefixes that share keys with this one.
     pub(super) fn overlapping<'a>(&'a self, prefix: &'a TopicFilter) -> impl Iterator<Item = PrefixClocks> {
-        let overlapping = self.prefixes().filter(|(other, _)| prefix.covers(other) || other.covers(prefix));
+        let overlapping = self.prefixes().filter(|(other, _)| overlap(prefix, other));
         overlapping.map(|(_, clocks)| clocks)
     }
 
     /// The prefixes that a key begins with, the longest first.
     pub(super) fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a TopicFilter, PrefixClocks)> {
-        beginnings(&self.prefixes, key).filter_map(|position| self.prefix_at(*position))
+        prefixes_of_text(&self.prefixes, key).filter_map(|position| self.prefix_at(*position))
     }
 
-    /// The position of the first note on a prefix that `is_wanted`.
-    pub(super) fn first_prefix(&self, is_wanted: impl Fn(&TopicFilter) -> bool) -> Option<u64> {
+    /// The lowest position of a note on a wanted prefix.
+    pub(super) fn first_prefix_position(&self, is_wanted: impl Fn(&TopicFilter) -> bool) -> Option<u64> {
         let is_wanted = |position: &u64| self.prefix_at(*position).is_some_and(|(prefix, _)| is_wanted(prefix));
         self.prefixes.values().copied().filter(is_wanted).min()
     }
 
-    /// Entries of this key with a lower clock are deleted.
+    /// The highest cutoff among the prefixes of a key. Entries of the key with a lower clock are deleted.
     pub(super) fn cutoff(&self, key: &[u8]) -> u64 {
         self.covering(key).map(|(_, clocks)| clocks.cutoff).max().unwrap_or(0)
     }
 
-    /// The prefix that would be evicted for this one.
-    pub(super) fn displaced_by(&self, prefix: &TopicFilter) -> Option<(&TopicFilter, PrefixClocks)> {
+    /// The note that would be evicted to make room for one on this prefix.
+    pub(super) fn evicted_for(&self, prefix: &TopicFilter) -> Option<(&TopicFilter, PrefixClocks)> {
         if self.prefixes.len() < MAX_PREFIXES || self.prefixes.contains_key(stem(prefix)) {
             return None;
         }
@@ -217,8 +242,8 @@ impl Notes {
         if known == Some(joined) {
             return;
         }
-        if let Some((oldest, its_clocks)) = self.displaced_by(prefix) {
-            if its_clocks.last_clock() >= joined.last_clock() {
+        if let Some((oldest, oldest_clocks)) = self.evicted_for(prefix) {
+            if oldest_clocks.last_clock() >= joined.last_clock() {
                 return;
             }
             self.remove_prefix(&oldest.clone());
@@ -229,7 +254,15 @@ impl Notes {
         }
     }
 
-    pub(super) fn remove_prefix(&mut self, prefix: &TopicFilter) {
+    pub(super) fn remove_prefixes(&mut self, is_expired: impl Fn(PrefixClocks) -> bool) {
+        let expired = self.prefixes().filter(|(_, clocks)| is_expired(*clocks));
+        let expired: Vec<TopicFilter> = expired.map(|(prefix, _)| prefix.clone()).collect();
+        for prefix in &expired {
+            self.remove_prefix(prefix);
+        }
+    }
+
+    fn remove_prefix(&mut self, prefix: &TopicFilter) {
         if let Some(position) = self.prefixes.remove(stem(prefix)) {
             self.by_position.remove(&position);
         }

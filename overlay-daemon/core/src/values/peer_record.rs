@@ -1,167 +1,265 @@
-//! What daemons tell each other about values, on their gossip streams.
+//! The records with which two daemons keep their tables equal. `docs/peer-protocol.md` has the bytes.
+//!
+//! Each side sends `Hello` when its stream opens, and `Compare` with digests of its table. The other side answers with
+//! numbered `Entries`: first those in which the tables differ, and then every change. `Ack` acknowledges them.
 
 use bytes::{Buf, BufMut, Bytes};
 
+use super::accounting::BUCKETS;
 use super::entry::Entry;
+use super::hop_countdown::HopCountdown;
+use super::horizon::Horizon;
 use super::notes::Note;
-use super::purge::Purge;
-use super::table::BUCKETS;
-use super::wire::{Batch, Horizon, pack, unpack};
+use super::purge::PurgeAgreement;
+use super::wire::{Batch, pack, unpack};
 use crate::counts::Serial;
 
-/// The first byte of these records, beside the kinds in [`crate::record`].
+/// The first byte of these records. The kinds in [`crate::record`] use other numbers.
 pub const RECORD_KIND: u8 = 32;
-/// Numbers of writes that a daemon puts into one record, at most.
-pub(super) const MAX_WRITES: u8 = 64;
+/// The most write counts in one record.
+pub(super) const MAX_WRITE_COUNTS: u8 = 64;
 
 const HELLO: u8 = 0;
 const COMPARE: u8 = 1;
 const ENTRIES: u8 = 2;
 const ACK: u8 = 3;
 
-/// What a daemon says about itself whenever it has sent all its entries.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum PeerRecord {
+    Hello(Hello),
+    Compare(Comparison),
+    Entries(Entries),
+    /// The sender has handled all `Entries` up to this number.
+    Ack {
+        number: u64,
+        availability: Availability,
+    },
+}
+
+/// Says that the sender's stream is open. Records that it has sent before may be lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Hello {
+    pub(super) unix_ms: u64,
+    /// The sender has no entries.
+    pub(super) is_empty: bool,
+    /// The sender understands notes and [`Extension`], as daemons do from version 0.4 on.
+    pub(super) has_extension: bool,
+}
+
+/// Asks for the entries of the buckets whose digests differ, and then for every change.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Comparison {
+    pub(super) unix_ms: u64,
+    /// The number that the first record of the answer must have.
+    pub(super) first_number: u64,
+    /// One digest for each bucket, or none if the sender has no entries.
+    pub(super) digests: Vec<u64>,
+}
+
+/// One record of the answer to a [`Comparison`].
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Entries {
+    pub(super) unix_ms: u64,
+    pub(super) number: u64,
+    pub(super) wants_ack: bool,
+    /// Present if the sender has no more entries and notes to send.
+    pub(super) progress: Option<Progress>,
+    /// The sender's write counts that have changed. They are sent only with a progress.
+    pub(super) write_counts: Vec<Serial>,
+    pub(super) extension: Option<Extension>,
+    /// The receiver applies the notes after the entries.
+    pub(super) notes: Vec<Note>,
+    pub(super) entries: Vec<Entry>,
+}
+
+/// The state of a daemon, which it reports whenever it has sent all its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Progress {
-    /// The sender's round of catching up, and the last one of the receiver's that it has heard of: see `currency`.
+    /// The sender's round of catching up. See `catch_up`.
     pub(super) round: u32,
+    /// The last round of the receiver that the sender has heard of.
     pub(super) echo: u32,
-    pub(super) depth: u8,
-    /// Not 0 while entries are held up on a link, here or nearby: see `currency`.
-    pub(super) holdup: u8,
+    /// The sender has the entries of all daemons within this many hops.
+    pub(super) hops: u8,
+    /// On while entries are queued at some link of the mesh. No daemon then gives up a write, which may be among them.
+    pub(super) backlog: HopCountdown,
     pub(super) horizon: Horizon,
-    pub(super) role: Role,
+    pub(super) availability: Availability,
 }
 
-/// What daemons of version 0.4 add to each record with entries. It counts like a progress, and only beside one. The exception
-/// is the released fence, which makes room for the entries of the same record.
+/// What daemons from version 0.4 on add to each record with entries.
+///
+/// The receiver uses it only if the record has a progress too. The exception is the released fence, which may make room
+/// for the entries of the same record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Upkeep {
-    pub(super) purge: Purge,
-    /// Not 0 while the mesh has a daemon of version 0.3. It is highest beside that daemon, and one less with each hop.
-    pub(super) older: u8,
+pub(super) struct Extension {
+    pub(super) purge: PurgeAgreement,
+    /// On while the mesh has a daemon of version 0.3.
+    pub(super) older_daemon: HopCountdown,
 }
 
-/// Whether a daemon can be relied on to hold what it is sent.
+/// Whether a daemon can be relied on to keep what it is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Role {
+pub(super) struct Availability {
     /// It has dropped entries for lack of memory.
     pub(super) is_full: bool,
     pub(super) is_draining: bool,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum PeerRecord {
-    /// The sender's stream is open, and what it has sent before may be lost.
-    Hello { unix_ms: u64, is_empty: bool, has_notes: bool },
-    /// The sender asks for the buckets whose digests differ, and then for every change, in records from number `first` on.
-    /// A daemon without entries sends no digests.
-    Compare { unix_ms: u64, first: u64, digests: Vec<u64> },
-    /// With `progress`, the sender has no more entries to send. It then also tells the numbers that have changed in its
-    /// tally.
-    Entries {
-        unix_ms: u64,
-        number: u64,
-        wants_ack: bool,
-        progress: Option<(Progress, Vec<Serial>)>,
-        upkeep: Option<Upkeep>,
-        /// They count as if they came behind the entries.
-        notes: Vec<Note>,
-        entries: Vec<Entry>,
-    },
-    /// The sender has handled the entries up to this record.
-    Ack { number: u64, role: Role },
+impl Availability {
+    pub(super) fn can_confirm(self) -> bool {
+        !self.is_full && !self.is_draining
+    }
 }
 
 impl PeerRecord {
-    /// Encodes the record. `batch` stands for the entries.
+    /// None if the payload is not well-formed.
+    pub(super) fn decode(payload: &[u8]) -> Option<Self> {
+        let (&[RECORD_KIND, kind], rest) = payload.split_first_chunk()? else { return None };
+        match kind {
+            HELLO => Hello::decode(rest).map(Self::Hello),
+            COMPARE => Comparison::decode(rest).map(Self::Compare),
+            ENTRIES => Entries::decode(rest).map(Self::Entries),
+            ACK => decode_ack(rest),
+            _ => None,
+        }
+    }
+}
+
+pub(super) fn encode_ack(number: u64, availability: Availability) -> Bytes {
+    let mut bytes = vec![RECORD_KIND, ACK, pack([availability.is_full, availability.is_draining])];
+    bytes.put_u64(number);
+    bytes.into()
+}
+
+fn decode_ack(mut from: &[u8]) -> Option<PeerRecord> {
+    let [is_full, is_draining] = unpack(&mut from)?;
+    let number = from.try_get_u64().ok()?;
+    Some(PeerRecord::Ack { number, availability: Availability { is_full, is_draining } })
+}
+
+impl Hello {
+    pub(super) fn encode(self) -> Bytes {
+        let mut bytes = vec![RECORD_KIND, HELLO, pack([self.is_empty, self.has_extension])];
+        bytes.put_u64(self.unix_ms);
+        bytes.into()
+    }
+
+    fn decode(mut from: &[u8]) -> Option<Self> {
+        let [is_empty, has_extension] = unpack(&mut from)?;
+        let unix_ms = from.try_get_u64().ok()?;
+        Some(Self { unix_ms, is_empty, has_extension })
+    }
+}
+
+impl Comparison {
+    pub(super) fn encode(&self) -> Bytes {
+        let flags = 0;
+        let mut bytes = vec![RECORD_KIND, COMPARE, flags];
+        bytes.put_u64(self.unix_ms);
+        bytes.put_u64(self.first_number);
+        for digest in &self.digests {
+            bytes.put_u64(*digest);
+        }
+        bytes.into_boxed_slice().into()
+    }
+
+    fn decode(mut from: &[u8]) -> Option<Self> {
+        let _flags = from.try_get_u8().ok()?;
+        let unix_ms = from.try_get_u64().ok()?;
+        let first_number = from.try_get_u64().ok()?;
+        if !from.is_empty() && from.len() != 8 * BUCKETS {
+            return None;
+        }
+        let (digests, _) = from.as_chunks();
+        let digests = digests.iter().copied().map(u64::from_be_bytes).collect();
+        Some(Self { unix_ms, first_number, digests })
+    }
+}
+
+impl Entries {
+    /// Encodes the record with the entries of `batch`, which are encoded already. The field `entries` is ignored.
     pub(super) fn encode(&self, batch: Batch) -> Bytes {
-        let mut head = vec![RECORD_KIND];
-        let mut begin = |kind: u8, numbers: &[u64], flags: u8| {
-            head.put_slice(&[kind, flags]);
-            numbers.iter().for_each(|number| head.put_u64(*number));
-        };
-        match self {
-            Self::Hello { unix_ms, is_empty, has_notes } => begin(HELLO, &[*unix_ms], pack([*is_empty, *has_notes])),
-            Self::Compare { unix_ms, first, digests } => {
-                begin(COMPARE, &[&[*unix_ms, *first], &digests[..]].concat(), 0)
+        let availability = self.progress.map(|progress| progress.availability).unwrap_or_default();
+        let flags = pack([
+            availability.is_full,
+            availability.is_draining,
+            self.wants_ack,
+            self.progress.is_some(),
+            self.extension.is_some(),
+            !self.notes.is_empty(),
+        ]);
+        let mut head = vec![RECORD_KIND, ENTRIES, flags];
+        head.put_u64(self.unix_ms);
+        head.put_u64(self.number);
+        if let Some(progress) = self.progress {
+            progress.encode(&mut head);
+            head.put_u8(u8::try_from(self.write_counts.len()).unwrap_or(MAX_WRITE_COUNTS));
+            for count in &self.write_counts {
+                count.encode(&mut head);
             }
-            Self::Ack { number, role } => begin(ACK, &[*number], pack([role.is_full, role.is_draining])),
-            Self::Entries { unix_ms, number, wants_ack, progress, upkeep, notes, .. } => {
-                let role = progress.as_ref().map(|(progress, _)| progress.role).unwrap_or_default();
-                let flags = pack([
-                    role.is_full,
-                    role.is_draining,
-                    *wants_ack,
-                    progress.is_some(),
-                    upkeep.is_some(),
-                    !notes.is_empty(),
-                ]);
-                begin(ENTRIES, &[*unix_ms, *number], flags);
-                if let Some((progress, writes)) = progress {
-                    head.put_u32(progress.round);
-                    head.put_u32(progress.echo);
-                    head.put_slice(&[progress.depth, progress.holdup]);
-                    progress.horizon.encode(&mut head);
-                    head.put_u8(u8::try_from(writes.len()).unwrap_or(MAX_WRITES));
-                    writes.iter().for_each(|write| write.encode(&mut head));
-                }
-                if let Some(upkeep) = upkeep {
-                    upkeep.purge.encode(&mut head);
-                    head.put_u8(upkeep.older);
-                }
-                if !notes.is_empty() {
-                    head.put_u8(u8::try_from(notes.len()).unwrap_or(u8::MAX));
-                    notes.iter().for_each(|note| note.encode(&mut head));
-                }
+        }
+        if let Some(extension) = self.extension {
+            extension.purge.encode(&mut head);
+            head.put_u8(extension.older_daemon.0);
+        }
+        if !self.notes.is_empty() {
+            head.put_u8(u8::try_from(self.notes.len()).unwrap_or(u8::MAX));
+            for note in &self.notes {
+                note.encode(&mut head);
             }
         }
         batch.encode(&head)
     }
 
-    /// None if the payload is not well-formed.
-    pub(super) fn decode(payload: &[u8]) -> Option<Self> {
-        let (&[RECORD_KIND, kind], mut rest) = payload.split_first_chunk()? else { return None };
-        let [first_flag, second_flag, wants_ack, has_progress, has_upkeep, has_notes] = unpack(&mut rest)?;
-        let role = Role { is_full: first_flag, is_draining: second_flag };
-        let leading = rest.try_get_u64().ok()?;
-        Some(match kind {
-            HELLO => Self::Hello { unix_ms: leading, is_empty: first_flag, has_notes: second_flag },
-            ACK => Self::Ack { number: leading, role },
-            COMPARE => {
-                let first = rest.try_get_u64().ok().filter(|_| [0, 8 * BUCKETS].contains(&rest.len()))?;
-                let digests = rest.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect();
-                Self::Compare { unix_ms: leading, first, digests }
-            }
-            ENTRIES => {
-                let number = rest.try_get_u64().ok()?;
-                let mut progress = None;
-                if has_progress {
-                    let round = rest.try_get_u32().ok()?;
-                    let echo = rest.try_get_u32().ok()?;
-                    let depth = rest.try_get_u8().ok()?;
-                    let holdup = rest.try_get_u8().ok()?;
-                    let horizon = Horizon::decode(&mut rest)?;
-                    let writes =
-                        (0..rest.try_get_u8().ok()?).map(|_| Serial::decode(&mut rest)).collect::<Option<_>>()?;
-                    progress = Some((Progress { round, echo, depth, holdup, horizon, role }, writes));
-                }
-                let mut upkeep = None;
-                if has_upkeep {
-                    upkeep = Some(Upkeep { purge: Purge::decode(&mut rest)?, older: rest.try_get_u8().ok()? });
-                }
-                let count = if has_notes { rest.try_get_u8().ok()? } else { 0 };
-                let notes = (0..count).map(|_| Note::decode(&mut rest)).collect::<Option<_>>()?;
-                Self::Entries {
-                    unix_ms: leading,
-                    number,
-                    wants_ack,
-                    progress,
-                    upkeep,
-                    notes,
-                    entries: Batch::decode(rest)?,
-                }
-            }
-            _ => return None,
-        })
+    fn decode(mut from: &[u8]) -> Option<Self> {
+        let [is_full, is_draining, wants_ack, has_progress, has_extension, has_notes] = unpack(&mut from)?;
+        let unix_ms = from.try_get_u64().ok()?;
+        let number = from.try_get_u64().ok()?;
+        let mut progress = None;
+        let mut write_counts = Vec::new();
+        if has_progress {
+            progress = Some(Progress::decode(&mut from, Availability { is_full, is_draining })?);
+            write_counts = decode_list(&mut from, Serial::decode)?;
+        }
+        let mut extension = None;
+        if has_extension {
+            let purge = PurgeAgreement::decode(&mut from)?;
+            let older_daemon = HopCountdown(from.try_get_u8().ok()?);
+            extension = Some(Extension { purge, older_daemon });
+        }
+        let notes = if has_notes { decode_list(&mut from, Note::decode)? } else { Vec::new() };
+        let entries = Batch::decode(from)?;
+        Some(Self { unix_ms, number, wants_ack, progress, write_counts, extension, notes, entries })
     }
+}
+
+impl Progress {
+    /// The availability is left out, since it travels in the flags of the record.
+    fn encode(self, to: &mut Vec<u8>) {
+        to.put_u32(self.round);
+        to.put_u32(self.echo);
+        to.put_u8(self.hops);
+        to.put_u8(self.backlog.0);
+        self.horizon.encode(to);
+    }
+
+    fn decode(from: &mut &[u8], availability: Availability) -> Option<Self> {
+        let round = from.try_get_u32().ok()?;
+        let echo = from.try_get_u32().ok()?;
+        let hops = from.try_get_u8().ok()?;
+        let backlog = HopCountdown(from.try_get_u8().ok()?);
+        let horizon = Horizon::decode(from)?;
+        Some(Self { round, echo, hops, backlog, horizon, availability })
+    }
+}
+
+/// Reads a count of one byte, and that many items.
+fn decode_list<'a, T>(from: &mut &'a [u8], decode_item: impl Fn(&mut &'a [u8]) -> Option<T>) -> Option<Vec<T>> {
+    let count = from.try_get_u8().ok()?;
+    let mut items = Vec::new();
+    for _ in 0..count {
+        items.push(decode_item(from)?);
+    }
+    Some(items)
 }

@@ -1,10 +1,13 @@
-//! How daemons agree to purge tombstones before their time, when room is needed.
+//! Lets the daemons agree to purge tombstones before their time, when room is needed.
 //!
-//! A tombstone keeps an older value of its key from coming back. It is no longer needed once every daemon has it, and none
-//! accepts an older write. So a daemon that needs room raises the *fence*, and all daemons refuse writes up to it. Then they
-//! count steps, each behind all entries on a link: a daemon's step is one more than the least of its peers. After as many
-//! steps as the mesh has hops, it has every write up to the fence. After twice as many, every daemon has them. The fence is
-//! then *released*, and all daemons purge the same tombstones.
+//! A tombstone keeps an older value of its key from coming back. It is no longer needed once every daemon has it, and
+//! none accepts an older write. The daemons get there in three stages:
+//!
+//! 1. The daemon that needs room raises the *fence*. Every daemon that hears of that refuses writes up to the fence.
+//! 2. The daemons count *steps*. A daemon's step is one more than the lowest step of its peers, and travels behind all
+//!    its entries. After as many steps as the mesh has hops, a daemon therefore has every write up to the fence.
+//! 3. After twice as many steps, it knows that every other daemon has them too. It *releases* the fence, and all
+//!    daemons purge the same tombstones.
 
 use bytes::{Buf, BufMut};
 
@@ -20,18 +23,23 @@ pub(super) struct Watermark {
 }
 
 impl Watermark {
-    /// The lowest one that selects a tombstone.
+    /// The lowest watermark that selects this tombstone.
     pub(super) fn of(tombstone: &Entry) -> Self {
         Self { version_ms: tombstone.version().unix_ms(), ended_ms: tombstone.stamp().at_ms }
     }
 
-    /// The lowest one that selects what either does.
+    /// A watermark that only fences off the writes up to this time, and selects no further tombstone.
+    pub(super) fn fence_only(version_ms: u64) -> Self {
+        Self { version_ms, ended_ms: 0 }
+    }
+
+    /// The lowest watermark that selects everything that either of the two does.
     pub(super) fn join(self, other: Self) -> Self {
         Self { version_ms: self.version_ms.max(other.version_ms), ended_ms: self.ended_ms.max(other.ended_ms) }
     }
 
     pub(super) fn covers(self, other: Self) -> bool {
-        self.join(other) == self
+        self.version_ms >= other.version_ms && self.ended_ms >= other.ended_ms
     }
 
     fn encode(self, to: &mut Vec<u8>) {
@@ -46,13 +54,13 @@ impl Watermark {
 
 /// A daemon's part in the agreement. It tells its peers all of this.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Purge {
+pub(super) struct PurgeAgreement {
     fence: Watermark,
     released: Watermark,
     step: u8,
 }
 
-impl Purge {
+impl PurgeAgreement {
     /// No write with a version up to this time is accepted any more.
     pub(super) fn fence_ms(&self) -> u64 {
         self.fence.version_ms
@@ -73,29 +81,30 @@ impl Purge {
         }
     }
 
-    /// Takes only what a peer has released. That holds wherever in its entries it comes.
+    /// Takes only the fence that a peer has released. That is valid even before all entries of the peer have come.
     pub(super) fn merge_released(&mut self, peer: Self) {
         self.released = self.released.join(peer.released);
         self.fence = self.fence.join(self.released);
     }
 
-    /// Takes what a peer has said behind all its entries.
+    /// Takes the fences of a peer that has sent all its entries.
     pub(super) fn merge(&mut self, peer: Self) {
         self.merge_released(peer);
         self.fence = self.fence.join(peer.fence);
     }
 
-    /// Counts on. `peers` has what each of them said last, and is None unless all of them take part. No daemon is more
-    /// than `hops` away.
-    pub(super) fn count(&mut self, peers: Option<&[Self]>, hops: u8) {
+    /// Begins to count from 0 again. Call it whenever this daemon or a peer can't take part.
+    pub(super) fn reset_steps(&mut self) {
         self.step = 0;
-        let Some(peers) = peers.filter(|_| self.is_under_way()) else { return };
+    }
+
+    /// Counts the steps of an agreement that is under way, from what each peer has said last.
+    pub(super) fn advance(&mut self, peers: &[Self], max_hops: u8) {
         let step_after = |peer: &Self| if peer.fence == self.fence { peer.step.saturating_add(1) } else { 0 };
-        let step = peers.iter().map(step_after).min().unwrap_or(u8::MAX);
-        if step > 2 * hops {
+        self.step = peers.iter().map(step_after).min().unwrap_or(u8::MAX);
+        if self.step > 2 * max_hops {
             self.released = self.fence;
-        } else {
-            self.step = step;
+            self.step = 0;
         }
     }
 

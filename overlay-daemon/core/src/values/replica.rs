@@ -1,106 +1,66 @@
-//! Keeps the table of one tenant equal to those of the peers.
-
-use std::collections::BTreeMap;
+//! Keeps the table of one tenant equal to those of the peers, and knows how far it can be trusted.
+//!
+//! Records of peers come in through [`Replica::handle_record`]. Before anything is sent, [`Replica::review`] gathers
+//! the evidence on whether the values are current. [`Replica::flush`] then sends each peer what it lacks.
 
 use super::capacity;
-use super::client_record::{Scope, Source, Standing};
-use super::clock::{MeshClock, PeerClock};
-use super::currency::{Currency, MAX_HOPS, SETTLED};
+use super::catch_up::{ALL_HOPS, CatchUpRound};
+use super::clock::MeshClock;
+use super::currency::{self, Evidence};
 use super::entry::Entry;
-use super::inbound::Inbound;
-use super::marks::Fill;
+use super::feed::{Outgoing, OwnStatus, Sequence, total_position};
+use super::hop_countdown::HopCountdown;
+use super::inbound::Arrival;
 use super::notes::Note;
-use super::outbound::{Outbound, end_position};
-use super::peer_record::{PeerRecord, Progress, Role, Upkeep};
-use super::purge::{Purge, Watermark};
-use super::table::{Merged, Rules, Table};
-use super::tally::Tally;
-use super::wire::Batch;
+use super::peer_record::{Availability, Entries, Extension, PeerRecord, Progress};
+use super::peers::Peers;
+use super::standing::{SourceState, Standing};
+use super::table::{Merged, TableContext, ValueTable};
+use super::write_counts::WriteCounts;
 use crate::config::ValueLimits;
 use crate::counts::{Cause, Serial};
 use crate::gossip::{LinkId, LinkOutboxes, Situation};
-use crate::identity::{Incarnation, TenantId, TopicFilter};
+use crate::identity::{Incarnation, TenantId};
 use crate::object::ObjectName;
-use crate::outbox::{self, TrafficClass};
-use crate::status::Rejection;
+use crate::subscriber::Doubt;
 use crate::time::{Millis, Time};
 
-/// How often a daemon that has entries compares them with each peer's while their session lasts.
-const COMPARE_MS: u64 = 60_000;
-/// How often at most it does so only for the round trip, which shows a peer's clock.
-const MEASURE_MS: u64 = 10_000;
-const CONTROL: (TrafficClass, outbox::Source) = (TrafficClass::Control, outbox::Source::Local);
-/// All entries take one lane, so that they stay in order, and that no small message waits behind many of them.
-const ENTRIES: (TrafficClass, outbox::Source) = (TrafficClass::Bulk, outbox::Source::Local);
+/// How often a daemon that has entries compares them with each peer's.
+const COMPARE_INTERVAL_MS: u64 = 60_000;
+/// The shortest interval between two comparisons whose only purpose is to measure a peer's clock.
+const MEASURE_INTERVAL_MS: u64 = 10_000;
 
-const OLDER_PEER: Rejection = Rejection::unavailable(
-    "values need version 0.3 in every daemon, and one of this mesh is older: finish the upgrade",
-);
-pub(super) const NO_REPLACE: Rejection =
-    Rejection::unavailable("a prefix can be replaced or deleted once every daemon has version 0.4: finish the upgrade");
-const LOADING: Rejection =
-    Rejection::unavailable("the daemon has just started, and has not got the values of its peers yet");
-const NO_PEER: Rejection = Rejection::unavailable("no peer is connected that could confirm it");
-const WRONG_CLOCK: Rejection = Rejection::unavailable(
-    "the daemon's clock differs by more than 30 s from those of most of its peers: set the nodes' clocks",
-);
-const FULL: Rejection =
-    Rejection::unavailable("the daemon has more values than it can hold: raise values.memory and values.maxKeys");
-
-#[derive(Debug, Default)]
-struct Link {
-    /// Whether Hello was sent on this daemon's stream. None until that is open.
-    has_greeted: Option<bool>,
-    /// Whether the peer had no entries. None until its Hello has come.
-    was_empty: Option<bool>,
-    /// The peer is of version 0.4 or later.
-    has_notes: bool,
-    /// What it said with its last progress.
-    upkeep: Option<Upkeep>,
-    clock: PeerClock,
-    role: Role,
-    inbound: Inbound,
-    outbound: Outbound,
-}
-
-impl Link {
-    fn works(&self, id: LinkId, situation: &Situation) -> bool {
-        self.was_empty.is_some() && situation.working.contains(id)
-    }
-
-    /// Whether the first comparison is being answered.
-    fn is_loading(&self) -> bool {
-        self.inbound.has_compared() && self.outbound.is_asked() && self.inbound.progress().is_none()
-    }
-}
-
+/// Whether the table has had room for all entries of peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Room {
-    Enough,
+enum Capacity {
+    Sufficient,
     /// Entries of a peer were dropped.
-    Full,
-    /// There is room again, and what was dropped is being fetched.
+    Exceeded,
+    /// There is room again, and the dropped entries are being fetched.
     Recovering,
 }
 
 #[derive(Debug)]
 pub(super) struct Replica {
+    /// This daemon process.
     origin: Incarnation,
-    pub(super) table: Table,
-    pub(super) tally: Tally,
-    /// The objects that clients' writes have named, until `objects` takes them before anything is sent.
+    pub(super) table: ValueTable,
+    pub(super) write_counts: WriteCounts,
+    /// The objects that clients' writes have named. The engine takes them before anything is sent.
     pub(super) written_objects: Vec<ObjectName>,
-    links: BTreeMap<LinkId, Link>,
-    situation: Situation,
+    peers: Peers,
     clock: MeshClock,
-    currency: Currency,
-    room: Room,
-    /// It has once had the values of all its connected peers.
+    capacity: Capacity,
+    /// The daemon has had the entries of all its connected peers once.
     is_loaded: bool,
     is_draining: bool,
-    /// Peers are to say when they have everything up to this position.
-    wanted: u64,
-    compare_at: Millis,
+    /// Peers are asked to acknowledge this total position.
+    awaited_position: u64,
+    next_comparison_at: Millis,
+    catch_up: CatchUpRound,
+    /// The results of the last review.
+    backlog: HopCountdown,
+    doubt: Option<Doubt>,
     /// How often this daemon has concluded that writes may be lost.
     losses: u64,
 }
@@ -109,25 +69,21 @@ impl Replica {
     pub(super) fn new(origin: Incarnation) -> Self {
         Self {
             origin,
-            table: Table::new(),
-            tally: Tally::default(),
+            table: ValueTable::new(),
+            write_counts: WriteCounts::default(),
             written_objects: Vec::new(),
-            links: BTreeMap::new(),
-            situation: Situation::default(),
+            peers: Peers::default(),
             clock: MeshClock::default(),
-            currency: Currency::default(),
-            room: Room::Enough,
+            capacity: Capacity::Sufficient,
             is_loaded: false,
             is_draining: false,
-            wanted: 0,
-            compare_at: Millis(0),
+            awaited_position: 0,
+            next_comparison_at: Millis(0),
+            catch_up: CatchUpRound::default(),
+            backlog: HopCountdown::OFF,
+            doubt: None,
             losses: 0,
         }
-    }
-
-    /// The links that are not silent, and whose peers have values.
-    fn working(&self) -> impl Iterator<Item = (LinkId, &Link)> {
-        self.links.iter().map(|(id, link)| (*id, link)).filter(|(id, link)| link.works(*id, &self.situation))
     }
 
     pub(super) fn origin(&self) -> Incarnation {
@@ -138,23 +94,58 @@ impl Replica {
         &self.clock
     }
 
+    pub(super) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        self.is_loaded
+    }
+
+    /// Whether the daemon has just started, and a connected peer is still sending its entries.
+    pub(super) fn is_loading(&self) -> bool {
+        !self.is_loaded && self.peers.working().any(|link| link.inbound.progress().is_none())
+    }
+
+    /// Whether the daemon has dropped entries for lack of room, and has not got them again yet.
+    pub(super) fn is_full(&self) -> bool {
+        self.capacity != Capacity::Sufficient
+    }
+
+    pub(super) fn is_current(&self) -> bool {
+        self.doubt.is_none()
+    }
+
+    pub(super) fn losses(&self) -> u64 {
+        self.losses
+    }
+
+    /// What readers are told about the values.
+    pub(super) fn standing(&self, limits: &ValueLimits) -> Standing {
+        let sources = limits.sources.iter().map(|prefix| SourceState::new(prefix, self.table.fill(prefix))).collect();
+        Standing { doubt: self.doubt, is_full: self.is_full(), horizon: self.table.horizon, sources }
+    }
+
+    /// Reads this daemon's clock. If that has jumped, each peer gets a record with the new time.
     pub(super) fn handle_time(&mut self, time: Time) {
-        if self.clock.handle_time(time) {
-            self.links.values_mut().for_each(|link| link.outbound.repeat_progress());
+        let has_jumped = self.clock.handle_time(time);
+        if has_jumped {
+            for link in self.peers.all_mut() {
+                link.outbound.repeat_status();
+            }
         }
     }
 
     /// Takes what a record shows of its sender's clock.
-    pub(super) fn read_clock(&mut self, id: LinkId, record: &PeerRecord, now: Millis) {
-        let link = self.links.entry(id).or_default();
+    pub(super) fn read_peer_clock(&mut self, id: LinkId, record: &PeerRecord, now: Millis) {
+        let link = self.peers.link(id);
         match record {
-            PeerRecord::Hello { unix_ms, .. } | PeerRecord::Compare { unix_ms, .. } => {
-                link.clock.handle_record(*unix_ms, now);
-            }
-            PeerRecord::Entries { unix_ms, number, .. } => {
-                link.clock.handle_record(*unix_ms, now);
-                if let Some(asked_at) = link.inbound.asked_at(*number) {
-                    link.clock.handle_answer(*unix_ms, asked_at);
+            PeerRecord::Hello(hello) => link.clock.handle_record(hello.unix_ms, now),
+            PeerRecord::Compare(comparison) => link.clock.handle_record(comparison.unix_ms, now),
+            PeerRecord::Entries(record) => {
+                link.clock.handle_record(record.unix_ms, now);
+                if let Some(asked_at) = link.inbound.round_trip_start(record.number) {
+                    link.clock.handle_answer(record.unix_ms, asked_at);
                     self.update_clock(Some(id));
                 }
             }
@@ -162,364 +153,277 @@ impl Replica {
         }
     }
 
-    /// Finds the time of the mesh. A link that has just answered counts, even if gossip has not reported it yet.
     fn update_clock(&mut self, answering: Option<LinkId>) {
-        let counts = |id: LinkId, link: &Link| answering == Some(id) || link.works(id, &self.situation);
-        let clocks = self.links.iter().filter(|(id, link)| counts(**id, link)).map(|(_, link)| link.clock);
-        self.clock.update(clocks, self.situation.has_peers);
+        if !self.peers.situation.has_peers {
+            self.clock.forget_peers();
+        }
+        self.clock.update(self.peers.clocks(answering));
     }
 
-    /// This daemon's stream to a peer is open. What it has sent before may be lost.
     pub(super) fn handle_stream_up(&mut self, id: LinkId) {
-        let link = self.links.entry(id).or_default();
-        if link.has_greeted.replace(false).is_some() {
-            link.inbound.restart();
-            link.outbound.stop();
-        }
+        self.peers.link(id).handle_stream_up();
     }
 
     pub(super) fn handle_link_down(&mut self, id: LinkId) {
-        self.links.remove(&id);
+        self.peers.remove(id);
     }
 
     pub(super) fn handle_drain(&mut self) {
         self.is_draining = true;
-        self.ask_for_confirmation();
+        self.request_acks();
     }
 
-    pub(super) fn handle_record(&mut self, id: LinkId, record: PeerRecord, rules: Rules<'_>, now: Millis) {
-        let link = self.links.entry(id).or_default();
+    pub(super) fn handle_record(&mut self, id: LinkId, record: PeerRecord, cx: TableContext<'_>, now: Millis) {
+        let link = self.peers.link(id);
         match record {
-            PeerRecord::Hello { is_empty, has_notes, .. } => {
-                link.was_empty = Some(is_empty);
-                link.has_notes = has_notes;
-                link.inbound.restart();
-            }
-            PeerRecord::Compare { first, digests, .. } => {
-                link.outbound.handle_comparison(first, digests);
-            }
-            PeerRecord::Ack { number, role } => {
-                link.role = role;
-                link.outbound.handle_ack(number, role);
-            }
-            PeerRecord::Entries { number, wants_ack, progress, upkeep, notes, entries, .. } => {
-                let is_next = link.inbound.accept(number, wants_ack, now);
-                let (marks, entries): (Vec<_>, _) =
-                    entries.into_iter().partition(|it| it.is_mark() && !it.is_tombstone());
-                marks.into_iter().filter(|_| is_next).for_each(|mark| link.inbound.hold(mark));
-                // A daemon that is loading lacks the notes which say what tombstones are kept.
-                if let Some(upkeep) = upkeep.filter(|_| self.is_loaded) {
-                    self.table.change_purge(rules, |purge| purge.merge_released(upkeep.purge));
-                }
-                self.merge(id, entries, rules);
-                if !is_next {
-                    return;
-                }
-                self.merge_notes(id, notes, rules);
-                if let Some(progress) = progress {
-                    self.handle_progress(id, progress, rules);
-                    self.handle_upkeep(id, upkeep, rules);
-                }
+            PeerRecord::Hello(hello) => link.handle_hello(hello),
+            PeerRecord::Compare(comparison) => link.outbound.handle_comparison(comparison),
+            PeerRecord::Entries(record) => self.handle_entries(id, record, cx, now),
+            PeerRecord::Ack { number, availability } => {
+                link.availability = availability;
+                link.outbound.handle_ack(number, availability);
             }
         }
     }
 
-    fn merge(&mut self, from: LinkId, entries: Vec<Entry>, rules: Rules<'_>) {
-        let before = self.table.store().head();
-        let mut has_new_tombstones = false;
-        for entry in entries {
-            match self.table.merge(entry, rules) {
-                Merged::Done => {}
-                Merged::CreatedTombstone => has_new_tombstones = true,
-                Merged::NoCapacity => self.room = Room::Full,
+    /// The entries of a record that is out of order are merged too. Its marks, notes and progress are ignored, because
+    /// they assume that all earlier records have arrived.
+    fn handle_entries(&mut self, id: LinkId, record: Entries, cx: TableContext<'_>, now: Millis) {
+        let inbound = &mut self.peers.link(id).inbound;
+        let arrival = inbound.handle_record(&record, now);
+        let mut entries = Vec::new();
+        for entry in record.entries {
+            let completes_prefix = entry.is_mark() && !entry.is_tombstone();
+            if !completes_prefix {
+                entries.push(entry);
+            } else if arrival == Arrival::InOrder {
+                inbound.hold_mark(entry);
             }
         }
-        if let Some(link) = self.links.get_mut(&from).filter(|_| !has_new_tombstones) {
-            link.outbound.skip(before, self.table.store().head());
+        // A daemon that is loading must not purge: it lacks the notes that say which tombstones have to stay.
+        if self.is_loaded
+            && let Some(extension) = record.extension
+        {
+            self.table.change_purge(cx, |purge| purge.merge_released(extension.purge));
         }
-    }
-
-    /// A daemon that has dropped entries takes no notes, since a cutoff would delete the keys whose new values it lacks.
-    fn merge_notes(&mut self, from: LinkId, notes: Vec<Note>, rules: Rules<'_>) {
-        if self.room == Room::Full {
+        self.merge_entries(id, entries, cx);
+        if arrival == Arrival::OutOfOrder {
             return;
         }
-        let before = self.table.notes().head();
+        self.merge_notes(id, record.notes, cx);
+        if let Some(progress) = record.progress {
+            self.merge_write_counts(id, record.write_counts, progress);
+            self.handle_progress(id, progress, cx);
+            self.handle_extension(id, record.extension, cx);
+        }
+    }
+
+    fn merge_entries(&mut self, from: LinkId, entries: Vec<Entry>, cx: TableContext<'_>) {
+        let head_before = self.table.store().head();
+        let mut has_new_tombstones = false;
+        for entry in entries {
+            match self.table.merge(entry, cx) {
+                Merged::Done => {}
+                Merged::CreatedTombstone => has_new_tombstones = true,
+                Merged::NoCapacity => self.capacity = Capacity::Exceeded,
+            }
+        }
+        if !has_new_tombstones {
+            self.peers.link(from).outbound.skip(Sequence::Entries, head_before..self.table.store().head());
+        }
+    }
+
+    fn merge_notes(&mut self, from: LinkId, notes: Vec<Note>, cx: TableContext<'_>) {
+        // A cutoff would delete the keys whose new values this daemon has dropped.
+        if self.capacity == Capacity::Exceeded {
+            return;
+        }
+        let head_before = self.table.notes().head();
         let has_only_receipts = notes.iter().all(|note| matches!(note, Note::Receipt { .. }));
         for note in notes {
-            self.table.add_note(note, rules);
+            self.table.add_note(note, cx);
         }
-        // The note on a prefix may have become more than its sender knows.
-        if let Some(link) = self.links.get_mut(&from).filter(|_| has_only_receipts) {
-            link.outbound.skip_notes(before, self.table.notes().head());
+        // A note on a prefix is merged with what this daemon knew, so the result may be news to its sender.
+        if has_only_receipts {
+            self.peers.link(from).outbound.skip(Sequence::Notes, head_before..self.table.notes().head());
         }
     }
 
-    /// This daemon has all entries that a peer has.
-    fn handle_progress(&mut self, id: LinkId, (progress, writes): (Progress, Vec<Serial>), rules: Rules<'_>) {
-        let Some(link) = self.links.get_mut(&id) else { return };
-        link.role = progress.role;
+    /// The counts of a full peer are valid too, since it took them while it had room.
+    fn merge_write_counts(&mut self, from: LinkId, counts: Vec<Serial>, progress: Progress) {
+        if self.capacity == Capacity::Exceeded {
+            return;
+        }
+        let head_before = self.write_counts.head();
+        for count in counts {
+            self.write_counts.raise(count);
+        }
+        self.peers.link(from).outbound.skip(Sequence::WriteCounts, head_before..self.write_counts.head());
+        // A count may include a write that was given up, so the time of that loss has to come with it.
+        self.table.horizon.record_loss(progress.horizon.lost_ms);
+    }
+
+    /// Handles the news that a peer has sent all its entries.
+    fn handle_progress(&mut self, id: LinkId, progress: Progress, cx: TableContext<'_>) {
+        let link = self.peers.link(id);
+        link.availability = progress.availability;
         let marks = link.inbound.handle_progress(progress);
-        let before = self.table.store().head();
-        // A full peer's numbers hold too, since it took them while it had room. A number may stand for a write that was
-        // given up, so the time of that loss comes with it.
-        if self.room != Room::Full {
-            let tallied = self.tally.head();
-            writes.into_iter().for_each(|write| self.tally.raise(write));
-            link.outbound.skip_tally(tallied, self.tally.head());
-            self.table.horizon.lost_ms = self.table.horizon.lost_ms.max(progress.horizon.lost_ms);
-        }
-        if !progress.role.is_full && self.room != Room::Full {
+        let head_before = self.table.store().head();
+        if !progress.availability.is_full && self.capacity != Capacity::Exceeded {
             self.table.horizon.merge(progress.horizon);
-            self.merge(id, marks, rules);
+            self.merge_entries(id, marks, cx);
         }
-        // A mark is only as good as its sender, who may have been away while the rest of the mesh forgot.
-        if progress.depth < SETTLED && self.table.store().head() > before {
-            self.currency.restart();
+        // A peer that has not caught up may have been away while the mesh lost writes, so its mark may be outdated.
+        let has_new_marks = self.table.store().head() > head_before;
+        if has_new_marks && progress.hops < ALL_HOPS {
+            self.catch_up.restart();
         }
-        if self.is_draining && progress.role.is_draining {
-            self.ask_for_confirmation();
-        }
-    }
-
-    fn handle_upkeep(&mut self, id: LinkId, upkeep: Option<Upkeep>, rules: Rules<'_>) {
-        let Some(link) = self.links.get_mut(&id) else { return };
-        link.upkeep = upkeep;
-        if let Some(upkeep) = upkeep.filter(|_| !link.role.is_full) {
-            self.table.change_purge(rules, |purge| purge.merge(upkeep.purge));
+        // This daemon has to hand over what another draining daemon has just handed to it.
+        if self.is_draining && progress.availability.is_draining {
+            self.request_acks();
         }
     }
 
-    /// Draws the conclusions from what has changed, here and in gossip. `reaches` says whether an origin is within reach.
+    fn handle_extension(&mut self, id: LinkId, extension: Option<Extension>, cx: TableContext<'_>) {
+        let link = self.peers.link(id);
+        link.extension = extension;
+        if !link.availability.is_full
+            && let Some(extension) = extension
+        {
+            self.table.change_purge(cx, |purge| purge.merge(extension.purge));
+        }
+    }
+
+    /// Decides whether the values are current. `reaches` says whether gossip has a path to an origin.
     pub(super) fn review(&mut self, situation: Situation, reaches: impl Fn(Incarnation) -> bool, now: Millis) {
-        let losses = std::mem::replace(&mut self.situation, situation).losses;
+        let has_gossip_lost_holders = situation.losses > self.peers.situation.losses;
+        self.peers.situation = situation;
         self.update_clock(None);
         let now_ms = self.clock.mesh_ms(now);
-        if !self.is_loaded && situation.cause != Some(Cause::Starting) {
-            let has_loaded = self.working().map(|(_, link)| link.inbound.progress().is_some()).min();
-            self.is_loaded = has_loaded.unwrap_or(!situation.has_peers);
-            if self.is_loaded && self.table.horizon.began_ms == u64::MAX {
-                self.table.horizon.began_ms = now_ms;
-            }
-        }
-        // That gossip lacks messages says nothing about values.
-        let cause =
-            situation.cause.filter(|cause| *cause != Cause::Behind).or((!self.is_loaded).then_some(Cause::Starting));
-        let relied_on = self.working().filter(|(_, link)| !link.role.is_full);
-        let depths: Vec<_> = relied_on.map(|(_, link)| link.inbound.progress().map(|it| (it.echo, it.depth))).collect();
-        // Peers that are full pass on only some of what they get.
-        let is_starved = depths.is_empty() && self.working().next().is_some();
-        let is_lagging = is_starved || self.working().any(|(_, link)| link.inbound.is_lagging(now));
-        let holdup = |it: &Inbound| (it.is_held_up(now), it.progress().map_or(0, |progress| progress.holdup));
-        let holdups: Vec<_> = self.working().map(|(_, link)| holdup(&link.inbound)).collect();
-        self.currency.update_holdup(holdups.into_iter());
-        let is_calm = self.currency.depth() == SETTLED && self.currency.holdup() == 0 && self.room == Room::Enough;
-        let has_all_there_is = is_calm && cause.is_none() && !is_starved;
-        if self.tally.give_up(|origin| !has_all_there_is || reaches(origin), now) || situation.losses > losses {
+        self.review_loading(now_ms);
+        self.backlog = self.peers.backlog(now);
+
+        let sees_whole_mesh = currency::hidden_by(situation.cause, self.is_loaded).is_none();
+        let has_all_there_is = sees_whole_mesh && self.is_nothing_on_its_way();
+        let has_given_up = self.write_counts.give_up_overdue(|origin| !has_all_there_is || reaches(origin), now);
+        if has_given_up || has_gossip_lost_holders {
             self.losses += 1;
-            self.table.horizon.lost_ms = self.table.horizon.lost_ms.max(now_ms);
+            self.table.horizon.record_loss(now_ms);
         }
-        let is_behind = !self.tally.keeps_up(cause.is_some(), now) || is_lagging;
-        self.currency.update(cause, (depths.into_iter(), situation.daemons), is_behind, now_ms);
-        if self.room == Room::Recovering && self.currency.depth() == SETTLED {
-            self.room = Room::Enough;
+
+        let mut has_announced_writes = false;
+        if sees_whole_mesh {
+            has_announced_writes = self.write_counts.update_lag(now);
+            let progress_of_peers = self.peers.with_room().map(|link| link.inbound.progress());
+            self.catch_up.advance(progress_of_peers, situation.daemons);
+        } else {
+            self.write_counts.reset_lag();
+            self.catch_up.restart();
         }
-    }
+        if self.capacity == Capacity::Recovering && self.catch_up.is_complete() {
+            self.capacity = Capacity::Sufficient;
+        }
 
-    /// What each peer has said about a purge. None unless this daemon and all its peers take part in one.
-    fn purging_peers(&self) -> Option<Vec<Purge>> {
-        let is_ready = self.is_loaded && self.room == Room::Enough && self.currency.doubt().is_none();
-        let takes_part = |link: &Link| link.upkeep.filter(|_| !link.role.is_full).map(|upkeep| upkeep.purge);
-        let peers: Vec<Purge> = self.working().map(|(_, link)| takes_part(link)).collect::<Option<_>>()?;
-        (is_ready && self.situation.has_all_peers && peers.len() == self.situation.working.len()).then_some(peers)
-    }
-
-    /// Whether the daemons can agree on a purge, as far as this one sees.
-    pub(super) fn can_purge(&self) -> bool {
-        self.purging_peers().is_some() && self.older() == 0
-    }
-
-    pub(super) fn awaits_purge(&self) -> bool {
-        self.table.purge().is_under_way() && self.can_purge()
-    }
-
-    pub(super) fn request_purge(&mut self, watermark: Watermark, rules: Rules<'_>) {
-        self.table.change_purge(rules, |purge| purge.request(watermark));
-    }
-
-    /// Takes the next step in the agreement on a purge.
-    pub(super) fn review_purge(&mut self, rules: Rules<'_>) {
-        let peers = self.table.purge().is_under_way().then(|| self.purging_peers()).flatten();
-        let hops = u8::try_from(self.situation.daemons).unwrap_or(MAX_HOPS).clamp(1, MAX_HOPS);
-        self.table.change_purge(rules, |purge| purge.count(peers.as_deref(), hops));
-    }
-
-    /// See [`Upkeep::older`].
-    fn older(&self) -> u8 {
-        let through = |link: &Link| match link.upkeep {
-            _ if !link.has_notes => MAX_HOPS,
-            upkeep => upkeep.map_or(0, |upkeep| upkeep.older.min(MAX_HOPS).saturating_sub(1)),
+        let evidence = Evidence {
+            gossip_cause: situation.cause,
+            is_loaded: self.is_loaded,
+            has_caught_up: self.catch_up.is_complete(),
+            has_announced_writes,
+            has_lagging_link: self.peers.working().any(|link| link.inbound.is_lagging(now)),
+            has_only_full_peers: self.peers.are_all_full(),
         };
-        self.working().map(|(_, link)| through(link)).max().unwrap_or(0)
+        self.doubt = currency::doubt(evidence, self.doubt, now_ms);
     }
 
-    /// Does what is due, about once a second.
-    pub(super) fn tick(&mut self, rules: Rules<'_>, now: Millis) {
-        self.table.expire(rules);
-        let recovers =
-            self.room == Room::Full && capacity::has_recovered(self.table.usage() + rules.others, rules.limits);
-        if recovers {
-            self.room = Room::Recovering;
-            self.currency.restart();
+    /// Ends the start of the daemon once its peers have sent their entries.
+    fn review_loading(&mut self, now_ms: u64) {
+        if self.is_loaded || self.peers.situation.cause == Some(Cause::Starting) {
+            return;
         }
-        if self.table.store().len() == 0 && !recovers {
-            self.compare_at = now.after(COMPARE_MS);
-        } else if recovers || now >= self.compare_at {
-            self.compare_at = now.after(COMPARE_MS);
-            let is_calm =
-                |link: &&mut Link| recovers || link.inbound.progress().is_some() && !link.inbound.is_lagging(now);
-            self.links.values_mut().filter(is_calm).for_each(|link| link.inbound.restart());
+        if self.peers.have_sent_their_entries() {
+            self.is_loaded = true;
+            self.table.horizon.begin_if_unset(now_ms);
         }
-        for link in self.links.values_mut() {
-            if self.clock.is_unsure_of(link.clock) && link.inbound.is_idle_for(MEASURE_MS, now) {
-                link.inbound.restart();
+    }
+
+    /// Whether every entry that some reachable daemon has is here too, as far as this daemon can tell.
+    fn is_nothing_on_its_way(&self) -> bool {
+        self.catch_up.is_complete() && !self.backlog.is_on() && !self.is_full() && !self.peers.are_all_full()
+    }
+
+    /// Expires entries, and starts the comparisons that are due. Call it about once a second.
+    pub(super) fn tick(&mut self, cx: TableContext<'_>, now: Millis) {
+        self.table.expire(cx);
+        let has_room_again =
+            self.capacity == Capacity::Exceeded && capacity::has_recovered(self.table.usage() + cx.others, cx.limits);
+        if has_room_again {
+            self.fetch_dropped_entries(now);
+        } else if self.table.is_empty() {
+            self.next_comparison_at = now.after(COMPARE_INTERVAL_MS);
+        } else if now >= self.next_comparison_at {
+            self.compare_routinely(now);
+        }
+        for link in self.peers.all_mut() {
+            if self.clock.is_unsure_of(link.clock) && link.inbound.is_idle_for(MEASURE_INTERVAL_MS, now) {
+                link.inbound.compare_again();
             }
         }
     }
 
-    /// Sends what peers are owed. Returns false if a lane was too full for something.
+    fn fetch_dropped_entries(&mut self, now: Millis) {
+        self.capacity = Capacity::Recovering;
+        self.catch_up.restart();
+        self.next_comparison_at = now.after(COMPARE_INTERVAL_MS);
+        for link in self.peers.all_mut() {
+            link.inbound.compare_again();
+        }
+    }
+
+    /// Leaves out the links that are loading or lagging, since a comparison would make them begin again.
+    fn compare_routinely(&mut self, now: Millis) {
+        self.next_comparison_at = now.after(COMPARE_INTERVAL_MS);
+        for link in self.peers.all_mut() {
+            if link.inbound.progress().is_some() && !link.inbound.is_lagging(now) {
+                link.inbound.compare_again();
+            }
+        }
+    }
+
+    /// Sends each peer what it is owed. Returns false if a lane was too full for something.
     pub(super) fn flush(&mut self, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) -> bool {
-        let unix_ms = self.clock.own_ms(now);
-        let is_empty = self.table.store().len() == 0;
-        let mut has_sent_all = true;
-        let role = Role { is_full: self.room == Room::Full, is_draining: self.is_draining };
-        let round = self.currency.round();
-        let depth = self.currency.depth();
-        let horizon = self.table.horizon;
-        let upkeep = Upkeep { purge: self.table.purge(), older: self.older() };
-        // A daemon that starts gets everything from one peer, and from the others only what it lacks then.
-        let mut is_loading = self.working().any(|(_, link)| link.is_loading());
-        for (id, link) in self
-            .links
-            .iter_mut()
-            .filter(|(id, link)| link.has_greeted.is_some() && out.has_stream(**id, tenant))
-            .collect::<Vec<_>>()
-        {
-            let mut send = |record: PeerRecord| {
-                let is_sent = out.send(*id, tenant, CONTROL, record.encode(Batch::default()));
-                has_sent_all &= is_sent;
-                is_sent
-            };
-            if link.has_greeted == Some(false) {
-                link.has_greeted = Some(send(PeerRecord::Hello { unix_ms, is_empty, has_notes: true }));
-            }
-            let Some(was_empty) = link.was_empty.filter(|_| link.has_greeted == Some(true)) else { continue };
-            let has_turn =
-                link.inbound.has_compared() || !is_loading && (!is_empty || was_empty || link.outbound.is_asked());
-            if link.inbound.owes_comparison() && has_turn {
-                let first = link.inbound.next_first();
-                let digests = self.table.digests().to_vec();
-                if send(PeerRecord::Compare { unix_ms, first, digests }) {
-                    link.inbound.handle_comparison_sent(now);
-                    is_loading |= link.is_loading();
-                }
-            }
-            if link.inbound.due_ack().is_some_and(|number| send(PeerRecord::Ack { number, role })) {
-                link.inbound.handle_ack_sent();
-            }
-            let echo = link.inbound.progress().map_or(0, |progress| progress.round);
-            let upkeep = link.has_notes.then_some(upkeep);
-            let progress = Progress { round, echo, depth, holdup: self.currency.holdup(), horizon, role };
-            while link.inbound.has_compared() {
-                if out.capacity(*id, tenant, ENTRIES.0, ENTRIES.1) == 0 {
-                    has_sent_all = false;
-                    break;
-                }
-                let Some(record) =
-                    link.outbound.poll((&self.table, &self.tally), progress, upkeep, self.wanted, unix_ms)
-                else {
-                    break;
-                };
-                out.send(*id, tenant, ENTRIES, record);
-            }
-        }
-        has_sent_all
-    }
-
-    /// What to answer if a token lacks a right. During an upgrade the older daemon is the reason, since the operator grants
-    /// no rights for values while a daemon of version 0.1 runs.
-    pub(super) fn explain(&self, refusal: Rejection) -> Rejection {
-        if self.situation.has_older { OLDER_PEER } else { refusal }
-    }
-
-    /// Whether the daemon can answer readers.
-    pub(super) fn admit_read(&self) -> Result<(), Rejection> {
-        match (self.is_loaded, self.situation.has_older) {
-            (true, _) => Ok(()),
-            (false, true) => Err(OLDER_PEER),
-            (false, false) => Err(LOADING),
-        }
-    }
-
-    /// Whether a write can be stamped and confirmed.
-    pub(super) fn admit_write(&self, scope: &Scope) -> Result<(), Rejection> {
-        self.admit_read()?;
-        let has_holder = self.holders().any(|link| link.role == Role::default()) || !self.situation.has_peers;
-        let obstacles = [
-            (self.situation.has_older, OLDER_PEER),
-            (matches!(scope, Scope::Replace(_) | Scope::Delete(_)) && self.older() > 0, NO_REPLACE),
-            (self.room != Room::Enough, FULL),
-            (!has_holder, NO_PEER),
-            (self.clock.is_far(), WRONG_CLOCK),
-        ];
-        obstacles.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, rejection)| Err(rejection))
-    }
-
-    /// The peers that may hold the second copy of a write: the same as for a message, since gossip's doubt relies on that.
-    fn holders(&self) -> impl Iterator<Item = &Link> {
-        self.working().filter(|(id, _)| self.situation.confirming.contains(*id)).map(|(_, link)| link)
+        let progress = Progress {
+            round: self.catch_up.round(),
+            // Each link fills in the round of its own peer.
+            echo: 0,
+            hops: self.catch_up.hops(),
+            backlog: self.backlog,
+            horizon: self.table.horizon,
+            availability: Availability { is_full: self.capacity == Capacity::Exceeded, is_draining: self.is_draining },
+        };
+        let extension = Extension { purge: self.table.purge(), older_daemon: self.peers.older_daemon() };
+        let outgoing = Outgoing {
+            table: &self.table,
+            write_counts: &self.write_counts,
+            status: OwnStatus { progress, extension: Some(extension) },
+            awaited_position: self.awaited_position,
+            unix_ms: self.clock.own_ms(now),
+        };
+        self.peers.flush(tenant, outgoing, now, out)
     }
 
     /// Gives a number to the write that was just stored.
-    pub(super) fn count_write(&mut self) -> Serial {
-        self.tally.count(self.origin)
+    pub(super) fn number_write(&mut self) -> Serial {
+        self.write_counts.number_write(self.origin)
     }
 
-    /// Asks peers to say when they have everything that is here now. Returns that position.
-    pub(super) fn ask_for_confirmation(&mut self) -> u64 {
-        self.wanted = end_position(&self.table, &self.tally);
-        self.wanted
+    /// Asks peers to acknowledge everything that is here now. Returns its total position.
+    pub(super) fn request_acks(&mut self) -> u64 {
+        self.awaited_position = total_position(&self.table, &self.write_counts);
+        self.awaited_position
     }
 
-    pub(super) fn is_confirmed(&self, position: u64) -> bool {
-        !self.situation.has_peers || self.holders().any(|link| link.outbound.confirmed() >= position)
-    }
-
-    /// Whether every peer has what this daemon held when it began to drain, and what others have handed to it since.
+    /// Whether every peer with room has what this draining daemon has to hand over.
     pub(super) fn has_handed_over(&self) -> bool {
-        self.working().all(|(_, link)| link.role.is_full || link.outbound.received() >= self.wanted)
-    }
-
-    /// Whether the daemon has just started, and is getting the values of its connected peers.
-    pub(super) fn is_loading(&self) -> bool {
-        !self.is_loaded && self.working().any(|(_, link)| link.inbound.progress().is_none())
-    }
-
-    pub(super) fn losses(&self) -> u64 {
-        self.losses
-    }
-
-    pub(super) fn differing_peers(&self) -> u64 {
-        self.working().filter(|(_, link)| link.outbound.differs()).count() as u64
-    }
-
-    pub(super) fn standing(&self, limits: &ValueLimits) -> Standing {
-        let source = |keys: &TopicFilter| match self.table.fill(keys) {
-            Fill::Complete { since_ms } => Source { keys: keys.clone(), filled_ms: Some(since_ms), cause: None },
-            Fill::Unknown { cause, .. } => Source { keys: keys.clone(), filled_ms: None, cause: Some(cause) },
-        };
-        let sources = limits.sources.iter().map(source).collect();
-        let is_full = self.room != Room::Enough;
-        Standing { doubt: self.currency.doubt(), is_full, horizon: self.table.horizon, sources }
+        self.peers.with_room().all(|link| link.outbound.received_position() >= self.awaited_position)
     }
 }

@@ -1,7 +1,8 @@
-//! Which of a mirror's interests the daemon of its present session knows.
+//! Keeps a daemon informed of a mirror's interests, and tracks which of them it has sent in full.
 //!
-//! The client sends one [`KeyChange`] at a time. The first update after it says so, and from then on the daemon sends the
-//! added keys. The next update that has nothing more to send ends the change.
+//! Updates don't say which keys they answer, so the client sends one [`KeyChange`] at a time. The daemon flags the
+//! first update after it, and from then on sends the added keys. The next update that has nothing more to send ends the
+//! change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,31 +30,33 @@ pub enum Step {
 
 /// The change that is under way.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingChange {
     pub(super) added: Vec<TopicFilter>,
     /// The daemon sends only what has changed since an earlier session.
     pub(super) is_resumed: bool,
+    /// The first update that answers it has come.
     has_begun: bool,
 }
 
-/// The mirror's interests bound it.
+/// What the daemon of one session knows of the mirror's interests, which bound it.
 #[derive(Debug, Default)]
 pub(super) struct Selection {
     mode: Mode,
-    /// What is to be added, each with the daemon's position up to which the mirror has it.
+    /// The interests that are still to be added. One has a position if the mirror has its entries up to there.
     unsent: BTreeMap<TopicFilter, Option<u64>>,
+    /// The interests that the daemon has been told.
     sent: BTreeSet<TopicFilter>,
-    /// Those of `sent` that are to be removed.
+    /// Those of `sent` that are still to be removed.
     removed: BTreeSet<TopicFilter>,
-    pending: Option<Pending>,
-    /// What the daemon has sent in full, until the mirror takes it.
+    pending: Option<PendingChange>,
+    /// The interests that the daemon has sent in full since [`Self::take_listed`].
     listed: Vec<TopicFilter>,
 }
 
 impl Selection {
-    /// For a session whose START has named these.
+    /// The selection of a session of [`Mode::Fixed`], whose START has named these interests.
     pub(super) fn fixed(added: Vec<TopicFilter>) -> Self {
-        let pending = Pending { added, is_resumed: false, has_begun: false };
+        let pending = PendingChange { added, is_resumed: false, has_begun: false };
         Self { mode: Mode::Fixed, pending: Some(pending), ..Self::default() }
     }
 
@@ -100,10 +103,11 @@ impl Selection {
         if self.unsent.is_empty() && self.removed.is_empty() {
             return None;
         }
-        // What can be resumed goes first, since a listing of a key under a resumed prefix is short, and not the reverse.
+        // A change has one position for all its keys. Those that can be resumed go first, because they are cheap.
         let after = self.unsent.values().find_map(|position| *position);
-        let alike = self.unsent.iter().filter(|(_, position)| **position == after);
-        let added: Vec<TopicFilter> = alike.map(|(filter, _)| filter.clone()).take(MAX_CHANGED_KEYS).collect();
+        let with_that_position = self.unsent.iter().filter(|(_, position)| **position == after);
+        let added: Vec<TopicFilter> =
+            with_that_position.map(|(filter, _)| filter.clone()).take(MAX_CHANGED_KEYS).collect();
         for filter in &added {
             self.unsent.remove(filter);
             self.sent.insert(filter.clone());
@@ -115,20 +119,22 @@ impl Selection {
             self.removed.remove(filter);
             self.sent.remove(filter);
         }
-        self.pending = Some(Pending { added: added.clone(), is_resumed: after.is_some(), has_begun: false });
+        self.pending = Some(PendingChange { added: added.clone(), is_resumed: after.is_some(), has_begun: false });
         Some(KeyChange { after, added, removed })
     }
 
     /// The change whose answer begins with this update.
-    pub(super) fn begins(&self, update: &Update) -> Option<&Pending> {
+    pub(super) fn change_begun_by(&self, update: &Update) -> Option<&PendingChange> {
         let is_answer = self.mode == Mode::Fixed || update.progress.follows_change;
         self.pending.as_ref().filter(|pending| is_answer && !pending.has_begun)
     }
 
     pub(super) fn handle_update(&mut self, update: &Update) {
-        let begins = self.begins(update).is_some();
+        let is_first_answer = self.change_begun_by(update).is_some();
         let Some(pending) = &mut self.pending else { return };
-        pending.has_begun |= begins;
+        if is_first_answer {
+            pending.has_begun = true;
+        }
         if pending.has_begun && update.is_drained {
             self.listed.append(&mut pending.added);
             self.pending = None;

@@ -1,24 +1,25 @@
-//! A write that a daemon has received and not stored yet. It is stored as a whole or not at all.
+//! A write is stored as a whole or not at all. So a daemon first *stages* its drafts, and then makes a plan of all that
+//! storing them would change. Only a plan that fits is applied.
 
 use super::capacity::{Growth, Usage};
 use super::client_record::Scope;
 use super::entry::{Entry, Kind, Version};
 use super::marks;
 use super::notes::{Note, PrefixClocks};
-use super::table::{Rules, Table};
+use super::table::{TableContext, ValueTable};
 use super::write_record::{Stamping, Tagger};
 use crate::identity::TopicFilter;
 
 /// The clocks with which a write is stored.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Clocks {
+pub(super) struct WriteClocks {
     /// The write wins over what is older than this.
     pub(super) order: u64,
-    /// Its entries get this one. It is later only for a replace that a purge has overtaken: see `versioning`.
+    /// Its entries get this clock. It is later than `order` only for a replace that is lifted. See `versioning`.
     pub(super) stored: u64,
 }
 
-impl Clocks {
+impl WriteClocks {
     pub(super) fn at(clock: u64) -> Self {
         Self { order: clock, stored: clock }
     }
@@ -28,18 +29,18 @@ impl Clocks {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// In the order in which peers must get them: the values, the tombstones of what is left out, and the marks.
-    pub(super) entries: Vec<Entry>,
-    pub(super) notes: Vec<Note>,
+    entries: Vec<Entry>,
+    notes: Vec<Note>,
     pub(super) growth: Growth,
 }
 
 impl Plan {
-    pub(super) fn apply(self, table: &mut Table, rules: Rules<'_>) {
+    pub(super) fn apply(self, table: &mut ValueTable, cx: TableContext<'_>) {
         for entry in self.entries {
-            table.insert(entry, rules);
+            table.insert(entry, cx);
         }
         for note in self.notes {
-            table.add_note(note, rules);
+            table.add_note(note, cx);
         }
     }
 
@@ -50,9 +51,9 @@ impl Plan {
 }
 
 #[derive(Debug)]
-pub(super) struct Stage {
+pub(super) struct StagedWrite {
     pub(super) scope: Scope,
-    /// If the scope is a complete prefix: keys that were set until this time, and are left out, are deleted.
+    /// A fill deletes the keys that it leaves out if they were set until this time.
     pub(super) stale_ms: u64,
     /// Whether daemons must recognise the request if it is repeated without its version.
     pub(super) needs_receipt: bool,
@@ -61,19 +62,25 @@ pub(super) struct Stage {
     tagger: Tagger,
 }
 
-impl Stage {
-    pub(super) fn new(id: u64, scope: Scope, stale_ms: u64, needs_receipt: bool) -> Self {
+impl StagedWrite {
+    pub(super) fn new(id: u64, scope: Scope, stale_ms: u64) -> Self {
         let mut tagger = Tagger::new(id);
         if let Some(prefix) = scope.prefix() {
             tagger.add_text(prefix.as_str());
         }
-        Self { scope, stale_ms, needs_receipt, drafts: Vec::new(), usage: Usage::default(), tagger }
+        Self { scope, stale_ms, needs_receipt: false, drafts: Vec::new(), usage: Usage::default(), tagger }
     }
 
     pub(super) fn push(&mut self, draft: Entry) {
         self.tagger.add(&draft);
         self.usage += Usage::of(&draft);
         self.drafts.push(draft);
+    }
+
+    /// Frees the memory of a write that is stored.
+    pub(super) fn free_drafts(&mut self) {
+        self.drafts = Vec::new();
+        self.usage = Usage::default();
     }
 
     pub(super) fn drafts(&self) -> &[Entry] {
@@ -89,83 +96,96 @@ impl Stage {
         self.tagger.tag()
     }
 
+    fn key_at(&self, index: usize) -> &[u8] {
+        self.drafts[index].key_bytes()
+    }
+
     /// The index of the last draft of each key, in the order of the keys.
-    fn distinct(&self) -> Vec<usize> {
-        let mut indexes: Vec<usize> = (0..self.drafts.len()).collect();
-        indexes.sort_by_key(|index| self.drafts[*index].key_bytes());
-        indexes.dedup_by(|later, kept| {
-            let is_same = self.drafts[*later].key_bytes() == self.drafts[*kept].key_bytes();
-            if is_same {
-                *kept = *later;
-            }
-            is_same
-        });
+    fn last_drafts(&self) -> Vec<usize> {
+        // The sort is stable, so each key's last draft comes first, and that is the one that `dedup` keeps.
+        let mut indexes: Vec<usize> = (0..self.drafts.len()).rev().collect();
+        indexes.sort_by_key(|index| self.key_at(*index));
+        indexes.dedup_by_key(|index| self.key_at(*index));
         indexes
     }
 
-    /// `stamping` has the clock `clocks.stored`.
-    pub(super) fn plan(&self, clocks: Clocks, stamping: Stamping, table: &Table, rules: Rules<'_>) -> Plan {
+    /// Works out what storing this write would change. `stamping` must have the clock `clocks.stored`.
+    pub(super) fn plan(
+        &self,
+        clocks: WriteClocks,
+        stamping: Stamping,
+        table: &ValueTable,
+        cx: TableContext<'_>,
+    ) -> Plan {
         let mut plan = Plan::default();
-        let distinct = self.distinct();
-        for &index in &distinct {
+        let last_drafts = self.last_drafts();
+        for &index in &last_drafts {
             let draft = &self.drafts[index];
             let held = table.store().get(draft.key_bytes());
             let version = Version { clock: clocks.order, ..stamping.version(index) };
-            let is_cut_off = clocks.order < table.notes().cutoff(draft.key_bytes());
-            if !is_cut_off && held.is_none_or(|held| version > held.version()) {
+            let wins = held.is_none_or(|held| version > held.version()) && !table.is_cut_off(draft, clocks.order);
+            if wins {
                 plan.add(stamping.entry(index, draft), held);
             }
         }
         if let Some(prefix) = self.scope.prefix() {
-            let is_listed =
-                |key: &[u8]| distinct.binary_search_by(|index| self.drafts[*index].key_bytes().cmp(key)).is_ok();
-            for held in table.store().matching(prefix) {
-                let Some(tombstone) = self.sweep(held, clocks, rules) else { continue };
-                if !is_listed(held.key_bytes()) {
-                    plan.growth.count_swept(&tombstone, held);
+            let is_listed = |key: &[u8]| last_drafts.binary_search_by_key(&key, |index| self.key_at(*index)).is_ok();
+            for held in table.store().matching(prefix).filter(|held| !is_listed(held.key_bytes())) {
+                if let Some(tombstone) = self.tombstone_for_left_out(held, clocks, cx) {
+                    plan.growth.count_left_out(&tombstone, held);
                     plan.entries.push(tombstone);
                 }
             }
         }
-        for source in rules.limits.sources.iter().filter(|source| self.completes(source)) {
-            let version = Version { clock: clocks.order, ..stamping.first };
-            let Some(mark) = marks::draft(source) else { continue };
-            let mark = mark.written(version, stamping.start_ms, stamping.max_ttl_ms);
+        for mark in self.marks(clocks, stamping, cx) {
             let held = table.store().get(mark.key_bytes());
             if held.is_none_or(|held| mark.supersedes(held)) {
                 plan.add(mark, held);
             }
         }
-        if let Scope::Replace(prefix) | Scope::Delete(prefix) = &self.scope {
-            let lifted_ms = if clocks.stored > clocks.order { Version::ms_of(clocks.stored) } else { 0 };
-            plan.notes.push(Note::Prefix(
-                prefix.clone(),
-                PrefixClocks { cutoff: clocks.order, lifted_ms, ..PrefixClocks::default() },
-            ));
-        }
-        if self.needs_receipt {
-            plan.notes.push(Note::Receipt { tag: stamping.first.tag, clock: clocks.stored });
-        }
+        plan.notes = self.notes(clocks, stamping);
         plan
     }
 
-    /// The tombstone that an entry under the prefix gets if the write leaves its key out.
-    fn sweep(&self, held: &Entry, clocks: Clocks, rules: Rules<'_>) -> Option<Entry> {
+    /// The marks of the sources whose keys this write has completely.
+    fn marks(&self, clocks: WriteClocks, stamping: Stamping, cx: TableContext<'_>) -> Vec<Entry> {
+        let version = Version { clock: clocks.order, ..stamping.first };
+        let drafts = cx.limits.sources.iter().filter(|source| self.completes(source)).filter_map(marks::draft);
+        drafts.map(|draft| draft.written(version, stamping.start_ms, stamping.max_ttl_ms)).collect()
+    }
+
+    /// The cutoff and the receipt, as far as this write leaves them.
+    fn notes(&self, clocks: WriteClocks, stamping: Stamping) -> Vec<Note> {
+        let mut notes = Vec::new();
+        if let Some(prefix) = self.scope.replaced_prefix() {
+            let lifted_ms = if clocks.stored > clocks.order { Version::ms_of(clocks.stored) } else { 0 };
+            let cutoff = PrefixClocks { cutoff: clocks.order, lifted_ms, ..PrefixClocks::default() };
+            notes.push(Note::Prefix(prefix.clone(), cutoff));
+        }
+        if self.needs_receipt {
+            notes.push(Note::Receipt { tag: stamping.first.tag, clock: clocks.stored });
+        }
+        notes
+    }
+
+    /// The tombstone for an entry under the prefix whose key the write leaves out. None if that entry stays.
+    fn tombstone_for_left_out(&self, held: &Entry, clocks: WriteClocks, cx: TableContext<'_>) -> Option<Entry> {
         match self.scope {
             Scope::Keys => None,
-            Scope::Replace(_) | Scope::Delete(_) => held.cut_off(clocks.order, rules.now_ms),
+            Scope::Replace(_) | Scope::Delete(_) => held.cut_off(clocks.order, cx.now_ms),
             Scope::Complete(_) => {
                 let is_stale = match held.kind() {
                     Kind::Bytes | Kind::Object => held.version().unix_ms() <= self.stale_ms,
-                    kind => kind == Kind::Forgotten,
+                    Kind::Forgotten => true,
+                    Kind::Deleted | Kind::Expired => false,
                 };
-                is_stale.then(|| held.superseding_tombstone(Kind::Deleted, clocks.order, rules.now_ms))
+                is_stale.then(|| held.superseding_tombstone(Kind::Deleted, clocks.order, cx.now_ms))
             }
         }
     }
 
     /// Whether the write has all keys of a source.
-    pub(super) fn completes(&self, source: &TopicFilter) -> bool {
+    fn completes(&self, source: &TopicFilter) -> bool {
         match &self.scope {
             Scope::Complete(prefix) => prefix == source,
             Scope::Replace(prefix) => prefix.covers(source),

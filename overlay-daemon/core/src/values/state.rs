@@ -1,8 +1,8 @@
-//! What a client's application is told beside the values.
+//! What a client tells its application: the values, and a state that says how far they can be trusted.
 
-use super::client_record::{Standing, Unknown};
 use super::entry::Entry;
 use super::marks::Unfilled;
+use super::standing::{Standing, Unknown};
 use crate::subscriber::Doubt;
 
 /// Whether a reader has all current values.
@@ -34,7 +34,10 @@ impl State {
     #[must_use]
     pub fn explain_unknown(&self) -> Option<String> {
         let unknown = self.unknown.as_ref()?;
-        Some(self.unfilled.map_or_else(|| unknown.to_string(), |cause| format!("{unknown}: {}", cause.detail())))
+        match self.unfilled {
+            Some(cause) => Some(format!("{unknown}: {}", cause.detail())),
+            None => Some(unknown.to_string()),
+        }
     }
 }
 

@@ -1,8 +1,8 @@
-//! The figures of values.
+//! The figures that metrics and `status` show about values, summed over all tenants.
 
 use serde::{Deserialize, Serialize};
 
-use super::marks::Fill;
+use super::marks::FillState;
 use super::replica::Replica;
 use crate::config::ValueLimits;
 
@@ -37,25 +37,25 @@ impl ValueStats {
     /// Adds the figures of one tenant.
     pub(super) fn add(&mut self, replica: &Replica, limits: &ValueLimits) {
         let table = &replica.table;
-        let counts = table.counts();
-        self.values += counts.values;
-        self.tombstones += counts.tombstones;
-        self.without_source += counts.without_source;
+        let stats = table.stats();
+        self.values += stats.values;
+        self.tombstones += stats.tombstones;
+        self.without_source += stats.without_source;
         self.lost_contents += table.lost().len() as u64;
         self.bytes += table.usage().bytes;
-        self.tombstone_bytes += counts.tombstone_bytes;
-        self.report_bytes += counts.report_bytes;
-        self.returned += counts.returned;
+        self.tombstone_bytes += stats.tombstone_bytes;
+        self.report_bytes += stats.report_bytes;
+        self.returned += stats.returned;
         self.losses += replica.losses();
-        self.differing_peers += replica.differing_peers();
-        let unknown = limits.sources.iter().filter(|source| matches!(table.fill(source), Fill::Unknown { .. }));
+        let differing = replica.peers().working().filter(|link| link.outbound.has_lasting_mismatch());
+        self.differing_peers += differing.count() as u64;
+        let unknown = limits.sources.iter().filter(|source| matches!(table.fill(source), FillState::Unknown { .. }));
         self.unknown_sources += unknown.count() as u64;
-        if replica.admit_read().is_ok() {
+        if replica.is_loaded() {
             self.remembers_since_ms = self.remembers_since_ms.max(table.horizon.remembers_since_ms());
         }
-        let standing = replica.standing(limits);
-        self.is_current &= standing.doubt.is_none();
-        self.is_full |= standing.is_full;
-        self.has_wrong_clock |= replica.clock().is_far();
+        self.is_current &= replica.is_current();
+        self.is_full |= replica.is_full();
+        self.has_wrong_clock |= replica.clock().is_far_from_peers();
     }
 }

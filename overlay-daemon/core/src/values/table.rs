@@ -1,113 +1,82 @@
-//! The values of one tenant: which entry wins, what a replace deletes, what expires, and when a tombstone goes.
+//! The values of one tenant at one daemon.
+//!
+//! Entries reach the daemons in different orders, and all tables must still end the same. So the entry with the higher
+//! version always wins, and a deleted key leaves a tombstone that beats its older values. This module also applies the
+//! cutoffs of replaces, expires values, and removes the tombstones that are no longer needed.
 
 use std::num::NonZeroUsize;
 
 use lru::LruCache;
 
+use super::accounting::{Accounting, TableStats};
 use super::capacity::{Growth, Usage};
 use super::entry::{Entry, Kind, NEVER, Version};
-use super::marks::{Fill, Unfilled};
+use super::horizon::Horizon;
+use super::marks::{self, FillState, Unfilled};
 use super::notes::{Note, Notes, PrefixClocks};
-use super::purge::{Purge, Watermark};
+use super::purge::{PurgeAgreement, Watermark};
 use super::reports::is_report;
 use super::store::Store;
-use super::wire::Horizon;
 use crate::config::ValueLimits;
 use crate::identity::TopicFilter;
 
-/// Daemons compare their entries in so many buckets.
-pub(super) const BUCKETS: usize = 1_024;
 /// For this long after a source has begun to read, no later tombstone under its prefix is purged.
-pub(super) const REPLACE_MS: u64 = 600_000;
-/// Replaced versions that are remembered. Daemons of version 0.3 leave no receipts, and so only this shows that one of
-/// their requests is repeated.
-const MAX_REPLACED: NonZeroUsize = NonZeroUsize::MIN.saturating_add(16_383);
+pub(super) const MAX_REPLACE_MS: u64 = 600_000;
+/// How many superseded versions are remembered. Daemons of version 0.3 leave no receipts, so only these versions show
+/// that one of their requests is a repetition.
+const MAX_SUPERSEDED: NonZeroUsize = NonZeroUsize::MIN.saturating_add(16_383);
 
-/// What a table needs to know for any change.
+/// What a table has to know about its surroundings for any change.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rules<'a> {
+pub(super) struct TableContext<'a> {
     pub(super) limits: &'a ValueLimits,
-    /// What the other tenants take of them.
+    /// How much of the limits the other tenants use.
     pub(super) others: Usage,
     /// The time of the mesh, in milliseconds since 1970.
     pub(super) now_ms: u64,
 }
 
-impl Rules<'_> {
-    fn has_source(&self, entry: &Entry) -> bool {
-        self.limits.sources.iter().any(|source| entry.matches(source))
+impl TableContext<'_> {
+    /// For how long the note on a prefix is kept after the last replace of it began.
+    pub(super) fn prefix_note_lifetime_ms(&self) -> u64 {
+        self.limits.tombstone_ms.max(MAX_REPLACE_MS)
     }
-
-    /// For how long a replace is remembered, and may be under way.
-    pub(super) fn replace_memory_ms(&self) -> u64 {
-        self.limits.tombstone_ms.max(REPLACE_MS)
-    }
-}
-
-/// What a table has counted.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Counts {
-    pub(super) values: u64,
-    pub(super) without_source: u64,
-    pub(super) tombstones: u64,
-    pub(super) tombstone_bytes: u64,
-    /// Reports and their tombstones, which none of the counts above includes.
-    pub(super) report_entries: u64,
-    pub(super) report_bytes: u64,
-    pub(super) report_tombstone_bytes: u64,
-    /// How often the large values have changed, and the keys whose content is lost.
-    pub(super) object_changes: u64,
-    pub(super) lost_changes: u64,
-    /// Keys that came from a peer although they are older than a purged tombstone.
-    pub(super) returned: u64,
 }
 
 /// What has become of a peer's entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Merged {
-    /// It is stored, or is no news.
+    /// It is stored, or was not needed.
     Done,
     /// It has caused a tombstone that the peer may lack.
     CreatedTombstone,
+    /// It was dropped, because it would exceed the hard cap.
     NoCapacity,
 }
 
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct ValueTable {
     store: Store,
-    /// The entries that name an object, and the tombstones of those whose object is lost.
-    objects: Store,
-    lost: Store,
+    accounting: Accounting,
     notes: Notes,
-    /// The sum of the hashes in each bucket. It is empty until there is an entry.
-    digests: Vec<u64>,
-    /// The clock of each replaced version, by its tag.
-    replaced: LruCache<u64, u64>,
+    /// The clock of each version that has lost to a later one, by its tag.
+    superseded: LruCache<u64, u64>,
     pub(super) horizon: Horizon,
-    purge: Purge,
-    /// Nothing ends before this time.
-    due_ms: u64,
-    counts: Counts,
+    purge: PurgeAgreement,
+    /// No value expires and no tombstone is removed before this time. With 0, [`Self::expire`] looks at all entries.
+    next_expiry_ms: u64,
 }
 
-/// The bucket of an entry. Two versions of a key are mostly in different ones, and then both differ.
-pub(super) fn bucket(entry: &Entry) -> usize {
-    (entry.version().tag % BUCKETS as u64) as usize
-}
-
-impl Table {
+impl ValueTable {
     pub(super) fn new() -> Self {
         Self {
             store: Store::default(),
-            objects: Store::default(),
-            lost: Store::default(),
+            accounting: Accounting::default(),
             notes: Notes::default(),
-            digests: Vec::new(),
-            replaced: LruCache::sparse(MAX_REPLACED),
-            horizon: Horizon::NONE,
-            purge: Purge::default(),
-            due_ms: NEVER,
-            counts: Counts::default(),
+            superseded: LruCache::sparse(MAX_SUPERSEDED),
+            horizon: Horizon::UNSET,
+            purge: PurgeAgreement::default(),
+            next_expiry_ms: NEVER,
         }
     }
 
@@ -115,217 +84,218 @@ impl Table {
         &self.store
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.store.len() == 0
+    }
+
+    /// The values that name an object, in the order of their arrival.
     pub(super) fn objects(&self) -> impl Iterator<Item = &Entry> {
-        self.objects.iter()
+        self.accounting.objects.iter()
     }
 
     /// The tombstones of the large values whose object is lost.
     pub(super) fn lost(&self) -> &Store {
-        &self.lost
+        &self.accounting.lost
     }
 
     pub(super) fn notes(&self) -> &Notes {
         &self.notes
     }
 
-    pub(super) fn purge(&self) -> Purge {
+    pub(super) fn purge(&self) -> PurgeAgreement {
         self.purge
     }
 
+    /// One digest for each bucket, or none if the table is empty.
     pub(super) fn digests(&self) -> &[u64] {
-        if self.store.len() == 0 { &[] } else { &self.digests }
+        if self.is_empty() { &[] } else { &self.accounting.digests }
     }
 
-    pub(super) fn counts(&self) -> Counts {
-        self.counts
+    pub(super) fn stats(&self) -> TableStats {
+        self.accounting.stats
     }
 
     pub(super) fn usage(&self) -> Usage {
-        let Counts { report_entries, report_bytes, .. } = self.counts;
+        let TableStats { report_entries, report_bytes, .. } = self.stats();
         Usage { keys: self.store.len() as u64 - report_entries, bytes: self.store.bytes() - report_bytes, report_bytes }
     }
 
-    pub(super) fn tombstones(&self) -> Usage {
-        let Counts { tombstones, tombstone_bytes, report_tombstone_bytes, .. } = self.counts;
-        Usage { keys: tombstones, bytes: tombstone_bytes, report_bytes: report_tombstone_bytes }
+    pub(super) fn tombstone_usage(&self) -> Usage {
+        let stats = self.stats();
+        Usage { keys: stats.tombstones, bytes: stats.tombstone_bytes, report_bytes: stats.report_tombstone_bytes }
     }
 
-    pub(super) fn fill(&self, source: &TopicFilter) -> Fill {
-        Fill::of(source, &self.store, self.horizon)
+    pub(super) fn fill(&self, source: &TopicFilter) -> FillState {
+        FillState::of(source, &self.store, self.horizon)
     }
 
-    /// A write with a version up to this time is refused: the tombstone that would beat it may be gone.
+    /// A write with a version up to this time is refused, because the tombstone that would beat it may be gone.
     pub(super) fn fence_ms(&self) -> u64 {
         self.purge.fence_ms().max(self.horizon.purged_ms)
     }
 
-    /// The clock of the version with this tag, if the key has or had it.
-    pub(super) fn clock_of(&self, key: &[u8], tag: u64) -> Option<u64> {
-        let held = self.store.get(key)?.version();
-        if held.tag == tag { Some(held.clock) } else { self.replaced.peek(&tag).copied() }
+    /// Whether a later replace deletes this draft if it is written with this clock.
+    pub(super) fn is_cut_off(&self, draft: &Entry, clock: u64) -> bool {
+        clock < self.notes.cutoff(draft.key_bytes())
     }
 
-    /// Takes an entry of a peer if it is newer.
-    pub(super) fn merge(&mut self, mut entry: Entry, rules: Rules<'_>) -> Merged {
+    /// The clock of the version with this tag, if the key has or had that version.
+    pub(super) fn clock_of(&self, key: &[u8], tag: u64) -> Option<u64> {
+        let held = self.store.get(key)?.version();
+        if held.tag == tag { Some(held.clock) } else { self.superseded.peek(&tag).copied() }
+    }
+
+    /// Stores an entry of a peer if it is newer than the one of its key.
+    pub(super) fn merge(&mut self, mut entry: Entry, cx: TableContext<'_>) -> Merged {
         let mut merged = Merged::Done;
-        if let Some(tombstone) = entry.cut_off(self.notes.cutoff(entry.key_bytes()), rules.now_ms) {
+        if let Some(tombstone) = entry.cut_off(self.notes.cutoff(entry.key_bytes()), cx.now_ms) {
             entry = tombstone;
             merged = Merged::CreatedTombstone;
-        } else if !entry.is_tombstone() && entry.stamp().at_ms <= rules.now_ms {
-            entry = expired(&entry, rules);
+        } else if entry.has_expired(cx.now_ms) {
+            entry = tombstone_of_expired(&entry, cx.limits);
         }
+
         let held = self.store.get(entry.key_bytes());
-        if let Some(held) = held.filter(|held| !entry.supersedes(held)) {
+        if let Some(held) = held
+            && !entry.supersedes(held)
+        {
             if held.version() != entry.version() {
-                self.replaced.put(entry.version().tag, entry.version().clock);
+                self.remember_superseded(entry.version());
             }
             return Merged::Done;
         }
-        if held.is_none() && is_purgeable(&entry) && self.ends_ms(&entry, rules) <= rules.now_ms {
+        let is_new_key = held.is_none();
+        if is_new_key && is_purgeable(&entry) && self.ends_ms(&entry, cx) <= cx.now_ms {
+            // This tombstone would be removed again at once.
             return Merged::Done;
         }
+
         let mut growth = Growth::default();
         growth.count(&entry, held);
-        if !growth.lack_below_hard_cap(self.usage() + rules.others, rules.limits).is_zero() {
-            // A full daemon would refuse every write. The report's follower soon writes it again.
+        if !growth.shortfall_at_hard_cap(self.usage() + cx.others, cx.limits).is_zero() {
+            // A dropped report must not make the daemon full, which refuses all writes. Its follower writes it again.
             return if is_report(&entry) { Merged::Done } else { Merged::NoCapacity };
         }
-        // This daemon would have had the key, unless it was deleted or written during a very long separation.
-        let is_old = entry.version().unix_ms() <= self.horizon.purged_ms;
-        if held.is_none() && is_old && !entry.is_tombstone() && !entry.is_mark() {
-            self.counts.returned += 1;
-            self.void_marks(&entry, NEVER, Unfilled::ReturnedKey, rules);
+
+        // A key this old would be here already, unless it was deleted, or written during a very long partition.
+        let is_older_than_purge = entry.version().unix_ms() <= self.horizon.purged_ms;
+        if is_new_key && is_older_than_purge && !entry.is_tombstone() && !entry.is_mark() {
+            self.accounting.stats.returned += 1;
+            self.end_marks(&entry, NEVER, Unfilled::ReturnedKey, cx);
             merged = Merged::CreatedTombstone;
         }
-        self.insert(entry, rules);
+        self.insert(entry, cx);
         merged
     }
 
+    fn remember_superseded(&mut self, version: Version) {
+        self.superseded.put(version.tag, version.clock);
+    }
+
     /// Takes a note, from a peer or for a client's request.
-    pub(super) fn add_note(&mut self, note: Note, rules: Rules<'_>) {
+    pub(super) fn add_note(&mut self, note: Note, cx: TableContext<'_>) {
         match note {
             Note::Receipt { tag, clock } => self.notes.add_receipt(tag, clock),
-            Note::Prefix(prefix, clocks) => self.add_prefix(&prefix, clocks, rules),
+            Note::Prefix(prefix, clocks) => self.add_prefix_note(&prefix, clocks, cx),
         }
     }
 
-    fn add_prefix(&mut self, prefix: &TopicFilter, mut clocks: PrefixClocks, rules: Rules<'_>) {
+    fn add_prefix_note(&mut self, prefix: &TopicFilter, mut clocks: PrefixClocks, cx: TableContext<'_>) {
         let known = self.notes.prefix(prefix);
         if known.is_none() {
-            // Until now, nobody has noted whether a purge concerned this prefix.
+            // Nobody has recorded which earlier purges concerned this prefix, so all of them may have.
             clocks.outdated_ms = clocks.outdated_ms.max(self.horizon.purged_ms);
         }
         if clocks.cutoff > known.map_or(0, |known| known.cutoff) {
-            let older = self.store.matching(prefix);
-            let tombstones: Vec<Entry> = older.filter_map(|entry| entry.cut_off(clocks.cutoff, rules.now_ms)).collect();
-            for tombstone in tombstones {
-                self.insert(tombstone, rules);
-            }
-            // The tombstones that were kept for this replace may go.
-            self.due_ms = 0;
+            self.apply_cutoff(prefix, clocks.cutoff, cx);
         }
-        if !is_note_expired(clocks, rules) || known.is_some() {
+        if known.is_some() || !has_note_expired(clocks, cx) {
             self.notes.add_prefix(prefix, clocks);
         }
     }
 
+    /// Deletes the entries under a prefix that are older than a replace.
+    fn apply_cutoff(&mut self, prefix: &TopicFilter, cutoff: u64, cx: TableContext<'_>) {
+        let entries = self.store.matching(prefix);
+        let tombstones: Vec<Entry> = entries.filter_map(|entry| entry.cut_off(cutoff, cx.now_ms)).collect();
+        for tombstone in tombstones {
+            self.insert(tombstone, cx);
+        }
+        // The tombstones that were kept for this replace may go now.
+        self.next_expiry_ms = 0;
+    }
+
     /// Stores an entry that supersedes the one of its key.
-    pub(super) fn insert(&mut self, entry: Entry, rules: Rules<'_>) {
+    pub(super) fn insert(&mut self, entry: Entry, cx: TableContext<'_>) {
         if entry.kind() == Kind::Forgotten {
-            let cause = if entry.lost_until_ms().is_some() { Unfilled::LostContent } else { Unfilled::Lifetime };
-            self.void_marks(&entry, entry.stamp().at_ms, cause, rules);
+            let cause = if entry.is_lost_content() { Unfilled::LostContent } else { Unfilled::Lifetime };
+            self.end_marks(&entry, entry.stamp().at_ms, cause, cx);
         }
-        self.due_ms = self.due_ms.min(self.ends_ms(&entry, rules));
+        self.next_expiry_ms = self.next_expiry_ms.min(self.ends_ms(&entry, cx));
         if let Some(old) = self.store.insert(entry.clone()) {
-            self.replaced.put(old.version().tag, old.version().clock);
-            self.account(&old, Direction::Removed, rules);
+            self.remember_superseded(old.version());
+            self.accounting.remove(&old, cx.limits);
         }
-        self.account(&entry, Direction::Added, rules);
+        self.accounting.add(&entry, cx.limits);
     }
 
-    fn account(&mut self, entry: &Entry, direction: Direction, rules: Rules<'_>) {
-        let Version { clock, tag } = entry.version();
-        let hash = (tag ^ clock.rotate_left(32)).wrapping_mul(if entry.is_tombstone() { 3 } else { 1 }) | 1;
-        self.digests.resize(BUCKETS, 0);
-        direction.change(&mut self.digests[bucket(entry)], hash);
-        if entry.is_mark() {
-            return;
-        }
-        if is_report(entry) {
-            let tombstone_bytes = if entry.is_tombstone() { entry.memory() } else { 0 };
-            direction.change(&mut self.counts.report_entries, 1);
-            direction.change(&mut self.counts.report_bytes, entry.memory());
-            direction.change(&mut self.counts.report_tombstone_bytes, tombstone_bytes);
-        } else if entry.is_tombstone() {
-            direction.change(&mut self.counts.tombstones, 1);
-            direction.change(&mut self.counts.tombstone_bytes, entry.memory());
-        } else {
-            direction.change(&mut self.counts.values, 1);
-            direction.change(&mut self.counts.without_source, u64::from(!rules.has_source(entry)));
-        }
-        if entry.kind() == Kind::Object {
-            self.counts.object_changes += 1;
-            direction.index(&mut self.objects, entry);
-        } else if entry.lost_until_ms().is_some() {
-            self.counts.lost_changes += 1;
-            direction.index(&mut self.lost, entry);
+    /// Forgets a value whose object no daemon has. Nothing happens if the key has a later version by now.
+    pub(super) fn forget_content(&mut self, value: &Entry, cx: TableContext<'_>) {
+        let Some(held) = self.accounting.objects.get(value.key_bytes()) else { return };
+        if held.version() == value.version() {
+            self.insert(held.lost(cx.now_ms), cx);
         }
     }
 
-    /// No daemon has the object of this value. Nothing happens if the key has a later version by now.
-    pub(super) fn forget_content(&mut self, value: &Entry, rules: Rules<'_>) {
-        let held = self.objects.get(value.key_bytes()).filter(|held| held.version() == value.version());
-        if let Some(held) = held {
-            self.insert(held.lost(rules.now_ms), rules);
-        }
-    }
-
-    /// Makes the source of a key unknown, if it was marked as complete until `until_ms`.
-    fn void_marks(&mut self, entry: &Entry, until_ms: u64, cause: Unfilled, rules: Rules<'_>) {
-        for source in rules.limits.sources.iter().filter(|source| entry.matches(source)) {
-            let mark = self.store.get(source.as_str().as_bytes());
-            if let Some(mark) = mark.filter(|mark| !mark.is_tombstone() && mark.version().unix_ms() <= until_ms) {
-                self.insert(mark.forgotten(rules.now_ms, cause.remark()), rules);
+    /// Makes each prefix with a source unknown that has this entry, unless it was filled after `until_ms`.
+    fn end_marks(&mut self, entry: &Entry, until_ms: u64, cause: Unfilled, cx: TableContext<'_>) {
+        for source in cx.limits.sources.iter().filter(|source| entry.matches(source)) {
+            let Some(mark) = self.store.get(source.as_str().as_bytes()) else { continue };
+            if !mark.is_tombstone() && mark.version().unix_ms() <= until_ms {
+                self.insert(mark.forgotten(cx.now_ms, cause.remark()), cx);
             }
         }
     }
 
-    /// Looks at all entries again, since the limits have changed.
+    /// Updates what depends on the limits, after they have changed.
     pub(super) fn handle_limits(&mut self, limits: &ValueLimits) {
-        self.due_ms = 0;
-        let sourced = limits.sources.iter().flat_map(|source| self.store.matching(source));
-        let with_source = sourced.filter(|entry| !entry.is_tombstone() && !is_report(entry)).count() as u64;
-        self.counts.without_source = self.counts.values.saturating_sub(with_source);
+        self.next_expiry_ms = 0;
+        self.accounting.handle_limits(&self.store, limits);
     }
 
-    /// Takes a step in the agreement on a purge, and carries out what that releases.
-    pub(super) fn change_purge(&mut self, rules: Rules<'_>, change: impl FnOnce(&mut Purge)) {
-        let released = self.purge.released();
+    /// Changes the agreement on a purge. If that releases the fence, the tombstones up to it are removed.
+    pub(super) fn change_purge(&mut self, cx: TableContext<'_>, change: impl FnOnce(&mut PurgeAgreement)) {
+        let released_before = self.purge.released();
         change(&mut self.purge);
-        if self.purge.released() != released {
-            self.due_ms = 0;
-            self.expire(rules);
+        if self.purge.released() != released_before {
+            self.next_expiry_ms = 0;
+            self.expire(cx);
         }
     }
 
-    /// Until when a tombstone is kept for a source that is reading: its replace must not bring that key back.
+    /// Until when a tombstone is kept for a source that began to read before the deletion. Without the tombstone, that
+    /// source's replace would bring the key back. It is 0 if there is no such source.
     fn kept_until_ms(&self, tombstone: &Entry) -> u64 {
-        let is_reading = |clocks: &PrefixClocks| clocks.cutoff < clocks.begun;
-        let since_begun = |clocks: &PrefixClocks| Version::ms_of(clocks.begun) <= tombstone.version().unix_ms();
-        let covering = self.notes.covering(tombstone.key_bytes()).map(|(_, clocks)| clocks);
-        let begun = covering.filter(is_reading).filter(since_begun).map(|clocks| clocks.begun).max();
-        begun.map_or(0, |clock| Version::ms_of(clock) + REPLACE_MS)
+        let mut until_ms = 0;
+        for (_, clocks) in self.notes.covering(tombstone.key_bytes()) {
+            let begun_ms = Version::ms_of(clocks.begun);
+            if clocks.awaits_replace() && begun_ms <= tombstone.version().unix_ms() {
+                until_ms = until_ms.max(begun_ms + MAX_REPLACE_MS);
+            }
+        }
+        until_ms
     }
 
     /// The tombstones that a purge could remove now.
-    pub(super) fn spare_tombstones(&self, now_ms: u64) -> impl Iterator<Item = &Entry> {
+    pub(super) fn purgeable_tombstones(&self, now_ms: u64) -> impl Iterator<Item = &Entry> {
         let present = Watermark { version_ms: now_ms, ended_ms: now_ms };
-        let tombstones = self.store.iter().filter(|entry| is_purgeable(entry));
-        tombstones.filter(move |entry| present.covers(Watermark::of(entry)) && self.kept_until_ms(entry) <= now_ms)
+        self.store.iter().filter(move |entry| {
+            is_purgeable(entry) && present.covers(Watermark::of(entry)) && self.kept_until_ms(entry) <= now_ms
+        })
     }
 
-    /// When a value expires, or a tombstone is purged.
-    fn ends_ms(&self, entry: &Entry, rules: Rules<'_>) -> u64 {
+    /// When a value expires, or when a tombstone is to be removed.
+    fn ends_ms(&self, entry: &Entry, cx: TableContext<'_>) -> u64 {
         if !entry.is_tombstone() {
             return entry.stamp().at_ms;
         }
@@ -333,43 +303,43 @@ impl Table {
             return entry.lost_until_ms().unwrap_or(NEVER);
         }
         let is_released = self.purge.released().covers(Watermark::of(entry));
-        let ends_ms = if is_released { 0 } else { entry.stamp().at_ms.saturating_add(rules.limits.tombstone_ms) };
-        if ends_ms <= rules.now_ms { self.kept_until_ms(entry) } else { ends_ms }
+        let lifetime_ends_ms = entry.stamp().at_ms.saturating_add(cx.limits.tombstone_ms);
+        if is_released || lifetime_ends_ms <= cx.now_ms { self.kept_until_ms(entry) } else { lifetime_ends_ms }
     }
 
-    /// Ends the values and purges the tombstones whose time is over.
-    pub(super) fn expire(&mut self, rules: Rules<'_>) {
-        let outdated = self.notes.prefixes().filter(|(_, clocks)| is_note_expired(*clocks, rules));
-        for prefix in outdated.map(|(prefix, _)| prefix.clone()).collect::<Vec<_>>() {
-            self.notes.remove_prefix(&prefix);
-        }
-        if rules.now_ms < self.due_ms {
+    /// Expires the values, and removes the tombstones and notes, whose time is over.
+    pub(super) fn expire(&mut self, cx: TableContext<'_>) {
+        self.notes.remove_prefixes(|clocks| has_note_expired(clocks, cx));
+        if cx.now_ms < self.next_expiry_ms {
             return;
         }
         let mut due = Vec::new();
-        let mut next_ms = NEVER;
+        let mut next_expiry_ms = NEVER;
         for entry in self.store.iter() {
-            match self.ends_ms(entry, rules) {
-                at_ms if at_ms <= rules.now_ms => due.push(entry.clone()),
-                at_ms => next_ms = next_ms.min(at_ms),
+            let ends_ms = self.ends_ms(entry, cx);
+            if ends_ms <= cx.now_ms {
+                due.push(entry.clone());
+            } else {
+                next_expiry_ms = next_expiry_ms.min(ends_ms);
             }
         }
-        self.due_ms = next_ms;
+        self.next_expiry_ms = next_expiry_ms;
         for entry in due {
             if is_purgeable(&entry) {
-                self.remove_tombstone(&entry, rules);
+                self.remove_tombstone(&entry, cx);
             } else {
-                self.insert(expired(&entry, rules), rules);
+                self.insert(tombstone_of_expired(&entry, cx.limits), cx);
             }
         }
     }
 
-    fn remove_tombstone(&mut self, tombstone: &Entry, rules: Rules<'_>) {
+    fn remove_tombstone(&mut self, tombstone: &Entry, cx: TableContext<'_>) {
         self.store.remove(tombstone.key_bytes());
-        self.account(tombstone, Direction::Removed, rules);
+        self.accounting.remove(tombstone, cx.limits);
         // A version that is ahead of the clocks must not make all new keys look old.
         let purged_ms = tombstone.version().unix_ms().min(tombstone.stamp().at_ms);
         self.horizon.purged_ms = self.horizon.purged_ms.max(purged_ms);
+        // A replace that began before this deletion could now bring the key back.
         let covering = self.notes.covering(tombstone.key_bytes());
         let prefixes: Vec<TopicFilter> = covering.map(|(prefix, _)| prefix.clone()).collect();
         for prefix in prefixes {
@@ -378,44 +348,57 @@ impl Table {
     }
 }
 
-#[derive(Clone, Copy)]
-enum Direction {
-    Added,
-    Removed,
-}
-
-impl Direction {
-    fn change(self, sum: &mut u64, by: u64) {
-        *sum = match self {
-            Self::Added => sum.wrapping_add(by),
-            Self::Removed => sum.wrapping_sub(by),
-        };
-    }
-
-    fn index(self, index: &mut Store, entry: &Entry) {
-        match self {
-            Self::Added => index.insert(entry.clone()),
-            Self::Removed => index.remove(entry.key_bytes()),
-        };
-    }
-}
-
-/// The tombstone of a mark stays, since it says which keys the next fill deletes. That of a lost content keeps its key
-/// unknown for as long as the value would have lasted.
+/// Whether an entry is a tombstone that may be removed, which two kinds are not. The tombstone of a mark says which
+/// keys the next fill deletes. The tombstone of a lost content keeps its key unknown until the value would have
+/// expired.
 fn is_purgeable(entry: &Entry) -> bool {
-    entry.is_tombstone() && !entry.is_mark() && entry.lost_until_ms().is_none()
+    entry.is_tombstone() && !entry.is_mark() && !entry.is_lost_content()
 }
 
-fn is_note_expired(clocks: PrefixClocks, rules: Rules<'_>) -> bool {
-    Version::ms_of(clocks.last_clock()).saturating_add(rules.replace_memory_ms()) < rules.now_ms
+fn has_note_expired(clocks: PrefixClocks, cx: TableContext<'_>) -> bool {
+    Version::ms_of(clocks.last_clock()).saturating_add(cx.prefix_note_lifetime_ms()) < cx.now_ms
 }
 
-/// What is left of a value that has expired. A source that has chosen no lifetime still has the key.
-fn expired(entry: &Entry, rules: Rules<'_>) -> Entry {
-    let has_source = entry.is_mark() || rules.has_source(entry);
-    match entry.lost_until_ms() {
-        Some(at_ms) => entry.superseding_tombstone(if has_source { Kind::Forgotten } else { Kind::Expired }, 0, at_ms),
-        None if has_source && entry.is_imposed() => entry.ended(Kind::Forgotten, entry.stamp().at_ms),
-        None => entry.ended(Kind::Expired, entry.stamp().at_ms),
+/// The tombstone of an entry whose lifetime is over. It says *forgotten* if the key may still exist at its source.
+fn tombstone_of_expired(entry: &Entry, limits: &ValueLimits) -> Entry {
+    let has_source = entry.is_mark() || marks::has_source(entry, limits);
+    if let Some(until_ms) = entry.lost_until_ms() {
+        let kind = if has_source { Kind::Forgotten } else { Kind::Expired };
+        return entry.superseding_tombstone(kind, 0, until_ms);
+    }
+    let kind = if has_source && entry.has_default_lifetime() { Kind::Forgotten } else { Kind::Expired };
+    entry.ended(kind, entry.stamp().at_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::grant::REPORT_PREFIX;
+    use crate::values::entry::Stamp;
+
+    fn entry(key: &str, bytes: usize) -> Entry {
+        let stamp = Stamp { version: Version { clock: Version::clock_at(1), tag: 1 }, at_ms: NEVER };
+        Entry::new(Kind::Bytes, key, "", &vec![0; bytes], None).unwrap().stamped(stamp)
+    }
+
+    #[test]
+    fn a_flood_of_reports_from_peers_is_bounded_and_leaves_all_room_to_other_values() {
+        let limits =
+            ValueLimits { memory_bytes: 40_000, max_keys: 2, max_ttl_ms: NEVER, tombstone_ms: 1, sources: Vec::new() };
+        let cx = TableContext { limits: &limits, others: Usage::default(), now_ms: 2 };
+        let mut table = ValueTable::new();
+        for number in 0..100 {
+            assert_eq!(table.merge(entry(&format!("{REPORT_PREFIX}{number}"), 1_000), cx), Merged::Done);
+        }
+        assert!((18_000..=20_000).contains(&table.usage().report_bytes), "{:?}", table.usage());
+        assert_eq!(table.stats().without_source, 0);
+
+        let shortfall = |entry: Entry| {
+            let mut growth = Growth::default();
+            growth.count(&entry, None);
+            growth.shortfall(table.usage(), &limits)
+        };
+        assert!(shortfall(entry("flags/a", 39_000)).is_zero());
+        assert!(shortfall(entry(&format!("{REPORT_PREFIX}new"), 1)).report_bytes > 0);
     }
 }

@@ -1,24 +1,23 @@
-//! What one client knows of a tenant's values, from all its sessions. These may be with daemons that differ for a moment,
-//! or for the length of a partition. Through a view, the client still sees its own writes, and never an older version after
-//! a newer one.
+//! Everything that one client knows of a tenant's values.
+//!
+//! A client's sessions may be with daemons that differ, for a moment or for the length of a partition. Its application
+//! must still see its own writes, and never an older version after a newer one. So all reads, writes and updates pass
+//! through the view, which replaces each entry with the newest one that it knows.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use super::client_clock::ClientClock;
-use super::client_record::{Standing, Update};
+use super::client_record::Update;
 use super::entry::Entry;
 use super::interests::ReaderId;
-use super::mirror::{Mirror, Reader, StaleSession};
+use super::mirror::reading::Reader;
+use super::mirror::{Mirror, StaleSession};
+use super::recent::{MAX_RECENT_BYTES, RecentEntries};
+use super::standing::Standing;
 use super::state::{Answer, State};
 use super::store::Store;
 use crate::identity::{Topic, TopicFilter};
 use crate::time::{Millis, Time};
-
-/// The bytes of the entries that were last read or written. Above it, the oldest are evicted.
-const MAX_RECENT_BYTES: u64 = 4 << 20;
-
-/// How many of its own replaces a client remembers.
-const MAX_CUTOFFS: usize = 16;
 
 /// Names a mirror of a view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,9 +26,7 @@ pub struct MirrorId(u64);
 /// A client's mirrors, and the entries that it has last read or written.
 #[derive(Debug, Default)]
 pub struct View {
-    recent: Store,
-    /// The last prefixes that the client has replaced. Each counts while it is in `recent`, and so are its values.
-    cutoffs: VecDeque<Entry>,
+    recent: RecentEntries,
     pub(super) clock: ClientClock,
     mirrors: BTreeMap<MirrorId, Mirror>,
     last_mirror: MirrorId,
@@ -49,7 +46,7 @@ impl View {
         self.mirrors.remove(&id);
     }
 
-    /// A mirror.
+    /// The mirror with this id.
     pub fn mirror(&mut self, id: MirrorId) -> Option<&mut Mirror> {
         self.mirrors.get_mut(&id)
     }
@@ -98,92 +95,84 @@ impl View {
         self.mirrored_bytes() <= max_bytes / 2 && self.mirrors.get(&id).is_some_and(Mirror::takes_reads)
     }
 
-    /// Keeps all mirrors within `max_bytes` after one has grown. Above half of that, what only reads have brought in leaves,
-    /// first from the mirror that was used least recently. Above all of it, the watches of the mirror that has grown end.
+    /// Keeps all mirrors within `max_bytes` after one has grown.
+    ///
+    /// Above half of that, unwatched interests are evicted, first from the mirror that was used least recently. Above
+    /// all of it, the watches of the mirror that has grown end.
     pub fn make_room(&mut self, grown: MirrorId, max_bytes: u64, now: Millis) {
-        loop {
-            let excess = self.mirrored_bytes().saturating_sub(max_bytes / 2);
-            let candidates = self.mirrors.values_mut().filter(|mirror| excess > 0 && mirror.has_unwatched());
+        while let Some(excess) = self.bytes_above(max_bytes / 2) {
+            let candidates = self.mirrors.values_mut().filter(|mirror| mirror.has_unwatched());
             let Some(mirror) = candidates.min_by_key(|mirror| mirror.used_at()) else { break };
             mirror.evict_reads(excess, now);
         }
-        let excess = self.mirrored_bytes().saturating_sub(max_bytes);
-        if let Some(mirror) = self.mirrors.get_mut(&grown).filter(|_| excess > 0) {
+        if let Some(excess) = self.bytes_above(max_bytes)
+            && let Some(mirror) = self.mirrors.get_mut(&grown)
+        {
             mirror.end_watches(excess);
         }
     }
 
+    /// By how many bytes the mirrors exceed a limit, if they do.
+    fn bytes_above(&self, max_bytes: u64) -> Option<u64> {
+        let bytes = self.mirrored_bytes();
+        (bytes > max_bytes).then(|| bytes - max_bytes)
+    }
+
+    /// Everything that the client knows: the recent entries, and each mirror.
     fn stores(&self) -> impl Iterator<Item = &Store> {
-        std::iter::once(&self.recent).chain(self.mirrors.values().map(Mirror::store))
+        std::iter::once(self.recent.store()).chain(self.mirrors.values().map(Mirror::store))
+    }
+
+    /// The newest entry of a key that the client knows.
+    fn newest(&self, key: &str) -> Option<&Entry> {
+        let known = self.stores().filter_map(|store| store.get(key.as_bytes()));
+        known.reduce(|newest, entry| if entry.supersedes(newest) { entry } else { newest })
     }
 
     /// The lowest clock for the next write of a key.
     pub(super) fn lowest_clock(&self, key: &str, time: Time) -> u64 {
-        let known = self.stores().filter_map(|store| store.get(key.as_bytes())).map(|entry| entry.version().clock);
-        self.clock.lowest(key, known.max().unwrap_or(0), time)
+        let known_clock = self.newest(key).map_or(0, |entry| entry.version().clock);
+        self.clock.lowest(key, known_clock, time)
     }
 
     /// Takes an entry that the client has read.
     fn learn(&mut self, entry: &Entry) {
-        self.remember(entry);
+        self.recent.add_read(entry);
         self.share(entry, None);
     }
 
-    fn remember(&mut self, entry: &Entry) {
-        if self.recent.merge(entry) {
-            self.evict();
-        }
-    }
-
-    fn evict(&mut self) {
-        while self.recent.bytes() > MAX_RECENT_BYTES {
-            let oldest = self.recent.iter().next().cloned();
-            oldest.and_then(|oldest| self.recent.remove(oldest.key_bytes()));
-        }
-    }
-
-    /// Takes what the client has written, and returns the first entry. With a `cutoff`, that has deleted the other keys of
-    /// a prefix.
+    /// Takes the entries that the client has written, and returns the first one. A replace also has a `cutoff`.
     pub(super) fn learn_write(&mut self, entries: impl Iterator<Item = Entry>, cutoff: Option<Entry>) -> Option<Entry> {
-        let mut first = None;
         if let Some(cutoff) = &cutoff {
-            self.recent.merge(cutoff);
-            self.cutoffs.truncate(MAX_CUTOFFS - 1);
-            self.cutoffs.push_front(cutoff.clone());
+            self.recent.add_cutoff(cutoff);
         }
+        let mut first = None;
         for entry in entries {
-            // It moves to the end in any case, so that it is evicted after its cutoff.
-            let newer = self.recent.get(entry.key_bytes()).filter(|known| !entry.supersedes(known));
-            self.recent.insert(newer.unwrap_or(&entry).clone());
-            self.evict();
+            self.recent.add_written(&entry);
             self.share(&entry, None);
             first.get_or_insert(entry);
         }
-        if let Some(cutoff) = &cutoff
-            && let Ok(prefix) = cutoff.key().parse()
-        {
-            let known = self.stores().flat_map(|store| store.matching(&prefix));
-            let tombstones: Vec<Entry> = known.filter_map(|entry| entry.cut_off_by(cutoff)).collect();
-            for tombstone in &tombstones {
-                self.learn(tombstone);
-            }
+        if let Some(cutoff) = &cutoff {
+            self.delete_cut_off(cutoff);
         }
         first
     }
 
-    /// What the client knows that is newer than an entry of a daemon.
-    fn newer_than(&self, entry: &Entry) -> Option<Entry> {
-        if let Some(recent) = self.recent.get(entry.key_bytes()).filter(|recent| recent.supersedes(entry)) {
-            return Some(recent.clone());
+    /// Deletes the known keys that the client's own replace has left out.
+    fn delete_cut_off(&mut self, cutoff: &Entry) {
+        let Ok(prefix) = cutoff.key().parse() else { return };
+        let known = self.stores().flat_map(|store| store.matching(&prefix));
+        let tombstones: Vec<Entry> = known.filter_map(|entry| entry.cut_off_by(cutoff)).collect();
+        for tombstone in &tombstones {
+            self.learn(tombstone);
         }
-        let mut cutoffs = self.cutoffs.iter().filter(|cutoff| self.recent.get(cutoff.key_bytes()) == Some(cutoff));
-        cutoffs.find_map(|cutoff| entry.cut_off_by(cutoff))
     }
 
-    fn share(&mut self, entry: &Entry, except: Option<MirrorId>) {
+    /// Passes an entry to the client's clock, and to each mirror except the one that it came from.
+    fn share(&mut self, entry: &Entry, from: Option<MirrorId>) {
         self.clock.handle_seen(entry.version().clock);
         for (id, mirror) in &mut self.mirrors {
-            if Some(*id) != except {
+            if Some(*id) != from {
                 mirror.learn(entry);
             }
         }
@@ -194,34 +183,37 @@ impl View {
     /// # Errors
     /// It has come too late, and is ignored.
     pub fn handle_update(&mut self, id: MirrorId, mut update: Update, time: Time) -> Result<(), StaleSession> {
-        self.mirrors.get_mut(&id).map_or(Ok(()), |mirror| mirror.hear(time.now))?;
-        let Some(mirror) = self.mirrors.get(&id) else { return Ok(()) };
+        let Some(mirror) = self.mirrors.get_mut(&id) else { return Ok(()) };
+        mirror.handle_frame(time.now)?;
         update.entries.retain(|entry| entry.is_mark() || mirror.wants(entry));
-        // A long listing would evict everything else that the client remembers.
-        let is_remembered = mirror.is_drained() || mirror.store().bytes() < MAX_RECENT_BYTES / 4;
-        let known = mirror.begun_by(&update).map(|(keys, standing)| self.known_elsewhere(id, keys, standing, time));
+        // A long listing would evict everything else from the recent entries.
+        let is_long_listing = !mirror.is_drained() && mirror.store().bytes() >= MAX_RECENT_BYTES / 4;
+        let known = self.known_elsewhere(id, &update, time);
         for entry in update.entries.iter_mut().filter(|entry| !entry.is_mark()) {
-            if let Some(newer) = self.newer_than(entry) {
+            if let Some(newer) = self.recent.newer_than(entry) {
                 *entry = newer;
             }
-            if is_remembered {
-                self.remember(entry);
+            if !is_long_listing {
+                self.recent.add_read(entry);
             }
             self.share(entry, Some(id));
         }
         if let Some(mirror) = self.mirrors.get_mut(&id) {
-            mirror.handle_update(update, &known.unwrap_or_default(), time);
+            mirror.handle_update(update, &known, time);
         }
         Ok(())
     }
 
-    /// What the client knows of these keys outside of one mirror, as far as that holds even if a daemon lacks it.
-    fn known_elsewhere(&self, id: MirrorId, keys: &[TopicFilter], standing: &Standing, time: Time) -> Vec<Entry> {
-        let others = self.mirrors.iter().filter(|(other, _)| **other != id).map(|(_, mirror)| mirror.store());
+    /// What the client knows outside of a mirror about the interests whose entries begin with this update. The mirror
+    /// starts with that, so that it shows nothing older than the client has already seen.
+    fn known_elsewhere(&self, id: MirrorId, update: &Update, time: Time) -> Vec<Entry> {
         let mut known = Vec::new();
-        for store in std::iter::once(&self.recent).chain(others) {
-            let matching = keys.iter().flat_map(|filter| store.matching(filter));
-            known.extend(matching.filter(|entry| is_to_come(entry, standing, time)).cloned());
+        let Some(mirror) = self.mirrors.get(&id) else { return known };
+        let Some(standing) = update.standing.as_ref().or(mirror.session_standing()) else { return known };
+        let others = self.mirrors.iter().filter(|(other, _)| **other != id).map(|(_, other)| other.store());
+        for store in std::iter::once(self.recent.store()).chain(others) {
+            let matching = mirror.interests_begun_by(update).iter().flat_map(|filter| store.matching(filter));
+            known.extend(matching.filter(|entry| holds_without_daemon(entry, standing, time)).cloned());
         }
         known
     }
@@ -230,9 +222,9 @@ impl View {
     pub fn get(&mut self, id: MirrorId, key: &Topic, time: Time) -> Option<Answer> {
         let mirror = self.mirrors.get_mut(&id)?;
         let answer = mirror.get(&key.into(), time)?;
-        // The key may leave the mirror, and the next read go to a daemon that is behind.
-        if let Some(entry) = mirror.store().get(key.as_str().as_bytes()).cloned() {
-            self.remember(&entry);
+        // The key may be evicted from the mirror, and the next read may then go to a daemon that is behind.
+        if let Some(entry) = mirror.store().get(key.as_str().as_bytes()) {
+            self.recent.add_read(entry);
         }
         Some(answer)
     }
@@ -240,24 +232,25 @@ impl View {
     /// Handles a daemon's answer to a read. None if that lacks the daemon's standing.
     pub fn handle_read(&mut self, key: &Topic, answer: &Update, time: Time) -> Option<Answer> {
         let standing = answer.standing.as_ref()?;
-        if let Some(sent) = answer.entries.first() {
-            self.learn(&self.newer_than(sent).unwrap_or_else(|| sent.clone()));
+        let sent = answer.entries.first();
+        if let Some(sent) = sent {
+            let newest = self.recent.newer_than(sent).unwrap_or_else(|| sent.clone());
+            self.learn(&newest);
         }
-        let known = self.stores().filter_map(|store| store.get(key.as_str().as_bytes()));
-        let newest = known.reduce(|newest, entry| if entry.supersedes(newest) { entry } else { newest });
-        let is_valid = |entry: &&Entry| match answer.entries.first() {
-            Some(sent) => sent.version() == entry.version() || entry.stamp().at_ms > time.unix_ms,
-            None => is_to_come(entry, standing, time),
+        let is_shown = |value: &Entry| match sent {
+            // The daemon decides when its own version has expired, and this machine's clock only for a newer one.
+            Some(sent) => sent.version() == value.version() || !value.has_expired(time.unix_ms),
+            None => holds_without_daemon(value, standing, time),
         };
-        let value = newest.filter(is_valid).filter(|entry| !entry.is_tombstone()).cloned();
-        Some(Answer { values: Vec::from_iter(value), state: State::from(standing), has_source: standing.has_source() })
+        let value = self.newest(key.as_str()).filter(|entry| !entry.is_tombstone() && is_shown(entry));
+        let values = Vec::from_iter(value.cloned());
+        Some(Answer { values, state: State::from(standing), has_source: standing.has_source() })
     }
 }
 
-/// Whether an entry that the client knows still holds, even if a daemon lacks it.
-fn is_to_come(entry: &Entry, standing: &Standing, time: Time) -> bool {
-    let is_over = !entry.is_tombstone() && entry.stamp().at_ms <= time.unix_ms;
-    !is_over && standing.may_expect(entry)
+/// Whether an entry that the client knows still holds, even if the daemon with this standing lacks it.
+fn holds_without_daemon(entry: &Entry, standing: &Standing, time: Time) -> bool {
+    !entry.has_expired(time.unix_ms) && standing.may_be_on_its_way(entry)
 }
 
 #[cfg(test)]

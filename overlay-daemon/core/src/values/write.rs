@@ -1,19 +1,20 @@
-//! A client's side of one write, through all its attempts. The first clock with which a daemon may have stored it is the only
-//! one that it ever uses: see `versioning`.
+//! A client's side of one write, through all its attempts.
 //!
-//! For each attempt, send [`Write::start`], [`Write::batches`] and [`Write::commit`]. Then pass on what the daemon answers,
-//! or call [`Write::handle_no_answer`].
+//! An attempt without an answer may still be stored later. So once a daemon may have stored the write with some clock,
+//! every further attempt carries that same clock. `versioning` explains why that is enough.
+//!
+//! For each attempt, send [`Write::start`], [`Write::batches`] and [`Write::commit`]. Then pass on what the daemon
+//! answers, or call [`Write::handle_no_answer`].
 
 use std::borrow::Borrow;
 
 use bytes::Bytes;
 
-use super::client_record::{Request, Scope, stamps};
+use super::client_record::{Request, Scope};
 use super::drafts::Drafts;
 use super::entry::{Entry, Version};
-use super::replica::NO_REPLACE;
 use super::view::View;
-use super::write_record::{Accepted, Commit, Intent, Offer, Tagger};
+use super::write_record::{Accepted, Commit, Intent, NO_REPLACE, Offer, Tagger, decode_stamps};
 use crate::identity::TopicFilter;
 use crate::record::COMMITS_SINCE;
 use crate::time::{Millis, Time};
@@ -30,10 +31,11 @@ pub enum WriteId {
 /// Why a write can't go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// Another daemon may know more.
+    /// The daemon is too old for a replace. Another one may be newer.
     #[error("{}", NO_REPLACE.message)]
     OlderDaemon,
-    /// It must not get another version, since it may have taken effect with this one.
+    /// The daemon refuses the write's version. The write must not get another one, since it may have taken effect with
+    /// this.
     #[error("the daemon no longer accepts the version with which it was first sent")]
     TooOld,
     /// The daemon has broken the protocol.
@@ -66,7 +68,7 @@ pub struct Write<D> {
     attempt: Attempt,
 }
 
-/// The version for a replace has a checksum for its tag, so that no other version is taken for one.
+/// The version that a source gets for a replace. Its tag is a checksum, so that no other version is mistaken for one.
 fn replace_version(prefix: &TopicFilter, clock: u64) -> Version {
     let mut tagger = Tagger::new(clock);
     tagger.add_text(prefix.as_str());
@@ -93,11 +95,14 @@ impl<D: Borrow<Drafts>> Write<D> {
         Self { id, scope, drafts, ttl_ms, clock: None, is_unconfirmed: false, attempt: Attempt::Sending }
     }
 
-    /// None unless [`handle_begun`] has given this version for this prefix.
+    /// A replace. None unless [`handle_begun`] has given this version for this prefix.
     #[must_use]
     pub fn replace(prefix: &TopicFilter, version: Version, drafts: D, ttl_ms: Option<u64>) -> Option<Self> {
+        if version != replace_version(prefix, version.clock) {
+            return None;
+        }
         let write = Self::new(WriteId::Idempotent(version.tag), Scope::Replace(prefix.clone()), drafts, ttl_ms);
-        (version == replace_version(prefix, version.clock)).then_some(Self { clock: Some(version.clock), ..write })
+        Some(Self { clock: Some(version.clock), ..write })
     }
 
     /// Whether an attempt without an answer may have taken effect, or still may.
@@ -137,27 +142,30 @@ impl<D: Borrow<Drafts>> Write<D> {
             return Bytes::new();
         }
         if let Some(clock) = self.clock {
-            return self.send(Commit { intent: Intent::Insist, clock }, view, time);
+            return self.begin_commit(Commit { intent: Intent::Insist, clock }, view, time);
         }
         let lowest = view.lowest_clock(&self.subject(), time);
-        // Only a daemon can tell whether the write has a clock already.
+        // A write that may have been sent before has to ask, since only a daemon can tell whether it has a clock
+        // already.
         let is_new = matches!(self.id, WriteId::Random(_)) && !self.is_unconfirmed;
-        let commit = match view.clock.now(time).filter(|_| is_new) {
-            Some(now) => Commit { intent: Intent::Propose, clock: now.max(lowest) },
-            None => Commit { intent: Intent::Ask, clock: lowest },
+        let commit = match view.clock.now(time) {
+            Some(now) if is_new => Commit { intent: Intent::Propose, clock: now.max(lowest) },
+            Some(_) | None => Commit { intent: Intent::Ask, clock: lowest },
         };
-        self.send(commit, view, time)
+        self.begin_commit(commit, view, time)
     }
 
-    /// The prefix or the first key.
+    /// The name under which the client's clock remembers this write: its prefix, or its first key.
     fn subject(&self) -> String {
-        match self.scope.prefix() {
-            Some(prefix) => prefix.as_str().to_owned(),
-            None => self.drafts.borrow().iter(None).next().map(|draft| draft.key().to_owned()).unwrap_or_default(),
+        if let Some(prefix) = self.scope.prefix() {
+            return prefix.as_str().to_owned();
         }
+        let first = self.drafts.borrow().iter(None).next();
+        first.map(|draft| draft.key().to_owned()).unwrap_or_default()
     }
 
-    fn send(&mut self, commit: Commit, view: &mut View, time: Time) -> Bytes {
+    /// Records that this commit is being sent, and returns its frame.
+    fn begin_commit(&mut self, commit: Commit, view: &mut View, time: Time) -> Bytes {
         if commit.intent != Intent::Ask {
             view.clock.handle_used(&self.subject(), commit.clock, time);
         }
@@ -182,7 +190,8 @@ impl<D: Borrow<Drafts>> Write<D> {
                 if self.clock.is_some() {
                     return Err(WriteError::TooOld);
                 }
-                Ok(Some(self.send(Commit { intent: Intent::Insist, clock: offer.clock }, view, time)))
+                let commit = Commit { intent: Intent::Insist, clock: offer.clock };
+                Ok(Some(self.begin_commit(commit, view, time)))
             }
         }
     }
@@ -199,38 +208,46 @@ impl<D: Borrow<Drafts>> Write<D> {
     ) -> Result<Option<Entry>, WriteError> {
         match std::mem::replace(&mut self.attempt, Attempt::Sending) {
             Attempt::Sending => Err(WriteError::Malformed),
-            Attempt::Legacy(mut all) => {
-                all.extend_from_slice(payload);
-                if stamps(&all).count() < self.drafts.borrow().len() {
-                    return Err(WriteError::Malformed);
-                }
-                let drafts = self.drafts.borrow().iter(self.ttl_ms);
-                Ok(view.learn_write(drafts.zip(stamps(&all)).map(|(draft, stamp)| draft.stamped(stamp)), None))
+            Attempt::Legacy(mut stamps) => {
+                stamps.extend_from_slice(payload);
+                self.learn_stamps(&stamps, view)
             }
             Attempt::Committed { sent_at, .. } => {
                 let accepted = Accepted::decode(payload).ok_or(WriteError::Malformed)?;
                 view.clock.handle_answer(accepted.now_ms, sent_at, time);
-                let drafts = self.drafts.borrow().iter(self.ttl_ms).enumerate();
-                let mut stamping = accepted.stamping;
-                if matches!(self.scope, Scope::Replace(_)) {
-                    // A replace that was lifted still loses to what was written since this clock.
-                    stamping.first.clock = self.clock.unwrap_or(stamping.first.clock);
-                }
-                let mut entries = drafts.map(|(index, draft)| stamping.entry(index, &draft));
-                if let Some(winners) = accepted.winners {
-                    view.learn_write(winners.into_iter(), None);
-                    return Ok(entries.next());
-                }
-                let cutoff = match &self.scope {
-                    Scope::Keys | Scope::Complete(_) => None,
-                    Scope::Replace(prefix) | Scope::Delete(prefix) => Entry::of_cutoff(prefix, stamping.first.clock),
-                };
-                Ok(view.learn_write(entries, cutoff))
+                Ok(self.learn_accepted(accepted, view))
             }
         }
     }
 
-    /// The attempt has ended without an answer, or with one that says that no peer has confirmed it. Returns whether the
+    /// Tells the view how a daemon of version 0.3 has stored the drafts. Returns the first entry.
+    fn learn_stamps(&self, stamps: &[u8], view: &mut View) -> Result<Option<Entry>, WriteError> {
+        let drafts = self.drafts.borrow();
+        if decode_stamps(stamps).count() < drafts.len() {
+            return Err(WriteError::Malformed);
+        }
+        let entries = drafts.iter(self.ttl_ms).zip(decode_stamps(stamps)).map(|(draft, stamp)| draft.stamped(stamp));
+        Ok(view.learn_write(entries, None))
+    }
+
+    /// Tells the view what a committed write has changed. Returns the first entry.
+    fn learn_accepted(&self, accepted: Accepted, view: &mut View) -> Option<Entry> {
+        let mut stamping = accepted.stamping;
+        if let (Scope::Replace(_), Some(clock)) = (&self.scope, self.clock) {
+            // A replace that was lifted to a later clock still loses to what was written since its own.
+            stamping.first.clock = clock;
+        }
+        let drafts = self.drafts.borrow().iter(self.ttl_ms);
+        let mut entries = drafts.enumerate().map(|(index, draft)| stamping.entry(index, &draft));
+        if let Some(winners) = accepted.winners {
+            view.learn_write(winners.into_iter(), None);
+            return entries.next();
+        }
+        let cutoff = self.scope.replaced_prefix().and_then(|prefix| Entry::of_cutoff(prefix, stamping.first.clock));
+        view.learn_write(entries, cutoff)
+    }
+
+    /// Ends an attempt that has no answer, or whose answer says that no peer has confirmed it. Returns whether the
     /// write may be repeated.
     pub fn handle_no_answer(&mut self) -> bool {
         match std::mem::replace(&mut self.attempt, Attempt::Sending) {
@@ -241,7 +258,7 @@ impl<D: Borrow<Drafts>> Write<D> {
                 self.clock = Some(commit.clock);
             }
         }
-        // The mesh may have forgotten a key that was set after the source read these, so it must read them again.
+        // A fill is not repeated. The mesh may have forgotten a key that was set since, so its source must read again.
         !matches!(self.scope, Scope::Complete(_))
     }
 }

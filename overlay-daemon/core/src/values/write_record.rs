@@ -1,9 +1,22 @@
-//! What a client and a daemon say to each other in a write, beside its batches. `docs/client-protocol.md` has the bytes.
+//! The frames in which a client and a daemon agree on the clock of a write. `docs/client-protocol.md` has the bytes.
+//!
+//! After its batches, the client sends a [`Commit`]. The daemon either stores the write and answers with [`Accepted`],
+//! or sends an [`Offer`] of another clock, with which the client commits again.
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::entry::{Entry, STAMP_BYTES, Version};
+use super::entry::{Entry, STAMP_BYTES, Stamp, Version};
 use super::wire::{Batch, pack, unpack};
+use crate::status::Rejection;
+
+/// Daemons answer this while their mesh has an older daemon. A client says the same if its own daemon is that one.
+pub(super) const NO_REPLACE: Rejection =
+    Rejection::unavailable("a prefix can be replaced or deleted once every daemon has version 0.4: finish the upgrade");
+
+/// Reads the stamps with which a daemon answers a write of version 0.3.
+pub(super) fn decode_stamps(payload: &[u8]) -> impl Iterator<Item = Stamp> {
+    payload.chunks_exact(STAMP_BYTES).map(Stamp::decode)
+}
 
 /// What a client wants to happen with the entries that it has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +37,7 @@ pub(super) struct Commit {
 }
 
 impl Commit {
-    /// It begins as a batch with an entry of no bytes would.
+    /// It begins with four zeros. No batch does, since that would be the length of an empty entry.
     pub(super) fn encode(self) -> Bytes {
         let mut bytes = vec![0, 0, 0, 0, self.intent as u8];
         bytes.put_u64(self.clock);
@@ -56,13 +69,14 @@ impl Offer {
     }
 }
 
-/// How the entries of a write are stored. The daemon and the client both make them from this.
+/// Turns the drafts of a write into entries. The client gets it too, and so knows the entries without being sent them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamping {
     /// The version of the first entry. The tag of each further one is one higher, so the last of two equal keys wins.
     pub(super) first: Version,
-    /// When the lifetimes begin, and the lifetime of an entry that has none of its own.
+    /// When the lifetimes begin.
     pub(super) start_ms: u64,
+    /// The lifetime of a draft that has none of its own.
     pub(super) max_ttl_ms: u64,
 }
 
@@ -82,8 +96,10 @@ pub(super) struct Accepted {
     pub(super) stamping: Stamping,
     /// The time of the mesh.
     pub(super) now_ms: u64,
-    /// Not None if a replace or a purge has passed the write's clock. Its entries may then have lost without leaving a trace,
-    /// so its client shows these to its readers instead: what the daemon has for the write's keys, as far as one batch goes.
+    /// What the daemon has for the keys of the write, as far as one batch takes it.
+    ///
+    /// Present if a replace or a purge has passed the write's clock. The write's entries may then have lost without
+    /// leaving a trace, so the client shows these to its readers instead.
     pub(super) winners: Option<Vec<Entry>>,
 }
 
@@ -100,18 +116,20 @@ impl Accepted {
     }
 
     pub(super) fn decode(mut payload: &[u8]) -> Option<Self> {
-        let mut number = || payload.try_get_u64().ok();
-        let first = Version { clock: number()?, tag: number()? };
-        let stamping = Stamping { first, start_ms: number()?, max_ttl_ms: number()? };
-        let now_ms = number()?;
+        let clock = payload.try_get_u64().ok()?;
+        let tag = payload.try_get_u64().ok()?;
+        let start_ms = payload.try_get_u64().ok()?;
+        let max_ttl_ms = payload.try_get_u64().ok()?;
+        let now_ms = payload.try_get_u64().ok()?;
+        let stamping = Stamping { first: Version { clock, tag }, start_ms, max_ttl_ms };
         let [is_overtaken] = unpack(&mut payload)?;
         let winners = if is_overtaken { Some(Batch::decode(payload)?) } else { None };
         Some(Self { stamping, now_ms, winners })
     }
 }
 
-/// Makes the first tag of a write from its id and all that it writes. For one entry, it is the tag that a daemon of version
-/// 0.3 gives it.
+/// Hashes the id and the drafts of a write into the tag of its first entry. For a write of one entry, the result is the
+/// tag that a daemon of version 0.3 gives it.
 #[derive(Debug)]
 pub(super) struct Tagger(Box<blake3::Hasher>);
 
@@ -123,7 +141,7 @@ impl Tagger {
     }
 
     pub(super) fn add(&mut self, draft: &Entry) {
-        // The last part of the stamp is the lifetime.
+        // A draft has no version yet. The last 8 bytes of its stamp are its lifetime.
         self.0.update(&draft.encoded()[STAMP_BYTES - 8..]);
     }
 
@@ -132,6 +150,7 @@ impl Tagger {
     }
 
     pub(super) fn tag(&self) -> u64 {
-        self.0.finalize().as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes)
+        let hash = self.0.finalize();
+        hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes)
     }
 }

@@ -1,44 +1,39 @@
-//! The stream of a client that writes. Its entries are collected, get their version, and are stored together. The answer
-//! comes once a peer has them all.
+//! The daemon's side of one write, from its START to its last answer.
 //!
-//! A client of version 0.3 sends no commit. Each of its entries is stored as it comes, with a clock that the daemon chooses.
+//! A write must be stored as a whole, and may be answered only when a second daemon has it. So a writer collects the
+//! client's batches, stores them when the commit comes, and then waits for a peer's confirmation. If the write needs a
+//! purge first, it waits for that in between. Clients of version 0.3 send no commit: see `legacy_write`.
 
 use bytes::Bytes;
 
 use super::capacity::{self, Usage};
 use super::client_record::Scope;
-use super::clock::TOLERANCE_MS;
-use super::entry::{Entry, Kind, MAX_CONTENT_BYTES, Version};
-use super::notes::{Note, PrefixClocks};
-use super::purge::Watermark;
+use super::commit::{self, Committed};
+use super::entry::{Entry, MAX_CONTENT_BYTES};
+use super::legacy_write::{self, LegacyWrite};
 use super::replica::Replica;
-use super::reports;
-use super::stage::{Clocks, Stage};
-use super::table::Rules;
-use super::versioning::{Decision, OUTDATED, Versioning};
+use super::stage::StagedWrite;
+use super::table::TableContext;
 use super::wire::Batch;
-use super::write_record::{Accepted, Commit, Offer, Stamping};
+use super::write_record::{Accepted, Commit};
+use super::write_rights::{MALFORMED, WriteRights};
+use super::{admission, purging, reports};
 use crate::counts::Serial;
 use crate::gossip::CONFIRM_MS;
-use crate::grant::{Action, Grant};
-use crate::identity::{TenantId, TopicFilter};
 use crate::status::{Refusal, Rejection, Status};
 use crate::time::Millis;
 
-/// Stamps wait for the last answer, unless there are more bytes of them than this.
-const MAX_STAMP_BYTES: usize = 4_096;
 /// How long a write waits for a purge. Together with [`CONFIRM_MS`], that is less than a client waits for its answer.
 const PURGE_WAIT_MS: u64 = 1_000;
 /// A client that sends nothing for this long loses what it has not committed.
 const STALL_MS: u64 = 60_000;
+/// A write with more bytes than this has to yield to larger ones when memory is short.
+const LARGE_WRITE_BYTES: u64 = 2 * MAX_CONTENT_BYTES as u64;
 
-const MALFORMED: Rejection = Rejection::new(Status::BadRequest, "the frame is no batch of values and deletions");
 const NO_SOURCE: Rejection =
     Rejection::new(Status::BadRequest, "only a prefix in values.sources can be marked as complete");
-const OUTSIDE: Rejection = Rejection::new(Status::BadRequest, "a key is outside the prefix that is to be complete");
-const OUTSIDE_REPLACE: Rejection = Rejection::new(Status::BadRequest, "a key is outside the prefix that is replaced");
-const TOO_LONG: Rejection = Rejection::new(Status::BadRequest, "the lifetime is too long");
-/// This is no 503, since the same keys must not be sent again: the mesh may have lost one that was set after they were read.
+/// This is no 503, since the client must not send the same keys again. The mesh may have lost a key that was set after
+/// the source read them.
 const INTERRUPTED: Rejection = Rejection::new(
     Status::BadRequest,
     "the prefix became unknown again while it was being filled: read the source once more, and fill with that",
@@ -46,11 +41,6 @@ const INTERRUPTED: Rejection = Rejection::new(
 const STALLED: Rejection = Rejection::unavailable("the client has not gone on with its write for a minute");
 const BUSY: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "other large writes take the daemon's memory for now", 500);
-const TOO_MANY_PREFIXES: Rejection = Rejection::retry_after(
-    Status::QuotaExhausted,
-    "1,024 prefixes were replaced or deleted while a daemon is missing, and further ones must wait until it is back",
-    30_000,
-);
 const PURGING: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "the daemons are still agreeing to purge tombstones for room", 200);
 /// The client takes a 503 with these words for a write that may have taken effect.
@@ -58,69 +48,80 @@ pub const UNCONFIRMED: Rejection = Rejection::unavailable("no peer has confirmed
 
 /// What a client has asked for in its START.
 #[derive(Debug)]
-pub(super) struct Opening {
+pub(super) struct WriteStart {
     pub(super) id: u64,
     pub(super) scope: Scope,
-    pub(super) protocol: Protocol,
+    pub(super) protocol: WriteProtocol,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(super) enum WriteProtocol {
     /// The daemon chooses the clock, as in version 0.3.
     Legacy,
-    /// The client commits.
-    Committed { needs_receipt: bool },
+    /// The client commits with a clock that it knows.
+    Commit { needs_receipt: bool },
 }
 
 /// What the engine must do for a writer.
 #[derive(Debug)]
-pub(super) enum Effect {
-    /// A further answer.
+pub(super) enum WriterEffect {
+    /// Send this answer, which is not the last.
     Send(Bytes),
-    /// So many keys were written, and these stamps are due.
+    /// Count this many written keys, and send the stamps if there are any.
     Stored {
         keys: u64,
         stamps: Option<Bytes>,
     },
-    /// The write goes on once the engine has purged tombstones that take this much.
-    Lacks(Usage),
-    /// The write is larger than everything that a daemon may hold.
-    Exceeds(Usage),
+    /// Purge tombstones that take this much. The write goes on afterwards.
+    NeedsRoom(Usage),
+    /// Refuse the write, which exceeds the daemon's whole memory for values by this much.
+    TooLarge(Usage),
     None,
+}
+
+/// The last answer to a write.
+#[derive(Debug)]
+pub(super) enum WriteResult {
+    Confirmed { write: Serial, answer: Bytes },
+    Unconfirmed,
 }
 
 #[derive(Debug)]
 enum Phase {
     Receiving {
-        until: Millis,
+        deadline: Millis,
     },
     /// The commit is decided again when the purge has ended.
-    Purging {
+    AwaitingPurge {
         commit: Commit,
-        until: Millis,
+        deadline: Millis,
     },
-    /// A peer must confirm everything up to `position`.
-    Confirming {
+    /// The write is stored, and a peer must acknowledge the total position `position`.
+    AwaitingConfirmation {
         write: Serial,
         position: u64,
-        until: Millis,
+        answer: LastAnswer,
+        deadline: Millis,
     },
+}
+
+#[derive(Clone, Debug)]
+enum LastAnswer {
+    Accepted(Accepted),
+    LegacyStamps(Bytes),
 }
 
 #[derive(Debug)]
 pub(super) struct Writer {
-    grant: Grant,
-    tenant: TenantId,
-    id: u64,
-    protocol: Protocol,
-    stage: Stage,
+    rights: WriteRights,
+    staged: StagedWrite,
+    protocol: WriteProtocol,
+    /// It stays empty unless the protocol is [`WriteProtocol::Legacy`].
+    legacy: LegacyWrite,
     phase: Phase,
-    /// The stamps that the client has not been sent yet, or how its committed entries were stored.
-    stamps: Vec<u8>,
-    accepted: Option<Accepted>,
 }
 
-/// Until when the keys of a prefix are stale: those that a fill leaves out are then deleted.
+/// For a fill, the time until which the keys of its prefix are stale. It is 0 for any other write.
 fn stale_ms(scope: &Scope, replica: &Replica) -> u64 {
     match scope {
         Scope::Complete(source) => replica.table.fill(source).stale_ms(),
@@ -130,76 +131,63 @@ fn stale_ms(scope: &Scope, replica: &Replica) -> u64 {
 
 impl Writer {
     pub(super) fn open(
-        opening: Opening,
-        grant: Grant,
-        tenant: TenantId,
+        start: WriteStart,
+        rights: WriteRights,
         replica: &Replica,
-        rules: Rules<'_>,
+        cx: TableContext<'_>,
         now: Millis,
     ) -> Result<Self, Rejection> {
-        let Opening { id, scope, protocol } = opening;
-        if matches!(&scope, Scope::Complete(prefix) if !rules.limits.sources.contains(prefix)) {
+        let WriteStart { id, scope, protocol } = start;
+        if let Scope::Complete(prefix) = &scope
+            && !cx.limits.sources.contains(prefix)
+        {
             return Err(NO_SOURCE);
         }
-        replica.admit_write(&scope)?;
+        admission::admit_write(replica, &scope)?;
         let stale_ms = stale_ms(&scope, replica);
-        let needs_receipt = protocol == Protocol::Committed { needs_receipt: true };
-        let stage = Stage::new(id, scope, stale_ms, needs_receipt);
-        let phase = Phase::Receiving { until: now.after(STALL_MS) };
-        Ok(Self { grant, tenant, id, protocol, stage, phase, stamps: Vec::new(), accepted: None })
+        let mut staged = StagedWrite::new(id, scope, stale_ms);
+        if let WriteProtocol::Commit { needs_receipt } = protocol {
+            staged.needs_receipt = needs_receipt;
+        }
+        let phase = Phase::Receiving { deadline: now.after(STALL_MS) };
+        Ok(Self { rights, staged, protocol, legacy: LegacyWrite::new(id), phase })
     }
 
     /// The bytes of the entries that it has received and not stored.
     pub(super) fn staged_bytes(&self) -> u64 {
-        self.stage.usage().memory()
+        self.staged.usage().memory()
     }
 
-    /// Handles a frame of the client. All writers of the daemon have `all_staged` bytes.
+    /// Handles a frame of the client. `all_staged_bytes` is the sum over all writers of the daemon, with this one.
     pub(super) fn handle_frame(
         &mut self,
         payload: &[u8],
-        all_staged: u64,
+        all_staged_bytes: u64,
         replica: &mut Replica,
-        rules: Rules<'_>,
+        cx: TableContext<'_>,
         now: Millis,
-    ) -> Result<Effect, Refusal> {
-        if !matches!(self.phase, Phase::Receiving { .. }) {
-            return Err(MALFORMED.into());
+    ) -> Result<WriterEffect, Refusal> {
+        let Phase::Receiving { deadline } = &mut self.phase else { return Err(MALFORMED.into()) };
+        *deadline = now.after(STALL_MS);
+        if self.protocol == WriteProtocol::Legacy {
+            return if payload.is_empty() {
+                self.finish_legacy(replica, cx, now)
+            } else {
+                self.store_legacy_batch(payload, replica, cx)
+            };
         }
-        self.phase = Phase::Receiving { until: now.after(STALL_MS) };
-        match (self.protocol, Commit::decode(payload)) {
-            (Protocol::Legacy, _) if payload.is_empty() => self.end_legacy(replica, rules, now),
-            (Protocol::Legacy, _) => self.store_batch(payload, replica, rules),
-            (Protocol::Committed { .. }, Some(commit)) => {
-                self.commit(commit, now.after(PURGE_WAIT_MS), replica, rules, now)
-            }
-            (Protocol::Committed { .. }, None) => self.stage_batch(payload, all_staged, replica, rules),
+        match Commit::decode(payload) {
+            Some(commit) => self.commit(commit, now.after(PURGE_WAIT_MS), replica, cx, now),
+            None => self.stage_batch(payload, all_staged_bytes, replica, cx),
         }
     }
 
-    /// Reads a batch, of which the client may write every entry.
-    fn check_batch(&self, payload: &[u8], replica: &Replica, rules: Rules<'_>) -> Result<Vec<Entry>, Refusal> {
+    /// Decodes a batch, and checks that the client may write each of its entries now.
+    fn read_batch(&self, payload: &[u8], replica: &Replica, cx: TableContext<'_>) -> Result<Vec<Entry>, Refusal> {
         let drafts = Batch::decode(payload).filter(|drafts| !drafts.is_empty()).ok_or(MALFORMED)?;
-        replica.admit_write(&self.stage.scope)?;
+        admission::admit_write(replica, &self.staged.scope)?;
         for draft in &drafts {
-            let is_allowed = !draft.is_mark() && matches!(draft.kind(), Kind::Bytes | Kind::Object | Kind::Deleted);
-            let key: TopicFilter = draft.key().parse().ok().filter(|_| is_allowed).ok_or(MALFORMED)?;
-            self.grant.permit(Action::Write(&key), self.tenant).map_err(|no| Refusal(no, format!(": {key}")))?;
-            reports::check_size(draft)?;
-            match &self.stage.scope {
-                Scope::Complete(prefix) if !prefix.covers(&key) => return Err(Refusal(OUTSIDE, format!(": {key}"))),
-                Scope::Replace(prefix) if !prefix.covers(&key) => {
-                    return Err(Refusal(OUTSIDE_REPLACE, format!(": {key}")));
-                }
-                Scope::Delete(_) => return Err(MALFORMED.into()),
-                Scope::Keys | Scope::Complete(_) | Scope::Replace(_) => {}
-            }
-            if draft.stamp().at_ms > rules.limits.max_ttl_ms {
-                return Err(Refusal(
-                    TOO_LONG,
-                    format!(": values.maxLifetime is {} s", rules.limits.max_ttl_ms / 1_000),
-                ));
-            }
+            self.rights.check(draft, &self.staged.scope, cx.limits)?;
         }
         Ok(drafts)
     }
@@ -207,233 +195,151 @@ impl Writer {
     fn stage_batch(
         &mut self,
         payload: &[u8],
-        all_staged: u64,
+        all_staged_bytes: u64,
         replica: &Replica,
-        rules: Rules<'_>,
-    ) -> Result<Effect, Refusal> {
-        let others = all_staged - self.staged_bytes();
-        for draft in self.check_batch(payload, replica, rules)? {
-            self.stage.push(draft);
+        cx: TableContext<'_>,
+    ) -> Result<WriterEffect, Refusal> {
+        let others_bytes = all_staged_bytes - self.staged_bytes();
+        for draft in self.read_batch(payload, replica, cx)? {
+            self.staged.push(draft);
         }
-        if self.stage.drafts().len() > 1 && self.grant.permit(Action::WriteLarge, self.tenant).is_err() {
+        if self.staged.drafts().len() > 1 && !self.rights.may_write_several_keys() {
             return Err(reports::ONE_AT_A_TIME.into());
         }
+        let own_bytes = self.staged_bytes();
         // A mesh that is above its limits still takes a write that replaces what it has.
-        let max_bytes = rules.limits.memory_bytes.max(replica.table.usage().bytes);
-        if self.staged_bytes() > max_bytes {
-            return Ok(Effect::Exceeds(Usage { bytes: self.staged_bytes() - max_bytes, ..Usage::default() }));
+        let max_bytes = cx.limits.memory_bytes.max(replica.table.usage().bytes);
+        if own_bytes > max_bytes {
+            return Ok(WriterEffect::TooLarge(Usage { bytes: own_bytes - max_bytes, ..Usage::default() }));
         }
-        // Of large writes that don't fit together, the smaller one yields.
-        let is_large = self.staged_bytes() > 2 * MAX_CONTENT_BYTES as u64;
-        if is_large && others > self.staged_bytes() && others + self.staged_bytes() > max_bytes {
+        // If large writes don't fit together, the smaller one yields, so that one of them can finish.
+        let fit_together = own_bytes + others_bytes <= max_bytes;
+        if own_bytes > LARGE_WRITE_BYTES && !fit_together && own_bytes < others_bytes {
             return Err(BUSY.into());
         }
-        Ok(Effect::None)
+        Ok(WriterEffect::None)
     }
 
     fn commit(
         &mut self,
         commit: Commit,
-        until: Millis,
+        purge_deadline: Millis,
         replica: &mut Replica,
-        rules: Rules<'_>,
+        cx: TableContext<'_>,
         now: Millis,
-    ) -> Result<Effect, Refusal> {
-        replica.admit_write(&self.stage.scope)?;
-        self.check_source(replica)?;
-        let versioning = Versioning { table: &replica.table, rules };
-        let decision = versioning.decide(&self.stage, commit)?;
-        let is_overtaken = versioning.is_overtaken(&self.stage, decision);
-        let unsettled = match &self.stage.scope {
-            Scope::Replace(prefix) | Scope::Delete(prefix) => versioning.unsettled_cutoff(prefix),
-            Scope::Keys | Scope::Complete(_) => None,
-        };
-        let stored = match (decision, unsettled) {
-            (Decision::Offer(clock), _) => {
-                self.phase = Phase::Receiving { until: now.after(STALL_MS) };
-                return Ok(Effect::Send(Offer { clock, now_ms: rules.now_ms }.encode()));
+    ) -> Result<WriterEffect, Refusal> {
+        admission::admit_write(replica, &self.staged.scope)?;
+        self.check_fill_is_uninterrupted(replica)?;
+        match commit::carry_out(&self.staged, commit, &self.rights, replica, cx)? {
+            Committed::Offered(offer) => {
+                self.phase = Phase::Receiving { deadline: now.after(STALL_MS) };
+                Ok(WriterEffect::Send(offer.encode()))
             }
-            (Decision::Done(clock), _) => {
-                note_objects(&self.stage, replica);
-                Ok(stamping(&self.stage, Clocks::at(clock), rules))
+            Committed::Stored(accepted) => {
+                let keys = self.staged.drafts().len() as u64;
+                self.await_confirmation(LastAnswer::Accepted(accepted), replica, now);
+                Ok(WriterEffect::Stored { keys, stamps: None })
             }
-            (Decision::Store(clocks), None) => store(&self.stage, clocks, replica, rules).map_err(Effect::Lacks),
-            (Decision::Claim | Decision::Wait, _) if !replica.can_purge() => {
-                return Err(Refusal(OUTDATED, ": tombstones were purged since, and a daemon is missing".to_owned()));
+            Committed::AwaitsPurge => {
+                self.phase = Phase::AwaitingPurge { commit, deadline: purge_deadline };
+                Ok(WriterEffect::None)
             }
-            (_, Some(_)) if !replica.can_purge() => return Err(TOO_MANY_PREFIXES.into()),
-            (_, Some(cutoff)) => {
-                let version_ms = Version::ms_of(cutoff).max(rules.now_ms.saturating_sub(TOLERANCE_MS));
-                replica.request_purge(Watermark { version_ms, ended_ms: 0 }, rules);
-                Err(Effect::None)
-            }
-            (Decision::Claim, None) => {
-                self.claim(commit.clock, replica, rules);
-                Err(Effect::None)
-            }
-            (Decision::Wait, None) => Err(Effect::None),
-        };
-        match stored {
-            Ok(stamping) => {
-                let keys = self.stage.drafts().len() as u64;
-                let winners = is_overtaken.then(|| self.winners(stamping, replica, rules));
-                self.accepted = Some(Accepted { stamping, now_ms: rules.now_ms, winners });
-                self.await_confirmation(replica, now);
-                Ok(Effect::Stored { keys, stamps: None })
-            }
-            Err(meanwhile) => {
-                self.phase = Phase::Purging { commit, until };
-                Ok(meanwhile)
+            Committed::NeedsRoom(shortfall) => {
+                self.phase = Phase::AwaitingPurge { commit, deadline: purge_deadline };
+                Ok(WriterEffect::NeedsRoom(shortfall))
             }
         }
     }
 
-    /// What the keys of an overtaken write have now, as far as the client may read that and one batch takes it.
-    fn winners(&self, stamping: Stamping, replica: &Replica, rules: Rules<'_>) -> Vec<Entry> {
-        let may_read = |key: TopicFilter| self.grant.permit(Action::Read(&key), self.tenant).is_ok();
-        let mut batch = Batch::default();
-        let mut winners = Vec::new();
-        for (index, draft) in self.stage.drafts().iter().enumerate() {
-            let own = stamping.entry(index, draft);
-            let winner = match replica.table.store().get(draft.key_bytes()) {
-                Some(held) if !held.is_tombstone() || !own.supersedes(held) => held.clone(),
-                // Its tombstone was purged, or a replace has deleted it without one.
-                _ => own.ended(Kind::Deleted, rules.now_ms),
-            };
-            if !draft.key().parse().is_ok_and(may_read) {
-                continue;
-            }
-            if !batch.push(&winner) {
-                break;
-            }
-            winners.push(winner);
-        }
-        winners
+    /// Refuses a fill whose prefix has become unknown again since the START.
+    fn check_fill_is_uninterrupted(&self, replica: &Replica) -> Result<(), Rejection> {
+        if stale_ms(&self.staged.scope, replica) > self.staged.stale_ms { Err(INTERRUPTED) } else { Ok(()) }
     }
 
-    fn claim(&self, clock: u64, replica: &mut Replica, rules: Rules<'_>) {
-        let Some(prefix) = self.stage.scope.prefix() else { return };
-        replica
-            .table
-            .add_note(Note::Prefix(prefix.clone(), PrefixClocks { claimed: clock, ..PrefixClocks::default() }), rules);
-        replica.request_purge(Watermark { version_ms: replica.table.fence_ms() + 1, ended_ms: 0 }, rules);
-    }
-
-    fn check_source(&self, replica: &Replica) -> Result<(), Rejection> {
-        if stale_ms(&self.stage.scope, replica) > self.stage.stale_ms { Err(INTERRUPTED) } else { Ok(()) }
-    }
-
-    fn store_batch(&mut self, payload: &[u8], replica: &mut Replica, rules: Rules<'_>) -> Result<Effect, Refusal> {
-        let drafts = self.check_batch(payload, replica, rules)?;
+    fn store_legacy_batch(
+        &mut self,
+        payload: &[u8],
+        replica: &mut Replica,
+        cx: TableContext<'_>,
+    ) -> Result<WriterEffect, Refusal> {
+        let drafts = self.read_batch(payload, replica, cx)?;
         let keys = drafts.len() as u64;
-        for draft in drafts {
-            let mut single = Stage::new(self.id, Scope::Keys, self.stage.stale_ms, false);
-            single.push(draft.clone());
-            match store_legacy(&single, replica, rules) {
-                Ok(stamping) => self.stamps.extend(stamping.entry(0, &draft).stamp().encode()),
-                Err(lack) => return Ok(Effect::Lacks(lack)),
-            }
+        match self.legacy.store_batch(drafts, self.staged.stale_ms, replica, cx) {
+            Ok(()) => Ok(WriterEffect::Stored { keys, stamps: self.legacy.take_overdue_stamps() }),
+            Err(shortfall) => Ok(WriterEffect::NeedsRoom(shortfall)),
         }
-        let stamps = (self.stamps.len() > MAX_STAMP_BYTES).then(|| std::mem::take(&mut self.stamps).into());
-        Ok(Effect::Stored { keys, stamps })
     }
 
-    fn end_legacy(&mut self, replica: &mut Replica, rules: Rules<'_>, now: Millis) -> Result<Effect, Refusal> {
-        self.check_source(replica)?;
-        if self.stage.scope != Scope::Keys
-            && let Err(lack) = store_legacy(&self.stage, replica, rules)
-        {
-            return Ok(Effect::Lacks(lack));
+    fn finish_legacy(
+        &mut self,
+        replica: &mut Replica,
+        cx: TableContext<'_>,
+        now: Millis,
+    ) -> Result<WriterEffect, Refusal> {
+        self.check_fill_is_uninterrupted(replica)?;
+        if let Err(shortfall) = legacy_write::finish(&self.staged, replica, cx) {
+            return Ok(WriterEffect::NeedsRoom(shortfall));
         }
-        self.await_confirmation(replica, now);
-        Ok(Effect::None)
+        let stamps = self.legacy.take_stamps();
+        self.await_confirmation(LastAnswer::LegacyStamps(stamps), replica, now);
+        Ok(WriterEffect::None)
     }
 
-    fn await_confirmation(&mut self, replica: &mut Replica, now: Millis) {
-        self.stage = Stage::new(self.id, Scope::Keys, 0, false);
-        let write = replica.count_write();
-        self.phase =
-            Phase::Confirming { write, position: replica.ask_for_confirmation(), until: now.after(CONFIRM_MS) };
+    fn await_confirmation(&mut self, answer: LastAnswer, replica: &mut Replica, now: Millis) {
+        self.staged.free_drafts();
+        let write = replica.number_write();
+        let position = replica.request_acks();
+        self.phase = Phase::AwaitingConfirmation { write, position, answer, deadline: now.after(CONFIRM_MS) };
     }
 
-    /// The engine has begun the purge that this writer needs.
+    /// Checks that this write can wait for the purge that the engine has begun for it.
     ///
     /// # Errors
-    /// A client of version 0.3 sends on meanwhile, and so must repeat its request.
-    pub(super) fn handle_purging(&self) -> Result<(), Rejection> {
-        if self.protocol == Protocol::Legacy { Err(PURGING) } else { Ok(()) }
+    /// A client of version 0.3 would go on sending meanwhile, so it has to repeat its request instead.
+    pub(super) fn check_can_await_purge(&self) -> Result<(), Rejection> {
+        if self.protocol == WriteProtocol::Legacy { Err(PURGING) } else { Ok(()) }
     }
 
-    pub(super) fn is_purging(&self) -> bool {
-        matches!(self.phase, Phase::Purging { .. })
+    pub(super) fn awaits_purge(&self) -> bool {
+        matches!(self.phase, Phase::AwaitingPurge { .. })
+    }
+
+    pub(super) fn awaits_confirmation(&self) -> bool {
+        matches!(self.phase, Phase::AwaitingConfirmation { .. })
     }
 
     /// Goes on with a write that has waited for a purge.
-    pub(super) fn resume(&mut self, replica: &mut Replica, rules: Rules<'_>, now: Millis) -> Result<Effect, Refusal> {
-        let Phase::Purging { commit, until } = self.phase else { return Ok(Effect::None) };
-        self.commit(commit, until, replica, rules, now)
+    pub(super) fn resume(
+        &mut self,
+        replica: &mut Replica,
+        cx: TableContext<'_>,
+        now: Millis,
+    ) -> Result<WriterEffect, Refusal> {
+        let Phase::AwaitingPurge { commit, deadline } = self.phase else { return Ok(WriterEffect::None) };
+        self.commit(commit, deadline, replica, cx, now)
     }
 
-    /// Why the write ends, if it has waited too long for its client or for a purge.
-    pub(super) fn poll_timeout(&self, replica: &Replica, now: Millis) -> Option<Refusal> {
+    /// The refusal for a write that has waited too long for its client or for a purge.
+    pub(super) fn timeout_refusal(&self, replica: &Replica, now: Millis) -> Option<Refusal> {
         match self.phase {
-            Phase::Receiving { until } if now >= until && self.staged_bytes() > 0 => Some(STALLED.into()),
-            Phase::Purging { until, .. } if now >= until && replica.can_purge() => Some(PURGING.into()),
-            Phase::Purging { until, .. } if now >= until => Some(capacity::waits_for_daemons()),
-            Phase::Receiving { .. } | Phase::Purging { .. } | Phase::Confirming { .. } => None,
+            Phase::Receiving { deadline } if now >= deadline && self.staged_bytes() > 0 => Some(STALLED.into()),
+            Phase::AwaitingPurge { deadline, .. } if now >= deadline => {
+                Some(if purging::is_possible(replica) { PURGING.into() } else { capacity::waits_for_daemons() })
+            }
+            Phase::Receiving { .. } | Phase::AwaitingPurge { .. } | Phase::AwaitingConfirmation { .. } => None,
         }
     }
 
-    pub(super) fn is_waiting(&self) -> bool {
-        matches!(self.phase, Phase::Confirming { .. })
-    }
-
-    /// The last answer, once there is one. A write that is accepted comes with its number.
-    pub(super) fn poll_answer(&mut self, replica: &Replica, now: Millis) -> Option<Result<(Serial, Bytes), Rejection>> {
-        let Phase::Confirming { write, position, until } = self.phase else { return None };
-        if !replica.is_confirmed(position) {
-            return (now >= until).then_some(Err(UNCONFIRMED));
+    /// The result of a stored write, once a peer has confirmed it or the time for that is over.
+    pub(super) fn result(&self, replica: &Replica, now: Millis) -> Option<WriteResult> {
+        let Phase::AwaitingConfirmation { write, position, answer, deadline } = &self.phase else { return None };
+        if !replica.peers().have_confirmed(*position) {
+            return (now >= *deadline).then_some(WriteResult::Unconfirmed);
         }
-        let answer = match self.accepted.take() {
-            Some(accepted) => Accepted { now_ms: replica.clock().mesh_ms(now), ..accepted }.encode(),
-            None => std::mem::take(&mut self.stamps).into(),
+        let answer = match answer.clone() {
+            LastAnswer::Accepted(accepted) => Accepted { now_ms: replica.clock().mesh_ms(now), ..accepted }.encode(),
+            LastAnswer::LegacyStamps(stamps) => stamps,
         };
-        Some(Ok((write, answer)))
+        Some(WriteResult::Confirmed { write: *write, answer })
     }
-}
-
-/// Stores a write with a clock of the daemon's choice.
-fn store_legacy(stage: &Stage, replica: &mut Replica, rules: Rules<'_>) -> Result<Stamping, Usage> {
-    let versioning = Versioning { table: &replica.table, rules };
-    match versioning.earlier_clock(stage) {
-        Some(clock) => Ok(stamping(stage, Clocks::at(clock), rules)),
-        None => store(stage, Clocks::at(versioning.clock_for(stage)), replica, rules),
-    }
-}
-
-/// Stores a write, or says what it lacks for that.
-fn store(stage: &Stage, clocks: Clocks, replica: &mut Replica, rules: Rules<'_>) -> Result<Stamping, Usage> {
-    let stamping = stamping(stage, clocks, rules);
-    let plan = stage.plan(clocks, stamping, &replica.table, rules);
-    let lack = plan.growth.lack(replica.table.usage() + rules.others, rules.limits);
-    if !lack.is_zero() {
-        return Err(lack);
-    }
-    plan.apply(&mut replica.table, rules);
-    note_objects(stage, replica);
-    Ok(stamping)
-}
-
-/// The write is done, so the objects that it names await it no longer.
-fn note_objects(stage: &Stage, replica: &mut Replica) {
-    replica.written_objects.extend(stage.drafts().iter().filter_map(|draft| Some(draft.object()?.0)));
-}
-
-/// Lifetimes begin with the version, so that every attempt stores the same entries. They begin now if that version is from
-/// the future, or from before a source began to read.
-fn stamping(stage: &Stage, clocks: Clocks, rules: Rules<'_>) -> Stamping {
-    let first = Version { clock: clocks.stored, tag: stage.tag() };
-    let is_present = first.unix_ms() <= rules.now_ms + TOLERANCE_MS && !matches!(stage.scope, Scope::Replace(_));
-    let start_ms = if is_present { first.unix_ms() } else { rules.now_ms };
-    Stamping { first, start_ms, max_ttl_ms: rules.limits.max_ttl_ms }
 }

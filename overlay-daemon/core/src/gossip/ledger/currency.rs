@@ -4,7 +4,7 @@ use crate::counts::{Cause, Serial};
 use crate::time::Millis;
 
 /// A daemon or subscription that lacks a message for so long says that it is behind.
-pub(in crate::gossip) const MAX_LAG_MS: u64 = 5_000;
+pub(crate) const MAX_LAG_MS: u64 = 5_000;
 
 /// Why a daemon or subscription is not current, and since when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -23,7 +23,7 @@ use crate::record::{Name, Row, Trace};
 use crate::time::Millis;
 
 pub use currency::Doubt;
-pub(super) use currency::MAX_LAG_MS;
+pub(crate) use currency::MAX_LAG_MS;
 pub(crate) use currency::Pursuit;
 pub(super) use members::REMOVED;
 pub(super) use review::Surroundings;

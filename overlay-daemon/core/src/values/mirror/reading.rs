@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use super::Mirror;
 use crate::identity::TopicFilter;
 use crate::time::{Millis, Time};
-use crate::values::client_record::ClientVersion;
+use crate::values::cursor::StoreCursor;
 use crate::values::entry::{Entry, Kind};
-use crate::values::interests::{MAX_WATCHED_KEYS, Progress, ReadError, ReaderId};
+use crate::values::interests::{Interest, LoadState, MAX_WATCHED_KEYS, ReadError, ReaderId};
+use crate::values::standing::ClientVersion;
 use crate::values::state::{Answer, Change, State};
-use crate::values::store::Cursor;
 
 /// A watch's place in a mirror. The mirror holds its keys until [`Mirror::close`].
 #[derive(Debug)]
@@ -17,12 +17,13 @@ pub struct Reader {
     id: ReaderId,
     keys: Vec<TopicFilter>,
     /// None until a daemon has begun to send its keys.
-    cursor: Option<Cursor>,
-    /// The forgotten values that it has passed. It gets them if a daemon has them after all.
+    cursor: Option<StoreCursor>,
+    /// The hidden values that it was not given. It gets them if a daemon sends them after all.
     skipped: Vec<Entry>,
-    /// The mirror's count of such values when it last looked at those.
+    /// The mirror's count of such revivals when the reader last looked at `skipped`.
     revivals: u64,
-    told: Option<State>,
+    /// The state that it was last given.
+    last_state: Option<State>,
 }
 
 impl Reader {
@@ -42,8 +43,9 @@ impl Reader {
 impl Mirror {
     /// A reader that begins with all values. None if too many keys are watched.
     pub(in crate::values) fn open(&mut self, id: ReaderId, keys: Vec<TopicFilter>, now: Millis) -> Option<Reader> {
-        let is_watched = |key: &&TopicFilter| self.interests.all().get(key).is_some_and(|it| it.is_watched());
-        if self.interests.watched() + keys.iter().filter(|key| !is_watched(key)).count() > MAX_WATCHED_KEYS {
+        let is_watched = |key: &TopicFilter| self.interests.all().get(key).is_some_and(Interest::is_watched);
+        let newly_watched = keys.iter().filter(|key| !is_watched(key)).count();
+        if self.interests.watched_count() + newly_watched > MAX_WATCHED_KEYS {
             return None;
         }
         for filter in &keys {
@@ -51,7 +53,7 @@ impl Mirror {
         }
         self.handle_use(now);
         self.interests.open(id, &keys);
-        Some(Reader { id, keys, cursor: None, skipped: Vec::new(), revivals: 0, told: None })
+        Some(Reader { id, keys, cursor: None, skipped: Vec::new(), revivals: 0, last_state: None })
     }
 
     /// Ends a reader. Its keys stay for a while, as if they had been read.
@@ -67,36 +69,38 @@ impl Mirror {
     /// Whether a daemon has begun to send a reader's keys.
     #[must_use]
     pub fn has_begun(&self, reader: &Reader) -> bool {
-        self.interests.progress(&reader.keys) >= Progress::Loading
+        self.interests.load_state(&reader.keys) >= LoadState::Loading
     }
 
     /// Whether any of a reader's keys has a source. None until a daemon has said so.
     #[must_use]
     pub fn has_source(&self, reader: &Reader) -> Option<bool> {
-        let standing = match self.interests.progress(&reader.keys) {
-            Progress::Requested => None,
-            Progress::Loading => self.session.standing.as_ref(),
-            Progress::Loaded => self.standing.as_ref(),
+        let standing = match self.interests.load_state(&reader.keys) {
+            LoadState::Requested => None,
+            LoadState::Loading => self.session.standing.as_ref(),
+            LoadState::Loaded => self.standing.as_ref(),
         };
-        Some(standing?.for_client(&reader.keys, self.holdings.lost(), ClientVersion::Current).has_source())
+        Some(standing?.for_client(&reader.keys, self.entries.lost(), ClientVersion::Current).has_source())
     }
 
     /// The state of a reader's keys. None until they are loaded, or that has taken too long.
     #[must_use]
     pub fn state(&self, reader: &Reader) -> Option<State> {
-        let is_loaded = self.interests.progress(&reader.keys) == Progress::Loaded;
-        let answer = self.empty_answer(&reader.keys).filter(|_| is_loaded);
-        answer.map(|answer| answer.state).or(self.disconnected.map(State::unanswered))
+        let is_loaded = self.interests.load_state(&reader.keys) == LoadState::Loaded;
+        if is_loaded && let Some(answer) = self.empty_answer(&reader.keys) {
+            return Some(answer.state);
+        }
+        self.disconnection.map(State::unanswered)
     }
 
-    /// What holds for these loaded keys, whichever values they have.
+    /// An answer for these loaded keys that has their state, and no values yet.
     fn empty_answer(&self, keys: &[TopicFilter]) -> Option<Answer> {
-        let standing = self.standing.as_ref()?.for_client(keys, self.holdings.lost(), ClientVersion::Current);
+        let standing = self.standing.as_ref()?.for_client(keys, self.entries.lost(), ClientVersion::Current);
         let state = State { doubt: self.doubt(), ..State::from(&standing) };
         Some(Answer { values: Vec::new(), state, has_source: standing.has_source() })
     }
 
-    /// Notes a use of these keys. Returns an answer without values, if they are all loaded.
+    /// Records a use of these keys. Returns an answer without values, if they are all loaded.
     fn begin_answer(&mut self, keys: &[TopicFilter], time: Time) -> Option<Answer> {
         // The process may have been paused, and its timer not have run since.
         self.handle_timeout(time);
@@ -104,7 +108,7 @@ impl Mirror {
         let answer = self.empty_answer(keys)?;
         for filter in keys {
             let cover = self.interests.loaded_cover(filter)?.clone();
-            self.keep(filter, &cover, time.now);
+            self.handle_answered(filter, &cover, time.now);
         }
         Some(answer)
     }
@@ -112,12 +116,15 @@ impl Mirror {
     /// The value of a key. None if a daemon has to be asked.
     pub(in crate::values) fn get(&mut self, key: &TopicFilter, time: Time) -> Option<Answer> {
         let mut answer = self.begin_answer(std::slice::from_ref(key), time)?;
-        let entry = self.store().get(key.as_str().as_bytes());
-        match entry.filter(|entry| !entry.is_tombstone() && !self.holdings.is_hidden(entry)) {
-            Some(value) if value.stamp().at_ms > time.unix_ms => answer.values.push(value.clone()),
-            // This machine's clock decides that a value has expired only if no daemon can.
-            Some(_) if self.disconnected.is_none() => return None,
-            Some(_) | None => {}
+        let Some(entry) = self.store().get(key.as_str().as_bytes()) else { return Some(answer) };
+        if entry.is_tombstone() || self.entries.is_hidden(entry) {
+            return Some(answer);
+        }
+        if !entry.has_expired(time.unix_ms) {
+            answer.values.push(entry.clone());
+        } else if self.disconnection.is_none() {
+            // This machine's clock may be wrong. It decides that a value has expired only if no daemon can be asked.
+            return None;
         }
         Some(answer)
     }
@@ -125,9 +132,10 @@ impl Mirror {
     /// The values of some keys and prefixes. None until a daemon has sent them all.
     pub fn list(&mut self, keys: &[TopicFilter], time: Time) -> Option<Answer> {
         let mut answer = self.begin_answer(keys, time)?;
-        Cursor::new(keys, self.store()).read(self.store(), |entry| {
-            let has_expired = self.disconnected.is_some() && entry.stamp().at_ms <= time.unix_ms;
-            if !entry.is_tombstone() && !has_expired && !self.holdings.is_hidden(entry) {
+        let mut cursor = StoreCursor::new(keys, self.store());
+        cursor.read(self.store(), |entry| {
+            let has_expired = self.disconnection.is_some() && entry.has_expired(time.unix_ms);
+            if !entry.is_tombstone() && !has_expired && !self.entries.is_hidden(entry) {
                 answer.values.push(entry.clone());
             }
             true
@@ -138,7 +146,9 @@ impl Mirror {
     /// Why a reader can't go on.
     #[must_use]
     pub fn error(&self, reader: &Reader) -> Option<ReadError> {
-        self.interests.error(reader.id, &reader.keys, reader.cursor.as_ref().map_or(u64::MAX, Cursor::position))
+        // A reader that has not begun can't have missed anything.
+        let position = reader.cursor.as_ref().map_or(u64::MAX, StoreCursor::position);
+        self.interests.error(reader.id, &reader.keys, position)
     }
 
     /// The next changes for a reader: about `max` entries, and the state if there are no more and it has changed.
@@ -150,9 +160,9 @@ impl Mirror {
             return Err(error);
         }
         if reader.cursor.is_none() && self.has_begun(reader) {
-            reader.cursor = Some(Cursor::new(&reader.keys, self.store()));
+            reader.cursor = Some(StoreCursor::new(&reader.keys, self.store()));
         }
-        let mut changes = self.revive(reader);
+        let mut changes = self.take_revived(reader);
         let mut is_drained = true;
         if let Some(cursor) = &mut reader.cursor {
             is_drained = cursor.read(self.store(), |entry| {
@@ -160,7 +170,7 @@ impl Mirror {
                     return false;
                 }
                 // Nobody is told to drop a value because the mesh has forgotten it.
-                if self.holdings.is_hidden(entry) {
+                if self.entries.is_hidden(entry) {
                     reader.skipped.push(entry.clone());
                 } else if entry.kind() != Kind::Forgotten {
                     changes.push(Change::Entry(entry.clone()));
@@ -170,25 +180,25 @@ impl Mirror {
         }
         if is_drained
             && let Some(state) = self.state(reader)
-            && reader.told.as_ref() != Some(&state)
+            && reader.last_state.as_ref() != Some(&state)
         {
-            reader.told = Some(state.clone());
+            reader.last_state = Some(state.clone());
             changes.push(Change::State(state));
         }
         Ok(changes)
     }
 
-    /// The values that a reader has skipped, and that a daemon has had since.
-    fn revive(&self, reader: &mut Reader) -> Vec<Change> {
+    /// The values that a reader has skipped as hidden, and that a daemon has sent since.
+    fn take_revived(&self, reader: &mut Reader) -> Vec<Change> {
         let mut revived = Vec::new();
-        if reader.revivals == self.holdings.revivals() {
+        if reader.revivals == self.entries.revivals() {
             return revived;
         }
-        reader.revivals = self.holdings.revivals();
+        reader.revivals = self.entries.revivals();
         for entry in std::mem::take(&mut reader.skipped) {
-            if self.holdings.is_hidden(&entry) {
+            if self.entries.is_hidden(&entry) {
                 reader.skipped.push(entry);
-            } else if !entry.is_tombstone() && self.store().get(entry.key_bytes()) == Some(&entry) {
+            } else if !entry.is_tombstone() && self.store().contains(&entry) {
                 revived.push(Change::Entry(entry));
             }
         }

@@ -4,8 +4,8 @@ use crate::identity::Incarnation;
 use crate::subscriber::{Doubt, SILENCE_MS};
 use crate::values::client_record::{CopyProgress, KeyChange, Request};
 use crate::values::entry::{Kind, NEVER, Stamp, Version};
+use crate::values::horizon::Horizon;
 use crate::values::interests::IDLE_MS;
-use crate::values::wire::Horizon;
 use crate::values::{Change, Mode, ReadError, Step};
 
 const TIME: Time = Time { now: Millis(0), unix_ms: 9_000 };

@@ -1,0 +1,68 @@
+//! Adds up the timers behind the promise that a reader either has every write that was accepted more than 10 s ago, or
+//! says that it is not current.
+//!
+//! For each fault that can hide a write, one constant below sums the timers that run until the reader is told. The
+//! build fails if a sum leaves less than [`TRANSIT_MS`] of the 10 s. The sums hold for one fault at a time and for the
+//! default idle timeout. A second fault can hold back the news of the first, and then the 10 s count from the second.
+
+use crate::gossip::{CALM_ANNOUNCE_MS, MAX_LAG_MS};
+use crate::subscriber::{GRACE_MS, SILENCE_MS};
+use crate::time::TICK_MS;
+
+/// The promise.
+const CURRENT_MS: u64 = 10_000;
+/// The part of it that is left for news to cross the mesh and reach the client.
+const TRANSIT_MS: u64 = 1_000;
+
+/// A link lags once its peer has had more entries to send for this long.
+pub(super) const LINK_LAG_MS: u64 = 5_000;
+/// After this time already, the daemon tells the mesh that the link has a backlog.
+pub(super) const BACKLOG_MS: u64 = 1_000;
+/// A daemon gives up an announced write after this long without a sign that it may still come.
+pub(super) const GIVE_UP_MS: u64 = 5_000;
+/// A daemon that has had no tick for this long was paused, and refuses reads until its timers have run.
+pub(super) const PAUSE_MS: u64 = 3 * TICK_MS;
+/// A silent peer counts as out of reach after half of `overlay.idle_timeout_ms`. This is the default.
+const PEER_SILENCE_MS: u64 = 7_500;
+/// The longest time for which gossip waits before it announces a write to its peers.
+const ANNOUNCEMENT_MS: u64 = 2 * CALM_ANNOUNCE_MS;
+
+/// The network between daemons is cut. The daemons at the cut notice the silence, and tell the others.
+const CUT_BETWEEN_DAEMONS_MS: u64 = PEER_SILENCE_MS + ANNOUNCEMENT_MS;
+/// The client's daemon falls silent.
+const SILENT_DAEMON_MS: u64 = SILENCE_MS;
+/// The client's session ends just before its daemon would have noticed a cut, and the client finds no other daemon.
+const LOST_SESSION_MS: u64 = PEER_SILENCE_MS + GRACE_MS;
+/// Gossip announces a write whose entries don't arrive. The daemon sees that at its next tick.
+const OVERDUE_WRITE_MS: u64 = ANNOUNCEMENT_MS + MAX_LAG_MS + TICK_MS;
+/// A link carries entries more slowly than they are written.
+const LAGGING_LINK_MS: u64 = LINK_LAG_MS + TICK_MS;
+/// The daemon's process is paused, and answers a read before its timers have run.
+const PAUSED_DAEMON_MS: u64 = PAUSE_MS;
+
+const _: () = {
+    assert!(CUT_BETWEEN_DAEMONS_MS + TRANSIT_MS <= CURRENT_MS);
+    assert!(SILENT_DAEMON_MS + TRANSIT_MS <= CURRENT_MS);
+    assert!(LOST_SESSION_MS + TRANSIT_MS <= CURRENT_MS);
+    assert!(OVERDUE_WRITE_MS + TRANSIT_MS <= CURRENT_MS);
+    assert!(LAGGING_LINK_MS + TRANSIT_MS <= CURRENT_MS);
+    assert!(PAUSED_DAEMON_MS + TRANSIT_MS <= CURRENT_MS);
+    // The news of a backlog must arrive before anybody gives up a write that is waiting in it.
+    assert!(BACKLOG_MS + TICK_MS + TRANSIT_MS <= GIVE_UP_MS);
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{DaemonConfig, KeyExchange, Profile, Tls, Token};
+
+    #[test]
+    fn the_sums_use_the_default_idle_timeout() {
+        let address = "127.0.0.1:1".parse().unwrap();
+        let key_exchange = KeyExchange::RequireHybrid;
+        let tls = Tls { certificate: "c".into(), key: "k".into(), ca: "a".into(), key_exchange };
+        let token = Token { keys: "k".into(), file: "t".into() };
+        let config = DaemonConfig::with_defaults(Profile::Micronode, address, address, tls, token, "s".into());
+        assert_eq!(config.idle_timeout_ms(None) / 2, PEER_SILENCE_MS);
+    }
+}

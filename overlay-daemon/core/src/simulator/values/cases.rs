@@ -1,22 +1,23 @@
 //! One case for each promise about values.
 
-use super::job::{Job, Outcome};
-use super::scene::{REVOKED, Scene, deletion, draft};
+use super::job::{Job, Outcome, REVOKED};
+use super::scene::{Scene, Shape, deletion, draft};
 use crate::config::Values;
 use crate::counts::Cause;
 use crate::simulator::network::Host;
+use crate::simulator::world::At;
 use crate::values::{Entry, Kind, Unknown};
 
-fn mesh(members: usize) -> Scene {
-    Scene::new(1, (members, 6), Values::default())
+fn mesh(daemons: usize) -> Scene {
+    Scene::new(1, Shape { daemons, fanout: 6 }, Values::default())
 }
 
 fn cause(scene: &Scene, watcher: Host) -> Option<Cause> {
-    scene.client(watcher).state.as_ref()?.doubt.map(|doubt| doubt.cause)
+    scene.client(watcher).state()?.doubt.map(|doubt| doubt.cause)
 }
 
 fn unknown(scene: &Scene, watcher: Host) -> Option<Unknown> {
-    scene.client(watcher).state.as_ref()?.unknown.clone()
+    scene.client(watcher).state()?.unknown.clone()
 }
 
 #[test]
@@ -27,7 +28,7 @@ fn a_daemon_that_starts_later_is_ready_once_it_has_all_values() {
     scene.fill(source, 0..20_000);
     scene.pass(300_000);
     scene.start(2);
-    let watcher = scene.add(REVOKED, crate::simulator::world::At::Only(2));
+    let watcher = scene.add(REVOKED, At::Only(2));
     while scene.daemons[&2].node.is_starting(scene.daemons[&2].clock.at(scene.now()).now) {
         scene.run(1);
     }
@@ -38,31 +39,29 @@ fn a_daemon_that_starts_later_is_ready_once_it_has_all_values() {
 
 #[test]
 fn a_mark_does_not_overtake_a_key_that_has_changed_since() {
-    let mut scene = Scene::new(1, (2, 6), Values::default());
+    let mut scene = Scene::new(1, Shape { daemons: 2, fanout: 6 }, Values::default());
     let source = scene.watcher("none/*", 0);
     scene.fill(source, 0..10);
+    // The ten keys of the fill change, and thirty are added. They are too large to travel in one record.
+    let keys = (0..10).chain(100..110).chain(200..210).chain(300..310);
     let large = "x".repeat(60_000);
-    scene.send(
-        source,
-        (0..40).map(|key| draft(&format!("revoked/{}", key % 10 + key / 10 * 100), &large)).collect(),
-        false,
-    );
+    scene.send(source, keys.map(|key| draft(&format!("revoked/{key}"), &large)).collect());
     scene.await_accepted(source);
     scene.crash(1, false);
     scene.start(1);
-    let mut partial = 0;
+    let mut has_seen_partial_load = false;
     while scene.stats(1).values < 40 {
         assert_eq!(scene.stats(1).unknown_sources, 1, "it is complete with {} keys", scene.stats(1).values);
-        partial += u64::from(scene.stats(1).values > 0);
+        has_seen_partial_load |= scene.stats(1).values > 0;
         scene.run(1);
     }
     scene.pass(100);
-    assert!(partial > 0 && scene.stats(1).unknown_sources == 0);
+    assert!(has_seen_partial_load && scene.stats(1).unknown_sources == 0);
 }
 
 #[test]
 fn both_sides_of_a_partition_write_and_end_with_the_last_write() {
-    let mut scene = Scene::new(1, (6, 2), Values::default());
+    let mut scene = Scene::new(1, Shape { daemons: 6, fanout: 2 }, Values::default());
     let [left, right] = [4, 2].map(|daemon| scene.watcher("flags/*", daemon));
     scene.write(left, draft("flags/gone", "soon"));
     // These are the two halves of the ring.
@@ -76,28 +75,26 @@ fn both_sides_of_a_partition_write_and_end_with_the_last_write() {
     scene.heal();
     scene.until("both are synced", |scene| scene.client(left).is_synced() && scene.client(right).is_synced());
     assert_eq!(scene.client(left).values(), [("flags/a", "right")].into());
-    assert_eq!(scene.assert_equal().len(), 1);
+    assert_eq!(scene.assert_converged().len(), 1);
 }
 
 #[test]
 fn a_daemon_is_not_current_while_values_from_the_other_side_are_still_hops_away() {
-    let mut scene = Scene::new(1, (8, 2), Values::default());
-    let (pair, others): (Vec<_>, Vec<_>) =
-        (0..8).partition(|daemon| *daemon == 0 || scene.plan[0].first() == Some(daemon));
+    let mut scene = Scene::new(1, Shape { daemons: 8, fanout: 2 }, Values::default());
+    let neighbour = *scene.plan[0].first().unwrap();
+    let (pair, others): (Vec<_>, Vec<_>) = (0..8).partition(|daemon| [0, neighbour].contains(daemon));
     scene.cut(&pair, &others);
     let writer = scene.watcher("none/*", 0);
     let large = "x".repeat(60_000);
-    scene.send(writer, (0..120).map(|key| draft(&format!("flags/{key}"), &large)).collect(), false);
+    scene.send(writer, (0..120).map(|key| draft(&format!("flags/{key}"), &large)).collect());
     scene.await_accepted(writer);
     scene.pass(60_000);
     scene.heal();
     let deadline = scene.now() + 90_000;
-    while !scene.members().into_iter().all(|daemon| scene.stats(daemon).is_current) {
+    while !scene.all_stats().all(|stats| stats.is_current) {
         assert!(scene.now() < deadline, "some daemons stay in doubt");
         scene.run(1);
-        assert!(
-            scene.members().into_iter().map(|daemon| scene.stats(daemon)).all(|it| !it.is_current || it.values == 120)
-        );
+        assert!(scene.all_stats().all(|stats| !stats.is_current || stats.values == 120));
     }
 }
 
@@ -110,10 +107,10 @@ fn a_repeated_request_does_not_undo_a_later_write() {
     scene.pass(1_000);
     scene.write(second, draft("flags/a", "new"));
     scene.pass(1_000);
-    scene.move_to(first, 2, false);
+    scene.move_jobs(first, 2);
     scene.queue(first, write);
     scene.await_accepted(first);
-    assert_eq!(scene.assert_equal()["flags/a"], "new");
+    assert_eq!(scene.assert_converged()["flags/a"], "new");
 }
 
 #[test]
@@ -124,9 +121,9 @@ fn a_write_is_accepted_only_with_a_second_copy_on_another_node() {
     scene.await_ready();
     let writer = scene.watcher("flags/*", 0);
     scene.cut(&[0, 1], &[2, 3]);
-    scene.send(writer, vec![draft("flags/a", "1")], false);
+    scene.send(writer, vec![draft("flags/a", "1")]);
     scene.pass(30_000);
-    assert!(matches!(&scene.client(writer).last_outcome, Some(Outcome::Refused(why)) if why.contains("no peer")));
+    assert!(matches!(&scene.client(writer).jobs.last_outcome, Some(Outcome::Refused(why)) if why.contains("no peer")));
     scene.heal();
     scene.await_accepted(writer);
 }
@@ -143,7 +140,7 @@ fn a_daemon_with_a_wrong_clock_refuses_writes_and_expires_nothing_early() {
         scene.write(right, draft("flags/b", "3"));
         scene.daemons.get_mut(&2).unwrap().clock.set_error(0);
         scene.write(wrong, draft("flags/c", "4"));
-        assert_eq!(scene.assert_equal().len(), 3);
+        assert_eq!(scene.assert_converged().len(), 3);
     }
 }
 
@@ -153,10 +150,10 @@ fn a_client_sees_its_own_write_and_no_older_version_at_a_daemon_that_lacks_it() 
     let client = scene.watcher("flags/*", 0);
     scene.write(client, draft("flags/a", "old"));
     scene.cut(&[0, 1], &[2, 3]);
-    scene.move_to(client, 3, true);
+    scene.move_watch(client, 3);
     scene.write(client, draft("flags/a", "new"));
     for daemon in [3, 0, 2] {
-        scene.move_to(client, daemon, true);
+        scene.move_watch(client, daemon);
         scene.pass(3_000);
         assert_eq!(scene.client(client).values(), [("flags/a", "new")].into());
     }
@@ -164,17 +161,21 @@ fn a_client_sees_its_own_write_and_no_older_version_at_a_daemon_that_lacks_it() 
 
 #[test]
 fn a_watcher_that_was_away_hears_of_deletions_and_expiry_although_their_tombstones_are_purged() {
-    let mut scene = Scene::new(1, (3, 6), Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() });
+    let mut scene = Scene::new(
+        1,
+        Shape { daemons: 3, fanout: 6 },
+        Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() },
+    );
     let [writer, away] = [0, 1].map(|daemon| scene.watcher("flags/*", daemon));
     scene.pass(1_000);
     let brief = Entry::new(Kind::Bytes, "flags/brief", "", b"1", Some(5_000)).unwrap();
-    scene.send(writer, vec![draft("flags/stays", "1"), draft("flags/goes", "1")], false);
-    scene.send(writer, vec![brief], false);
+    scene.send(writer, vec![draft("flags/stays", "1"), draft("flags/goes", "1")]);
+    scene.send(writer, vec![brief]);
     scene.until("the watcher has them", |scene| scene.client(away).values().len() == 3);
     scene.cut(&[away], &[1]);
     scene.write(writer, deletion("flags/goes"));
     scene.pass(8_000);
-    assert_eq!(scene.client(writer).held["flags/brief"].kind(), Kind::Expired);
+    assert_eq!(scene.client(writer).app.held["flags/brief"].kind(), Kind::Expired);
     assert_eq!(cause(&scene, away), Some(Cause::Disconnected));
     scene.pass(40_000);
     assert_eq!(scene.stats(1).tombstones, 0);
@@ -185,7 +186,11 @@ fn a_watcher_that_was_away_hears_of_deletions_and_expiry_although_their_tombston
 
 #[test]
 fn a_key_that_returns_after_a_long_separation_makes_its_source_unknown() {
-    let mut scene = Scene::new(1, (3, 6), Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() });
+    let mut scene = Scene::new(
+        1,
+        Shape { daemons: 3, fanout: 6 },
+        Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() },
+    );
     let source = scene.watcher(REVOKED, 0);
     scene.fill(source, 0..3);
     scene.pass(1_000);
@@ -193,13 +198,11 @@ fn a_key_that_returns_after_a_long_separation_makes_its_source_unknown() {
     scene.write(source, deletion("revoked/2"));
     scene.pass(60_000);
     scene.heal();
-    scene.until("the prefix is unknown", |scene| {
-        scene.members().into_iter().all(|it| scene.stats(it).unknown_sources == 1)
-    });
+    scene.until("the prefix is unknown", |scene| scene.all_stats().all(|stats| stats.unknown_sources == 1));
     assert!(scene.stats(0).returned + scene.stats(1).returned > 0);
     scene.pass(1_000);
     scene.fill(source, 0..2);
-    assert_eq!(scene.assert_equal().len(), 2);
+    assert_eq!(scene.assert_converged().len(), 2);
     assert!(scene.client(source).is_synced() && scene.client(source).values().len() == 2);
 }
 
@@ -212,7 +215,7 @@ fn a_mesh_that_has_forgotten_says_so_and_its_watchers_keep_what_they_have() {
     scene.fill(source, 0..5);
     scene.write(flags, draft("flags/a", "1"));
     scene.pass(20_000);
-    let since = |scene: &Scene| scene.client(flags).state.as_ref().unwrap().remembers_since_ms;
+    let since = |scene: &Scene| scene.client(flags).state().unwrap().remembers_since_ms;
     let before = since(&scene);
     scene.restart_all();
     scene.until("both are told", |scene| unknown(scene, source).is_some() && since(scene) > before);
@@ -234,7 +237,7 @@ fn a_second_fill_does_not_hide_a_key_that_is_still_on_its_way() {
     scene.write(near, draft("revoked/new", "yes"));
     scene.pass(600);
     scene.fill(far, 0..2);
-    scene.move_to(near, 3, true);
+    scene.move_watch(near, 3);
     scene.pass(1_000);
     scene.heal();
     scene.pass(30_000);
@@ -244,13 +247,14 @@ fn a_second_fill_does_not_hide_a_key_that_is_still_on_its_way() {
 #[test]
 fn a_fill_that_comes_after_the_tombstones_are_purged_still_deletes_what_it_leaves_out() {
     let values = Values { max_lifetime_ms: Some(30_000), tombstone_lifetime_ms: Some(10_000), ..Values::default() };
-    let mut scene = Scene::new(1, (3, 6), values);
+    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, values);
     let source = scene.watcher(REVOKED, 0);
     scene.fill(source, 0..3);
     scene.pass(25_000);
     scene.write(source, draft("revoked/late", "yes"));
     scene.pass(20_000);
-    assert_eq!((scene.stats(0).tombstones, scene.client(source).values().len()), (0, 4));
+    assert_eq!(scene.stats(0).tombstones, 0);
+    assert_eq!(scene.client(source).values().len(), 4);
     scene.fill(source, 0..2);
     scene.until("it is synced", |scene| scene.client(source).is_synced());
     assert_eq!(scene.client(source).values().into_keys().collect::<Vec<_>>(), ["revoked/0", "revoked/1"]);
@@ -264,7 +268,9 @@ fn a_prefix_is_unknown_after_both_holders_of_a_write_have_crashed() {
     scene.pass(1_000);
     scene.cut(&[0, 1], &[2, 3, 4]);
     scene.write(source, draft("revoked/5", "yes"));
-    [0, 1].into_iter().for_each(|daemon| scene.crash(daemon, true));
+    for daemon in [0, 1] {
+        scene.crash(daemon, true);
+    }
     scene.pass(20_000);
     scene.heal();
     scene.start_all();
@@ -281,31 +287,42 @@ fn a_write_whose_holders_drain_while_the_others_are_paused_is_not_lost_unnoticed
     let [source, watcher] = [2, 0].map(|daemon| scene.watcher(REVOKED, daemon));
     scene.fill(source, 0..5);
     scene.pass(1_000);
-    [0, 1].into_iter().for_each(|daemon| scene.pause(daemon));
+    for daemon in [0, 1] {
+        scene.pause(daemon);
+    }
     // More records than a peer is sent without an acknowledgement.
-    (5..25).for_each(|key| scene.write(source, draft(&format!("revoked/{key}"), "yes")));
+    for key in 5..25 {
+        scene.write(source, draft(&format!("revoked/{key}"), "yes"));
+    }
     scene.pass(7_000);
     for daemon in [2, 3] {
         scene.terminate(daemon);
         scene.until("it has drained", |scene| !scene.daemons.contains_key(&daemon));
     }
-    [0, 1].into_iter().for_each(|daemon| scene.unpause(daemon));
+    for daemon in [0, 1] {
+        scene.unpause(daemon);
+    }
     scene.start_all();
     scene.pass(30_000);
     assert!(scene.client(watcher).values().len() < 25, "no write was lost");
-    assert_eq!((cause(&scene, watcher), unknown(&scene, watcher).is_some()), (None, true));
-    assert!(scene.members().into_iter().any(|daemon| scene.stats(daemon).losses > 0));
+    assert_eq!(cause(&scene, watcher), None);
+    assert!(unknown(&scene, watcher).is_some());
+    assert!(scene.all_stats().any(|stats| stats.losses > 0));
 }
 
 #[test]
 fn a_daemon_behind_a_slow_link_says_so_however_many_hops_away_that_is() {
-    let mut scene = Scene::new(1, (8, 2), Values::default());
+    let mut scene = Scene::new(1, Shape { daemons: 8, fanout: 2 }, Values::default());
     let writer = scene.watcher("none/*", 0);
     let large = "x".repeat(60_000);
     let pair = [0, *scene.plan[0].first().unwrap()];
     let others: Vec<_> = (0..8).filter(|daemon| !pair.contains(daemon)).collect();
-    scene.network.slow.extend(pair.iter().flat_map(|from| others.iter().map(|to| ((*from, *to), 200))));
-    scene.send(writer, (0..120).map(|key| draft(&format!("flags/{key}"), &large)).collect(), false);
+    for from in pair {
+        for &to in &others {
+            scene.network.slow.insert((from, to), 200);
+        }
+    }
+    scene.send(writer, (0..120).map(|key| draft(&format!("flags/{key}"), &large)).collect());
     scene.await_accepted(writer);
     // The writer's daemon ends, so only the link shows that its write may still come.
     scene.crash(0, false);
@@ -316,8 +333,8 @@ fn a_daemon_behind_a_slow_link_says_so_however_many_hops_away_that_is() {
             assert!(stats.values < 120 && !stats.is_current, "{stats:?}");
         }
     }
-    assert_eq!(scene.assert_equal().len(), 120);
-    assert!(scene.members().into_iter().all(|daemon| scene.stats(daemon).losses == 0));
+    assert_eq!(scene.assert_converged().len(), 120);
+    assert!(scene.all_stats().all(|stats| stats.losses == 0));
 }
 
 #[test]
@@ -328,7 +345,9 @@ fn a_daemon_that_was_away_while_the_others_forgot_does_not_make_its_old_list_com
     scene.pass(1_000);
     scene.cut(&[0, 1], &[2]);
     scene.write(source, draft("revoked/5", "yes"));
-    [0, 1].into_iter().for_each(|daemon| scene.crash(daemon, false));
+    for daemon in [0, 1] {
+        scene.crash(daemon, false);
+    }
     scene.start_all();
     scene.pass(30_000);
     let late = scene.watcher(REVOKED, 1);
@@ -342,7 +361,8 @@ fn a_daemon_that_was_away_while_the_others_forgot_does_not_make_its_old_list_com
 
 #[test]
 fn the_end_of_the_longest_lifetime_makes_a_prefix_unknown_and_no_key_absent() {
-    let mut scene = Scene::new(1, (3, 6), Values { max_lifetime_ms: Some(30_000), ..Values::default() });
+    let mut scene =
+        Scene::new(1, Shape { daemons: 3, fanout: 6 }, Values { max_lifetime_ms: Some(30_000), ..Values::default() });
     let source = scene.watcher(REVOKED, 0);
     let flags = scene.watcher("flags/*", 1);
     scene.fill(source, 0..5);
@@ -351,17 +371,17 @@ fn the_end_of_the_longest_lifetime_makes_a_prefix_unknown_and_no_key_absent() {
     assert!(scene.refusal(flags, long).contains("values.maxLifetime"));
     scene.pass(35_000);
     assert!(unknown(&scene, source).is_some() && scene.client(source).values().len() == 5);
-    assert_eq!(scene.client(flags).held["flags/a"].kind(), Kind::Expired);
+    assert_eq!(scene.client(flags).app.held["flags/a"].kind(), Kind::Expired);
 }
 
 #[test]
 fn limits_refuse_writes_evict_nothing_and_are_exceeded_only_up_to_the_hard_cap() {
-    let mut scene = Scene::new(1, (6, 6), Values { max_keys: Some(10), ..Values::default() });
+    let mut scene = Scene::new(1, Shape { daemons: 6, fanout: 6 }, Values { max_keys: Some(10), ..Values::default() });
     scene.cut(&[0, 1], &[2, 3, 4, 5]);
     scene.cut(&[2, 3], &[4, 5]);
     let clients = [0, 2, 4].map(|daemon| scene.watcher("flags/*", daemon));
     for client in clients {
-        scene.send(client, (0..10).map(|key| draft(&format!("flags/{client}/{key}"), "1")).collect(), false);
+        scene.send(client, (0..10).map(|key| draft(&format!("flags/{client}/{key}"), "1")).collect());
         scene.await_accepted(client);
         assert!(scene.refusal(client, draft("flags/more", "1")).contains("raise values.maxKeys"));
         scene.write(client, draft(&format!("flags/{client}/0"), "2"));
@@ -369,23 +389,23 @@ fn limits_refuse_writes_evict_nothing_and_are_exceeded_only_up_to_the_hard_cap()
     scene.pass(20_000);
     scene.heal();
     scene.until("all say that they are full", |scene| {
-        clients.iter().all(|it| unknown(scene, *it) == Some(Unknown::Full))
+        clients.iter().all(|client| unknown(scene, *client) == Some(Unknown::Full))
     });
-    assert!(scene.members().into_iter().all(|daemon| scene.stats(daemon).values == 20));
+    assert!(scene.all_stats().all(|stats| stats.values == 20));
     for daemon in scene.members() {
         scene.configs[daemon].values.max_keys = Some(30);
         let config = scene.configs[daemon].clone();
         let now = scene.daemons[&daemon].clock.at(scene.now()).now;
         scene.daemons.get_mut(&daemon).unwrap().node.handle_config(&config, now);
     }
-    scene.until("all are synced", |scene| clients.iter().all(|it| scene.client(*it).is_synced()));
-    assert_eq!(scene.assert_equal().len(), 30);
+    scene.until("all are synced", |scene| clients.iter().all(|client| scene.client(*client).is_synced()));
+    assert_eq!(scene.assert_converged().len(), 30);
 }
 
 #[test]
 fn values_outlast_a_rolling_restart_and_scaling_from_seven_to_two() {
     let mut scene = mesh(7);
-    let source = scene.add(REVOKED, crate::simulator::world::At::First(6));
+    let source = scene.add(REVOKED, At::First(6));
     scene.fill(source, 0..50);
     for daemon in scene.members() {
         scene.stop(daemon);
@@ -393,10 +413,14 @@ fn values_outlast_a_rolling_restart_and_scaling_from_seven_to_two() {
         scene.await_ready();
         scene.write(source, draft(&format!("revoked/{}", 50 + daemon), "yes"));
     }
-    (2..7).for_each(|daemon| scene.terminate(daemon));
+    for daemon in 2..7 {
+        scene.terminate(daemon);
+    }
     scene.until("five have stopped", |scene| scene.daemons.len() == 2);
     scene.replan(2);
-    (0..2).for_each(|daemon| scene.reload_peers(daemon));
+    for daemon in 0..2 {
+        scene.reload_peers(daemon);
+    }
     scene.pass(60_000);
     let late = scene.watcher(REVOKED, 1);
     assert!(scene.client(late).is_synced() && scene.client(late).values().len() == 57);
@@ -412,7 +436,7 @@ fn idle_traffic_does_not_grow_with_the_keys() {
         let sent = |scene: &Scene| scene.daemons.values().map(|daemon| daemon.traffic.bytes).sum::<u64>();
         let before = sent(&scene);
         scene.run(180_000);
-        assert!(scene.members().into_iter().all(|daemon| scene.stats(daemon).differing_peers == 0));
+        assert!(scene.all_stats().all(|stats| stats.differing_peers == 0));
         sent(&scene) - before
     });
     assert!(bytes[0] > 0 && bytes[1] <= bytes[0] + bytes[0] / 100, "{bytes:?}");

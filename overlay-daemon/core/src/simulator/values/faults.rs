@@ -1,10 +1,18 @@
 //! Random faults, while a source revokes keys and others write to the same flags.
 
-use super::scene::{REVOKED, Scene, deletion, draft};
+use super::job::REVOKED;
+use super::scene::{Scene, Shape, deletion, draft};
 use crate::config::Values;
 use crate::simulator::network::Host;
 use crate::simulator::random::{Random, for_each_seed};
 use crate::simulator::world::At;
+
+/// Whether the applications make changes, or only wait for the mesh to settle.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Writing,
+    Quiet,
+}
 
 struct Run {
     scene: Scene,
@@ -16,46 +24,44 @@ struct Run {
 
 impl Run {
     fn new(seed: u64, random: &mut Random) -> Self {
-        let mut scene = Scene::new(seed, (2 + random.index(5), random.pick(&[2, 6])), Values::default());
+        let mut scene =
+            Scene::new(seed, Shape { daemons: 2 + random.index(5), fanout: random.pick(&[2, 6]) }, Values::default());
         let source = scene.add(REVOKED, At::First(0));
         let writers = [0, 1].map(|at| scene.add("flags/*", At::First(at)));
         Self { scene, source, writers, revoked: 3 }
     }
 
-    /// The source fills its prefix whenever it is told to, and otherwise revokes another key.
-    fn act(&mut self, adds: bool) {
+    /// The source fills its prefix whenever it is told to, and otherwise revokes another key. A writer changes a flag.
+    fn act(&mut self, load: Load) {
         let scene = &mut self.scene;
         if scene.client(self.source).is_idle() {
-            if scene.client(self.source).state.as_ref().is_some_and(|state| state.unknown.is_some()) {
-                scene.send(
-                    self.source,
-                    (0..self.revoked).map(|key| draft(&format!("revoked/{key}"), "yes")).collect(),
-                    true,
-                );
-            } else if adds {
-                scene.send(self.source, vec![draft(&format!("revoked/{}", self.revoked), "yes")], false);
+            if scene.client(self.source).has_unknown_keys() {
+                scene.send_fill(self.source, 0..self.revoked);
+            } else if load == Load::Writing {
+                scene.send(self.source, vec![draft(&format!("revoked/{}", self.revoked), "yes")]);
                 self.revoked += 1;
             }
         }
         let writer = scene.random().pick(&self.writers);
-        if adds && scene.client(writer).is_idle() {
+        if load == Load::Writing && scene.client(writer).is_idle() {
             let key = format!("flags/{}", scene.random().index(4));
             let write = if scene.random().one_in(4) { deletion(&key) } else { draft(&key, &scene.now().to_string()) };
-            scene.send(writer, vec![write], false);
+            scene.send(writer, vec![write]);
         }
     }
 
-    fn pass(&mut self, ms: u64, adds: bool) {
+    fn pass(&mut self, ms: u64, load: Load) {
         for _ in 0..ms.div_ceil(1_500) {
-            self.act(adds);
+            self.act(load);
             let pause = self.scene.random().within(1..3_000);
             self.scene.pass(pause);
         }
     }
 }
 
+/// Causes a random fault, or ends all faults.
 pub(super) fn cause_fault(scene: &mut Scene) {
-    let mut members = Vec::from_iter(scene.members());
+    let mut members = scene.members();
     scene.random().shuffle(&mut members);
     let one = members[0];
     let split = 1 + scene.random().index(members.len() - 1);
@@ -64,10 +70,10 @@ pub(super) fn cause_fault(scene: &mut Scene) {
         0 => scene.cut(&members[..split], &members[split..]),
         1 => scene.cut_one_way(&members[..split], &members[split..]),
         2 => scene.crash(one, is_silent),
-        3 => members[..2].iter().for_each(|daemon| scene.crash(*daemon, is_silent)),
+        3 => scene.crash_each(&members[..2], is_silent),
         4 => scene.terminate(one),
         5 => scene.pause(one),
-        6 if is_silent => members.iter().for_each(|daemon| scene.crash(*daemon, false)),
+        6 if is_silent => scene.crash_each(&members, false),
         _ => scene.mend(),
     }
 }
@@ -84,9 +90,9 @@ fn no_write_counts_as_lost_while_daemons_end_one_at_a_time() {
     for_each_seed(0..12, |seed| {
         let mut run = Run::new(seed, &mut Random::new(!seed));
         for _ in 0..3 {
-            run.pass(20_000, true);
+            run.pass(20_000, Load::Writing);
             // The daemon ends while a write is on its way.
-            run.act(true);
+            run.act(Load::Writing);
             let scene = &mut run.scene;
             let ms = scene.random().within(0..40);
             let daemon = scene.random().index(2);
@@ -99,9 +105,9 @@ fn no_write_counts_as_lost_while_daemons_end_one_at_a_time() {
             scene.until("it has ended", |scene| !scene.daemons.contains_key(&daemon));
             scene.start_all();
         }
-        run.pass(20_000, false);
-        run.scene.assert_equal();
-        assert!(run.scene.members().into_iter().all(|daemon| run.scene.stats(daemon).losses == 0));
+        run.pass(20_000, Load::Quiet);
+        run.scene.assert_converged();
+        assert!(run.scene.all_stats().all(|stats| stats.losses == 0));
     });
 }
 
@@ -132,19 +138,25 @@ fn with_any_faults(seed: u64) -> usize {
     for step in 0..10 {
         if step % 3 == 0 {
             let daemon = random.index(daemons);
-            watchers.push(run.scene.add(REVOKED, random.pick(&[At::Only(daemon), At::First(daemon)])));
+            let at = random.pick(&[At::Only(daemon), At::First(daemon)]);
+            watchers.push(run.scene.add(REVOKED, at));
         }
-        run.pass(random.pick(&[1_500, 6_000, 25_000]), true);
+        run.pass(random.pick(&[1_500, 6_000, 25_000]), Load::Writing);
         cause_fault(&mut run.scene);
     }
     for _ in 0..2 {
         run.scene.mend();
-        run.pass(45_000, false);
+        run.pass(45_000, Load::Quiet);
     }
-    let values = run.scene.assert_equal();
+    let values = run.scene.assert_converged();
     assert_eq!(values.keys().filter(|key| key.starts_with("revoked/")).count(), run.revoked);
     for client in watchers.into_iter().map(|host| run.scene.client(host)) {
-        assert!(client.is_synced() && client.values().len() == run.revoked, "{:?} {:?}", client.state, client.held);
+        assert!(
+            client.is_synced() && client.values().len() == run.revoked,
+            "{:?} {:?}",
+            client.state(),
+            client.app.held
+        );
     }
     assert!(run.scene.checked() > 0);
     run.scene.checked()

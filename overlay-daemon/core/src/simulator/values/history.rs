@@ -1,26 +1,28 @@
-//! Judges watchers and reads by the history of requests and answers in true time, as etcd's robustness tests do. It knows no
-//! versions, since the product chooses those.
+//! Judges watches and reads by the history of requests and answers in true time, as etcd's robustness tests do. It
+//! knows no versions, since the product chooses those.
 //!
-//! A write *precedes* another if it had its answer before the other began. What a watcher holds must come from some write,
-//! and that write must not precede one which the watcher is *owed*. It is owed its own accepted writes at once, and those of
-//! others after 10 s, while it says that it is current.
+//! A write *precedes* another if it had its answer before the other began. A reader is *owed* its own accepted writes
+//! at once, and those of others after 10 s, as long as it says that it is current. What a reader has for a key must
+//! come from some write, and that write must not precede one that the reader is owed.
+//!
+//! For example, `a = 1` is answered at 0 s, and `a = 2` runs from 1 s to 2 s. Another client that is current may have
+//! either until 12 s, and must have 2 from then on.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::excuses::Excuses;
-use super::job::{Event, Job, Observation, Outcome, Scope};
-use super::scene::REVOKED;
+use super::allowed_losses::AllowedLosses;
+use super::job::{Event, Job, JobKind, Observation, Outcome, REVOKED};
 use crate::simulator::clock::UNIX_MS;
 use crate::simulator::ledger::Ledger;
 use crate::simulator::network::Host;
 use crate::values::{Entry, State, Unknown};
 
-/// How well a client knows the time of its daemon.
+/// The most by which a client misjudges the time of its daemon.
 const CLIENT_ERROR_MS: u64 = 25;
 
 /// What the checker knows of the mesh.
 #[derive(Clone, Copy)]
-pub(super) struct Rules {
+pub(super) struct MeshFacts {
     /// The most by which two daemons' clocks differ.
     pub(super) skew_ms: u64,
     pub(super) max_lifetime_ms: Option<u64>,
@@ -28,73 +30,82 @@ pub(super) struct Rules {
 
 /// What a write gives a key.
 #[derive(Clone, Debug, Default)]
-struct Effect {
+struct KeyEffect {
     /// None deletes the key.
     content: Option<Vec<u8>>,
     lifetime_ms: Option<u64>,
 }
 
-struct Write {
+struct RecordedWrite {
     client: Host,
-    began: u64,
-    /// What begins after this time wins over it. For a replace, that is when its source began to read.
-    answered: Option<u64>,
+    began_at: u64,
+    /// A write that begins after this time must win over this one. It is the time of the answer, except for a replace,
+    /// where it is the time at which the source began to read.
+    ordered_at: Option<u64>,
     outcome: Option<Outcome>,
     /// When it had that outcome.
-    ended: u64,
-    listed: BTreeMap<String, Effect>,
-    scope: Scope,
+    ended_at: u64,
+    listed: BTreeMap<String, KeyEffect>,
+    kind: JobKind,
     idempotency_key: Option<u64>,
     /// Since when all readers that are current must have it.
     due_since: Option<u64>,
 }
 
-impl Write {
+impl RecordedWrite {
     /// Whether it may have deleted a key that it does not list.
     fn may_delete(&self, key: &str) -> bool {
-        match self.scope {
-            Scope::Keys | Scope::Get => false,
-            Scope::Complete(prefix) | Scope::Replace { prefix, .. } | Scope::Delete(prefix) => is_within(key, prefix),
+        match self.kind {
+            JobKind::Write | JobKind::Get => false,
+            JobKind::Fill(prefix) | JobKind::Replace { prefix, .. } | JobKind::DeletePrefix(prefix) => {
+                is_within(key, prefix)
+            }
         }
     }
 
-    /// Whether it must have decided about a key, once it is accepted.
+    /// Whether it surely sets or deletes a key, once it is accepted. A fill only may delete the keys that it leaves
+    /// out.
     fn decides(&self, key: &str) -> bool {
-        self.listed.contains_key(key) || !matches!(self.scope, Scope::Complete(_)) && self.may_delete(key)
+        let surely_deletes = self.may_delete(key) && !matches!(self.kind, JobKind::Fill(_));
+        self.listed.contains_key(key) || surely_deletes
     }
 
     fn describe(&self, key: &str) -> String {
         let content = self.listed.get(key).and_then(|effect| effect.content.as_deref()).map(shorten);
-        format!("{content:?} of client {} from {} to {} ({:?})", self.client, self.began, self.ended, self.outcome)
+        format!(
+            "{content:?} of client {} from {} to {} ({:?})",
+            self.client, self.began_at, self.ended_at, self.outcome
+        )
     }
 }
 
 #[derive(Default)]
-struct Watcher {
+struct RecordedWatcher {
     prefix: &'static str,
     contents: BTreeMap<String, Vec<u8>>,
     state: Option<State>,
 }
 
-/// Who has asked and when, and how far the answer says that it can be trusted.
+/// The circumstances of one answer: who has asked and when, and how far the answer says that it can be trusted.
 #[derive(Clone, Copy)]
-struct Answer<'a> {
+struct Reading<'a> {
     reader: Host,
     state: &'a State,
     asked_at: u64,
 }
 
 pub(super) struct History {
-    rules: Rules,
-    writes: Vec<Write>,
-    /// The writes that list each key, and those that concern a whole prefix.
+    mesh: MeshFacts,
+    writes: Vec<RecordedWrite>,
+    /// The indexes of the writes that list each key.
     by_key: BTreeMap<String, Vec<usize>>,
+    /// The indexes of the writes that concern a whole prefix.
     of_prefixes: Vec<usize>,
     /// The write that each client waits for.
     open: BTreeMap<Host, usize>,
     /// Accepted writes that are not due yet, the oldest first.
     accepted: VecDeque<usize>,
-    watchers: BTreeMap<Host, Watcher>,
+    watchers: BTreeMap<Host, RecordedWatcher>,
     /// The pairs of a watcher and a write of another client that were compared.
     checked: BTreeSet<(Host, usize)>,
     now: u64,
@@ -109,9 +120,9 @@ fn shorten(content: &[u8]) -> String {
 }
 
 impl History {
-    pub(super) fn new(rules: Rules) -> Self {
+    pub(super) fn new(mesh: MeshFacts) -> Self {
         Self {
-            rules,
+            mesh,
             writes: Vec::new(),
             by_key: BTreeMap::new(),
             of_prefixes: Vec::new(),
@@ -124,114 +135,114 @@ impl History {
     }
 
     pub(super) fn add_watcher(&mut self, host: Host, prefix: &'static str) {
-        self.watchers.insert(host, Watcher { prefix, ..Watcher::default() });
+        self.watchers.insert(host, RecordedWatcher { prefix, ..RecordedWatcher::default() });
     }
 
     pub(super) fn checked(&self) -> usize {
         self.checked.len()
     }
 
-    /// Time passes. Every watcher is compared with the writes that become due.
+    /// Moves the time forward, and compares every watcher with the writes that become due.
     pub(super) fn advance(&mut self, now: u64, ledger: &Ledger) {
         self.now = now;
         while let Some(&index) = self.accepted.front() {
-            if ledger.noticed_by(self.writes[index].ended) >= now {
+            if ledger.noticed_by(self.writes[index].ended_at) >= now {
                 return;
             }
             self.accepted.pop_front();
             self.writes[index].due_since = Some(now);
             let keys = self.keys_of(index);
             for host in self.watchers.keys().copied().collect::<Vec<_>>() {
-                self.judge(host, &keys);
+                self.judge_watcher(host, &keys);
             }
         }
     }
 
-    pub(super) fn observe(&mut self, Observation { client, event, .. }: Observation, excuses: &Excuses) {
+    pub(super) fn observe(&mut self, Observation { client, event, .. }: Observation, allowed_losses: &AllowedLosses) {
         match event {
-            Event::Began(job) => self.begin(client, job),
-            Event::Read(drafts) => self.read(client, &drafts),
-            Event::Ended(outcome) => self.end(client, outcome),
-            Event::Got { key, content, state, began } => {
-                self.check_memory(client, &state, excuses);
-                // The library then says that the key is unknown.
+            Event::Began(job) => self.record_begin(client, job),
+            Event::SourceRead(drafts) => self.record_source_read(client, &drafts),
+            Event::Ended(outcome) => self.record_end(client, outcome),
+            Event::Got { key, content, state, asked_at } => {
+                self.judge_remembers_since(client, &state, allowed_losses);
+                // For such an answer the library says that the key is unknown, which is never wrong.
                 let is_unknown = content.is_none() && is_within(&key, REVOKED) && !state.is_synced();
                 if !is_unknown {
-                    self.compare(Answer { reader: client, state: &state, asked_at: began }, &key, content.as_deref());
+                    self.judge_content(Reading { reader: client, state: &state, asked_at }, &key, content.as_deref());
                 }
             }
-            Event::Delivered { contents, state } => self.deliver(client, contents, state, excuses),
+            Event::Delivered { contents, state } => self.record_delivery(client, contents, state, allowed_losses),
         }
     }
 
-    fn begin(&mut self, client: Host, job: Job) {
+    fn record_begin(&mut self, client: Host, job: Job) {
         let index = self.writes.len();
-        let is_original = |write: &Write| {
-            write.idempotency_key.is_some_and(|key| Some(key) == job.idempotency_key)
-                && write.outcome == Some(Outcome::Accepted)
+        let is_original = |write: &RecordedWrite| {
+            let has_same_key = job.idempotency_key.is_some() && write.idempotency_key == job.idempotency_key;
+            has_same_key && write.outcome == Some(Outcome::Accepted)
         };
-        // The repetition of an accepted write is no write, so it explains nothing.
+        // The repetition of an accepted write must have no effect, so it is recorded as a write without keys.
         let is_repetition = self.writes.iter().any(is_original);
-        let scope = if is_repetition { Scope::Keys } else { job.scope };
-        if scope != Scope::Keys {
+        let kind = if is_repetition { JobKind::Write } else { job.kind };
+        if kind != JobKind::Write {
             self.of_prefixes.push(index);
         }
-        self.writes.push(Write {
+        self.writes.push(RecordedWrite {
             client,
-            began: self.now,
-            answered: None,
+            began_at: self.now,
+            ordered_at: None,
             outcome: None,
-            ended: 0,
+            ended_at: 0,
             listed: BTreeMap::new(),
-            scope,
+            kind,
             idempotency_key: job.idempotency_key,
             due_since: None,
         });
         self.open.insert(client, index);
-        if !is_repetition && !matches!(scope, Scope::Replace { .. }) {
-            self.list(index, &job.drafts);
+        if !is_repetition && !matches!(kind, JobKind::Replace { .. }) {
+            self.record_drafts(index, &job.drafts);
         }
     }
 
-    fn list(&mut self, index: usize, drafts: &[Entry]) {
+    fn record_drafts(&mut self, index: usize, drafts: &[Entry]) {
         for draft in drafts {
             let content = (!draft.is_tombstone()).then(|| draft.content().to_vec());
             let lifetime_ms = Some(draft.stamp().at_ms).filter(|ms| *ms > 0);
-            self.writes[index].listed.insert(draft.key().to_owned(), Effect { content, lifetime_ms });
+            self.writes[index].listed.insert(draft.key().to_owned(), KeyEffect { content, lifetime_ms });
             self.by_key.entry(draft.key().to_owned()).or_default().push(index);
         }
     }
 
-    fn read(&mut self, client: Host, drafts: &[Entry]) {
+    fn record_source_read(&mut self, client: Host, drafts: &[Entry]) {
         let index = self.open[&client];
-        self.writes[index].answered = Some(self.now);
-        self.list(index, drafts);
+        self.writes[index].ordered_at = Some(self.now);
+        self.record_drafts(index, drafts);
     }
 
-    fn end(&mut self, client: Host, outcome: Outcome) {
+    fn record_end(&mut self, client: Host, outcome: Outcome) {
         let index = self.open.remove(&client).unwrap();
         let write = &mut self.writes[index];
-        write.answered.get_or_insert(self.now);
-        write.ended = self.now;
+        write.ordered_at.get_or_insert(self.now);
+        write.ended_at = self.now;
         if outcome == Outcome::Accepted {
             self.accepted.push_back(index);
         }
         write.outcome = Some(outcome);
         let keys = self.keys_of(index);
-        self.judge(client, &keys);
+        self.judge_watcher(client, &keys);
     }
 
-    fn deliver(
+    fn record_delivery(
         &mut self,
         host: Host,
         contents: BTreeMap<String, Option<Vec<u8>>>,
         state: Option<State>,
-        excuses: &Excuses,
+        allowed_losses: &AllowedLosses,
     ) {
         let mut keys: Vec<String> = contents.keys().cloned().collect();
         for (key, content) in contents {
             if content.is_none() {
-                let is_explained = self.candidates(&key).any(|write| self.may_give(write, &key, None));
+                let is_explained = self.candidates(&key).any(|write| self.explains(write, &key, None));
                 assert!(is_explained, "{}: watcher {host} is told to drop {key}, which nobody has deleted", self.now);
             }
             let held = &mut self.watchers.get_mut(&host).unwrap().contents;
@@ -241,17 +252,19 @@ impl History {
             };
         }
         if let Some(state) = state {
-            self.check_memory(host, &state, excuses);
+            self.judge_remembers_since(host, &state, allowed_losses);
             self.watchers.get_mut(&host).unwrap().state = Some(state);
+            // The new state may make the watcher owed any write.
             keys = self.by_key.keys().cloned().collect();
         }
-        self.judge(host, &keys);
+        self.judge_watcher(host, &keys);
     }
 
-    fn check_memory(&self, host: Host, state: &State, excuses: &Excuses) {
+    /// Checks that a fault explains the time since which the mesh says that it remembers.
+    fn judge_remembers_since(&self, host: Host, state: &State, allowed_losses: &AllowedLosses) {
         let since = state.remembers_since_ms;
         assert!(
-            since.is_none_or(|since| excuses.allows(since)),
+            since.is_none_or(|since| allowed_losses.allows(since)),
             "{}: client {host} is told that the mesh remembers since {:?}, and no fault explains that",
             self.now,
             since.map(|since| since.saturating_sub(UNIX_MS)),
@@ -261,105 +274,121 @@ impl History {
     /// The known keys that a write may have changed.
     fn keys_of(&self, index: usize) -> Vec<String> {
         let write = &self.writes[index];
-        match write.scope {
-            Scope::Keys => write.listed.keys().cloned().collect(),
+        match write.kind {
+            JobKind::Write => write.listed.keys().cloned().collect(),
             _ => self.by_key.keys().filter(|key| write.may_delete(key)).cloned().collect(),
         }
     }
 
-    fn indexes(&self, key: &str) -> impl Iterator<Item = usize> + use<'_> {
+    /// The indexes of the writes that list a key, and of all that concern some prefix.
+    fn writes_concerning(&self, key: &str) -> impl Iterator<Item = usize> + use<'_> {
         self.by_key.get(key).into_iter().flatten().chain(&self.of_prefixes).copied()
     }
 
     /// The writes that may have had an effect on a key.
-    fn candidates(&self, key: &str) -> impl Iterator<Item = &Write> + use<'_> {
-        let writes = self.indexes(key).map(|index| &self.writes[index]);
+    fn candidates(&self, key: &str) -> impl Iterator<Item = &RecordedWrite> + use<'_> {
+        let writes = self.writes_concerning(key).map(|index| &self.writes[index]);
         writes.filter(|write| !matches!(write.outcome, Some(Outcome::Refused(_))))
     }
 
     /// Whether a key may have this content now, if `write` is the last one.
-    fn may_give(&self, write: &Write, key: &str, content: Option<&[u8]>) -> bool {
+    fn explains(&self, write: &RecordedWrite, key: &str, content: Option<&[u8]>) -> bool {
         let Some(effect) = write.listed.get(key) else {
             return content.is_none() && write.may_delete(key);
         };
         // Under a source, the end of the longest lifetime makes a key unknown, and not absent.
-        let imposed_ms = self.rules.max_lifetime_ms.filter(|_| !is_within(key, REVOKED));
-        let has_ended = |lifetime_ms| write.began + lifetime_ms <= self.now + self.rules.skew_ms + CLIENT_ERROR_MS;
-        effect.content.as_deref() == content
-            || content.is_none() && effect.lifetime_ms.or(imposed_ms).is_some_and(has_ended)
+        let imposed_ms = self.mesh.max_lifetime_ms.filter(|_| !is_within(key, REVOKED));
+        let latest_clock = self.now + self.mesh.skew_ms + CLIENT_ERROR_MS;
+        let may_have_expired = effect.lifetime_ms.or(imposed_ms).is_some_and(|ms| write.began_at + ms <= latest_clock);
+        effect.content.as_deref() == content || (content.is_none() && may_have_expired)
     }
 
-    fn precedes(&self, first: &Write, second: &Write) -> bool {
-        let margin_ms = if first.client == second.client { 0 } else { self.rules.skew_ms + CLIENT_ERROR_MS };
-        !std::ptr::eq(first, second) && first.answered.is_some_and(|answered| answered + margin_ms <= second.began)
+    fn precedes(&self, first: &RecordedWrite, second: &RecordedWrite) -> bool {
+        // The writes of two clients are ordered by clocks, which may differ by this much.
+        let margin_ms = if first.client == second.client { 0 } else { self.mesh.skew_ms + CLIENT_ERROR_MS };
+        let is_same_write = std::ptr::eq(first, second);
+        !is_same_write && first.ordered_at.is_some_and(|at| at + margin_ms <= second.began_at)
     }
 
-    /// Whether an answer must have a write of this key, or one that may have come later.
-    fn is_owed(&self, answer: Answer<'_>, write: &Write, key: &str) -> bool {
-        let Answer { reader: host, state, asked_at } = answer;
+    /// Whether an answer for this key must have this write, or one that may have come later.
+    fn is_owed(&self, reading: Reading<'_>, write: &RecordedWrite, key: &str) -> bool {
+        let Reading { reader, state, asked_at } = reading;
         if write.outcome != Some(Outcome::Accepted) || !write.decides(key) {
             return false;
         }
-        // `Excuses` has checked that time.
-        let is_remembered = state.remembers_since_ms.is_some_and(|since| {
-            since + self.rules.skew_ms + CLIENT_ERROR_MS < UNIX_MS + write.began || since < UNIX_MS + self.began_ms()
-        });
-        if write.client == host && is_remembered {
+        let is_remembered = self.claims_to_remember(state, write);
+        if write.client == reader && is_remembered {
             return true;
         }
-        // A prefix that waits for its source says nothing about other keys. Whatever else is unknown does.
-        let is_current = state.doubt.is_none() && matches!(state.unknown, None | Some(Unknown::Unfilled(_)));
         let is_due = write.due_since.is_some_and(|since| since <= asked_at);
-        is_due && if is_within(key, REVOKED) { state.is_synced() } else { is_current && is_remembered }
+        if !is_due {
+            return false;
+        }
+        if is_within(key, REVOKED) {
+            return state.is_synced();
+        }
+        // A prefix that waits for its source excuses no key outside of it. Any other cause of `unknown` does.
+        let is_current = state.doubt.is_none() && matches!(state.unknown, None | Some(Unknown::Unfilled(_)));
+        is_current && is_remembered
     }
 
-    /// When the first write began. A mesh that remembers since before that has lost none.
-    fn began_ms(&self) -> u64 {
-        self.writes.first().map_or(0, |write| write.began)
+    /// Whether a state says that the mesh has lost nothing since this write began. [`Self::judge_remembers_since`] has
+    /// checked that the time in the state is not too late.
+    fn claims_to_remember(&self, state: &State, write: &RecordedWrite) -> bool {
+        let Some(since) = state.remembers_since_ms else { return false };
+        let is_surely_before_write = since + self.mesh.skew_ms + CLIENT_ERROR_MS < UNIX_MS + write.began_at;
+        let first_write_at = self.writes.first().map_or(0, |first| first.began_at);
+        let has_never_lost = since < UNIX_MS + first_write_at;
+        is_surely_before_write || has_never_lost
     }
 
     /// Judges what a watcher holds of these keys.
-    fn judge(&mut self, host: Host, keys: &[String]) {
-        let Watcher { prefix, state, .. } = &self.watchers[&host];
+    fn judge_watcher(&mut self, host: Host, keys: &[String]) {
+        let RecordedWatcher { prefix, state, .. } = &self.watchers[&host];
         let prefix = *prefix;
         let Some(state) = state.clone() else { return };
         for key in keys.iter().filter(|key| is_within(key, prefix)) {
             let content = self.watchers[&host].contents.get(key).cloned();
-            self.compare(Answer { reader: host, state: &state, asked_at: self.now }, key, content.as_deref());
+            self.judge_content(Reading { reader: host, state: &state, asked_at: self.now }, key, content.as_deref());
         }
     }
 
-    fn compare(&mut self, answer: Answer<'_>, key: &str, content: Option<&[u8]>) {
-        let owed: Vec<usize> = self.indexes(key).filter(|at| self.is_owed(answer, &self.writes[*at], key)).collect();
-        let is_replaced = |write: &Write| owed.iter().rev().any(|later| self.precedes(write, &self.writes[*later]));
-        let may_show = |write: &Write| {
-            self.may_give(write, key, content)
-                && !is_replaced(write)
-                && (content.is_none() || !self.is_over(answer, write, key))
+    /// Checks that some write explains the content that a reader has for a key. None means that the key is absent.
+    fn judge_content(&mut self, reading: Reading<'_>, key: &str, content: Option<&[u8]>) {
+        let is_owed = |index: &usize| self.is_owed(reading, &self.writes[*index], key);
+        let owed: Vec<usize> = self.writes_concerning(key).filter(is_owed).collect();
+        let may_be_shown = |write: &RecordedWrite| {
+            if !self.explains(write, key, content) {
+                return false;
+            }
+            let is_outdated = owed.iter().rev().any(|later| self.precedes(write, &self.writes[*later]));
+            let has_expired = content.is_some() && self.must_have_expired(reading, write, key);
+            !is_outdated && !has_expired
         };
-        let is_right = content.is_none() && owed.is_empty() || self.candidates(key).any(may_show);
+        let may_be_unwritten = content.is_none() && owed.is_empty();
+        let is_right = may_be_unwritten || self.candidates(key).any(may_be_shown);
         assert!(
             is_right,
             "{}: client {} has {key} = {:?} in the state {:?}, after these writes: {:#?}",
             self.now,
-            answer.reader,
+            reading.reader,
             content.map(shorten),
-            answer.state,
+            reading.state,
             self.last_writes(key),
         );
-        let of_others = owed.into_iter().filter(|index| self.writes[*index].client != answer.reader);
-        self.checked.extend(of_others.map(|index| (answer.reader, index)));
+        let of_others = owed.into_iter().filter(|index| self.writes[*index].client != reading.reader);
+        self.checked.extend(of_others.map(|index| (reading.reader, index)));
     }
 
     /// Whether the lifetime that a write gave a key has ended so long ago that a current reader must know.
-    fn is_over(&self, answer: Answer<'_>, write: &Write, key: &str) -> bool {
-        let lifetime_ms = write.listed.get(key).and_then(|effect| effect.lifetime_ms);
-        let is_over = |(ms, due_since): (u64, u64)| due_since + ms < answer.asked_at;
-        answer.state.is_synced() && lifetime_ms.zip(write.due_since).is_some_and(is_over)
+    fn must_have_expired(&self, reading: Reading<'_>, write: &RecordedWrite, key: &str) -> bool {
+        let Some(lifetime_ms) = write.listed.get(key).and_then(|effect| effect.lifetime_ms) else { return false };
+        let Some(due_since) = write.due_since else { return false };
+        reading.state.is_synced() && due_since + lifetime_ms < reading.asked_at
     }
 
     fn last_writes(&self, key: &str) -> Vec<String> {
-        let indexes: BTreeSet<usize> = self.indexes(key).collect();
+        let indexes: BTreeSet<usize> = self.writes_concerning(key).collect();
         indexes.iter().rev().take(8).rev().map(|index| self.writes[*index].describe(key)).collect()
     }
 }

@@ -1,24 +1,27 @@
-//! What an application asks of its client, and what it is told. Only these reach the checker.
+//! What an application asks of its client, and what it is told. The checker sees nothing else.
 
 use std::collections::BTreeMap;
 
+use crate::identity::Topic;
 use crate::simulator::network::Host;
 use crate::values::{Entry, Kind, State};
 
-/// What a job says about the keys that it does not list.
+/// The prefix with a source in every simulated mesh.
+pub(super) const REVOKED: &str = "revoked/*";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scope {
-    /// It says nothing about them.
-    Keys,
-    /// The prefix has a source, of which these are all keys.
-    Complete(&'static str),
-    /// The source takes a version, reads these keys at once, and replaces the prefix with them so much later.
+pub(super) enum JobKind {
+    /// Writes the drafts.
+    Write,
+    /// Writes the drafts, and marks the prefix as complete.
+    Fill(&'static str),
+    /// Takes a version, reads the original at once, and replaces the prefix with that `read_ms` later.
     Replace {
         prefix: &'static str,
         read_ms: u64,
     },
-    Delete(&'static str),
-    /// It is no write, and gets the key of its one draft.
+    DeletePrefix(&'static str),
+    /// Reads the key of the only draft.
     Get,
 }
 
@@ -26,7 +29,7 @@ pub(super) enum Scope {
 #[derive(Clone, Debug)]
 pub(super) struct Job {
     pub(super) drafts: Vec<Entry>,
-    pub(super) scope: Scope,
+    pub(super) kind: JobKind,
     pub(super) idempotency_key: Option<u64>,
     /// The application calls again after a failure.
     pub(super) is_repeated: bool,
@@ -34,23 +37,28 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn write(drafts: Vec<Entry>) -> Self {
-        Self { drafts, scope: Scope::Keys, idempotency_key: None, is_repeated: false }
+        Self { drafts, kind: JobKind::Write, idempotency_key: None, is_repeated: false }
     }
 
     pub(super) fn fill(drafts: Vec<Entry>, prefix: &'static str) -> Self {
-        Self { scope: Scope::Complete(prefix), ..Self::write(drafts) }
+        Self { kind: JobKind::Fill(prefix), ..Self::write(drafts) }
     }
 
     pub(super) fn replace(drafts: Vec<Entry>, prefix: &'static str, read_ms: u64) -> Self {
-        Self { scope: Scope::Replace { prefix, read_ms }, ..Self::write(drafts) }
+        Self { kind: JobKind::Replace { prefix, read_ms }, ..Self::write(drafts) }
     }
 
     pub(super) fn delete_prefix(prefix: &'static str) -> Self {
-        Self { scope: Scope::Delete(prefix), ..Self::write(Vec::new()) }
+        Self { kind: JobKind::DeletePrefix(prefix), ..Self::write(Vec::new()) }
     }
 
     pub(super) fn get(key: &str) -> Self {
-        Self { scope: Scope::Get, ..Self::write(vec![Entry::new(Kind::Bytes, key, "", &[], None).unwrap()]) }
+        Self { kind: JobKind::Get, ..Self::write(vec![Entry::new(Kind::Bytes, key, "", &[], None).unwrap()]) }
+    }
+
+    /// The key of a [`JobKind::Get`].
+    pub(super) fn key(&self) -> Topic {
+        self.drafts[0].key().parse().unwrap()
     }
 
     pub(super) fn with_idempotency_key(self, key: u64) -> Self {
@@ -84,16 +92,16 @@ pub(super) struct Observation {
 pub(super) enum Event {
     Began(Job),
     /// A source has the version for its replace, and has read these keys.
-    Read(Vec<Entry>),
+    SourceRead(Vec<Entry>),
     Ended(Outcome),
-    /// A read that began at `began` has this answer.
+    /// A read has this answer.
     Got {
         key: String,
         content: Option<Vec<u8>>,
         state: State,
-        began: u64,
+        asked_at: u64,
     },
-    /// Its watch has delivered these contents or removals, and perhaps a state after them.
+    /// The watch has delivered these contents, and perhaps a state after them. A content of None is a removal.
     Delivered {
         contents: BTreeMap<String, Option<Vec<u8>>>,
         state: Option<State>,

@@ -1,11 +1,24 @@
-//! Values in simulated meshes. The clients run the real [`crate::values::View`], and are judged by what their applications
-//! are told.
+//! Tests values in simulated meshes. The clients run the real [`crate::values::View`] and [`crate::values::Write`], and
+//! are judged only by what their applications are told.
+//!
+//! | Modules | Subject |
+//! | --- | --- |
+//! | `job`, `app`, `watch_session`, `call`, `job_runner`, `client` | a client and its application |
+//! | `allowed_losses`, `history` | the checker |
+//! | `scene` | a mesh with such clients, which the tests drive |
+//! | `cases`, `faults`, `reads`, `order`, `replaces`, `room` | the tests |
 
 mod job;
+mod app;
+mod watch_session;
+mod call;
+mod job_runner;
 mod client;
-mod excuses;
+
+mod allowed_losses;
 mod history;
 mod scene;
+
 mod cases;
 mod faults;
 mod reads;

@@ -1,7 +1,7 @@
 //! A write that was answered before another began loses to it, however late its packets come.
 
 use super::job::{Job, Outcome};
-use super::scene::{Scene, deletion, draft};
+use super::scene::{Scene, Shape, deletion, draft};
 use crate::config::Values;
 use crate::simulator::network::{Host, MAX_HOSTS};
 use crate::simulator::random::{Random, for_each_seed};
@@ -45,8 +45,8 @@ fn abandon_a_request(scene: &mut Scene, writers: [Host; 2], key: &str) {
 /// A daemon gets its peers' records late. Soon afterwards, each side of a short cut writes the key.
 fn delay_records(scene: &mut Scene, writers: [Host; 2], key: &str) {
     let [late, other] = [0, 2];
-    scene.move_to(writers[0], other, false);
-    scene.move_to(writers[1], late, false);
+    scene.move_jobs(writers[0], other);
+    scene.move_jobs(writers[1], late);
     scene.pause(late);
     change(scene, writers[0], "flags/unrelated");
     scene.pass(5_000);
@@ -75,13 +75,18 @@ fn repeat_a_request(scene: &mut Scene, writers: [Host; 2], key: &str) {
     scene.until("it has drained", |scene| !scene.daemons.contains_key(&daemon));
     scene.start(daemon);
     let next = scene.random().pick(&writers);
-    scene.move_to(next, daemon, false);
+    scene.move_jobs(next, daemon);
     call(scene, next, job);
 }
 
 fn with_fault(seed: u64, fault: fn(&mut Scene, [Host; 2], &str)) {
     let mut random = Random::new(!seed);
-    let mut scene = Scene::with_clocks(seed, (4 + random.index(2), 6), Values::default(), random.pick(&[0, 250]));
+    let mut scene = Scene::with_clocks(
+        seed,
+        Shape { daemons: 4 + random.index(2), fanout: 6 },
+        Values::default(),
+        random.pick(&[0, 250]),
+    );
     let writers = [0, 1].map(|daemon| scene.add("flags/*", At::First(daemon)));
     scene.add("flags/*", At::First(2));
     scene.pass(2_000);
@@ -95,7 +100,7 @@ fn with_fault(seed: u64, fault: fn(&mut Scene, [Host; 2], &str)) {
             call(&mut scene, reader, Job::get(&key));
         }
     }
-    scene.assert_equal();
+    scene.assert_converged();
     assert!(scene.checked() > 20, "only {} comparisons", scene.checked());
 }
 

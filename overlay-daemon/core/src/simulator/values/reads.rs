@@ -1,8 +1,8 @@
 //! Reads that a client answers from its copy. The same history judges them as all others.
 
 use super::faults::cause_fault;
-use super::job::Job;
-use super::scene::{REVOKED, Scene, deletion, draft, drafts};
+use super::job::{Job, REVOKED};
+use super::scene::{Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
 use crate::simulator::network::Host;
 use crate::simulator::random::{Random, for_each_seed};
@@ -17,25 +17,35 @@ struct Got {
     is_from_copy: bool,
 }
 
-fn from_copy(content: Option<&str>, is_current: bool) -> Got {
-    Got { content: content.map(str::to_owned), is_current, is_from_copy: true }
+fn current_from_copy(content: Option<&str>) -> Got {
+    Got { content: content.map(str::to_owned), is_current: true, is_from_copy: true }
+}
+
+fn stale_from_copy(content: Option<&str>) -> Got {
+    Got { is_current: false, ..current_from_copy(content) }
 }
 
 fn get(scene: &mut Scene, client: Host, key: &str) -> Got {
-    let copied_before = scene.client(client).copied_reads;
+    let copied_before = scene.client(client).jobs.copied_reads;
     scene.accept(client, Job::get(key));
     let client = scene.client(client);
-    let answer = client.last_answer.as_ref().unwrap();
+    let answer = client.jobs.last_answer.as_ref().unwrap();
     Got {
         content: answer.values.first().map(|value| String::from_utf8_lossy(value.content()).into_owned()),
         is_current: answer.state.doubt.is_none(),
-        is_from_copy: client.copied_reads > copied_before,
+        is_from_copy: client.jobs.copied_reads > copied_before,
     }
 }
 
-/// A mesh, a writer, and a sidecar at another daemon that has read these keys.
-fn with_copy_of(entries: Vec<Entry>, keys: &[&str]) -> (Scene, Host, Host) {
-    let mut scene = Scene::new(1, (3, 6), Values::default());
+struct MeshWithCopy {
+    scene: Scene,
+    writer: Host,
+    sidecar: Host,
+}
+
+/// A mesh in which a writer has written these entries, and a sidecar at another daemon has read these keys.
+fn with_copy_of(entries: Vec<Entry>, keys: &[&str]) -> MeshWithCopy {
+    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, Values::default());
     let writer = scene.add("none", At::First(0));
     scene.accept(writer, Job::write(entries));
     let sidecar = scene.add_sidecar("none", At::First(2));
@@ -43,86 +53,86 @@ fn with_copy_of(entries: Vec<Entry>, keys: &[&str]) -> (Scene, Host, Host) {
         get(&mut scene, sidecar, key);
     }
     scene.pass(500);
-    (scene, writer, sidecar)
+    MeshWithCopy { scene, writer, sidecar }
 }
 
 #[test]
 fn a_pod_that_reads_three_keys_holds_three_and_hears_of_no_others() {
     let keys = ["flags/1", "flags/2", "flags/3"];
-    let (mut scene, writer, sidecar) = with_copy_of(drafts("flags/", 0..500), &keys);
-    let bytes_before = scene.client(sidecar).update_bytes;
+    let MeshWithCopy { mut scene, writer, sidecar } = with_copy_of(drafts("flags/", 0..500), &keys);
+    let bytes_before = scene.client(sidecar).watch.update_bytes;
     scene.accept(writer, Job::write(drafts("flags/", 4..500)));
     scene.accept(writer, Job::replace(drafts("revoked/", 0..3), REVOKED, 0));
     scene.pass(12_000);
     assert_eq!(scene.client(sidecar).copied_entries(), 3);
-    assert_eq!(scene.client(sidecar).update_bytes, bytes_before);
+    assert_eq!(scene.client(sidecar).watch.update_bytes, bytes_before);
     scene.write(writer, draft("flags/1", "new"));
     scene.pass(500);
-    assert_eq!(get(&mut scene, sidecar, "flags/1"), from_copy(Some("new"), true));
+    assert_eq!(get(&mut scene, sidecar, "flags/1"), current_from_copy(Some("new")));
 }
 
 #[test]
 fn after_many_misses_the_copy_knows_that_any_other_key_is_absent() {
-    let (mut scene, writer, sidecar) = with_copy_of(drafts("other/", 0..9), &[]);
+    let MeshWithCopy { mut scene, writer, sidecar } = with_copy_of(drafts("other/", 0..9), &[]);
     scene.fill(writer, 0..100);
     for number in 0..64 {
         assert!(!get(&mut scene, sidecar, &format!("revoked/absent-{number}")).is_from_copy);
     }
     scene.pass(500);
-    assert_eq!(get(&mut scene, sidecar, "revoked/never-read"), from_copy(None, true));
-    assert_eq!(get(&mut scene, sidecar, "revoked/99"), from_copy(Some("yes"), true));
+    assert_eq!(get(&mut scene, sidecar, "revoked/never-read"), current_from_copy(None));
+    assert_eq!(get(&mut scene, sidecar, "revoked/99"), current_from_copy(Some("yes")));
     assert_eq!(scene.client(sidecar).copied_entries(), 100);
 }
 
 #[test]
 fn while_the_mesh_is_away_the_copy_answers_and_afterwards_it_agrees_with_the_daemons() {
     let lease = Entry::new(Kind::Bytes, "lease", "", b"mine", Some(30_000)).unwrap();
-    let (mut scene, writer, sidecar) = with_copy_of(vec![draft("flag", "on")], &["flag", "lease"]);
+    let MeshWithCopy { mut scene, writer, sidecar } = with_copy_of(vec![draft("flag", "on")], &["flag", "lease"]);
     scene.write(writer, lease);
     scene.pass(500);
     for daemon in scene.members() {
         scene.crash(daemon, true);
     }
     scene.pass(10_000);
-    assert_eq!(get(&mut scene, sidecar, "flag"), from_copy(Some("on"), false));
-    assert_eq!(get(&mut scene, sidecar, "lease"), from_copy(Some("mine"), false));
+    assert_eq!(get(&mut scene, sidecar, "flag"), stale_from_copy(Some("on")));
+    assert_eq!(get(&mut scene, sidecar, "lease"), stale_from_copy(Some("mine")));
     scene.pass(30_000);
-    assert_eq!(get(&mut scene, sidecar, "lease"), from_copy(None, false));
+    assert_eq!(get(&mut scene, sidecar, "lease"), stale_from_copy(None));
     scene.start_all();
     scene.pass(30_000);
-    assert_eq!(get(&mut scene, sidecar, "flag"), from_copy(None, true));
+    assert_eq!(get(&mut scene, sidecar, "flag"), current_from_copy(None));
 }
 
 #[test]
 fn a_copy_has_its_own_write_which_its_daemon_lacks() {
-    let mut scene = Scene::new(1, (4, 6), Values::default());
+    let mut scene = Scene::new(1, Shape { daemons: 4, fanout: 6 }, Values::default());
     let sidecar = scene.add_sidecar("none", At::Only(0));
     scene.write(sidecar, draft("flag", "old"));
     get(&mut scene, sidecar, "flag");
     scene.pass(500);
     scene.cut(&[0, 1], &[2, 3]);
-    scene.move_to(sidecar, 3, false);
+    scene.move_jobs(sidecar, 3);
     scene.write(sidecar, draft("flag", "new"));
     assert_eq!(get(&mut scene, sidecar, "flag").content.as_deref(), Some("new"));
-    scene.move_to(sidecar, 1, true);
+    scene.move_watch(sidecar, 1);
     scene.pass(2_000);
     assert_eq!(get(&mut scene, sidecar, "flag").content.as_deref(), Some("new"));
-    assert_eq!(scene.client(sidecar).copied_reads, 2);
+    assert_eq!(scene.client(sidecar).jobs.copied_reads, 2);
 }
 
 #[test]
 fn a_new_session_with_the_same_daemon_brings_only_what_has_changed() {
-    let mut scene = Scene::new(1, (3, 6), Values::default());
+    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, Values::default());
     let writer = scene.add("none", At::First(0));
     scene.accept(writer, Job::write(drafts("flags/", 0..500)));
     let sidecar = scene.add_sidecar("flags/*", At::Only(2));
     scene.pass(1_000);
-    let listing_bytes = scene.client(sidecar).update_bytes;
-    scene.move_to(sidecar, 2, true);
+    let listing_bytes = scene.client(sidecar).watch.update_bytes;
+    scene.move_watch(sidecar, 2);
     scene.write(writer, deletion("flags/7"));
     scene.pass(12_000);
     assert_eq!(scene.client(sidecar).values().len(), 499);
-    assert!(scene.client(sidecar).update_bytes - listing_bytes < listing_bytes / 50);
+    assert!(scene.client(sidecar).watch.update_bytes - listing_bytes < listing_bytes / 50);
 }
 
 /// Sidecars read, write and lose what they have read, while a source keeps its prefix filled.
@@ -138,16 +148,16 @@ impl Run {
     fn act(&mut self) {
         let scene = &mut self.scene;
         if scene.client(self.source).is_idle() {
-            if scene.client(self.source).state.as_ref().is_some_and(|state| state.unknown.is_some()) {
+            if scene.client(self.source).has_unknown_keys() {
                 scene.queue(self.source, Job::replace(drafts("revoked/", 0..self.revoked), REVOKED, 0));
             } else {
-                scene.send(self.source, drafts("revoked/", self.revoked..self.revoked + 1), false);
+                scene.send(self.source, drafts("revoked/", self.revoked..self.revoked + 1));
                 self.revoked += 1;
             }
         }
         for &sidecar in &self.sidecars {
             if scene.random().one_in(30) {
-                scene.value_clients.get_mut(&sidecar).unwrap().evict();
+                scene.client_mut(sidecar).evict();
             }
             if !scene.client(sidecar).is_idle() {
                 continue;
@@ -182,12 +192,13 @@ fn whatever_fails_a_copy_answers_what_the_history_allows() {
     for_each_seed(0..6, |seed| {
         let mut random = Random::new(!seed);
         let daemons = 2 + random.index(4);
-        let mut scene = Scene::new(seed, (daemons, random.pick(&[2, 6])), Values::default());
+        let mut scene = Scene::new(seed, Shape { daemons, fanout: random.pick(&[2, 6]) }, Values::default());
         let source = scene.add_sidecar(REVOKED, At::First(0));
         let mut sidecars = Vec::new();
         for watched in ["none", "flags/1", "revoked/1*"] {
             let daemon = random.index(daemons);
-            sidecars.push(scene.add_sidecar(watched, random.pick(&[At::Only(daemon), At::First(daemon)])));
+            let at = random.pick(&[At::Only(daemon), At::First(daemon)]);
+            sidecars.push(scene.add_sidecar(watched, at));
         }
         let mut run = Run { scene, source, sidecars, revoked: 3 };
         for _ in 0..8 {
@@ -199,7 +210,7 @@ fn whatever_fails_a_copy_answers_what_the_history_allows() {
             run.pass(40_000);
         }
         assert!(run.sidecars.iter().all(|sidecar| run.scene.client(*sidecar).is_synced()));
-        copied += run.sidecars.iter().map(|sidecar| run.scene.client(*sidecar).copied_reads).sum::<usize>();
+        copied += run.sidecars.iter().map(|sidecar| run.scene.client(*sidecar).jobs.copied_reads).sum::<usize>();
         runs += 1;
     });
     assert!(copied > 200 * runs, "only {copied} reads were answered from a copy");

@@ -1,14 +1,14 @@
 //! After a replace, a prefix has exactly the keys that its source read, and what others have written since.
 
-use super::job::{Job, Outcome};
-use super::scene::{REVOKED, Scene, deletion, draft, drafts};
+use super::job::{Job, Outcome, REVOKED};
+use super::scene::{Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
 use crate::simulator::network::Host;
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind, Unfilled, Unknown};
 
-fn mesh(members: usize) -> Scene {
-    Scene::new(1, (members, 6), Values::default())
+fn mesh(daemons: usize) -> Scene {
+    Scene::new(1, Shape { daemons, fanout: 6 }, Values::default())
 }
 
 fn keys(scene: &Scene, watcher: Host) -> Vec<&str> {
@@ -16,7 +16,7 @@ fn keys(scene: &Scene, watcher: Host) -> Vec<&str> {
 }
 
 fn unfilled(scene: &Scene, watcher: Host) -> Option<Unfilled> {
-    scene.client(watcher).state.as_ref()?.unfilled
+    scene.client(watcher).state()?.unfilled
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn what_others_write_while_the_source_reads_stays() {
         scene.await_accepted(source);
         scene.pass(12_000);
         let expected = [("added", "new"), ("changed", "new"), ("same", "old")];
-        assert_eq!(scene.assert_equal(), expected.map(|(name, content)| (key(name), content.to_owned())).into());
+        assert_eq!(scene.assert_converged(), expected.map(|(name, content)| (key(name), content.to_owned())).into());
         assert!(scene.client(service).is_synced());
     }
 }
@@ -53,7 +53,7 @@ fn a_key_that_the_replacing_daemon_has_never_seen_is_deleted_when_it_arrives() {
     scene.heal();
     scene.pass(20_000);
     assert_eq!(keys(&scene, far), ["flags/later", "flags/listed"]);
-    assert_eq!(scene.assert_equal().len(), 2);
+    assert_eq!(scene.assert_converged().len(), 2);
 }
 
 #[test]
@@ -76,7 +76,8 @@ fn a_replace_fails_if_the_mesh_has_forgotten_since_its_source_began_to_read() {
     scene.pass(2_000);
     scene.restart_all();
     assert!(matches!(scene.outcome(source), Outcome::Refused(why) if why.contains("take a new version")));
-    assert_eq!((scene.stats(0).values, unfilled(&scene, source)), (0, Some(Unfilled::NeverFilled)));
+    assert_eq!(scene.stats(0).values, 0);
+    assert_eq!(unfilled(&scene, source), Some(Unfilled::NeverFilled));
 }
 
 #[test]
@@ -103,7 +104,7 @@ fn a_client_sees_its_own_replace_at_a_daemon_that_lacks_it() {
     scene.write(other, draft("flags/unseen", "1"));
     scene.pass(1_000);
     scene.accept(client, Job::replace(drafts("flags/", 0..1), "flags/*", 0));
-    scene.move_to(client, 3, true);
+    scene.move_watch(client, 3);
     scene.pass(3_000);
     assert_eq!(keys(&scene, client), ["flags/0"]);
 }
@@ -126,7 +127,8 @@ fn a_client_sees_what_has_beaten_its_write_at_a_daemon_that_lacks_both() {
 
 #[test]
 fn regular_replaces_keep_a_prefix_complete_beyond_the_longest_lifetime() {
-    let mut scene = Scene::new(1, (3, 6), Values { max_lifetime_ms: Some(40_000), ..Values::default() });
+    let mut scene =
+        Scene::new(1, Shape { daemons: 3, fanout: 6 }, Values { max_lifetime_ms: Some(40_000), ..Values::default() });
     let source = scene.watcher(REVOKED, 0);
     scene.accept(source, Job::replace(drafts("revoked/", 0..2), REVOKED, 0));
     for _ in 0..5 {
@@ -145,7 +147,7 @@ fn to_delete_a_prefix_makes_no_source_complete() {
     let client = scene.watcher("*", 0);
     scene.accept(client, Job::write([drafts("revoked/", 0..3), drafts("flags/", 0..1)].concat()));
     scene.accept(client, Job::delete_prefix(REVOKED));
-    assert_eq!(scene.assert_equal().len(), 1);
+    assert_eq!(scene.assert_converged().len(), 1);
     assert_eq!(unfilled(&scene, client), Some(Unfilled::NeverFilled));
 }
 
@@ -158,13 +160,17 @@ fn more_prefixes_can_be_deleted_than_daemons_remember() {
     }
     while !scene.client(client).is_idle() {
         scene.pass(100);
-        assert!(!matches!(scene.client(client).last_outcome, Some(Outcome::Refused(_) | Outcome::Unconfirmed)));
+        assert!(!matches!(scene.client(client).jobs.last_outcome, Some(Outcome::Refused(_) | Outcome::Unconfirmed)));
     }
 }
 
 #[test]
 fn a_key_whose_content_is_lost_is_unknown_everywhere_until_it_is_set_again() {
-    let mut scene = Scene::new(1, (3, 6), Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() });
+    let mut scene = Scene::new(
+        1,
+        Shape { daemons: 3, fanout: 6 },
+        Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() },
+    );
     let [writer, near, unconcerned] = ["models/*", "models/*", "flags/*"].map(|keys| scene.watcher(keys, 2));
     let large = Entry::new(Kind::Object, "models/a", "", &[b'7'; 40], None).unwrap();
     scene.write(writer, large);
@@ -172,10 +178,10 @@ fn a_key_whose_content_is_lost_is_unknown_everywhere_until_it_is_set_again() {
     let time = scene.daemons[&1].clock.at(scene.now());
     scene.daemons.get_mut(&1).unwrap().node.lose_all_contents(time);
     let lost = Some(Unknown::LostContent("models/a".parse().unwrap()));
-    scene.until("the watcher is told", |scene| scene.client(near).state.as_ref().unwrap().unknown == lost);
+    scene.until("the watcher is told", |scene| scene.client(near).state().unwrap().unknown == lost);
     scene.pass(30_000);
     let late = scene.watcher("models/*", 0);
-    assert_eq!(scene.client(late).state.as_ref().unwrap().unknown, lost);
+    assert_eq!(scene.client(late).state().unwrap().unknown, lost);
     assert_eq!(keys(&scene, near), ["models/a"]);
     assert!(scene.client(unconcerned).is_synced());
     scene.write(writer, draft("models/a", "small"));

@@ -1,8 +1,8 @@
-//! Only live values, and tombstones that some daemon may still need, cause a refusal. A write that does not fit changes
-//! nothing.
+//! Tests the limits. Only live values, and tombstones that some daemon may still need, may cause a refusal. A write
+//! that does not fit changes nothing.
 
-use super::job::{Job, Outcome};
-use super::scene::{REVOKED, Scene, deletion, draft, drafts};
+use super::job::{Job, Outcome, REVOKED};
+use super::scene::{Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
 use crate::simulator::network::{Host, MAX_HOSTS};
 use crate::simulator::random::{Random, for_each_seed};
@@ -31,30 +31,30 @@ fn churn(scene: &mut Scene, client: Host, prefix: &str) {
 
 #[test]
 fn expired_keys_make_way_in_meshes_of_any_shape() {
-    for shape in [(1, 6), (3, 6), (8, 2)] {
-        let mut scene = Scene::new(1, shape, limits());
-        let [writer, watcher] = [0, shape.0 - 1].map(|daemon| scene.watcher("sessions/*", daemon));
+    for (daemons, fanout) in [(1, 6), (3, 6), (8, 2)] {
+        let mut scene = Scene::new(1, Shape { daemons, fanout }, limits());
+        let [writer, watcher] = [0, daemons - 1].map(|daemon| scene.watcher("sessions/*", daemon));
         scene.write(writer, draft("sessions/stays", "1"));
         churn(&mut scene, writer, "sessions/");
         assert_eq!(scene.client(watcher).values().len(), 1);
-        assert_eq!(scene.assert_equal().len(), 1);
-        assert!(scene.members().into_iter().all(|daemon| scene.stats(daemon).returned == 0));
+        assert_eq!(scene.assert_converged().len(), 1);
+        assert!(scene.all_stats().all(|stats| stats.returned == 0));
     }
 }
 
 #[test]
 fn a_client_of_the_last_release_gets_room_too() {
-    let mut scene = Scene::new(1, (3, 6), limits());
+    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, limits());
     let writer = scene.watcher("sessions/*", 0);
-    scene.value_clients.get_mut(&writer).unwrap().records = 4;
+    scene.client_mut(writer).jobs.records = 4;
     churn(&mut scene, writer, "sessions/");
     scene.fill(writer, 0..30);
-    assert_eq!(scene.assert_equal().len(), 30);
+    assert_eq!(scene.assert_converged().len(), 30);
 }
 
 #[test]
 fn a_tombstone_stays_while_a_daemon_that_lacks_it_is_away() {
-    let mut scene = Scene::new(1, (4, 6), limits());
+    let mut scene = Scene::new(1, Shape { daemons: 4, fanout: 6 }, limits());
     let writer = scene.watcher("flags/*", 0);
     scene.accept(writer, Job::write(drafts("flags/", 0..MAX_KEYS)));
     scene.pass(1_000);
@@ -65,13 +65,13 @@ fn a_tombstone_stays_while_a_daemon_that_lacks_it_is_away() {
     scene.heal();
     scene.write(writer, draft("flags/new", "1"));
     scene.pass(12_000);
-    assert!(!scene.assert_equal().contains_key("flags/0"));
+    assert!(!scene.assert_converged().contains_key("flags/0"));
 }
 
 #[test]
 fn a_late_write_does_not_bring_back_a_key_whose_tombstone_has_made_way() {
     for_each_seed(0..6, |seed| {
-        let mut scene = Scene::new(seed, (3, 6), limits());
+        let mut scene = Scene::new(seed, Shape { daemons: 3, fanout: 6 }, limits());
         let writer = scene.add("flags/*", At::First(0));
         scene.accept(writer, Job::write(drafts("flags/", 0..MAX_KEYS)));
         let daemon = scene.client(writer).writing_daemon().unwrap();
@@ -83,13 +83,13 @@ fn a_late_write_does_not_bring_back_a_key_whose_tombstone_has_made_way() {
         scene.write(writer, deletion("flags/1"));
         scene.heal();
         scene.pass(15_000);
-        assert!(!scene.assert_equal().contains_key("flags/0"));
+        assert!(!scene.assert_converged().contains_key("flags/0"));
     });
 }
 
 #[test]
 fn a_fill_or_replace_that_does_not_fit_changes_nothing() {
-    let mut scene = Scene::new(1, (3, 6), Values { memory_bytes: Some(1 << 20), ..limits() });
+    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, Values { memory_bytes: Some(1 << 20), ..limits() });
     let client = scene.watcher("*", 0);
     scene.accept(client, Job::replace(drafts("revoked/", 100..110), REVOKED, 0));
     let large = "x".repeat(60_000);
@@ -101,20 +101,20 @@ fn a_fill_or_replace_that_does_not_fit_changes_nothing() {
             assert!(matches!(scene.outcome(client), Outcome::Refused(why) if why.contains(field)));
         }
     }
-    assert_eq!(scene.assert_equal().len(), 10);
+    assert_eq!(scene.assert_converged().len(), 10);
     assert_eq!(scene.stats(0).capacity_refusals, 6);
 }
 
 #[test]
 fn a_replace_whose_result_fits_is_accepted_however_much_it_removes() {
-    let mut scene = Scene::new(1, (3, 6), limits());
+    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, limits());
     let [source, watcher] = [0, 2].map(|daemon| scene.watcher(REVOKED, daemon));
     for round in 0..5 {
         // The mark takes the last key.
         let first = 100 * round;
         scene.accept(source, Job::replace(drafts("revoked/", first..first + MAX_KEYS - 1), REVOKED, 0));
         scene.pass(200);
-        assert!(scene.members().into_iter().all(|daemon| !scene.stats(daemon).is_full));
+        assert!(scene.all_stats().all(|stats| !stats.is_full));
     }
     scene.accept(source, Job::delete_prefix(REVOKED));
     scene.accept(source, Job::write(drafts("flags/", 0..MAX_KEYS - 1)));
@@ -124,7 +124,7 @@ fn a_replace_whose_result_fits_is_accepted_however_much_it_removes() {
 
 #[test]
 fn purges_neither_starve_a_slow_replace_nor_wait_for_it() {
-    let mut scene = Scene::new(1, (3, 6), limits());
+    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, limits());
     let [source, service] = [0, 2].map(|daemon| scene.watcher(REVOKED, daemon));
     scene.accept(source, Job::replace(drafts("revoked/", 0..4), REVOKED, 0));
     scene.queue(source, Job::replace(drafts("revoked/", 1..6), REVOKED, 60_000));
@@ -142,7 +142,7 @@ fn purges_neither_starve_a_slow_replace_nor_wait_for_it() {
 #[test]
 fn of_two_overlapping_replaces_that_a_purge_has_passed_only_one_succeeds() {
     for (first_prefix, delay_ms) in [(REVOKED, 0), ("revoked/1*", 0), ("revoked/1*", 3_000)] {
-        let mut scene = Scene::new(1, (4, 6), limits());
+        let mut scene = Scene::new(1, Shape { daemons: 4, fanout: 6 }, limits());
         let [first, second, churner] = [0, 2, 3].map(|daemon| scene.watcher(REVOKED, daemon));
         scene.queue(first, Job::replace(drafts("revoked/", 10..12), first_prefix, 41_000));
         scene.pass(1_000);
@@ -151,13 +151,13 @@ fn of_two_overlapping_replaces_that_a_purge_has_passed_only_one_succeeds() {
         let outcomes = [first, second].map(|source| scene.outcome(source));
         assert_eq!(outcomes.iter().filter(|outcome| **outcome == Outcome::Accepted).count(), 1, "{outcomes:?}");
         scene.pass(12_000);
-        assert_eq!(scene.assert_equal().len(), 2);
+        assert_eq!(scene.assert_converged().len(), 2);
     }
 }
 
 #[test]
 fn replaces_at_two_daemons_stay_below_the_hard_cap() {
-    let mut scene = Scene::new(1, (3, 6), limits());
+    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, limits());
     let sources = [("a/*", 0), ("b/*", 2)].map(|(prefix, daemon)| (prefix, scene.watcher(prefix, daemon)));
     let replace = |prefix: &'static str, first| Job::replace(drafts(&prefix[..2], first..first + 20), prefix, 0);
     for (round, count) in [2, 1, 2, 2].into_iter().enumerate() {
@@ -165,13 +165,13 @@ fn replaces_at_two_daemons_stay_below_the_hard_cap() {
             scene.queue(*source, replace(prefix, 100 * round));
         }
         scene.pass(3_000);
-        assert!(scene.members().into_iter().all(|daemon| !scene.stats(daemon).is_full));
+        assert!(scene.all_stats().all(|stats| !stats.is_full));
     }
-    assert_eq!(scene.assert_equal().len(), MAX_KEYS);
+    assert_eq!(scene.assert_converged().len(), MAX_KEYS);
 }
 
-/// A source replaces its prefix, a service changes the original and then single keys, and short-lived keys keep the mesh
-/// full.
+/// A source replaces its prefix, a service changes the original and then single keys, and short-lived keys keep the
+/// mesh full.
 struct Run {
     scene: Scene,
     source: Host,
@@ -188,8 +188,10 @@ impl Run {
             let key = format!("revoked/{}", scene.random().index(8));
             self.original.retain(|entry| entry.key() != key);
             let write = if scene.random().one_in(3) { deletion(&key) } else { draft(&key, &scene.now().to_string()) };
-            self.original.extend(Some(write.clone()).filter(|entry| !entry.is_tombstone()));
-            scene.value_clients.get_mut(&self.source).unwrap().original = Some(self.original.clone());
+            if !write.is_tombstone() {
+                self.original.push(write.clone());
+            }
+            scene.client_mut(self.source).jobs.original = Some(self.original.clone());
             scene.queue(self.service, Job::write(vec![write]).until_accepted());
         }
         if scene.client(self.source).is_idle() && scene.random().one_in(4) {
@@ -219,7 +221,7 @@ impl Run {
             3 => scene.crash(members[0], false),
             4 => scene.terminate(members[0]),
             5 => scene.pause(members[0]),
-            _ => members[..2].iter().for_each(|daemon| scene.crash(*daemon, false)),
+            _ => scene.crash_each(&members[..2], false),
         }
     }
 }
@@ -237,15 +239,19 @@ fn a_purge_does_not_delete_the_values_of_a_clients_own_replace() {
 
 fn with_replaces_and_faults(seed: u64) {
     let mut random = Random::new(!seed);
-    let mut scene = Scene::new(seed, (3 + random.index(3), random.pick(&[2, 6])), limits());
+    let mut scene = Scene::new(seed, Shape { daemons: 3 + random.index(3), fanout: random.pick(&[2, 6]) }, limits());
     let [source, service] = [0, 1].map(|daemon| scene.add(REVOKED, At::First(daemon)));
     let churner = scene.add("sessions/*", At::First(2));
     let watcher = scene.add("*", At::First(random.index(3)));
     let mut run = Run { scene, source, service, churner, original: Vec::new(), sessions: 0 };
     for _ in 0..4 {
-        (0..random.pick(&[3, 15])).for_each(|_| run.act());
+        for _ in 0..random.pick(&[3, 15]) {
+            run.act();
+        }
         run.cause_fault();
-        (0..random.pick(&[2, 6, 15])).for_each(|_| run.act());
+        for _ in 0..random.pick(&[2, 6, 15]) {
+            run.act();
+        }
         run.scene.mend();
     }
     for _ in 0..2 {
@@ -255,7 +261,7 @@ fn with_replaces_and_faults(seed: u64) {
     run.scene.accept(source, Job::replace(Vec::new(), REVOKED, 0));
     run.scene.pass(12_000);
     let content = |entry: &Entry| (entry.key().to_owned(), String::from_utf8_lossy(entry.content()).into_owned());
-    assert_eq!(run.scene.assert_equal(), run.original.iter().map(content).collect());
+    assert_eq!(run.scene.assert_converged(), run.original.iter().map(content).collect());
     assert!(run.scene.client(watcher).is_synced());
     assert!(run.scene.checked() > 10, "only {} comparisons", run.scene.checked());
 }

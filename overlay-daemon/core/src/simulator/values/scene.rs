@@ -1,26 +1,32 @@
-//! A world with clients of values, whose history is judged at all times.
+//! A simulated mesh with clients of values. Tests drive it, and whenever time passes, the checker judges everything
+//! that the applications were told. So each test checks the promises too, besides what it asserts itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 
-use super::ValueClient;
-use super::excuses::Excuses;
-use super::history::{History, Rules};
-use super::job::{Job, Outcome};
+use super::allowed_losses::AllowedLosses;
+use super::client::ValueClient;
+use super::history::{History, MeshFacts};
+use super::job::{Job, Outcome, REVOKED};
 use crate::config::Values;
+use crate::simulator::connection::Connection;
 use crate::simulator::ledger::Gaps;
-use crate::simulator::network::{Crash, Host};
+use crate::simulator::network::{Host, Network};
 use crate::simulator::random::Random;
 use crate::simulator::world::{At, World};
-use crate::values::{Entry, Kind, Mode};
+use crate::values::{Entry, Kind, Mode, ValueStats};
 
-/// The prefix with a source.
-pub(super) const REVOKED: &str = "revoked/*";
+/// The size of a mesh, and the number of peers that its topology aims at. A fanout of 2 makes a ring.
+#[derive(Clone, Copy)]
+pub(super) struct Shape {
+    pub(super) daemons: usize,
+    pub(super) fanout: u32,
+}
 
 pub(super) struct Scene {
     world: World,
     history: History,
-    excuses: Excuses,
+    allowed_losses: AllowedLosses,
 }
 
 impl Deref for Scene {
@@ -50,15 +56,20 @@ pub(super) fn deletion(key: &str) -> Entry {
     Entry::new(Kind::Deleted, key, "", &[], None).unwrap()
 }
 
+fn pin_to(daemon: Host, connection: &mut Connection, network: &mut Network) {
+    connection.addresses = vec![daemon];
+    connection.move_to(daemon, network);
+}
+
 impl Scene {
     /// A running mesh whose clocks are right within a quarter of a second.
-    pub(super) fn new(seed: u64, (members, fanout): (usize, u32), values: Values) -> Self {
-        Self::with_clocks(seed, (members, fanout), values, 250)
+    pub(super) fn new(seed: u64, shape: Shape, values: Values) -> Self {
+        Self::with_clocks(seed, shape, values, 250)
     }
 
-    /// The same with clocks that are wrong by at most `max_error_ms`.
-    pub(super) fn with_clocks(seed: u64, (members, fanout): (usize, u32), values: Values, max_error_ms: u64) -> Self {
-        let mut world = World::new(Random::new(seed), members, fanout, Gaps::Allowed);
+    /// A running mesh with clocks that are wrong by at most `max_error_ms`.
+    pub(super) fn with_clocks(seed: u64, shape: Shape, values: Values, max_error_ms: u64) -> Self {
+        let mut world = World::new(Random::new(seed), shape.daemons, shape.fanout, Gaps::Allowed);
         for daemon in 0..world.configs.len() {
             world.configs[daemon].values = Values { sources: vec![REVOKED.parse().unwrap()], ..values.clone() };
             let error_ms = world.random().within(0..2 * max_error_ms + 1).cast_signed() - max_error_ms.cast_signed();
@@ -66,9 +77,9 @@ impl Scene {
         }
         world.start_all();
         world.await_ready();
-        let rules = Rules { skew_ms: 2 * max_error_ms, max_lifetime_ms: values.max_lifetime_ms };
-        let excuses = Excuses::new(&world, max_error_ms);
-        Self { world, history: History::new(rules), excuses }
+        let mesh = MeshFacts { skew_ms: 2 * max_error_ms, max_lifetime_ms: values.max_lifetime_ms };
+        let allowed_losses = AllowedLosses::new(&world, max_error_ms);
+        Self { world, history: History::new(mesh), allowed_losses }
     }
 
     /// Adds a client that watches a prefix.
@@ -76,7 +87,7 @@ impl Scene {
         self.add_with(prefix, Mode::Fixed, at)
     }
 
-    /// The same for one that also reads other keys from its copy.
+    /// Adds a client that watches a prefix, and reads other keys from its copy.
     pub(super) fn add_sidecar(&mut self, prefix: &'static str, at: At) -> Host {
         self.add_with(prefix, Mode::Changing, at)
     }
@@ -91,10 +102,10 @@ impl Scene {
         host
     }
 
-    /// The same, once it has been told its state.
+    /// Adds a client that watches a prefix at one daemon, and waits until it has been told its state.
     pub(super) fn watcher(&mut self, prefix: &'static str, daemon: Host) -> Host {
         let host = self.add(prefix, At::Only(daemon));
-        self.until("a watcher has its state", |scene| scene.client(host).state.is_some());
+        self.until("a watcher has its state", |scene| scene.client(host).state().is_some());
         host
     }
 
@@ -102,21 +113,38 @@ impl Scene {
         &self.value_clients[&host]
     }
 
-    pub(super) fn move_to(&mut self, client: Host, daemon: Host, is_watching: bool) {
-        self.world.value_clients.get_mut(&client).unwrap().move_to(daemon, is_watching, &mut self.world.network);
+    pub(super) fn client_mut(&mut self, host: Host) -> &mut ValueClient {
+        self.value_clients.get_mut(&host).unwrap()
+    }
+
+    /// Ends the session of a client's watch, which goes on at this daemon only.
+    pub(super) fn move_watch(&mut self, client: Host, daemon: Host) {
+        let connection = &mut self.world.value_clients.get_mut(&client).unwrap().watch.connection;
+        pin_to(daemon, connection, &mut self.world.network);
+        self.wake(client);
+    }
+
+    /// Ends the session for a client's jobs, which go on at this daemon only.
+    pub(super) fn move_jobs(&mut self, client: Host, daemon: Host) {
+        let connection = &mut self.world.value_clients.get_mut(&client).unwrap().jobs.connection;
+        pin_to(daemon, connection, &mut self.world.network);
         self.wake(client);
     }
 
     /// Gives a client a job, without waiting for anything.
     pub(super) fn queue(&mut self, client: Host, job: Job) {
-        self.value_clients.get_mut(&client).unwrap().jobs.push_back(job);
+        self.client_mut(client).jobs.queue.push_back(job);
         self.wake(client);
     }
 
-    /// The same for a write that the application repeats until it is accepted.
-    pub(super) fn send(&mut self, client: Host, drafts: Vec<Entry>, is_complete: bool) {
-        let job = if is_complete { Job::fill(drafts, REVOKED) } else { Job::write(drafts) };
-        self.queue(client, job.until_accepted());
+    /// Queues a write that the application repeats until it is accepted.
+    pub(super) fn send(&mut self, client: Host, drafts: Vec<Entry>) {
+        self.queue(client, Job::write(drafts).until_accepted());
+    }
+
+    /// Queues a fill of [`REVOKED`] with these keys, which the application repeats until it is accepted.
+    pub(super) fn send_fill(&mut self, client: Host, keys: std::ops::Range<usize>) {
+        self.queue(client, Job::fill(drafts("revoked/", keys), REVOKED).until_accepted());
     }
 
     /// Lets a client do a job, which must be accepted.
@@ -134,17 +162,18 @@ impl Scene {
     /// Waits until a client has done all its jobs. Returns how the last one has ended.
     pub(super) fn outcome(&mut self, client: Host) -> Outcome {
         self.until("a write is answered", |scene| scene.client(client).is_idle());
-        self.client(client).last_outcome.clone().unwrap()
+        self.client(client).jobs.last_outcome.clone().unwrap()
     }
 
+    /// Writes one key, and waits until that is accepted.
     pub(super) fn write(&mut self, client: Host, draft: Entry) {
-        self.send(client, vec![draft], false);
+        self.send(client, vec![draft]);
         self.await_accepted(client);
     }
 
-    /// Sets these keys below [`REVOKED`], and marks that as complete.
+    /// Fills [`REVOKED`] with these keys, and waits until that is accepted.
     pub(super) fn fill(&mut self, client: Host, keys: std::ops::Range<usize>) {
-        self.send(client, drafts("revoked/", keys), true);
+        self.send_fill(client, keys);
         self.await_accepted(client);
     }
 
@@ -160,12 +189,20 @@ impl Scene {
 
     /// Kills a daemon, as [`World::crash`] does.
     pub(super) fn crash(&mut self, daemon: Host, is_silent: bool) {
-        self.excuses.handle_crash(daemon);
-        self.world.crash(daemon, if is_silent { Crash::Machine } else { Crash::Process });
+        self.allowed_losses.handle_crash(daemon);
+        self.world.crash(daemon, is_silent);
+    }
+
+    pub(super) fn crash_each(&mut self, daemons: &[Host], is_silent: bool) {
+        for daemon in daemons {
+            self.crash(*daemon, is_silent);
+        }
     }
 
     pub(super) fn restart_all(&mut self) {
-        self.members().into_iter().for_each(|daemon| self.crash(daemon, false));
+        for daemon in self.members() {
+            self.crash(daemon, false);
+        }
         self.pass(1_000);
         self.start_all();
     }
@@ -173,14 +210,17 @@ impl Scene {
     /// Ends all faults.
     pub(super) fn mend(&mut self) {
         self.heal();
-        self.members().into_iter().for_each(|daemon| self.unpause(daemon));
+        for daemon in self.members() {
+            self.unpause(daemon);
+        }
         self.start_all();
     }
 
+    /// Lets time pass, and judges what happens meanwhile.
     pub(super) fn pass(&mut self, ms: u64) {
         let end = self.now() + ms;
         while self.now() < end {
-            self.excuses.observe(&self.world);
+            self.allowed_losses.observe(&self.world);
             self.world.run(100.min(end - self.now()));
             self.judge();
         }
@@ -203,31 +243,40 @@ impl Scene {
 
     /// Judges what applications were told since the last call, in the order in which that happened.
     fn judge(&mut self) {
-        self.excuses.observe(&self.world);
+        self.allowed_losses.observe(&self.world);
         let mut observations = Vec::new();
         for client in self.world.value_clients.values_mut() {
-            observations.append(&mut client.observations);
+            observations.append(&mut client.app.observations);
         }
         observations.sort_by_key(|observation| observation.at);
         for observation in observations {
             self.history.advance(observation.at, &self.world.ledger);
-            self.history.observe(observation, &self.excuses);
+            self.history.observe(observation, &self.allowed_losses);
         }
         self.history.advance(self.world.now(), &self.world.ledger);
     }
 
-    /// New watchers at all daemons get the same entries. Returns their values.
+    /// Checks that new watchers at all daemons get the same entries. Returns their values.
     #[track_caller]
-    pub(super) fn assert_equal(&mut self) -> BTreeMap<String, String> {
-        let watchers: Vec<Host> = self.members().into_iter().map(|daemon| self.add("*", At::Only(daemon))).collect();
-        let is_current = |client: &ValueClient| client.state.as_ref().is_some_and(|state| state.doubt.is_none());
+    pub(super) fn assert_converged(&mut self) -> BTreeMap<String, String> {
+        let mut watchers = Vec::new();
+        for daemon in self.members() {
+            watchers.push(self.add("*", At::Only(daemon)));
+        }
+        let is_current = |client: &ValueClient| client.state().is_some_and(|state| state.doubt.is_none());
         self.until("all daemons are current", |scene| watchers.iter().all(|host| is_current(scene.client(*host))));
-        let distinct: BTreeSet<String> = watchers.iter().map(|host| format!("{:?}", self.client(*host).held)).collect();
+        let distinct: BTreeSet<String> =
+            watchers.iter().map(|host| format!("{:?}", self.client(*host).app.held)).collect();
         assert_eq!(distinct.len(), 1, "{distinct:#?}");
         self.client(watchers[0]).values().into_iter().map(|(key, content)| (key.into(), content.into())).collect()
     }
 
-    pub(super) fn stats(&self, daemon: Host) -> crate::values::ValueStats {
+    /// The figures of each daemon. All of them must be running.
+    pub(super) fn all_stats(&self) -> impl Iterator<Item = ValueStats> {
+        self.members().into_iter().map(|daemon| self.stats(daemon))
+    }
+
+    pub(super) fn stats(&self, daemon: Host) -> ValueStats {
         self.daemons[&daemon].node.value_stats()
     }
 }

@@ -1,8 +1,8 @@
-//! When a mesh may say that it has lost writes. That is decided from the faults that really happened, since a mesh which
-//! moved its `remembers_since` at will would owe nothing to anybody.
+//! Decides when a mesh may say that it has lost writes. A mesh that could move its `remembers_since` at will would owe
+//! nothing to anybody, so the checker allows that only around the faults that the simulation has really caused.
 //!
 //! The manual names these faults: all daemons stop, two end together, or one ends or starts while the others can't hear
-//! it. One crash in a healthy mesh, a rolling restart and a cut are none of them.
+//! it. One crash in a healthy mesh, a rolling restart and a cut are not among them.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,7 +22,7 @@ struct Process {
     is_draining: bool,
 }
 
-pub(super) struct Excuses {
+pub(super) struct AllowedLosses {
     /// The times at which the mesh may have begun to remember. The last one grows until the mesh is whole.
     periods: Vec<RangeInclusive<u64>>,
     clock_error_ms: u64,
@@ -41,7 +41,7 @@ fn processes(world: &World) -> BTreeMap<Host, Process> {
     processes
 }
 
-impl Excuses {
+impl AllowedLosses {
     /// For a mesh that has just started.
     pub(super) fn new(world: &World, clock_error_ms: u64) -> Self {
         Self {
@@ -53,40 +53,48 @@ impl Excuses {
         }
     }
 
-    /// A daemon is about to be killed, even if it has begun to drain.
+    /// Records that a daemon is about to be killed. That counts as a crash even if it has begun to drain.
     pub(super) fn handle_crash(&mut self, host: Host) {
-        self.processes.entry(host).and_modify(|process| process.is_draining = false);
+        if let Some(process) = self.processes.get_mut(&host) {
+            process.is_draining = false;
+        }
     }
 
-    /// Looks at the world. Call it before and after time passes.
+    /// Looks for faults in the world. Call it before and after time passes.
     pub(super) fn observe(&mut self, world: &World) {
         let now = world.now();
         let is_deaf = world.is_cut || !world.paused.is_empty();
         if is_deaf {
             self.deaf_until = Some(now + CURRENT_MS);
         }
+        let may_have_lost = self.observe_processes(world);
+        let is_whole = !is_deaf && world.members().iter().all(|host| self.processes.contains_key(host));
+        // The first period is the start of the mesh, which later faults don't prolong.
+        let open_period = self.periods[1..].last_mut().filter(|period| period.contains(&now));
+        match open_period {
+            Some(period) if may_have_lost || !is_whole => *period = *period.start()..=now + RECOVERY_MS,
+            None if may_have_lost => self.periods.push(now.saturating_sub(100)..=now + RECOVERY_MS),
+            Some(_) | None => {}
+        }
+    }
+
+    /// Finds the processes that have ended or started since the last call. Returns whether that may have lost writes.
+    fn observe_processes(&mut self, world: &World) -> bool {
+        let now = world.now();
         let before = std::mem::replace(&mut self.processes, processes(world));
-        let mut is_excused = false;
+        let mut may_have_lost = false;
         for host in world.members() {
             let old = before.get(&host);
             let new = self.processes.get(&host);
             let has_changed = old.map(|process| process.id) != new.map(|process| process.id);
-            if has_changed {
-                is_excused |= self.may_lose(host, old, now);
+            if has_changed && self.may_lose(host, old, now) {
+                may_have_lost = true;
             }
             if has_changed || new.is_none() {
                 self.away_until.insert(host, now + CURRENT_MS);
             }
         }
-        let is_whole = !is_deaf && world.members().iter().all(|host| self.processes.contains_key(host));
-        let last = self.periods.last().unwrap().clone();
-        let is_open = self.periods.len() > 1 && last.contains(&now);
-        if is_open && (is_excused || !is_whole) {
-            self.periods.pop();
-            self.periods.push(*last.start()..=now + RECOVERY_MS);
-        } else if is_excused {
-            self.periods.push(now.saturating_sub(100)..=now + RECOVERY_MS);
-        }
+        may_have_lost
     }
 
     /// Whether writes may be lost now that the process `ended` is gone, or one has started without a predecessor.
@@ -97,7 +105,7 @@ impl Excuses {
         let was_unheard = self.deaf_until.is_some_and(|until| now <= until);
         let has_crashed = ended.is_some_and(|process| !process.is_draining);
         let is_another_away = self.away_until.iter().any(|(other, until)| *other != host && now <= *until);
-        is_alone || was_unheard || has_crashed && is_another_away
+        is_alone || was_unheard || (has_crashed && is_another_away)
     }
 
     /// Whether a daemon may say that the mesh remembers only since this time.

@@ -1,0 +1,87 @@
+//! The application of a simulated client, with the client's view. It records everything that it is told for the
+//! checker.
+
+use std::collections::BTreeMap;
+
+use super::job::{Event, Observation};
+use crate::identity::TopicFilter;
+use crate::simulator::clock::Clock;
+use crate::simulator::network::{Host, Network};
+use crate::time::Time;
+use crate::values::{Change, Entry, Mirror, MirrorId, Reader, State, View};
+
+pub(super) struct App {
+    pub(super) host: Host,
+    pub(super) clock: Clock,
+    pub(super) view: View,
+    /// The only mirror of the view.
+    pub(super) mirror_id: MirrorId,
+    /// The application's watch.
+    reader: Reader,
+    /// The last entry of each key that the watch has delivered, including tombstones.
+    pub(super) held: BTreeMap<String, Entry>,
+    /// The last state that the watch has delivered.
+    pub(super) state: Option<State>,
+    /// What the checker has not seen yet.
+    pub(super) observations: Vec<Observation>,
+}
+
+impl App {
+    /// An application that watches a key or prefix.
+    pub(super) fn new(host: Host, keys: &str, network: &mut Network) -> Self {
+        let mut clock = Clock::new(&mut network.random);
+        clock.set_error(0);
+        let now = clock.at(network.now).now;
+        let mut view = View::default();
+        let mirror_id = view.add_mirror(now);
+        let reader = view.open(mirror_id, vec![keys.parse().unwrap()], now).unwrap();
+        view.mirror(mirror_id).unwrap().handle_rights(&[TopicFilter::all()]);
+        Self { host, clock, view, mirror_id, reader, held: BTreeMap::new(), state: None, observations: Vec::new() }
+    }
+
+    pub(super) fn time(&self, network: &Network) -> Time {
+        self.clock.at(network.now)
+    }
+
+    pub(super) fn mirror(&mut self) -> &mut Mirror {
+        self.view.mirror(self.mirror_id).unwrap()
+    }
+
+    pub(super) fn observe(&mut self, event: Event, network: &Network) {
+        self.observations.push(Observation { at: network.now, client: self.host, event });
+    }
+
+    /// Takes all changes that the watch has.
+    pub(super) fn read_watch(&mut self, network: &Network) {
+        let changes = self.view.mirror(self.mirror_id).unwrap().read(&mut self.reader, usize::MAX).unwrap();
+        let mut contents = BTreeMap::new();
+        let mut new_state = None;
+        for change in changes {
+            match change {
+                Change::State(state) => {
+                    trace!(network, "watcher {} is told {state:?}", self.host);
+                    self.state = Some(state.clone());
+                    new_state = Some(state);
+                }
+                Change::Entry(entry) => {
+                    trace!(network, "watcher {} is told {entry:?}", self.host);
+                    let content = (!entry.is_tombstone()).then(|| entry.content().to_vec());
+                    contents.insert(entry.key().to_owned(), content);
+                    self.hold(entry, network);
+                }
+            }
+        }
+        if !contents.is_empty() || new_state.is_some() {
+            self.observe(Event::Delivered { contents, state: new_state }, network);
+        }
+    }
+
+    /// Keeps a delivered entry. It may not repeat a version, or be older than a value that was delivered before.
+    fn hold(&mut self, entry: Entry, network: &Network) {
+        if let Some(before) = self.held.get(entry.key()) {
+            let follows_tombstone = before.is_tombstone() && entry.version() != before.version();
+            assert!(entry.supersedes(before) || follows_tombstone, "{}: {entry:?} came after {before:?}", network.now);
+        }
+        self.held.insert(entry.key().to_owned(), entry);
+    }
+}

@@ -1,0 +1,85 @@
+//! The session that keeps a simulated client's mirror current. Like the library, it leaves a daemon that is silent or
+//! isolated.
+
+use super::app::App;
+use crate::control::json;
+use crate::frame::{AppProto, Frame};
+use crate::simulator::connection::{Connection, Notice, Settings};
+use crate::simulator::network::{Input, Network};
+use crate::values::{MOVE_MS, Mode, StaleSession, Step, Update};
+
+pub(super) struct WatchSession {
+    pub(super) connection: Connection,
+    mode: Mode,
+    /// When it last considered going to another daemon.
+    reviewed_at: u64,
+    /// How many bytes of updates it has received.
+    pub(super) update_bytes: usize,
+}
+
+impl WatchSession {
+    pub(super) fn new(settings: Settings, mode: Mode) -> Self {
+        let connection = Connection::new(settings, 0).with_protocol(AppProto::VALUES);
+        Self { connection, mode, reviewed_at: 0, update_bytes: 0 }
+    }
+
+    /// When to consider going to another daemon, if there is a reason and a choice.
+    fn next_review_at(&self, app: &mut App) -> Option<u64> {
+        let may_move = app.mirror().wants_another_daemon() && self.connection.addresses.len() > 1;
+        may_move.then_some(self.reviewed_at + MOVE_MS)
+    }
+
+    pub(super) fn poll_timeout(&self, app: &mut App) -> Option<u64> {
+        let silence = app.mirror().poll_timeout().map(|at| app.clock.when(at));
+        let connection = self.connection.poll_timeout(true);
+        [silence, self.next_review_at(app), connection].into_iter().flatten().min()
+    }
+
+    /// Runs the mirror's timer, and leaves the daemon if another one may be better.
+    pub(super) fn review(&mut self, app: &mut App, network: &mut Network) {
+        let time = app.time(network);
+        app.mirror().handle_timeout(time);
+        if self.next_review_at(app).is_none_or(|at| network.now < at) {
+            return;
+        }
+        self.reviewed_at = network.now;
+        let must_leave = app.mirror().review_daemon();
+        if must_leave {
+            self.connection.leave(network);
+        }
+    }
+
+    pub(super) fn handle(&mut self, input: Input, app: &mut App, network: &mut Network) {
+        let time = app.time(network);
+        let Some(notice) = self.connection.handle(input, true, network) else { return };
+        let mut result = Ok(());
+        match notice {
+            Notice::Established(daemon) => {
+                let request = app.mirror().handle_start(Some(daemon), self.mode, time.now);
+                self.connection.start(json(&request), network);
+            }
+            Notice::Started(payload) | Notice::Frame(Frame { payload, .. }) => {
+                self.update_bytes += payload.len();
+                result = app.view.handle_update(app.mirror_id, Update::decode(&payload).unwrap(), time);
+            }
+            Notice::Pong(_) => result = app.mirror().handle_pong(time),
+            Notice::Lost | Notice::Finished(_) => app.mirror().handle_disconnected(time),
+        }
+        if let Err(StaleSession) = result {
+            self.connection.close(network);
+            app.mirror().handle_disconnected(time);
+        }
+    }
+
+    /// Tells the daemon of the keys that reads have added or that were evicted.
+    pub(super) fn send_key_change(&mut self, app: &mut App, network: &mut Network) {
+        if self.connection.daemon().is_none() {
+            return;
+        }
+        match app.mirror().poll_step() {
+            Some(Step::Send(change)) => self.connection.send(change.encode(), network),
+            Some(Step::Restart) => unreachable!("a fixed mirror gets no further keys here"),
+            None => {}
+        }
+    }
+}

@@ -15,7 +15,7 @@ pub(super) fn bucket(entry: &Entry) -> usize {
     (entry.version().tag % BUCKETS as u64) as usize
 }
 
-/// What an entry adds to the digest of its bucket. It is odd, so that it is never 0.
+/// What an entry adds to the digest of its bucket. It differs between a value and its tombstone, and is never 0.
 fn hash(entry: &Entry) -> u64 {
     let Version { clock, tag } = entry.version();
     let of_version = tag ^ clock.rotate_left(32);

@@ -117,8 +117,11 @@ impl StoreCursor {
 
     /// A shortcut for a cursor with a few keys: looking each of them up is cheaper than walking through many changes.
     fn can_skip_changes(&self, store: &Store) -> bool {
+        if self.filters.has_prefixes() {
+            return false;
+        }
         let changes = store.head() - self.position;
-        if self.filters.has_prefixes() || self.filters.len() as u64 >= changes {
+        if changes <= self.filters.len() as u64 {
             return false;
         }
         let mut positions = self.filters.filters().filter_map(|key| store.position_of(key.as_str().as_bytes()));

@@ -91,14 +91,14 @@ impl Engine {
         self.has_news |= self.is_blocked;
     }
 
-    /// A peer has accepted this daemon's stream. What was sent to it before may be lost.
+    /// Begins the exchange with a peer that has accepted this daemon's stream. What was sent to it before may be lost.
     pub fn handle_stream_up(&mut self, link: LinkId, tenant: TenantId, time: Time) {
         if let Some((tenant, _)) = self.prepare_change(tenant, time) {
             tenant.replica.handle_stream_up(link);
         }
     }
 
-    /// The session with a peer has ended.
+    /// Forgets a peer whose session has ended.
     pub fn handle_link_down(&mut self, link: LinkId) {
         self.has_news = true;
         for tenant in self.tenants.by_id.values_mut() {
@@ -152,7 +152,8 @@ impl Engine {
     pub fn handle_key_change(&mut self, stream: StreamId, id: TenantId, change: &KeyChange) -> Result<(), Rejection> {
         self.has_news = true;
         let spare_bytes = self.tenants.limits.memory_bytes.saturating_sub(self.tenants.copied_name_bytes());
-        self.tenants.by_id.get_mut(&id).ok_or(NO_TENANT)?.change_keys(stream, change, spare_bytes)
+        let tenant = self.tenants.by_id.get_mut(&id).ok_or(NO_TENANT)?;
+        tenant.change_keys(stream, change, spare_bytes)
     }
 
     /// Handles a frame that follows the START of a write.
@@ -203,7 +204,7 @@ impl Engine {
         Ok(())
     }
 
-    /// The stream of a client has ended.
+    /// Forgets the writer or watcher of a stream that has ended.
     pub fn handle_closed(&mut self, stream: StreamId, tenant: TenantId) {
         if let Some(tenant) = self.tenants.by_id.get_mut(&tenant) {
             tenant.writers.remove(&stream);
@@ -211,7 +212,7 @@ impl Engine {
         }
     }
 
-    /// The daemon is about to stop. Watchers are ended with `rejection`.
+    /// Begins to hand the values over, because the daemon is about to stop. Watchers are ended with `rejection`.
     pub fn handle_drain(&mut self, rejection: &Rejection) {
         self.has_news = true;
         for tenant in self.tenants.by_id.values_mut() {
@@ -306,7 +307,7 @@ impl Engine {
         self.tenants.replicas().map(|replica| replica.table.stats().object_changes).sum()
     }
 
-    /// No daemon has the object that this value names. Nothing happens if the key has a later version by now.
+    /// Forgets a value whose object no daemon has. Nothing happens if the key has a later version by now.
     pub fn handle_lost_content(&mut self, tenant: TenantId, value: &Entry, time: Time) {
         if let Some((tenant, cx)) = self.prepare_change(tenant, time) {
             tenant.replica.table.forget_content(value, cx);

@@ -123,10 +123,8 @@ impl Interests {
             return false;
         }
         let load_state = if self.loaded_cover(filter).is_some() { LoadState::Loaded } else { LoadState::Requested };
-        self.by_filter.insert(
-            filter.clone(),
-            Interest { load_state, used_at: now, readers: BTreeSet::new(), purged_position: 0 },
-        );
+        let interest = Interest { load_state, used_at: now, readers: BTreeSet::new(), purged_position: 0 };
+        self.by_filter.insert(filter.clone(), interest);
         true
     }
 
@@ -148,8 +146,8 @@ impl Interests {
 
     /// The state of the one among these interests that is loaded least.
     pub(super) fn load_state(&self, filters: &[TopicFilter]) -> LoadState {
-        let of = |filter| self.by_filter.get(filter).map_or(LoadState::Requested, |interest| interest.load_state);
-        filters.iter().map(of).min().unwrap_or(LoadState::Requested)
+        let state_of = |filter| self.by_filter.get(filter).map_or(LoadState::Requested, |interest| interest.load_state);
+        filters.iter().map(state_of).min().unwrap_or(LoadState::Requested)
     }
 
     /// Raises the state of an interest, and wakes its readers if that is a change.
@@ -246,7 +244,8 @@ impl Interests {
         }
         let mut unwatched: Vec<_> = self.unwatched().collect();
         unwatched.sort_by_key(|(_, interest)| (interest.load_state, interest.used_at));
-        unwatched.truncate(unwatched.len() - MAX_UNWATCHED_KEYS / 8 * 7);
+        let kept = MAX_UNWATCHED_KEYS / 8 * 7;
+        unwatched.truncate(unwatched.len() - kept);
         unwatched.into_iter().map(|(filter, _)| filter.clone()).collect()
     }
 

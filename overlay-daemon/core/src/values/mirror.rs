@@ -4,9 +4,9 @@
 //! The shell calls [`Mirror::handle_start`] for each session, passes on its updates and the answers to its pings, and
 //! does what [`Mirror::poll_step`] says.
 //!
-//! A mirror is *drained* when its daemon knows all loaded interests, and has nothing more to send. Only then is it as
-//! current as that daemon. Answers use the standing of the last such moment, so they stay the same while a new session
-//! is still loading.
+//! A mirror is *up to date* when its daemon knows all loaded interests, and has nothing more to send. Only then is it
+//! as current as that daemon. Answers use the standing of the last such moment, so they stay the same while a new
+//! session is still loading.
 
 use std::collections::BTreeSet;
 
@@ -46,9 +46,9 @@ struct MirrorSession {
     /// The position in the daemon's table up to which it has sent all changes.
     position: Option<u64>,
     /// The daemon has sent all interests that were loaded before this session.
-    has_caught_up: bool,
-    /// The daemon has caught up, and had nothing more to send with its last update.
-    is_drained: bool,
+    has_reloaded: bool,
+    /// The daemon has done that, and had nothing more to send with its last update.
+    is_up_to_date: bool,
     /// An update has come since the daemon was last reviewed.
     has_advanced: bool,
     heard_at: Millis,
@@ -145,14 +145,14 @@ impl Mirror {
     /// again.
     pub fn handle_refusal(&mut self) {
         self.interests.unload();
-        self.session.has_caught_up = false;
+        self.session.has_reloaded = false;
     }
 
     /// The position from which a session with this daemon can resume. Positions are valid only at the daemon that gave
     /// them.
     fn resume_position(&self, daemon: Option<Incarnation>) -> Option<u64> {
         let is_same_daemon = daemon.is_some() && daemon == self.session.daemon;
-        if !is_same_daemon || !self.session.has_caught_up {
+        if !is_same_daemon || !self.session.has_reloaded {
             return None;
         }
         self.session.position.filter(|position| *position > 0)
@@ -216,8 +216,8 @@ impl Mirror {
             let resume_after = if outstanding.contains(filter) { None } else { position };
             self.session.selection.add(filter, resume_after);
             // The mirror answers nothing until the daemon has sent the changes to what it has inherited.
-            self.session.has_caught_up = false;
-            self.session.is_drained = false;
+            self.session.has_reloaded = false;
+            self.session.is_up_to_date = false;
             self.standing = None;
             earlier.inherited_at = Some(now);
         }
@@ -238,9 +238,9 @@ impl Mirror {
         }
     }
 
-    /// Whether the daemon had nothing more to send with its last update.
-    pub(super) fn is_drained(&self) -> bool {
-        self.session.is_drained
+    /// Whether the daemon has sent all loaded interests, and had nothing more to send with its last update.
+    pub(super) fn is_up_to_date(&self) -> bool {
+        self.session.is_up_to_date
     }
 
     /// Records that a frame has come, unless it ends a long silence.
@@ -282,13 +282,13 @@ impl Mirror {
             self.session.standing = Some(standing.with_sources(|_| true));
             self.entries.review_soon();
         }
-        if update.is_drained && !self.session.has_caught_up {
-            self.session.has_caught_up = !self.awaits_loaded_interest();
+        if update.is_drained && !self.session.has_reloaded {
+            self.session.has_reloaded = !self.awaits_loaded_interest();
         }
         if let Some(position) = update.progress.position {
             self.session.position = Some(position);
         }
-        self.session.is_drained = update.is_drained && self.session.has_caught_up;
+        self.session.is_up_to_date = update.is_drained && self.session.has_reloaded;
         self.session.has_advanced = true;
         self.review(time);
     }
@@ -322,9 +322,9 @@ impl Mirror {
         Ok(())
     }
 
-    /// Takes the daemon's standing if the mirror is drained. Otherwise the time until it is in doubt runs on.
+    /// Takes the daemon's standing if the mirror is up to date. Otherwise the time until it is in doubt runs on.
     fn review(&mut self, time: Time) {
-        let Some(standing) = self.session.standing.as_ref().filter(|_| self.session.is_drained) else {
+        let Some(standing) = self.session.standing.as_ref().filter(|_| self.session.is_up_to_date) else {
             self.handle_timeout(time);
             return;
         };
@@ -365,7 +365,7 @@ impl Mirror {
     /// begin again.
     pub fn review_daemon(&mut self) -> bool {
         let has_advanced = std::mem::take(&mut self.session.has_advanced);
-        let is_loading = has_advanced && !self.session.is_drained;
+        let is_loading = has_advanced && !self.session.is_up_to_date;
         !is_loading && self.wants_another_daemon()
     }
 

@@ -85,8 +85,7 @@ impl MirrorEntries {
 
     /// Takes an entry that the client has come to know in another session.
     pub(super) fn learn(&mut self, entry: &Entry, interests: &mut Interests) {
-        // An entry this old may have been deleted since, and its tombstone purged. If not, this mirror's daemon sends
-        // it.
+        // An entry this old may have been deleted, and its tombstone purged. Otherwise this mirror's daemon sends it.
         if entry.version().unix_ms() <= self.purged_ms && !self.store.contains_key(entry.key_bytes()) {
             return;
         }
@@ -122,6 +121,8 @@ impl MirrorEntries {
             self.revivals += 1;
             interests.wake(entry.key());
         }
+        // The mirror may have had this tombstone already, and taken it out of `lost` because an earlier daemon lacked
+        // it.
         if entry.is_lost_content() && self.store.contains(entry) {
             self.handle_change(entry, interests);
         }

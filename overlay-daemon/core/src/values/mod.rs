@@ -4,6 +4,16 @@
 //! is to tell each reader honestly whether it may lack something. `docs/values-design.md` has the invariants, and why
 //! they hold.
 //!
+//! These words are used throughout, and the module in brackets explains each:
+//!
+//! - An *entry* is a value or a tombstone, and a *draft* is an entry without its version (`entry`).
+//! - A *source* is a program that has the original of a prefix. It writes all its keys at once, with a *fill* or a
+//!   *replace* (`client_record`). That leaves a *mark*, which says that the prefix is complete (`marks`).
+//! - A replace also leaves a *cutoff*, which deletes all older keys of its prefix (`notes`).
+//! - A *purge* removes tombstones early. Writes up to its *fence* are refused (`purge`).
+//! - A daemon's *standing* tells readers how far to trust it (`standing`). Its *horizon* is the part that says how far
+//!   back the mesh remembers (`horizon`).
+//!
 //! A daemon has an [`Engine`], which shares gossip's links. A client has a [`View`]. The modules build on each other in
 //! this order:
 //!

@@ -95,10 +95,8 @@ impl Tenant {
     }
 
     fn permit(&self, action: Action<'_>, caller: Caller<'_>) -> Result<(), Rejection> {
-        caller
-            .grant
-            .permit(action, self.id)
-            .map_err(|rejection| admission::explain_missing_right(&self.replica, rejection))
+        let permission = caller.grant.permit(action, self.id);
+        permission.map_err(|rejection| admission::explain_missing_right(&self.replica, rejection))
     }
 
     fn permit_write(&self, scope: &Scope, caller: Caller<'_>) -> Result<(), Rejection> {

@@ -187,7 +187,7 @@ impl View {
         mirror.handle_frame(time.now)?;
         update.entries.retain(|entry| entry.is_mark() || mirror.wants(entry));
         // A long listing would evict everything else from the recent entries.
-        let is_long_listing = !mirror.is_drained() && mirror.store().bytes() >= MAX_RECENT_BYTES / 4;
+        let is_long_listing = !mirror.is_up_to_date() && mirror.store().bytes() >= MAX_RECENT_BYTES / 4;
         let known = self.known_elsewhere(id, &update, time);
         for entry in update.entries.iter_mut().filter(|entry| !entry.is_mark()) {
             if let Some(newer) = self.recent.newer_than(entry) {

@@ -26,9 +26,12 @@ const TOO_MANY_KEYS: Rejection =
 /// The most keys and prefixes of one copy.
 const MAX_COPIED_KEYS: usize = 16_384;
 
+/// What the allocator and a map take for each name.
+const NAME_OVERHEAD_BYTES: u64 = 64;
+
 /// The memory for one key or prefix of a copy. A [`FilterMap`] stores a prefix twice.
 fn bytes_for_name(filter: &TopicFilter) -> u64 {
-    let bytes = 64 + filter.as_str().len() as u64;
+    let bytes = NAME_OVERHEAD_BYTES + filter.as_str().len() as u64;
     if filter.prefix().is_some() { 2 * bytes } else { bytes }
 }
 
@@ -57,7 +60,7 @@ pub(super) struct Watcher {
     checked_generation: Option<u64>,
     sent_standing: Option<Standing>,
     /// The last update said that there is nothing more to send.
-    is_drained: bool,
+    has_sent_all: bool,
 }
 
 impl Watcher {
@@ -73,7 +76,7 @@ impl Watcher {
     }
 
     fn new(kind: WatcherKind, cursor: StoreCursor) -> Self {
-        Self { kind, cursor, notes_position: 0, checked_generation: None, sent_standing: None, is_drained: false }
+        Self { kind, cursor, notes_position: 0, checked_generation: None, sent_standing: None, has_sent_all: false }
     }
 
     /// The memory for the names of its keys, if it is a copy. Those of a watch are few, and are not counted.
@@ -98,35 +101,42 @@ impl Watcher {
     /// The next update, which the caller must send. `generation` grows whenever the daemon's standing changes.
     pub(super) fn poll(&mut self, table: &ValueTable, standing: &Standing, generation: u64) -> Option<Bytes> {
         let mut batch = Batch::default();
-        let mut is_drained = self.cursor.read(table.store(), |entry| batch.push(entry));
-        if is_drained {
-            is_drained = self.add_cutoffs(table, &mut batch);
+        let mut has_sent_all = self.cursor.read(table.store(), |entry| batch.push(entry));
+        if has_sent_all {
+            has_sent_all = self.add_cutoffs(table, &mut batch);
         }
         let mut progress = CopyProgress::default();
         if let WatcherKind::Copy { has_changed, .. } = &mut self.kind {
             progress.follows_change = std::mem::take(has_changed);
-            progress.position = is_drained.then(|| self.cursor.position());
+            progress.position = has_sent_all.then(|| self.cursor.position());
         }
-        // A changed standing waits behind all entries, since it may say that the client is current with them.
-        let must_check_standing = match self.checked_generation {
-            None => true,
-            Some(checked) => is_drained && checked != generation,
-        };
+        // The first standing is sent at once. A later one waits behind all entries, since it may say that the client is
+        // current with them.
         let mut new_standing = None;
-        if must_check_standing {
-            self.checked_generation = Some(generation);
-            let own = self.own_part(standing, table);
-            if self.sent_standing.as_ref() != Some(&own) {
-                self.sent_standing = Some(own.clone());
-                new_standing = Some(own);
-            }
+        if has_sent_all || self.checked_generation.is_none() {
+            new_standing = self.take_new_standing(table, standing, generation);
         }
         let has_news = !batch.is_empty() || new_standing.is_some() || progress.follows_change;
-        if !has_news && self.is_drained {
+        if !has_news && self.has_sent_all {
             return None;
         }
-        self.is_drained = is_drained;
-        Some(UpdateHead { is_drained, standing: new_standing.as_ref(), progress }.encode(batch))
+        self.has_sent_all = has_sent_all;
+        let head = UpdateHead { is_drained: has_sent_all, standing: new_standing.as_ref(), progress };
+        Some(head.encode(batch))
+    }
+
+    /// The standing for this stream, if it differs from the one that was sent last.
+    fn take_new_standing(&mut self, table: &ValueTable, standing: &Standing, generation: u64) -> Option<Standing> {
+        if self.checked_generation == Some(generation) {
+            return None;
+        }
+        self.checked_generation = Some(generation);
+        let own = self.own_part(standing, table);
+        if self.sent_standing.as_ref() == Some(&own) {
+            return None;
+        }
+        self.sent_standing = Some(own.clone());
+        Some(own)
     }
 
     /// The part of the daemon's standing that concerns this stream's keys.

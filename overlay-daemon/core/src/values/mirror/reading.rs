@@ -163,9 +163,9 @@ impl Mirror {
             reader.cursor = Some(StoreCursor::new(&reader.keys, self.store()));
         }
         let mut changes = self.take_revived(reader);
-        let mut is_drained = true;
+        let mut has_read_all = true;
         if let Some(cursor) = &mut reader.cursor {
-            is_drained = cursor.read(self.store(), |entry| {
+            has_read_all = cursor.read(self.store(), |entry| {
                 if changes.len() >= max {
                     return false;
                 }
@@ -178,7 +178,7 @@ impl Mirror {
                 true
             });
         }
-        if is_drained
+        if has_read_all
             && let Some(state) = self.state(reader)
             && reader.last_state.as_ref() != Some(&state)
         {

@@ -14,23 +14,28 @@ use crate::simulator::network::Host;
 use crate::simulator::world::World;
 use crate::time::Millis;
 
+/// A new mesh may say that it remembers since any time until this long after it is ready.
+const START_MS: u64 = 1_000;
+/// A fault is seen up to this long after it has happened.
+const OBSERVATION_LAG_MS: u64 = 100;
+
 /// A daemon's process, as it was last seen.
 #[derive(Clone, Copy)]
 struct Process {
-    /// What its monotonic clock showed when the simulation began, which tells it from its successor.
+    /// The offset of its monotonic clock, which differs from that of its successor.
     id: Millis,
     is_draining: bool,
 }
 
 pub(super) struct AllowedLosses {
-    /// The times at which the mesh may have begun to remember. The last one grows until the mesh is whole.
+    /// The periods in which `remembers_since` may lie. The last one grows for as long as the mesh is not whole again.
     periods: Vec<RangeInclusive<u64>>,
     clock_error_ms: u64,
     processes: BTreeMap<Host, Process>,
-    /// Until when each daemon was missing, or had just returned.
+    /// Until when each daemon counts as away. That includes the first seconds after it has returned.
     away_until: BTreeMap<Host, u64>,
     /// Until when daemons may not have heard each other.
-    deaf_until: Option<u64>,
+    obstructed_until: Option<u64>,
 }
 
 fn processes(world: &World) -> BTreeMap<Host, Process> {
@@ -42,14 +47,14 @@ fn processes(world: &World) -> BTreeMap<Host, Process> {
 }
 
 impl AllowedLosses {
-    /// For a mesh that has just started.
+    /// Begins to observe a mesh that has just started.
     pub(super) fn new(world: &World, clock_error_ms: u64) -> Self {
         Self {
-            periods: vec![0..=world.now() + 1_000],
+            periods: vec![0..=world.now() + START_MS],
             clock_error_ms,
             processes: processes(world),
             away_until: BTreeMap::new(),
-            deaf_until: None,
+            obstructed_until: None,
         }
     }
 
@@ -63,17 +68,17 @@ impl AllowedLosses {
     /// Looks for faults in the world. Call it before and after time passes.
     pub(super) fn observe(&mut self, world: &World) {
         let now = world.now();
-        let is_deaf = world.is_cut || !world.paused.is_empty();
-        if is_deaf {
-            self.deaf_until = Some(now + CURRENT_MS);
+        let is_obstructed = world.is_cut || !world.paused.is_empty();
+        if is_obstructed {
+            self.obstructed_until = Some(now + CURRENT_MS);
         }
         let may_have_lost = self.observe_processes(world);
-        let is_whole = !is_deaf && world.members().iter().all(|host| self.processes.contains_key(host));
+        let is_whole = !is_obstructed && world.members().iter().all(|host| self.processes.contains_key(host));
         // The first period is the start of the mesh, which later faults don't prolong.
         let open_period = self.periods[1..].last_mut().filter(|period| period.contains(&now));
         match open_period {
             Some(period) if may_have_lost || !is_whole => *period = *period.start()..=now + RECOVERY_MS,
-            None if may_have_lost => self.periods.push(now.saturating_sub(100)..=now + RECOVERY_MS),
+            None if may_have_lost => self.periods.push(now.saturating_sub(OBSERVATION_LAG_MS)..=now + RECOVERY_MS),
             Some(_) | None => {}
         }
     }
@@ -99,13 +104,24 @@ impl AllowedLosses {
 
     /// Whether writes may be lost now that the process `ended` is gone, or one has started without a predecessor.
     fn may_lose(&self, host: Host, ended: Option<&Process>, now: u64) -> bool {
-        // A daemon that has only just started may not have got anything yet.
-        let is_new = |other: &Host| ended.is_some() && self.away_until.get(other).is_some_and(|until| now <= *until);
-        let is_alone = self.processes.keys().all(|other| *other == host || is_new(other));
-        let was_unheard = self.deaf_until.is_some_and(|until| now <= until);
-        let has_crashed = ended.is_some_and(|process| !process.is_draining);
-        let is_another_away = self.away_until.iter().any(|(other, until)| *other != host && now <= *until);
-        is_alone || was_unheard || (has_crashed && is_another_away)
+        let was_obstructed = self.obstructed_until.is_some_and(|until| now <= until);
+        if was_obstructed {
+            return true;
+        }
+        let mut other_processes = self.processes.keys().filter(|other| **other != host);
+        let Some(ended) = ended else {
+            // A daemon that starts alone begins with no values.
+            return other_processes.next().is_none();
+        };
+        // A daemon that has only just returned may not have got the values yet.
+        let was_last_holder = other_processes.all(|other| self.is_away(*other, now));
+        let is_another_away = self.away_until.keys().any(|other| *other != host && self.is_away(*other, now));
+        let has_crashed = !ended.is_draining;
+        was_last_holder || (has_crashed && is_another_away)
+    }
+
+    fn is_away(&self, host: Host, now: u64) -> bool {
+        self.away_until.get(&host).is_some_and(|until| now <= *until)
     }
 
     /// Whether a daemon may say that the mesh remembers only since this time.

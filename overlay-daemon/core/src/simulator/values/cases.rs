@@ -1,16 +1,12 @@
-//! One case for each promise about values.
+//! Tests each promise about values with one directed scenario.
 
 use super::job::{Job, Outcome, REVOKED};
-use super::scene::{Scene, Shape, deletion, draft};
+use super::scene::{Scene, deletion, draft};
 use crate::config::Values;
 use crate::counts::Cause;
 use crate::simulator::network::Host;
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind, Unknown};
-
-fn mesh(daemons: usize) -> Scene {
-    Scene::new(1, Shape { daemons, fanout: 6 }, Values::default())
-}
 
 fn cause(scene: &Scene, watcher: Host) -> Option<Cause> {
     scene.client(watcher).state()?.doubt.map(|doubt| doubt.cause)
@@ -22,9 +18,9 @@ fn unknown(scene: &Scene, watcher: Host) -> Option<Unknown> {
 
 #[test]
 fn a_daemon_that_starts_later_is_ready_once_it_has_all_values() {
-    let mut scene = mesh(3);
+    let mut scene = Scene::mesh(3);
     scene.stop(2);
-    let source = scene.watcher("none/*", 0);
+    let source = scene.writer(0);
     scene.fill(source, 0..20_000);
     scene.pass(300_000);
     scene.start(2);
@@ -39,8 +35,8 @@ fn a_daemon_that_starts_later_is_ready_once_it_has_all_values() {
 
 #[test]
 fn a_mark_does_not_overtake_a_key_that_has_changed_since() {
-    let mut scene = Scene::new(1, Shape { daemons: 2, fanout: 6 }, Values::default());
-    let source = scene.watcher("none/*", 0);
+    let mut scene = Scene::mesh(2);
+    let source = scene.writer(0);
     scene.fill(source, 0..10);
     // The ten keys of the fill change, and thirty are added. They are too large to travel in one record.
     let keys = (0..10).chain(100..110).chain(200..210).chain(300..310);
@@ -61,8 +57,8 @@ fn a_mark_does_not_overtake_a_key_that_has_changed_since() {
 
 #[test]
 fn both_sides_of_a_partition_write_and_end_with_the_last_write() {
-    let mut scene = Scene::new(1, Shape { daemons: 6, fanout: 2 }, Values::default());
-    let [left, right] = [4, 2].map(|daemon| scene.watcher("flags/*", daemon));
+    let mut scene = Scene::ring(6);
+    let [left, right] = scene.watchers("flags/*", [4, 2]);
     scene.write(left, draft("flags/gone", "soon"));
     // These are the two halves of the ring.
     scene.cut(&[0, 4, 1], &[3, 2, 5]);
@@ -80,11 +76,11 @@ fn both_sides_of_a_partition_write_and_end_with_the_last_write() {
 
 #[test]
 fn a_daemon_is_not_current_while_values_from_the_other_side_are_still_hops_away() {
-    let mut scene = Scene::new(1, Shape { daemons: 8, fanout: 2 }, Values::default());
+    let mut scene = Scene::ring(8);
     let neighbour = *scene.plan[0].first().unwrap();
     let (pair, others): (Vec<_>, Vec<_>) = (0..8).partition(|daemon| [0, neighbour].contains(daemon));
     scene.cut(&pair, &others);
-    let writer = scene.watcher("none/*", 0);
+    let writer = scene.writer(0);
     let large = "x".repeat(60_000);
     scene.send(writer, (0..120).map(|key| draft(&format!("flags/{key}"), &large)).collect());
     scene.await_accepted(writer);
@@ -100,8 +96,8 @@ fn a_daemon_is_not_current_while_values_from_the_other_side_are_still_hops_away(
 
 #[test]
 fn a_repeated_request_does_not_undo_a_later_write() {
-    let mut scene = mesh(3);
-    let [first, second] = [0, 1].map(|daemon| scene.watcher("flags/*", daemon));
+    let mut scene = Scene::mesh(3);
+    let [first, second] = scene.watchers("flags/*", [0, 1]);
     let write = Job::write(vec![draft("flags/a", "old")]).with_idempotency_key(7);
     scene.queue(first, write.clone());
     scene.pass(1_000);
@@ -115,7 +111,7 @@ fn a_repeated_request_does_not_undo_a_later_write() {
 
 #[test]
 fn a_write_is_accepted_only_with_a_second_copy_on_another_node() {
-    let mut scene = mesh(4);
+    let mut scene = Scene::mesh(4);
     scene.place(&[0, 0, 1, 2]);
     scene.restart_all();
     scene.await_ready();
@@ -131,8 +127,8 @@ fn a_write_is_accepted_only_with_a_second_copy_on_another_node() {
 #[test]
 fn a_daemon_with_a_wrong_clock_refuses_writes_and_expires_nothing_early() {
     for error_ms in [-40 * 86_400_000, 40 * 86_400_000] {
-        let mut scene = mesh(3);
-        let [right, wrong] = [0, 2].map(|daemon| scene.watcher("flags/*", daemon));
+        let mut scene = Scene::mesh(3);
+        let [right, wrong] = scene.watchers("flags/*", [0, 2]);
         scene.write(right, draft("flags/a", "1"));
         scene.daemons.get_mut(&2).unwrap().clock.set_error(error_ms);
         scene.pass(5_000);
@@ -146,7 +142,7 @@ fn a_daemon_with_a_wrong_clock_refuses_writes_and_expires_nothing_early() {
 
 #[test]
 fn a_client_sees_its_own_write_and_no_older_version_at_a_daemon_that_lacks_it() {
-    let mut scene = mesh(4);
+    let mut scene = Scene::mesh(4);
     let client = scene.watcher("flags/*", 0);
     scene.write(client, draft("flags/a", "old"));
     scene.cut(&[0, 1], &[2, 3]);
@@ -161,12 +157,8 @@ fn a_client_sees_its_own_write_and_no_older_version_at_a_daemon_that_lacks_it() 
 
 #[test]
 fn a_watcher_that_was_away_hears_of_deletions_and_expiry_although_their_tombstones_are_purged() {
-    let mut scene = Scene::new(
-        1,
-        Shape { daemons: 3, fanout: 6 },
-        Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() },
-    );
-    let [writer, away] = [0, 1].map(|daemon| scene.watcher("flags/*", daemon));
+    let mut scene = Scene::mesh_with(3, Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() });
+    let [writer, away] = scene.watchers("flags/*", [0, 1]);
     scene.pass(1_000);
     let brief = Entry::new(Kind::Bytes, "flags/brief", "", b"1", Some(5_000)).unwrap();
     scene.send(writer, vec![draft("flags/stays", "1"), draft("flags/goes", "1")]);
@@ -186,11 +178,7 @@ fn a_watcher_that_was_away_hears_of_deletions_and_expiry_although_their_tombston
 
 #[test]
 fn a_key_that_returns_after_a_long_separation_makes_its_source_unknown() {
-    let mut scene = Scene::new(
-        1,
-        Shape { daemons: 3, fanout: 6 },
-        Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() },
-    );
+    let mut scene = Scene::mesh_with(3, Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() });
     let source = scene.watcher(REVOKED, 0);
     scene.fill(source, 0..3);
     scene.pass(1_000);
@@ -208,7 +196,7 @@ fn a_key_that_returns_after_a_long_separation_makes_its_source_unknown() {
 
 #[test]
 fn a_mesh_that_has_forgotten_says_so_and_its_watchers_keep_what_they_have() {
-    let mut scene = mesh(3);
+    let mut scene = Scene::mesh(3);
     let source = scene.watcher(REVOKED, 0);
     let flags = scene.watcher("flags/*", 1);
     assert_eq!(unknown(&scene, source), Some(Unknown::Unfilled(REVOKED.parse().unwrap())));
@@ -229,8 +217,8 @@ fn a_mesh_that_has_forgotten_says_so_and_its_watchers_keep_what_they_have() {
 
 #[test]
 fn a_second_fill_does_not_hide_a_key_that_is_still_on_its_way() {
-    let mut scene = mesh(4);
-    let [near, far] = [0, 3].map(|daemon| scene.watcher(REVOKED, daemon));
+    let mut scene = Scene::mesh(4);
+    let [near, far] = scene.watchers(REVOKED, [0, 3]);
     scene.fill(far, 0..2);
     scene.pass(1_000);
     scene.cut(&[0, 1], &[2, 3]);
@@ -247,7 +235,7 @@ fn a_second_fill_does_not_hide_a_key_that_is_still_on_its_way() {
 #[test]
 fn a_fill_that_comes_after_the_tombstones_are_purged_still_deletes_what_it_leaves_out() {
     let values = Values { max_lifetime_ms: Some(30_000), tombstone_lifetime_ms: Some(10_000), ..Values::default() };
-    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, values);
+    let mut scene = Scene::mesh_with(3, values);
     let source = scene.watcher(REVOKED, 0);
     scene.fill(source, 0..3);
     scene.pass(25_000);
@@ -262,8 +250,8 @@ fn a_fill_that_comes_after_the_tombstones_are_purged_still_deletes_what_it_leave
 
 #[test]
 fn a_prefix_is_unknown_after_both_holders_of_a_write_have_crashed() {
-    let mut scene = mesh(5);
-    let [source, watcher] = [0, 4].map(|daemon| scene.watcher(REVOKED, daemon));
+    let mut scene = Scene::mesh(5);
+    let [source, watcher] = scene.watchers(REVOKED, [0, 4]);
     scene.fill(source, 0..5);
     scene.pass(1_000);
     scene.cut(&[0, 1], &[2, 3, 4]);
@@ -283,8 +271,8 @@ fn a_prefix_is_unknown_after_both_holders_of_a_write_have_crashed() {
 
 #[test]
 fn a_write_whose_holders_drain_while_the_others_are_paused_is_not_lost_unnoticed() {
-    let mut scene = mesh(4);
-    let [source, watcher] = [2, 0].map(|daemon| scene.watcher(REVOKED, daemon));
+    let mut scene = Scene::mesh(4);
+    let [source, watcher] = scene.watchers(REVOKED, [2, 0]);
     scene.fill(source, 0..5);
     scene.pass(1_000);
     for daemon in [0, 1] {
@@ -312,8 +300,8 @@ fn a_write_whose_holders_drain_while_the_others_are_paused_is_not_lost_unnoticed
 
 #[test]
 fn a_daemon_behind_a_slow_link_says_so_however_many_hops_away_that_is() {
-    let mut scene = Scene::new(1, Shape { daemons: 8, fanout: 2 }, Values::default());
-    let writer = scene.watcher("none/*", 0);
+    let mut scene = Scene::ring(8);
+    let writer = scene.writer(0);
     let large = "x".repeat(60_000);
     let pair = [0, *scene.plan[0].first().unwrap()];
     let others: Vec<_> = (0..8).filter(|daemon| !pair.contains(daemon)).collect();
@@ -339,7 +327,7 @@ fn a_daemon_behind_a_slow_link_says_so_however_many_hops_away_that_is() {
 
 #[test]
 fn a_daemon_that_was_away_while_the_others_forgot_does_not_make_its_old_list_complete() {
-    let mut scene = mesh(3);
+    let mut scene = Scene::mesh(3);
     let source = scene.watcher(REVOKED, 0);
     scene.fill(source, 0..5);
     scene.pass(1_000);
@@ -361,8 +349,7 @@ fn a_daemon_that_was_away_while_the_others_forgot_does_not_make_its_old_list_com
 
 #[test]
 fn the_end_of_the_longest_lifetime_makes_a_prefix_unknown_and_no_key_absent() {
-    let mut scene =
-        Scene::new(1, Shape { daemons: 3, fanout: 6 }, Values { max_lifetime_ms: Some(30_000), ..Values::default() });
+    let mut scene = Scene::mesh_with(3, Values { max_lifetime_ms: Some(30_000), ..Values::default() });
     let source = scene.watcher(REVOKED, 0);
     let flags = scene.watcher("flags/*", 1);
     scene.fill(source, 0..5);
@@ -376,10 +363,10 @@ fn the_end_of_the_longest_lifetime_makes_a_prefix_unknown_and_no_key_absent() {
 
 #[test]
 fn limits_refuse_writes_evict_nothing_and_are_exceeded_only_up_to_the_hard_cap() {
-    let mut scene = Scene::new(1, Shape { daemons: 6, fanout: 6 }, Values { max_keys: Some(10), ..Values::default() });
+    let mut scene = Scene::mesh_with(6, Values { max_keys: Some(10), ..Values::default() });
     scene.cut(&[0, 1], &[2, 3, 4, 5]);
     scene.cut(&[2, 3], &[4, 5]);
-    let clients = [0, 2, 4].map(|daemon| scene.watcher("flags/*", daemon));
+    let clients = scene.watchers("flags/*", [0, 2, 4]);
     for client in clients {
         scene.send(client, (0..10).map(|key| draft(&format!("flags/{client}/{key}"), "1")).collect());
         scene.await_accepted(client);
@@ -404,7 +391,7 @@ fn limits_refuse_writes_evict_nothing_and_are_exceeded_only_up_to_the_hard_cap()
 
 #[test]
 fn values_outlast_a_rolling_restart_and_scaling_from_seven_to_two() {
-    let mut scene = mesh(7);
+    let mut scene = Scene::mesh(7);
     let source = scene.add(REVOKED, At::First(6));
     scene.fill(source, 0..50);
     for daemon in scene.members() {
@@ -429,8 +416,8 @@ fn values_outlast_a_rolling_restart_and_scaling_from_seven_to_two() {
 #[test]
 fn idle_traffic_does_not_grow_with_the_keys() {
     let bytes = [1, 10_000].map(|keys| {
-        let mut scene = mesh(3);
-        let source = scene.watcher("none/*", 0);
+        let mut scene = Scene::mesh(3);
+        let source = scene.writer(0);
         scene.fill(source, 0..keys);
         scene.run(30_000);
         let sent = |scene: &Scene| scene.daemons.values().map(|daemon| daemon.traffic.bytes).sum::<u64>();

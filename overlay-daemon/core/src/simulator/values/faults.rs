@@ -1,4 +1,4 @@
-//! Random faults, while a source revokes keys and others write to the same flags.
+//! Tests values under random faults, while a source revokes keys and two writers change the same flags.
 
 use super::job::REVOKED;
 use super::scene::{Scene, Shape, deletion, draft};
@@ -24,8 +24,8 @@ struct Run {
 
 impl Run {
     fn new(seed: u64, random: &mut Random) -> Self {
-        let mut scene =
-            Scene::new(seed, Shape { daemons: 2 + random.index(5), fanout: random.pick(&[2, 6]) }, Values::default());
+        let shape = Shape { daemons: 2 + random.index(5), fanout: random.pick(&[2, 6]) };
+        let mut scene = Scene::new(seed, shape, Values::default());
         let source = scene.add(REVOKED, At::First(0));
         let writers = [0, 1].map(|at| scene.add("flags/*", At::First(at)));
         Self { scene, source, writers, revoked: 3 }

@@ -44,7 +44,12 @@ impl Job {
         Self { kind: JobKind::Fill(prefix), ..Self::write(drafts) }
     }
 
-    pub(super) fn replace(drafts: Vec<Entry>, prefix: &'static str, read_ms: u64) -> Self {
+    pub(super) fn replace(drafts: Vec<Entry>, prefix: &'static str) -> Self {
+        Self::slow_replace(drafts, prefix, 0)
+    }
+
+    /// A replace whose source takes `read_ms` to read its original.
+    pub(super) fn slow_replace(drafts: Vec<Entry>, prefix: &'static str, read_ms: u64) -> Self {
         Self { kind: JobKind::Replace { prefix, read_ms }, ..Self::write(drafts) }
     }
 

@@ -156,7 +156,7 @@ impl JobRunner {
         }
     }
 
-    /// Handles the offer of a clock, or stamps.
+    /// Handles an answer to a write that is not its last: the offer of a clock, or the stamps of version 0.3.
     fn handle_interim_answer(&mut self, payload: &[u8], app: &mut App, network: &mut Network) {
         let Some(call) = &mut self.call else { return };
         let Some(write) = &mut call.write else { return };
@@ -193,7 +193,7 @@ impl JobRunner {
         }
     }
 
-    /// Gives the application the answer to its read, which may not be older than an earlier one.
+    /// Gives the application the answer to its read, and checks that it is not older than an earlier one.
     fn finish_read(&mut self, answer: Answer, app: &mut App, network: &mut Network) {
         let Some(call) = &self.call else { return };
         let key = call.job.key().as_str().to_owned();

@@ -1,4 +1,5 @@
-//! A write that was answered before another began loses to it, however late its packets come.
+//! Tests the order of writes. One that was answered before another began must lose to it, however late its packets
+//! come.
 
 use super::job::{Job, Outcome};
 use super::scene::{Scene, Shape, deletion, draft};
@@ -81,12 +82,8 @@ fn repeat_a_request(scene: &mut Scene, writers: [Host; 2], key: &str) {
 
 fn with_fault(seed: u64, fault: fn(&mut Scene, [Host; 2], &str)) {
     let mut random = Random::new(!seed);
-    let mut scene = Scene::with_clocks(
-        seed,
-        Shape { daemons: 4 + random.index(2), fanout: 6 },
-        Values::default(),
-        random.pick(&[0, 250]),
-    );
+    let shape = Shape { daemons: 4 + random.index(2), fanout: 6 };
+    let mut scene = Scene::with_clocks(seed, shape, Values::default(), random.pick(&[0, 250]));
     let writers = [0, 1].map(|daemon| scene.add("flags/*", At::First(daemon)));
     scene.add("flags/*", At::First(2));
     scene.pass(2_000);

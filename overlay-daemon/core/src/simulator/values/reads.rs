@@ -1,13 +1,16 @@
-//! Reads that a client answers from its copy. The same history judges them as all others.
+//! Tests the reads that a client answers from its copy. The checker judges them like all other reads.
 
 use super::faults::cause_fault;
 use super::job::{Job, REVOKED};
-use super::scene::{Scene, Shape, deletion, draft, drafts};
+use super::scene::{PAST_PROMISE_MS, Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
 use crate::simulator::network::Host;
 use crate::simulator::random::{Random, for_each_seed};
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind};
+
+/// A key that nobody writes, for the clients whose watch does not matter.
+const NO_KEY: &str = "none";
 
 /// What a read has told its application.
 #[derive(Debug, PartialEq, Eq)]
@@ -45,10 +48,10 @@ struct MeshWithCopy {
 
 /// A mesh in which a writer has written these entries, and a sidecar at another daemon has read these keys.
 fn with_copy_of(entries: Vec<Entry>, keys: &[&str]) -> MeshWithCopy {
-    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, Values::default());
-    let writer = scene.add("none", At::First(0));
+    let mut scene = Scene::mesh(3);
+    let writer = scene.add(NO_KEY, At::First(0));
     scene.accept(writer, Job::write(entries));
-    let sidecar = scene.add_sidecar("none", At::First(2));
+    let sidecar = scene.add_sidecar(NO_KEY, At::First(2));
     for key in keys {
         get(&mut scene, sidecar, key);
     }
@@ -62,8 +65,8 @@ fn a_pod_that_reads_three_keys_holds_three_and_hears_of_no_others() {
     let MeshWithCopy { mut scene, writer, sidecar } = with_copy_of(drafts("flags/", 0..500), &keys);
     let bytes_before = scene.client(sidecar).watch.update_bytes;
     scene.accept(writer, Job::write(drafts("flags/", 4..500)));
-    scene.accept(writer, Job::replace(drafts("revoked/", 0..3), REVOKED, 0));
-    scene.pass(12_000);
+    scene.accept(writer, Job::replace(drafts("revoked/", 0..3), REVOKED));
+    scene.pass(PAST_PROMISE_MS);
     assert_eq!(scene.client(sidecar).copied_entries(), 3);
     assert_eq!(scene.client(sidecar).watch.update_bytes, bytes_before);
     scene.write(writer, draft("flags/1", "new"));
@@ -105,8 +108,8 @@ fn while_the_mesh_is_away_the_copy_answers_and_afterwards_it_agrees_with_the_dae
 
 #[test]
 fn a_copy_has_its_own_write_which_its_daemon_lacks() {
-    let mut scene = Scene::new(1, Shape { daemons: 4, fanout: 6 }, Values::default());
-    let sidecar = scene.add_sidecar("none", At::Only(0));
+    let mut scene = Scene::mesh(4);
+    let sidecar = scene.add_sidecar(NO_KEY, At::Only(0));
     scene.write(sidecar, draft("flag", "old"));
     get(&mut scene, sidecar, "flag");
     scene.pass(500);
@@ -122,15 +125,15 @@ fn a_copy_has_its_own_write_which_its_daemon_lacks() {
 
 #[test]
 fn a_new_session_with_the_same_daemon_brings_only_what_has_changed() {
-    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, Values::default());
-    let writer = scene.add("none", At::First(0));
+    let mut scene = Scene::mesh(3);
+    let writer = scene.add(NO_KEY, At::First(0));
     scene.accept(writer, Job::write(drafts("flags/", 0..500)));
     let sidecar = scene.add_sidecar("flags/*", At::Only(2));
     scene.pass(1_000);
     let listing_bytes = scene.client(sidecar).watch.update_bytes;
     scene.move_watch(sidecar, 2);
     scene.write(writer, deletion("flags/7"));
-    scene.pass(12_000);
+    scene.pass(PAST_PROMISE_MS);
     assert_eq!(scene.client(sidecar).values().len(), 499);
     assert!(scene.client(sidecar).watch.update_bytes - listing_bytes < listing_bytes / 50);
 }
@@ -149,7 +152,7 @@ impl Run {
         let scene = &mut self.scene;
         if scene.client(self.source).is_idle() {
             if scene.client(self.source).has_unknown_keys() {
-                scene.queue(self.source, Job::replace(drafts("revoked/", 0..self.revoked), REVOKED, 0));
+                scene.queue(self.source, Job::replace(drafts("revoked/", 0..self.revoked), REVOKED));
             } else {
                 scene.send(self.source, drafts("revoked/", self.revoked..self.revoked + 1));
                 self.revoked += 1;
@@ -192,10 +195,11 @@ fn whatever_fails_a_copy_answers_what_the_history_allows() {
     for_each_seed(0..6, |seed| {
         let mut random = Random::new(!seed);
         let daemons = 2 + random.index(4);
-        let mut scene = Scene::new(seed, Shape { daemons, fanout: random.pick(&[2, 6]) }, Values::default());
+        let shape = Shape { daemons, fanout: random.pick(&[2, 6]) };
+        let mut scene = Scene::new(seed, shape, Values::default());
         let source = scene.add_sidecar(REVOKED, At::First(0));
         let mut sidecars = Vec::new();
-        for watched in ["none", "flags/1", "revoked/1*"] {
+        for watched in [NO_KEY, "flags/1", "revoked/1*"] {
             let daemon = random.index(daemons);
             let at = random.pick(&[At::Only(daemon), At::First(daemon)]);
             sidecars.push(scene.add_sidecar(watched, at));

@@ -2,8 +2,9 @@
 //! that does not fit changes nothing.
 
 use super::job::{Job, Outcome, REVOKED};
-use super::scene::{Scene, Shape, deletion, draft, drafts};
+use super::scene::{PAST_PROMISE_MS, Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
+use crate::record::COMMITS_SINCE;
 use crate::simulator::network::{Host, MAX_HOSTS};
 use crate::simulator::random::{Random, for_each_seed};
 use crate::simulator::world::At;
@@ -33,7 +34,7 @@ fn churn(scene: &mut Scene, client: Host, prefix: &str) {
 fn expired_keys_make_way_in_meshes_of_any_shape() {
     for (daemons, fanout) in [(1, 6), (3, 6), (8, 2)] {
         let mut scene = Scene::new(1, Shape { daemons, fanout }, limits());
-        let [writer, watcher] = [0, daemons - 1].map(|daemon| scene.watcher("sessions/*", daemon));
+        let [writer, watcher] = scene.watchers("sessions/*", [0, daemons - 1]);
         scene.write(writer, draft("sessions/stays", "1"));
         churn(&mut scene, writer, "sessions/");
         assert_eq!(scene.client(watcher).values().len(), 1);
@@ -44,9 +45,9 @@ fn expired_keys_make_way_in_meshes_of_any_shape() {
 
 #[test]
 fn a_client_of_the_last_release_gets_room_too() {
-    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, limits());
+    let mut scene = Scene::mesh_with(3, limits());
     let writer = scene.watcher("sessions/*", 0);
-    scene.client_mut(writer).jobs.records = 4;
+    scene.client_mut(writer).jobs.records = COMMITS_SINCE - 1;
     churn(&mut scene, writer, "sessions/");
     scene.fill(writer, 0..30);
     assert_eq!(scene.assert_converged().len(), 30);
@@ -54,7 +55,7 @@ fn a_client_of_the_last_release_gets_room_too() {
 
 #[test]
 fn a_tombstone_stays_while_a_daemon_that_lacks_it_is_away() {
-    let mut scene = Scene::new(1, Shape { daemons: 4, fanout: 6 }, limits());
+    let mut scene = Scene::mesh_with(4, limits());
     let writer = scene.watcher("flags/*", 0);
     scene.accept(writer, Job::write(drafts("flags/", 0..MAX_KEYS)));
     scene.pass(1_000);
@@ -64,7 +65,7 @@ fn a_tombstone_stays_while_a_daemon_that_lacks_it_is_away() {
     assert!(scene.refusal(writer, draft("flags/new", "1")).contains("while every daemon is connected"));
     scene.heal();
     scene.write(writer, draft("flags/new", "1"));
-    scene.pass(12_000);
+    scene.pass(PAST_PROMISE_MS);
     assert!(!scene.assert_converged().contains_key("flags/0"));
 }
 
@@ -89,14 +90,13 @@ fn a_late_write_does_not_bring_back_a_key_whose_tombstone_has_made_way() {
 
 #[test]
 fn a_fill_or_replace_that_does_not_fit_changes_nothing() {
-    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, Values { memory_bytes: Some(1 << 20), ..limits() });
+    let mut scene = Scene::mesh_with(3, Values { memory_bytes: Some(1 << 20), ..limits() });
     let client = scene.watcher("*", 0);
-    scene.accept(client, Job::replace(drafts("revoked/", 100..110), REVOKED, 0));
+    scene.accept(client, Job::replace(drafts("revoked/", 100..110), REVOKED));
     let large = "x".repeat(60_000);
     let too_large: Vec<Entry> = (0..20).map(|number| draft(&format!("revoked/{number}"), &large)).collect();
     for (entries, field) in [(drafts("revoked/", 0..MAX_KEYS), "values.maxKeys"), (too_large, "values.memory")] {
-        for job in [Job::write(entries.clone()), Job::fill(entries.clone(), REVOKED), Job::replace(entries, REVOKED, 0)]
-        {
+        for job in [Job::write(entries.clone()), Job::fill(entries.clone(), REVOKED), Job::replace(entries, REVOKED)] {
             scene.queue(client, job);
             assert!(matches!(scene.outcome(client), Outcome::Refused(why) if why.contains(field)));
         }
@@ -107,33 +107,33 @@ fn a_fill_or_replace_that_does_not_fit_changes_nothing() {
 
 #[test]
 fn a_replace_whose_result_fits_is_accepted_however_much_it_removes() {
-    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, limits());
-    let [source, watcher] = [0, 2].map(|daemon| scene.watcher(REVOKED, daemon));
+    let mut scene = Scene::mesh_with(3, limits());
+    let [source, watcher] = scene.watchers(REVOKED, [0, 2]);
     for round in 0..5 {
         // The mark takes the last key.
         let first = 100 * round;
-        scene.accept(source, Job::replace(drafts("revoked/", first..first + MAX_KEYS - 1), REVOKED, 0));
+        scene.accept(source, Job::replace(drafts("revoked/", first..first + MAX_KEYS - 1), REVOKED));
         scene.pass(200);
         assert!(scene.all_stats().all(|stats| !stats.is_full));
     }
     scene.accept(source, Job::delete_prefix(REVOKED));
     scene.accept(source, Job::write(drafts("flags/", 0..MAX_KEYS - 1)));
-    scene.pass(12_000);
+    scene.pass(PAST_PROMISE_MS);
     assert!(scene.client(watcher).is_synced() && scene.client(watcher).values().is_empty());
 }
 
 #[test]
 fn purges_neither_starve_a_slow_replace_nor_wait_for_it() {
-    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, limits());
-    let [source, service] = [0, 2].map(|daemon| scene.watcher(REVOKED, daemon));
-    scene.accept(source, Job::replace(drafts("revoked/", 0..4), REVOKED, 0));
-    scene.queue(source, Job::replace(drafts("revoked/", 1..6), REVOKED, 60_000));
+    let mut scene = Scene::mesh_with(3, limits());
+    let [source, service] = scene.watchers(REVOKED, [0, 2]);
+    scene.accept(source, Job::replace(drafts("revoked/", 0..4), REVOKED));
+    scene.queue(source, Job::slow_replace(drafts("revoked/", 1..6), REVOKED, 60_000));
     scene.pass(1_000);
     scene.write(service, deletion("revoked/1"));
     scene.write(service, draft("revoked/2", "changed"));
     churn(&mut scene, service, "sessions/");
     scene.await_accepted(source);
-    scene.pass(12_000);
+    scene.pass(PAST_PROMISE_MS);
     let expected = [("revoked/2", "changed"), ("revoked/3", "yes"), ("revoked/4", "yes"), ("revoked/5", "yes")];
     assert_eq!(scene.client(service).values(), expected.into());
     assert!(scene.client(service).is_synced() && scene.stats(1).returned == 0);
@@ -142,24 +142,24 @@ fn purges_neither_starve_a_slow_replace_nor_wait_for_it() {
 #[test]
 fn of_two_overlapping_replaces_that_a_purge_has_passed_only_one_succeeds() {
     for (first_prefix, delay_ms) in [(REVOKED, 0), ("revoked/1*", 0), ("revoked/1*", 3_000)] {
-        let mut scene = Scene::new(1, Shape { daemons: 4, fanout: 6 }, limits());
-        let [first, second, churner] = [0, 2, 3].map(|daemon| scene.watcher(REVOKED, daemon));
-        scene.queue(first, Job::replace(drafts("revoked/", 10..12), first_prefix, 41_000));
+        let mut scene = Scene::mesh_with(4, limits());
+        let [first, second, churner] = scene.watchers(REVOKED, [0, 2, 3]);
+        scene.queue(first, Job::slow_replace(drafts("revoked/", 10..12), first_prefix, 41_000));
         scene.pass(1_000);
-        scene.queue(second, Job::replace(drafts("revoked/", 11..13), REVOKED, 40_000 + delay_ms));
+        scene.queue(second, Job::slow_replace(drafts("revoked/", 11..13), REVOKED, 40_000 + delay_ms));
         churn(&mut scene, churner, "sessions/");
         let outcomes = [first, second].map(|source| scene.outcome(source));
         assert_eq!(outcomes.iter().filter(|outcome| **outcome == Outcome::Accepted).count(), 1, "{outcomes:?}");
-        scene.pass(12_000);
+        scene.pass(PAST_PROMISE_MS);
         assert_eq!(scene.assert_converged().len(), 2);
     }
 }
 
 #[test]
 fn replaces_at_two_daemons_stay_below_the_hard_cap() {
-    let mut scene = Scene::new(1, Shape { daemons: 3, fanout: 6 }, limits());
+    let mut scene = Scene::mesh_with(3, limits());
     let sources = [("a/*", 0), ("b/*", 2)].map(|(prefix, daemon)| (prefix, scene.watcher(prefix, daemon)));
-    let replace = |prefix: &'static str, first| Job::replace(drafts(&prefix[..2], first..first + 20), prefix, 0);
+    let replace = |prefix: &'static str, first| Job::replace(drafts(&prefix[..2], first..first + 20), prefix);
     for (round, count) in [2, 1, 2, 2].into_iter().enumerate() {
         for (prefix, source) in &sources[..count] {
             scene.queue(*source, replace(prefix, 100 * round));
@@ -196,7 +196,7 @@ impl Run {
         }
         if scene.client(self.source).is_idle() && scene.random().one_in(4) {
             let read_ms = scene.random().pick(&[0, 2_000, 15_000]);
-            scene.queue(self.source, Job::replace(Vec::new(), REVOKED, read_ms));
+            scene.queue(self.source, Job::slow_replace(Vec::new(), REVOKED, read_ms));
         }
         if scene.client(self.churner).is_idle() {
             let key = format!("revoked/{}", scene.random().index(8));
@@ -239,7 +239,8 @@ fn a_purge_does_not_delete_the_values_of_a_clients_own_replace() {
 
 fn with_replaces_and_faults(seed: u64) {
     let mut random = Random::new(!seed);
-    let mut scene = Scene::new(seed, Shape { daemons: 3 + random.index(3), fanout: random.pick(&[2, 6]) }, limits());
+    let shape = Shape { daemons: 3 + random.index(3), fanout: random.pick(&[2, 6]) };
+    let mut scene = Scene::new(seed, shape, limits());
     let [source, service] = [0, 1].map(|daemon| scene.add(REVOKED, At::First(daemon)));
     let churner = scene.add("sessions/*", At::First(2));
     let watcher = scene.add("*", At::First(random.index(3)));
@@ -258,8 +259,8 @@ fn with_replaces_and_faults(seed: u64) {
         run.scene.mend();
         run.scene.pass(30_000);
     }
-    run.scene.accept(source, Job::replace(Vec::new(), REVOKED, 0));
-    run.scene.pass(12_000);
+    run.scene.accept(source, Job::replace(Vec::new(), REVOKED));
+    run.scene.pass(PAST_PROMISE_MS);
     let content = |entry: &Entry| (entry.key().to_owned(), String::from_utf8_lossy(entry.content()).into_owned());
     assert_eq!(run.scene.assert_converged(), run.original.iter().map(content).collect());
     assert!(run.scene.client(watcher).is_synced());

@@ -16,6 +16,13 @@ use crate::simulator::random::Random;
 use crate::simulator::world::{At, World};
 use crate::values::{Entry, Kind, Mode, ValueStats};
 
+/// After this time, every reader that is current must have a write, and the checker has compared them.
+pub(super) const PAST_PROMISE_MS: u64 = 12_000;
+/// The seed of the tests that need no variety.
+const FIXED_SEED: u64 = 1;
+/// The checker runs at least this often.
+const JUDGE_INTERVAL_MS: u64 = 100;
+
 /// The size of a mesh, and the number of peers that its topology aims at. A fanout of 2 makes a ring.
 #[derive(Clone, Copy)]
 pub(super) struct Shape {
@@ -62,6 +69,21 @@ fn pin_to(daemon: Host, connection: &mut Connection, network: &mut Network) {
 }
 
 impl Scene {
+    /// A running mesh in which each daemon has up to six peers.
+    pub(super) fn mesh(daemons: usize) -> Self {
+        Self::mesh_with(daemons, Values::default())
+    }
+
+    /// Like [`Self::mesh`], with other limits.
+    pub(super) fn mesh_with(daemons: usize, values: Values) -> Self {
+        Self::new(FIXED_SEED, Shape { daemons, fanout: 6 }, values)
+    }
+
+    /// A running mesh in which each daemon has two peers.
+    pub(super) fn ring(daemons: usize) -> Self {
+        Self::new(FIXED_SEED, Shape { daemons, fanout: 2 }, Values::default())
+    }
+
     /// A running mesh whose clocks are right within a quarter of a second.
     pub(super) fn new(seed: u64, shape: Shape, values: Values) -> Self {
         Self::with_clocks(seed, shape, values, 250)
@@ -107,6 +129,20 @@ impl Scene {
         let host = self.add(prefix, At::Only(daemon));
         self.until("a watcher has its state", |scene| scene.client(host).state().is_some());
         host
+    }
+
+    /// Adds a [`Self::watcher`] at each of these daemons.
+    pub(super) fn watchers<const N: usize>(&mut self, prefix: &'static str, daemons: [Host; N]) -> [Host; N] {
+        let mut clients = [0; N];
+        for (client, daemon) in clients.iter_mut().zip(daemons) {
+            *client = self.watcher(prefix, daemon);
+        }
+        clients
+    }
+
+    /// Adds a client at one daemon whose watch asks for keys that nobody writes.
+    pub(super) fn writer(&mut self, daemon: Host) -> Host {
+        self.watcher("none/*", daemon)
     }
 
     pub(super) fn client(&self, host: Host) -> &ValueClient {
@@ -221,7 +257,7 @@ impl Scene {
         let end = self.now() + ms;
         while self.now() < end {
             self.allowed_losses.observe(&self.world);
-            self.world.run(100.min(end - self.now()));
+            self.world.run(JUDGE_INTERVAL_MS.min(end - self.now()));
             self.judge();
         }
     }

@@ -4,7 +4,7 @@ use super::job::{Job, Outcome, REVOKED};
 use super::scene::{Scene, deletion, draft};
 use crate::config::Values;
 use crate::counts::Cause;
-use crate::simulator::network::Host;
+use crate::simulator::network::{Crash, Host};
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind, Unknown};
 
@@ -43,7 +43,7 @@ fn a_mark_does_not_overtake_a_key_that_has_changed_since() {
     let large = "x".repeat(60_000);
     scene.send(source, keys.map(|key| draft(&format!("revoked/{key}"), &large)).collect());
     scene.await_accepted(source);
-    scene.crash(1, false);
+    scene.crash(1, Crash::Process);
     scene.start(1);
     let mut has_seen_partial_load = false;
     while scene.stats(1).values < 40 {
@@ -257,7 +257,7 @@ fn a_prefix_is_unknown_after_both_holders_of_a_write_have_crashed() {
     scene.cut(&[0, 1], &[2, 3, 4]);
     scene.write(source, draft("revoked/5", "yes"));
     for daemon in [0, 1] {
-        scene.crash(daemon, true);
+        scene.crash(daemon, Crash::Machine);
     }
     scene.pass(20_000);
     scene.heal();
@@ -313,7 +313,7 @@ fn a_daemon_behind_a_slow_link_says_so_however_many_hops_away_that_is() {
     scene.send(writer, (0..120).map(|key| draft(&format!("flags/{key}"), &large)).collect());
     scene.await_accepted(writer);
     // The writer's daemon ends, so only the link shows that its write may still come.
-    scene.crash(0, false);
+    scene.crash(0, Crash::Process);
     scene.start_all();
     for _ in 0..2 {
         scene.pass(10_000);
@@ -334,7 +334,7 @@ fn a_daemon_that_was_away_while_the_others_forgot_does_not_make_its_old_list_com
     scene.cut(&[0, 1], &[2]);
     scene.write(source, draft("revoked/5", "yes"));
     for daemon in [0, 1] {
-        scene.crash(daemon, false);
+        scene.crash(daemon, Crash::Process);
     }
     scene.start_all();
     scene.pass(30_000);

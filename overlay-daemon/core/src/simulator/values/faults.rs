@@ -3,7 +3,7 @@
 use super::job::REVOKED;
 use super::scene::{Scene, Shape, deletion, draft};
 use crate::config::Values;
-use crate::simulator::network::Host;
+use crate::simulator::network::{Crash, Host};
 use crate::simulator::random::{Random, for_each_seed};
 use crate::simulator::world::At;
 
@@ -65,15 +65,17 @@ pub(super) fn cause_fault(scene: &mut Scene) {
     scene.random().shuffle(&mut members);
     let one = members[0];
     let split = 1 + scene.random().index(members.len() - 1);
-    let is_silent = scene.random().one_in(2);
+    let crash = if scene.random().one_in(2) { Crash::Machine } else { Crash::Process };
     match scene.random().index(9) {
         0 => scene.cut(&members[..split], &members[split..]),
         1 => scene.cut_one_way(&members[..split], &members[split..]),
-        2 => scene.crash(one, is_silent),
-        3 => scene.crash_each(&members[..2], is_silent),
+        2 => scene.crash(one, crash),
+        3 => scene.crash_together(&members[..2], crash),
         4 => scene.terminate(one),
         5 => scene.pause(one),
-        6 if is_silent => scene.crash_each(&members, false),
+        // The kind of crash serves as a coin here, so that the whole mesh ends half as often as the other faults
+        // happen.
+        6 if crash == Crash::Machine => scene.crash_together(&members, Crash::Process),
         _ => scene.mend(),
     }
 }
@@ -98,7 +100,7 @@ fn no_write_counts_as_lost_while_daemons_end_one_at_a_time() {
             let daemon = scene.random().index(2);
             scene.pass(ms);
             if scene.random().one_in(2) {
-                scene.crash(daemon, false)
+                scene.crash(daemon, Crash::Process)
             } else {
                 scene.terminate(daemon)
             }

@@ -4,7 +4,7 @@ use super::faults::cause_fault;
 use super::job::{Job, REVOKED};
 use super::scene::{PAST_PROMISE_MS, Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
-use crate::simulator::network::Host;
+use crate::simulator::network::{Crash, Host};
 use crate::simulator::random::{Random, for_each_seed};
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind};
@@ -94,7 +94,7 @@ fn while_the_mesh_is_away_the_copy_answers_and_afterwards_it_agrees_with_the_dae
     scene.write(writer, lease);
     scene.pass(500);
     for daemon in scene.members() {
-        scene.crash(daemon, true);
+        scene.crash(daemon, Crash::Machine);
     }
     scene.pass(10_000);
     assert_eq!(get(&mut scene, sidecar, "flag"), stale_from_copy(Some("on")));

@@ -5,7 +5,7 @@ use super::job::{Job, Outcome, REVOKED};
 use super::scene::{PAST_PROMISE_MS, Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
 use crate::record::COMMITS_SINCE;
-use crate::simulator::network::{Host, MAX_HOSTS};
+use crate::simulator::network::{Crash, Host, MAX_HOSTS};
 use crate::simulator::random::{Random, for_each_seed};
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind};
@@ -218,10 +218,10 @@ impl Run {
             0 => scene.cut(&members[..1], &everybody_else),
             1 => scene.cut(&members[..2], &members[2..]),
             2 => scene.cut(&[client], &members[..1]),
-            3 => scene.crash(members[0], false),
+            3 => scene.crash(members[0], Crash::Process),
             4 => scene.terminate(members[0]),
             5 => scene.pause(members[0]),
-            _ => scene.crash_each(&members[..2], false),
+            _ => scene.crash_together(&members[..2], Crash::Process),
         }
     }
 }

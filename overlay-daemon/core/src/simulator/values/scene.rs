@@ -11,7 +11,7 @@ use super::job::{Job, Outcome, REVOKED};
 use crate::config::Values;
 use crate::simulator::connection::Connection;
 use crate::simulator::ledger::Gaps;
-use crate::simulator::network::{Host, Network};
+use crate::simulator::network::{Crash, Host, Network};
 use crate::simulator::random::Random;
 use crate::simulator::world::{At, World};
 use crate::values::{Entry, Kind, Mode, ValueStats};
@@ -223,21 +223,21 @@ impl Scene {
         }
     }
 
-    /// Kills a daemon, as [`World::crash`] does.
-    pub(super) fn crash(&mut self, daemon: Host, is_silent: bool) {
+    /// Kills a daemon, as [`World::crash`] does, and tells the checker.
+    pub(super) fn crash(&mut self, daemon: Host, crash: Crash) {
         self.allowed_losses.handle_crash(daemon);
-        self.world.crash(daemon, is_silent);
+        self.world.crash(daemon, crash);
     }
 
-    pub(super) fn crash_each(&mut self, daemons: &[Host], is_silent: bool) {
+    pub(super) fn crash_together(&mut self, daemons: &[Host], crash: Crash) {
         for daemon in daemons {
-            self.crash(*daemon, is_silent);
+            self.crash(*daemon, crash);
         }
     }
 
     pub(super) fn restart_all(&mut self) {
         for daemon in self.members() {
-            self.crash(daemon, false);
+            self.crash(daemon, Crash::Process);
         }
         self.pass(1_000);
         self.start_all();
@@ -246,9 +246,7 @@ impl Scene {
     /// Ends all faults.
     pub(super) fn mend(&mut self) {
         self.heal();
-        for daemon in self.members() {
-            self.unpause(daemon);
-        }
+        self.unpause_all();
         self.start_all();
     }
 

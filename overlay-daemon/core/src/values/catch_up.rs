@@ -5,8 +5,10 @@
 //! peers. A peer's count is used only if the peer echoes the number of this round. The echo proves that the count was
 //! sent after the round began, and behind all entries that the peer had then.
 //!
-//! Take the chain A, B, C, in which all three begin a round. When B has sent A its entries and the count 0, A counts 1.
-//! B counts 1 once it has the entries of A and C, and passes both on, so that A counts 2 and has C's entries too.
+//! For example, A is connected to B, and B to C, and all three begin a round:
+//!
+//! 1. Each sends its peers its entries and the count 0. Each then counts 1, and B has the entries of C.
+//! 2. B passes those on to A, followed by its count 1. A then counts 2, and has the entries of C too.
 
 use super::hop_countdown::max_hops;
 use super::peer_record::Progress;

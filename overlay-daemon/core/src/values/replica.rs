@@ -54,12 +54,13 @@ pub(super) struct Replica {
     /// The daemon has had the entries of all its connected peers once.
     is_loaded: bool,
     is_draining: bool,
-    /// Peers are asked to acknowledge this total position.
+    /// Peers are asked to acknowledge this [`total_position`].
     awaited_position: u64,
     next_comparison_at: Millis,
     catch_up: CatchUpRound,
-    /// The results of the last review.
+    /// Whether entries were queued anywhere in the mesh at the last review.
     backlog: HopCountdown,
+    /// Why the values were not current at the last review.
     doubt: Option<Doubt>,
     /// How often this daemon has concluded that writes may be lost.
     losses: u64,
@@ -186,6 +187,8 @@ impl Replica {
         }
     }
 
+    /// Merges a record of a peer's feed.
+    ///
     /// The entries of a record that is out of order are merged too. Its marks, notes and progress are ignored, because
     /// they assume that all earlier records have arrived.
     fn handle_entries(&mut self, id: LinkId, record: Entries, cx: TableContext<'_>, now: Millis) {
@@ -228,6 +231,7 @@ impl Replica {
                 Merged::NoCapacity => self.capacity = Capacity::Exceeded,
             }
         }
+        // The peer's own entries need not go back to it, but a tombstone that they have caused here must.
         if !has_new_tombstones {
             self.peers.link(from).outbound.skip(Sequence::Entries, head_before..self.table.store().head());
         }
@@ -249,7 +253,7 @@ impl Replica {
         }
     }
 
-    /// The counts of a full peer are valid too, since it took them while it had room.
+    /// Takes the write counts of a peer. Those of a full peer are valid too, since it took them while it had room.
     fn merge_write_counts(&mut self, from: LinkId, counts: Vec<Serial>, progress: Progress) {
         if self.capacity == Capacity::Exceeded {
             return;
@@ -304,6 +308,7 @@ impl Replica {
         self.backlog = self.peers.backlog(now);
 
         let sees_whole_mesh = currency::hidden_by(situation.cause, self.is_loaded).is_none();
+        // An announced write is lost if its origin is out of reach, and no reachable daemon can still bring it.
         let has_all_there_is = sees_whole_mesh && self.is_nothing_on_its_way();
         let has_given_up = self.write_counts.give_up_overdue(|origin| !has_all_there_is || reaches(origin), now);
         if has_given_up || has_gossip_lost_holders {
@@ -379,7 +384,7 @@ impl Replica {
         }
     }
 
-    /// Leaves out the links that are loading or lagging, since a comparison would make them begin again.
+    /// Starts the periodic comparison. Links that are loading or lagging are left out, since they would begin again.
     fn compare_routinely(&mut self, now: Millis) {
         self.next_comparison_at = now.after(COMPARE_INTERVAL_MS);
         for link in self.peers.all_mut() {

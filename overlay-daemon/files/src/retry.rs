@@ -6,7 +6,8 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::time::{Instant, sleep_until};
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
+/// It is short, since the usual cause is a daemon that is about to get a value.
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
 
 /// Pauses that double up to a limit. Jitter makes each up to twice as long.
 #[derive(Debug)]

@@ -55,10 +55,13 @@ fn a_pod_gets_its_files_before_prometheus_starts_and_keeps_them_when_it_refuses(
     };
     let runs_with = |interval: &str| anyhow::Ok(http::get(address, "/api/v1/status/config")?.body.contains(interval));
 
-    let mut follower = Process::start("follower", Path::new("setpriv"), &site.path("follower.log"), |command| {
-        site.in_pod(command).env("OVERLAY_URL", format!("http://{sidecar_address}"));
-        command.env("OVERLAY_TOKEN_FILE", site.path("token")).args(&words);
-    })?;
+    let start_follower = || {
+        Process::start("follower", Path::new("setpriv"), &site.path("follower.log"), |command| {
+            site.in_pod(command).env("OVERLAY_URL", format!("http://{sidecar_address}"));
+            command.env("OVERLAY_TOKEN_FILE", site.path("token")).args(&words);
+        })
+    };
+    let mut follower = start_follower()?;
     wait_for_log(&follower, "waiting for the mesh")?;
     sync_main("17s")?;
     let missing = failure(&probe()?)?;
@@ -94,6 +97,11 @@ fn a_pod_gets_its_files_before_prometheus_starts_and_keeps_them_when_it_refuses(
     }
     site.write("main/prometheus.yml", "")?;
     ensure!(failure(&probe()?)?.contains("edge/main"), "a damaged version counts");
+
+    fs::set_permissions(site.path("extra"), PermissionsExt::from_mode(0o555))?;
+    let mut follower = start_follower()?;
+    ensure!(follower.wait()?.code() == Some(1), "{}", follower.log());
+    ensure!(follower.log().contains("extra/: Permission denied"), "{}", follower.log());
     Ok(())
 }
 
@@ -111,5 +119,33 @@ fn once_does_not_wait_for_an_optional_key() -> Result<()> {
     ensure!(site.read("a")? == "1" && site.read("b")? == "2");
     site.run("follow edge/a a --present")?;
     ensure!(site.fail("follow edge/c c --present")?.contains("edge/c"));
+    Ok(())
+}
+
+#[test]
+fn a_program_never_refuses_one_entry_because_of_another() -> Result<()> {
+    // The program reads both files. It takes its time over a bad one.
+    const RELOAD: &str = "grep -q bad a b || exit 0; test $OVERLAY_KEY = edge/b || cat verdict; exit 1";
+    let site = Site::start("replicas: 1")?;
+    site.run("set edge/a 1")?;
+    site.run("set edge/b 1")?;
+    objects::output(Command::new("mkfifo").arg(site.path("verdict")))?;
+    let entries = json!([{"key": "edge/a", "path": "a"}, {"key": "edge/b", "path": "b"}]).to_string();
+    let follower = Process::start("follower", &built("overlay-daemon")?, &site.path("follower.log"), |command| {
+        site.in_pod(command).args(["value", "follow", "--entries", &entries]);
+        command.args(["--check", "cp $OVERLAY_CANDIDATE checked", "--exec", RELOAD]);
+    })?;
+    site.wait_for_followers("edge/a", "applied", 1)?;
+    site.wait_for_followers("edge/b", "applied", 1)?;
+
+    site.run("set edge/a bad")?;
+    site.wait_for_file("a", "bad")?;
+    site.run("set edge/b 2")?;
+    site.wait_for_file("checked", "2")?;
+    ensure!(site.status("edge/b")?["pending"] == 1, "{}", follower.log());
+    site.write("verdict", "no")?;
+    site.wait_for_followers("edge/a", "refused", 1)?;
+    site.wait_for_followers("edge/b", "applied", 1)?;
+    ensure!(!follower.log().contains("edge/b is refused"), "{}", follower.log());
     Ok(())
 }

@@ -4,11 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use overlay_client::{ObjectName, Value, Values, Version};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::failure::{Failure, FollowError};
 use super::journal::Journal;
+use super::layout::Candidate;
 use super::options::FollowOptions;
 use super::tracker::{Knowledge, Wanted};
 use super::volume::{PathKind, Volume};
@@ -22,13 +23,15 @@ const LONGEST_INSTALL_PAUSE: Duration = Duration::from_secs(15);
 const LONGEST_RELOAD_PAUSE: Duration = Duration::from_secs(5);
 /// A program may start only once it has files. For this long, its refusal of the first version is taken for that.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
+/// The daemon of a download may be a moment behind that of the watch, or ahead. For this long, a failure is no news.
+const SPREADING_TIME: Duration = Duration::from_secs(1);
 
 /// When [`Applier::run`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Until {
     Stopped,
     FirstVersion,
-    /// Also when it is clear that there is no value to install.
+    /// Also when a current daemon has no value for the key.
     FirstVersionIfSet,
 }
 
@@ -70,7 +73,7 @@ impl Retry {
     }
 
     /// Whether an attempt may be made now. That ends the pause.
-    fn take_turn(&mut self) -> bool {
+    fn take_due(&mut self) -> bool {
         self.at.take_if(|at| *at <= Instant::now());
         self.at.is_none()
     }
@@ -88,7 +91,11 @@ impl Retry {
 pub(super) struct Applier<'a> {
     values: &'a Values,
     options: &'a FollowOptions,
+    /// Followers that tell the same program take turns, so that it never refuses the files of one because of another's.
+    turns: &'a Semaphore,
     journal: Journal<'a>,
+    /// When the wanted version has last changed.
+    wanted_since: Instant,
     /// None until it is known whether the path is a file or a folder.
     volume: Option<Volume<'a>>,
     installed: Option<Installed>,
@@ -103,11 +110,14 @@ impl<'a> Applier<'a> {
         values: &'a Values,
         options: &'a FollowOptions,
         log: &'a Log,
+        turns: &'a Semaphore,
     ) -> Result<Self, FollowError> {
         let mut applier = Self {
             values,
             options,
+            turns,
             journal: Journal::new(options, log),
+            wanted_since: Instant::now(),
             volume: None,
             installed: None,
             refusal: None,
@@ -146,6 +156,7 @@ impl<'a> Applier<'a> {
             let version = value.as_ref().map(Value::version);
             if version != last_version {
                 last_version = version;
+                self.wanted_since = Instant::now();
                 self.install_retry.reset();
             }
             self.step(value.as_ref()).await?;
@@ -162,14 +173,19 @@ impl<'a> Applier<'a> {
     }
 
     async fn step(&mut self, value: Option<&Value>) -> Result<(), FollowError> {
-        if self.install_retry.take_turn()
-            && let Some(value) = value
-        {
-            self.pursue(value).await?;
+        let is_due = self.install_retry.take_due();
+        let candidate = match value {
+            Some(value) if is_due => self.pursue(value).await?,
+            _ => None,
+        };
+        let turn = self.turns.acquire().await;
+        if let Some((value, candidate)) = value.zip(candidate) {
+            self.install(value, candidate).await;
         }
-        if self.reload_retry.take_turn() {
+        if self.reload_retry.take_due() {
             self.seek_confirmation(value).await;
         }
+        drop(turn);
         if let Some(volume) = &self.volume {
             // This takes long for a large folder, so it comes last. If it fails, the next version says so.
             let _ = volume.with_layout(|layout| layout.discard()).await;
@@ -185,8 +201,9 @@ impl<'a> Applier<'a> {
         until: Until,
     ) -> Option<Result<(), FollowError>> {
         let Some(value) = value else {
-            let needs_no_value = self.installed.is_some() || until == Until::FirstVersionIfSet;
-            return (needs_no_value && knowledge != Knowledge::Awaited).then_some(Ok(()));
+            let has_earlier_files = self.installed.is_some() && knowledge != Knowledge::Awaited;
+            let may_be_absent = until == Until::FirstVersionIfSet && knowledge == Knowledge::Reliable;
+            return (has_earlier_files || may_be_absent).then_some(Ok(()));
         };
         let outcome = self.journal.outcome();
         match &outcome.problem {
@@ -198,49 +215,62 @@ impl<'a> Applier<'a> {
         }
     }
 
-    /// Installs a value, unless it is in place or was refused.
-    async fn pursue(&mut self, value: &Value) -> Result<(), FollowError> {
+    /// Makes a value the candidate, unless it is in place or was refused.
+    async fn pursue(&mut self, value: &Value) -> Result<Option<Candidate>, FollowError> {
         let is_refused = |refusal: Refusal| refusal.version == value.version() && refusal.appeal != Appeal::UnderWay;
         if self.refusal.is_some_and(is_refused) {
-            return Ok(());
+            return Ok(None);
         }
-        let Err(failure) = self.install(value).await else { return Ok(()) };
-        let kind = match &failure {
-            Failure::Volume(error) if self.volume.is_none() => return Err(unusable(self.options, error)),
-            Failure::Refused(_) | Failure::Volume(_) => ProblemKind::Refused,
-            Failure::NotReady(_) => ProblemKind::Pending,
-        };
-        match failure {
-            Failure::Refused(_) => self.refuse(value.version()),
-            Failure::Volume(_) | Failure::NotReady(_) => self.install_retry.postpone(),
+        match self.prepare(value).await {
+            Ok(candidate) => Ok(candidate),
+            Err(Failure::Volume(error)) if self.volume.is_none() => Err(unusable(self.options, &error)),
+            Err(failure) => {
+                self.handle_failure(value, &failure);
+                Ok(None)
+            }
         }
-        self.journal.note_problem(content_name(value), Some(value.version()), kind, &failure);
-        Ok(())
     }
 
-    async fn install(&mut self, value: &Value) -> Result<(), Failure> {
+    async fn prepare(&mut self, value: &Value) -> Result<Option<Candidate>, Failure> {
         let form = Form::of(value).map_err(Failure::Refused)?;
         let volume = match &self.volume {
             Some(volume) => volume,
             None => self.volume.insert(Volume::open(self.options, PathKind::of(form)).await?),
         };
         let content = content_name(value);
-        match self.installed.filter(|installed| installed.content == content) {
-            Some(installed) => {
-                if let Form::File(mode) = form {
-                    volume.update_mode(mode).await?;
-                }
-                if installed.unconfirmed_since.is_none() {
-                    self.journal.clear_problem();
-                }
-            }
-            None => {
-                volume.install(self.values, value, form).await?;
-                self.installed = Some(Installed { content, unconfirmed_since: Some(Instant::now()) });
-                self.reload_retry.reset();
-            }
+        let Some(installed) = self.installed.filter(|installed| installed.content == content) else {
+            return volume.prepare(self.values, value, form).await.map(Some);
+        };
+        if let Form::File(mode) = form {
+            volume.update_mode(mode).await?;
         }
-        Ok(())
+        if installed.unconfirmed_since.is_none() {
+            self.journal.clear_problem();
+        }
+        Ok(None)
+    }
+
+    async fn install(&mut self, value: &Value, candidate: Candidate) {
+        let Some(volume) = &self.volume else { return };
+        if let Err(error) = volume.install(candidate).await {
+            return self.handle_failure(value, &error.into());
+        }
+        self.installed = Some(Installed { content: candidate.content, unconfirmed_since: Some(Instant::now()) });
+        self.reload_retry.reset();
+    }
+
+    /// A value has not come into place.
+    fn handle_failure(&mut self, value: &Value, failure: &Failure) {
+        match failure {
+            Failure::Refused(_) => self.refuse(value.version()),
+            Failure::Volume(_) | Failure::NotReady(_) => self.install_retry.postpone(),
+        }
+        let kind = match failure {
+            Failure::Refused(_) | Failure::Volume(_) => ProblemKind::Refused,
+            Failure::NotReady(_) if self.wanted_since.elapsed() < SPREADING_TIME => return,
+            Failure::NotReady(_) => ProblemKind::Pending,
+        };
+        self.journal.note_problem(content_name(value), Some(value.version()), kind, failure);
     }
 
     fn refuse(&mut self, version: Version) {

@@ -6,6 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::SystemTime;
 
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::io::Errno;
+
 use crate::content::Mode;
 
 /// Creates a file that does not exist yet. It never follows a link.
@@ -55,6 +58,15 @@ pub(super) fn lock(file: File) -> io::Result<File> {
         }
         // Some network file systems have no locks.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
+    }
+}
+
+/// Fails if this process may not write into a folder, so that such a mistake shows at the start.
+pub(super) fn require_writable(folder: &Path) -> io::Result<()> {
+    match accessat(CWD, folder, Access::WRITE_OK, AtFlags::EACCESS) {
+        Err(error @ (Errno::ACCESS | Errno::ROFS)) => Err(error.into()),
+        // Some sandboxes forbid the question.
+        _ => Ok(()),
     }
 }
 

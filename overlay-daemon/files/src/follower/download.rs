@@ -41,8 +41,19 @@ pub(super) async fn download(
     let (sender, pieces) = mpsc::channel(QUEUED_PIECES);
     let content = Content { pieces, piece: Bytes::new(), missing: value.size() };
     let (received, written) = tokio::join!(receive(values, value, sender), blocking(move || write(content)));
-    received.map_err(|error| Failure::NotReady(format!("cannot download it: {error}")))?;
+    received.map_err(explain)?;
     written
+}
+
+fn explain(error: ValueError) -> Failure {
+    let cause = match error {
+        // The right to read a key covers only the content that it has at the daemon which is asked.
+        ValueError::Rejected(rejection) if rejection.code == 403 => {
+            "a daemon has another version of the key".to_owned()
+        }
+        error => error.to_string(),
+    };
+    Failure::NotReady(format!("cannot download it: {cause}"))
 }
 
 async fn receive(values: &Values, value: &Value, sender: mpsc::Sender<Bytes>) -> Result<(), ValueError> {

@@ -32,7 +32,9 @@ fn companion(path: &Path, role: &str) -> PathBuf {
 
 impl FileLayout {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        disk::create_folders(path.parent().unwrap_or(path))?;
+        let folder = path.parent().unwrap_or(path);
+        disk::create_folders(folder)?;
+        disk::require_writable(folder)?;
         let lock_path = companion(path, "lock");
         let lock_file = File::open(&lock_path).or_else(|_| File::options().create(true).append(true).open(&lock_path));
         Ok(Self { path: path.to_owned(), _lock: disk::lock(lock_file?)? })

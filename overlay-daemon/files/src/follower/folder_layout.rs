@@ -63,6 +63,7 @@ pub(super) fn whole_version(folder: &Path) -> Option<ObjectName> {
 impl FolderLayout {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         disk::create_folders(path)?;
+        disk::require_writable(path)?;
         Ok(Self { path: path.to_owned(), _lock: disk::lock(File::open(path)?)? })
     }
 

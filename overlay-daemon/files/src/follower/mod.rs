@@ -31,7 +31,7 @@ mod reporter;
 
 use futures::future::join_all;
 use overlay_client::Values;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::log::Log;
@@ -61,7 +61,16 @@ impl Follower {
     /// # Errors
     /// The path cannot be used, or the token doesn't allow to read the key. Every later failure is logged and reported.
     pub async fn run(&self, report: &ReportOptions, stop: impl Future<Output = ()>) -> Result<(), FollowError> {
-        let mut applier = Applier::open(&self.values, &self.options, &self.log).await?;
+        self.run_in_turns(report, stop, &Semaphore::new(1)).await
+    }
+
+    async fn run_in_turns(
+        &self,
+        report: &ReportOptions,
+        stop: impl Future<Output = ()>,
+        turns: &Semaphore,
+    ) -> Result<(), FollowError> {
+        let mut applier = Applier::open(&self.values, &self.options, &self.log, turns).await?;
         let wanted = watch::Sender::new(Wanted::default());
         let mut reporter = Reporter::new(&self.values, &self.options, report, &self.log);
         let outcomes = applier.outcomes();
@@ -75,7 +84,8 @@ impl Follower {
         ended
     }
 
-    /// Runs several followers until `stop` is ready or one of them fails. All then remove their reports.
+    /// Runs several followers until `stop` is ready or one of them fails. All then remove their reports. Those with the
+    /// same [`Reload`] change their files one at a time.
     ///
     /// # Errors
     /// As [`Self::run`].
@@ -85,8 +95,11 @@ impl Follower {
         stop: impl Future<Output = ()>,
     ) -> Result<(), FollowError> {
         let stopping = &CancellationToken::new();
-        let runs = followers.iter().map(|follower| async move {
-            let ended = follower.run(report, stopping.cancelled()).await;
+        let semaphores: &Vec<Semaphore> = &followers.iter().map(|_| Semaphore::new(1)).collect();
+        let runs = followers.iter().enumerate().map(|(index, follower)| async move {
+            let first = followers.iter().position(|other| other.tells_same_program(follower));
+            let turns = &semaphores[first.unwrap_or(index)];
+            let ended = follower.run_in_turns(report, stopping.cancelled(), turns).await;
             stopping.cancel();
             ended
         });
@@ -98,6 +111,10 @@ impl Follower {
         results.into_iter().collect()
     }
 
+    fn tells_same_program(&self, other: &Self) -> bool {
+        self.options.reload.is_some() && self.options.reload == other.options.reload
+    }
+
     /// Waits until the path has the key's content. If the mesh can't tell what that is, a version from an earlier run will do.
     /// It writes no report.
     ///
@@ -107,7 +124,7 @@ impl Follower {
         self.run_without_report(Until::FirstVersion).await
     }
 
-    /// The same, but it also ends without files if the key is absent or the mesh can't tell.
+    /// The same, but it also ends without files if a current daemon has no value for the key.
     ///
     /// # Errors
     /// As [`Self::once`].
@@ -116,7 +133,8 @@ impl Follower {
     }
 
     async fn run_without_report(&self, until: Until) -> Result<(), FollowError> {
-        let mut applier = Applier::open(&self.values, &self.options, &self.log).await?;
+        let turns = Semaphore::new(1);
+        let mut applier = Applier::open(&self.values, &self.options, &self.log, &turns).await?;
         let wanted = watch::Sender::new(Wanted::default());
         tokio::select! {
             error = tracker::track(&self.values, &self.options, &self.log, &wanted) => Err(error.into()),

@@ -35,7 +35,7 @@ impl FollowOptions {
 }
 
 /// How a program is told of a new version.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reload {
     /// By a shell command.
     Exec(String),

@@ -90,8 +90,8 @@ impl<'a> Volume<'a> {
         blocking(move || work(&*layout)).await
     }
 
-    /// Downloads a value, checks it, and puts it in place. After a failure, the present version stays.
-    pub(super) async fn install(&self, values: &Values, value: &Value, form: Form) -> Result<(), Failure> {
+    /// Downloads a value beside the present version, and checks it.
+    pub(super) async fn prepare(&self, values: &Values, value: &Value, form: Form) -> Result<Candidate, Failure> {
         self.admit(value, form)?;
         let content = content_name(value);
         let bytes = match self.stage(values, value, form).await {
@@ -102,8 +102,13 @@ impl<'a> Volume<'a> {
             staged => staged?,
         };
         self.check(content).await?;
+        Ok(Candidate { content, bytes })
+    }
+
+    /// Puts the candidate in place. After a failure, the present version stays.
+    pub(super) async fn install(&self, candidate: Candidate) -> io::Result<()> {
         let confirmation = if self.options.reload.is_some() { Confirmation::Awaited } else { Confirmation::NotNeeded };
-        Ok(self.with_layout(move |layout| layout.install(Candidate { content, bytes }, confirmation)).await?)
+        self.with_layout(move |layout| layout.install(candidate, confirmation)).await
     }
 
     /// Refuses what needs no download to be refused.

@@ -9,6 +9,8 @@ use serde::Deserialize;
 use super::parse::{one_key, size};
 
 const EXAMPLE: &str = r#"[{"key": "edge/conf", "path": "/etc/nginx/live/"}]"#;
+/// Each entry holds a session, and another while it downloads. A sidecar passes on 64.
+const MAX_ENTRIES: usize = 32;
 
 /// One key and its path. What it leaves open comes from the options.
 #[derive(Clone, Debug)]
@@ -57,6 +59,11 @@ pub(super) fn entries(text: &str) -> Result<Entries, String> {
     if raw_entries.is_empty() {
         return Err(format!("must have at least one entry, such as {EXAMPLE}"));
     }
+    if raw_entries.len() > MAX_ENTRIES {
+        return Err(format!(
+            "must have at most {MAX_ENTRIES} entries. To have many files in one key, sync their folder to it"
+        ));
+    }
     let mut entries: Vec<Entry> = Vec::new();
     for (index, raw) in raw_entries.into_iter().enumerate() {
         let entry = raw.validate().map_err(|problem| format!("[{index}].{problem}"))?;
@@ -84,6 +91,7 @@ mod tests {
     fn a_mistake_is_named() {
         for (text, cause) in [
             ("[]", "at least one entry"),
+            (&format!("[{}]", [r#"{"key": "a", "path": "a"}"#; 33].join(",")), "at most 32 entries"),
             (r#"{"key": "a", "path": "a"}"#, "must be a JSON array"),
             (r#"[{"key": "a"}]"#, "missing field `path`"),
             (r#"[{"key": "a", "path": "a", "max_size": 1}]"#, "`maxSize`"),

@@ -36,7 +36,11 @@ struct Site {
 
 impl Site {
     fn start(spec: &str) -> Result<Self> {
-        let mesh = Mesh::start(&one_mesh("mesh", Profile::Micronode, &format!("{spec}, {FOLLOWER_RIGHTS}")))?;
+        Self::with_profile(Profile::Micronode, spec)
+    }
+
+    fn with_profile(profile: Profile, spec: &str) -> Result<Self> {
+        let mesh = Mesh::start(&one_mesh("mesh", profile, &format!("{spec}, {FOLLOWER_RIGHTS}")))?;
         let daemons = mesh.ready()?;
         let ready = mesh.event("ready")?;
         let member = |name: &str| ready["sidecars"][0][name].as_str().context("no sidecar");
@@ -106,6 +110,13 @@ impl Site {
             self.in_pod(command).current_dir(self.path(name));
             command.args(["value", "follow", key, "live", "--name", name]).args(options);
         })
+    }
+
+    /// Writes the file `token`, for the socket and with these rights.
+    fn create_token(&self, rights: [&str; 2]) -> Result<()> {
+        let mut create = Command::new(built("overlay-operator")?);
+        create.args(["token", "create"]).args(rights).arg("--file").arg(self.mesh.folder().join("mesh.yaml"));
+        self.write("token", objects::output(create.env("XDG_RUNTIME_DIR", self.mesh.folder()))?)
     }
 
     /// Starts a sidecar beside the mesh's own, which a test can kill or start late.

@@ -26,9 +26,7 @@ fn a_killed_follower_holds_a_status_up_until_its_report_expires() -> Result<()> 
 #[test]
 fn a_follower_without_the_right_to_report_warns_once_and_goes_on() -> Result<()> {
     let site = Site::start("replicas: 1")?;
-    let mut create = Command::new(built("overlay-operator")?);
-    create.args(["token", "create", "--read", "edge/*", "--file"]).arg(site.mesh.folder().join("mesh.yaml"));
-    site.write("token", objects::output(create.env("XDG_RUNTIME_DIR", site.mesh.folder()))?)?;
+    site.create_token(["--read", "edge/*"])?;
     let follower = site.spawn("follower", "follow edge/file live --token-file token")?;
     wait_for_log(&follower, "cannot report")?;
     for content in ["1", "2", "3"] {

@@ -47,6 +47,46 @@ fn a_prefix_gets_exactly_the_files_of_a_folder() -> Result<()> {
 }
 
 #[test]
+fn a_key_gets_an_upload_only_for_changed_content() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    site.create_token(["--write", "edge/*"])?;
+    site.write("small", vec![1; 100_000])?;
+    site.write("large", vec![2; 3_000_000])?;
+    for (arguments, is_uploaded) in [
+        ("small edge/file", true),
+        ("small edge/file", false),
+        ("small edge/file --token-file token", false),
+        ("large edge/file", true),
+        // An upload is quicker than a search.
+        ("small edge/file", true),
+        ("large edge/file", false),
+    ] {
+        let output = site.value(&format!("sync {arguments}"))?.output()?;
+        let messages = String::from_utf8(output.stderr)?;
+        ensure!(
+            output.status.success() && messages.contains("were uploaded") == is_uploaded,
+            "{arguments}: {messages}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn a_key_that_was_probably_not_meant_gets_a_note() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    site.write("flags/a", "on")?;
+    for (words, note) in [
+        ("sync edge/conf ./flags", "The order is PATH KEYS"),
+        ("follow ./live edge/conf --present", "The order is KEY PATH"),
+        ("sync flags flags/a", "quote its '*'"),
+    ] {
+        let messages = String::from_utf8(site.value(words)?.output()?.stderr)?;
+        ensure!(messages.contains(note), "{words}: {messages}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_watch_follows_a_switched_link_and_renews_its_values() -> Result<()> {
     let site = Site::start("replicas: 1")?;
     let check_out = |revision: &str| {

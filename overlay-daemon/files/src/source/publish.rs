@@ -21,6 +21,8 @@ use crate::log::Log;
 const MAX_READINGS: usize = 5;
 /// The most bytes of the small values of one sync, which are in memory together.
 const MAX_INLINE_BYTES: usize = 256 << 20;
+/// An upload of this size takes less time than the mesh needs to be sure that it lacks an object.
+const MAX_QUICK_UPLOAD_BYTES: u64 = 2 << 20;
 const PARALLEL_UPLOADS: usize = 8;
 /// Pieces that wait between the thread that reads files and their upload.
 const QUEUED_PIECES: usize = 4;
@@ -47,7 +49,7 @@ pub struct Synced {
     pub content: Option<ObjectName>,
     /// The number of files.
     pub files: usize,
-    /// The bytes of the large values that the mesh did not have.
+    /// The bytes of the large values that were uploaded.
     pub uploaded_bytes: u64,
 }
 
@@ -140,9 +142,26 @@ impl Source {
         Ok((set, meter.uploaded.load(Ordering::Relaxed)))
     }
 
+    /// Whether to ask the mesh for a content before its upload. A search in vain takes 100 ms, and 5 s while a daemon is
+    /// missing. So the small content of a single key is searched for only if the key may have it already.
+    async fn is_worth_a_search(&self, draft: &Draft) -> Result<bool, ValueError> {
+        if self.keys.prefix().is_some() || draft.digest.size > MAX_QUICK_UPLOAD_BYTES {
+            return Ok(true);
+        }
+        match self.values.get(&draft.key).await {
+            Ok((value, _)) => Ok(value.is_some_and(|value| value.object() == Some(draft.digest.name))),
+            Err(ValueError::Unknown(_)) => Ok(false),
+            // A source needs no right to read.
+            Err(ValueError::Rejected(_)) => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Uploads a large value's content, unless the mesh has it.
     async fn store(&self, draft: Draft, meter: &Meter) -> Result<(Draft, ObjectInfo), SyncError> {
-        if let Some(object) = self.values.lease(draft.digest.name).await? {
+        if self.is_worth_a_search(&draft).await?
+            && let Some(object) = self.values.lease(draft.digest.name).await?
+        {
             meter.advance(object.size, &self.log);
             return Ok((draft, object));
         }

@@ -10,13 +10,13 @@ use overlay_sidecar::format::time::parse_duration;
 use overlay_sidecar::format::value_json::keys;
 
 use super::entries::{Entries, Entry, entries};
-use super::parse::{follower_name, one_key, report_ttl, script, size};
+use super::parse::{content_name, follower_name, one_key, report_ttl, script, size};
 use crate::cli::args::{StatusFormat, TargetArgs};
 
 const SYNC_HELP: &str = "\
 A key takes a file, or a folder as one archive, which followers switch at once. A prefix takes a
 folder, with a key for each file, and loses its other keys. Links are followed. '.git' and names that
-begin with '..' are left out. Large content that the mesh has is not uploaded again.
+begin with '..' are left out. Large content that has not changed is not uploaded again.
 
 For a key, the name of its content is printed, which 'value status --content' takes.
 
@@ -119,7 +119,7 @@ pub struct SyncArgs {
 pub struct FollowArgs {
     /// The key, such as edge/conf
     #[arg(id = "followed", value_name = "KEY", value_parser = one_key, required_unless_present = "entries")]
-    key: Option<Topic>,
+    pub(super) key: Option<Topic>,
     /// The file or folder. If it is a folder and the value is a file, that gets the last part of the key as its name
     #[arg(value_name = "PATH", required_unless_present = "entries")]
     path: Option<PathBuf>,
@@ -191,7 +191,7 @@ pub struct StatusArgs {
     #[arg(long, requires = "wait", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) expect: Option<u32>,
     /// Wait for this content, as 'value sync' has printed it
-    #[arg(long, requires = "wait", value_name = "NAME")]
+    #[arg(long, requires = "wait", value_name = "NAME", value_parser = content_name)]
     pub(super) content: Option<ObjectName>,
     /// When to give up [default: 5m with --wait, else 10s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]

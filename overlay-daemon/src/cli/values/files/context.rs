@@ -41,6 +41,13 @@ impl MeshArgs {
     }
 }
 
+/// Warns of swapped arguments, since `sync` takes the path first and `follow` the key. `order` names the right one.
+pub(super) fn note_path_as_key(key: &str, order: &str) {
+    if ["/", "./", "../"].iter().any(|start| key.starts_with(start)) {
+        stderr::print_line(format_args!("note: the key {key} looks like a path. The order is {order}"));
+    }
+}
+
 pub(super) fn catch_termination() -> Result<Signals, CliError> {
     Signals::catch(&TERMINATION).map_err(|error| CliError::Failed(format!("cannot catch signals: {error}")))
 }

@@ -8,11 +8,14 @@ use overlay_files::follower::{FollowError, FollowOptions, Follower, Limits, Relo
 use tokio::time::timeout;
 
 use super::args::FollowArgs;
-use super::context::{catch_termination, log};
+use super::context::{catch_termination, log, note_path_as_key};
 use super::entries::Entry;
 use crate::cli::error::CliError;
 
 pub(super) async fn run(args: FollowArgs) -> Result<(), CliError> {
+    if let Some(key) = &args.key {
+        note_path_as_key(key.as_str(), "KEY PATH");
+    }
     let entries = args.entries();
     if args.present {
         return require_versions(&entries);

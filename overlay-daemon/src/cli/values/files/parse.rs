@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_client::Topic;
+use overlay_client::{ObjectName, Topic};
 use overlay_sidecar::format::time::parse_duration;
 use overlay_sidecar::format::value_json::key;
 
@@ -11,6 +11,10 @@ pub(super) fn one_key(text: &str) -> Result<Topic, String> {
         return Err("must be one key, and no prefix. To have many files in one key, sync their folder to it".to_owned());
     }
     key(text)
+}
+
+pub(super) fn content_name(text: &str) -> Result<ObjectName, &'static str> {
+    text.parse().map_err(|_| "must be the whole name that 'value sync' prints: 'b3:' and 64 hexadecimal digits")
 }
 
 /// An unset variable must not turn a check into one that accepts everything.

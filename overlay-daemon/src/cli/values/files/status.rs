@@ -7,7 +7,7 @@ use overlay_files::short_name;
 use overlay_files::status::{FollowerState, FollowerStatus, Goal, KeyStatus, Survey, Verdict};
 use overlay_service::table;
 use serde::Serialize;
-use tokio::time::{Instant, interval_at, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use super::args::StatusArgs;
 use crate::cli::args::StatusFormat;
@@ -83,6 +83,7 @@ async fn wait(survey: &mut Survey, args: &StatusArgs) -> Result<(), CliError> {
 
 async fn wait_for_verdict(survey: &mut Survey, key: &Topic, goal: Goal) -> Result<(), ValueError> {
     let mut notes = interval_at(Instant::now() + NOTE_INTERVAL, NOTE_INTERVAL);
+    notes.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut noted = String::new();
     while let Verdict::Pending(reason) = survey.status(key).verdict(goal) {
         tokio::select! {

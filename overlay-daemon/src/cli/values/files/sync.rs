@@ -1,10 +1,12 @@
 //! `overlay-daemon value sync`.
 
+use std::path::Path;
+
 use overlay_client::{TokenFile, Values};
 use overlay_files::source::{Empty, PathOriginal, Source, SyncError};
 
 use super::args::SyncArgs;
-use super::context::{catch_termination, log};
+use super::context::{catch_termination, log, note_path_as_key};
 use crate::cli::error::CliError;
 use crate::cli::stdout;
 use crate::cli::values::{confirm_all, note_folder};
@@ -13,6 +15,8 @@ use crate::stderr;
 pub(super) async fn run(args: SyncArgs) -> Result<(), CliError> {
     confirm_all(&args.keys, args.all)?;
     note_folder(args.keys.as_str());
+    note_path_as_key(args.keys.as_str(), "PATH KEYS");
+    note_expanded_prefix(&args);
     if !args.watch {
         return once(&args).await;
     }
@@ -20,6 +24,16 @@ pub(super) async fn run(args: SyncArgs) -> Result<(), CliError> {
     tokio::select! {
         ended = watch(&args) => ended,
         () = signals.next() => Ok(()),
+    }
+}
+
+/// Without quotes, a shell turns `flags/*` into the name of the folder's only file.
+fn note_expanded_prefix(args: &SyncArgs) {
+    let key = args.keys.as_str();
+    if args.path.is_dir() && Path::new(key).is_file() {
+        stderr::print_line(format_args!(
+            "note: the whole folder goes to the key {key}. If you mean a prefix, quote its '*'"
+        ));
     }
 }
 

@@ -155,3 +155,27 @@ fn a_full_volume_keeps_the_last_good_version() -> Result<()> {
     ensure!(follower.log().contains("No space left") && follower.log().contains("has no room"), "{}", follower.log());
     Ok(())
 }
+
+#[test]
+#[ignore = "moves 200 MB: tests/run files"]
+fn the_memory_of_a_source_and_a_follower_does_not_grow_with_the_size() -> Result<()> {
+    const LARGE_BYTES: u64 = 200_000_000;
+    let site = Site::with_profile(Profile::Macronode, "replicas: 1")?;
+    fs::create_dir(site.path("conf"))?;
+    objects::write_file(&site.path("conf/model"), 2_000_000)?;
+    let source = site.spawn("source", "sync conf edge/conf --watch")?;
+    let follower = site.follow("pod", "edge/conf", &[])?;
+    site.wait_for_followers("edge/conf", "applied", 1)?;
+    let peaks_before = [source.peak_kib()?, follower.peak_kib()?];
+
+    objects::write_file(&site.path("large"), LARGE_BYTES)?;
+    fs::rename(site.path("large"), site.path("conf/model"))?;
+    wait::until_true("the large file", || Ok(fs::metadata(site.path("pod/live/model"))?.len() == LARGE_BYTES))?;
+    ensure!(fs::read(site.path("pod/live/model"))? == fs::read(site.path("conf/model"))?);
+    for (process, before) in [source, follower].iter().zip(peaks_before) {
+        let growth_kib = process.peak_kib()? - before;
+        println!("the peak of {before} KiB has grown by {growth_kib} KiB");
+        ensure!(growth_kib < LARGE_BYTES / 1_024 / 10, "the peak has grown by {growth_kib} KiB");
+    }
+    Ok(())
+}

@@ -1,4 +1,4 @@
-//! Daemons, sidecars and followers are killed.
+//! Daemons, sidecars and followers are killed, and sidecars freeze.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,6 +44,8 @@ fn files_outlast_the_whole_mesh_and_a_watching_source_brings_them_back() -> Resu
 const VERSIONS: usize = 100;
 const FOLLOWERS: usize = 4;
 const FILES: usize = 8;
+/// Every so many versions, the sidecars that were frozen go on. That is usually longer than a client waits for HELLO.
+const THAW_INTERVAL: usize = 10;
 /// Each follower's own record of what its program has accepted. The program refuses every seventh version.
 const RELOAD: &str =
     r#"test $(($(head -n 1 live/0) % 7)) != 3 && echo "$OVERLAY_CONTENT $(head -n 1 live/0)" >> accepted"#;
@@ -127,6 +129,7 @@ fn kill_something(site: &Site, pods: &mut [Pod], random: &mut fastrand::Rng) -> 
                 local_mesh::kill(process)?;
             }
         }
+        8 => pod.sidecar.signal(Signal::STOP),
         _ => {}
     }
     Ok(())
@@ -147,6 +150,11 @@ fn sync_and_kill(site: &Site, pods: &mut [Pod], random: &mut fastrand::Rng) -> R
             claims += check_status(site, &synced)?;
         }
         kill_something(site, pods, random)?;
+        if (version + 1) % THAW_INTERVAL == 0 {
+            for pod in pods.iter() {
+                pod.sidecar.signal(Signal::CONT);
+            }
+        }
         claims += check_status(site, &synced)?;
     }
     ensure!(claims >= VERSIONS, "only {claims} claims were checked");

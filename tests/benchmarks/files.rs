@@ -100,7 +100,9 @@ fn folder(name: &str, pods: &Pods, rsync: &Rsync, scale: Scale, fill: impl Fn(&P
     for round in 0..scale.repeat {
         let original = tempfile::tempdir_in(rsync.root())?;
         fill(original.path(), round.into())?;
-        ours.push(pods.follow(&format!("folder-{:x}", fastrand::u64(..)))?.sync_ms(original.path())?);
+        let following = pods.follow(&format!("folder-{:x}", fastrand::u64(..)))?;
+        ours.push(following.sync_ms(original.path())?);
+        following.delete()?;
         theirs.push(rsync.fetch_ms(original.path())?);
     }
     println!("| {name} | overlay-daemon | {ours:.0} |");

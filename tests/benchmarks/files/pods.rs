@@ -75,4 +75,10 @@ impl Following<'_> {
         copies.iter().try_for_each(|copy| ensure_equal(original, copy))?;
         Ok(elapsed)
     }
+
+    /// Stops the followers and deletes their key, so that its content makes way for the next one.
+    pub(super) fn delete(self) -> Result<()> {
+        let socket = &self.pods.fleet.daemons()[0].socket;
+        objects::output(&mut objects::command(socket, &["value", "delete", &self.key])?).map(drop)
+    }
 }

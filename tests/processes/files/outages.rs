@@ -135,10 +135,16 @@ fn kill_something(site: &Site, pods: &mut [Pod], random: &mut fastrand::Rng) -> 
     Ok(())
 }
 
-fn sync_and_kill(site: &Site, pods: &mut [Pod], random: &mut fastrand::Rng) -> Result<()> {
+fn sync_and_kill(
+    site: &Site,
+    pods: &mut [Pod],
+    random: &mut fastrand::Rng,
+    has_reader_failed: impl Fn() -> bool,
+) -> Result<()> {
     let mut synced = Vec::new();
     let mut claims = 0;
     for version in 0..VERSIONS {
+        ensure!(!has_reader_failed(), "the reader has failed");
         for file in 0..FILES {
             site.write(&format!("conf/{file}"), content_of(version))?;
         }
@@ -184,7 +190,7 @@ fn no_reader_finds_a_mixture_while_everything_is_killed_at_random() -> Result<()
     };
     let (ended, seen) = thread::scope(|scope| {
         let reader = scope.spawn(read);
-        let ended = sync_and_kill(&site, &mut pods, &mut fastrand::Rng::with_seed(seed));
+        let ended = sync_and_kill(&site, &mut pods, &mut fastrand::Rng::with_seed(seed), || reader.is_finished());
         is_over.store(true, Ordering::Relaxed);
         (ended, reader.join())
     });

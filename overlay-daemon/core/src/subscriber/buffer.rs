@@ -1,4 +1,10 @@
-//! The last events of a *feed*, which is a subscription that several readers share, and where a reader may join it.
+//! A sidecar serves many applications, and can't have a subscription at a daemon for each of them. So they share one,
+//! which is called a *feed*. A [`Buffer`] keeps the last events of a feed, and finds the place at which a reader can
+//! join it without missing anything.
+//!
+//! For example, a reader resumes with the counts A = 7, B = 2. The buffer has A6, B2, B3, A7. The reader joins after
+//! B2, the last place up to which its counts cover everything. It then gets B3, and skips A7.
+//!
 //! Times are milliseconds since 1970.
 
 use std::collections::VecDeque;
@@ -11,11 +17,11 @@ use crate::counts::{Counts, Serial};
 use crate::identity::Topic;
 use crate::message::{MessageId, PublisherId};
 
-/// Bytes that an entry takes besides its body and its counts.
+/// The bytes that an entry takes besides its body and its counts.
 const ENTRY_BYTES: usize = 512;
-/// Bytes that the count of one origin takes in a map.
+/// The bytes that the count of one origin takes in a map.
 const COUNT_BYTES: usize = 32;
-/// Positions lag by up to 20 s, and readers move to a feed by them.
+/// How long an entry is kept. Readers join a feed by their positions, and those lag by up to 20 s.
 const MAX_AGE_MS: u64 = 30_000;
 
 /// What a reader gets.
@@ -55,30 +61,44 @@ impl<T> Item<T> {
 
 /// The state of a feed between two entries.
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct FeedState {
     pub(super) position: Position,
     pub(super) doubt: Option<Doubt>,
-    /// A gap has come since the last message, so that message does not name this place.
+    /// Whether a gap has come since the last message. A reader that names only that message has not had the gap.
     follows_gap: bool,
+}
+
+impl FeedState {
+    /// Whether this place is right after the last message of `position`.
+    fn is_after_last_message_of(&self, position: &Position) -> bool {
+        position.last.is_some() && self.position.last == position.last && !self.follows_gap
+    }
 }
 
 /// The index of the next entry to read, and the state before it. Clones share their memory.
 #[derive(Clone, Debug)]
 pub struct Cursor {
     pub(super) index: u64,
-    pub(super) state: Arc<State>,
+    pub(super) state: Arc<FeedState>,
+}
+
+impl Cursor {
+    /// The cursor after `entry`, which must be the entry at this cursor.
+    pub(super) fn after<T>(&self, entry: &Entry<T>) -> Self {
+        Self { index: self.index + 1, state: Arc::clone(&entry.state) }
+    }
 }
 
 /// Where a reader joins a buffer.
 #[derive(Clone, Debug)]
 pub struct JoinPoint {
     pub(super) cursor: Cursor,
-    /// The reader has had the messages that these cover.
-    pub(super) floor: Counts,
+    /// The reader has had the messages that these counts cover, and skips them.
+    pub(super) covered: Counts,
     /// The time of the reader's position.
     pub(super) unix_ms: u64,
-    /// The index of the buffer's head. Entries before it say what was true earlier.
-    pub(super) head: u64,
+    /// The index of the buffer's head. The doubts in the entries before it are out of date.
+    pub(super) head_index: u64,
 }
 
 impl JoinPoint {
@@ -94,12 +114,13 @@ pub(super) struct Entry<T> {
     /// None if only the position or the doubt has changed.
     pub(super) item: Option<Item<T>>,
     /// The state right after it.
-    pub(super) state: Arc<State>,
+    pub(super) state: Arc<FeedState>,
     bytes: usize,
     pub(super) received_at: u64,
 }
 
-/// Bounded in bytes and age. The oldest entries are evicted whether they were read or not.
+/// The last events of a feed. It is bounded in bytes and age, and evicts its oldest entries whether they were read or
+/// not.
 #[derive(Debug)]
 pub struct Buffer<T> {
     entries: VecDeque<Entry<T>>,
@@ -117,7 +138,7 @@ impl<T> Buffer<T> {
     #[must_use]
     pub fn new(start: Position, doubt: Doubt, max_bytes: usize) -> Self {
         let coverage = Coverage::new(&start);
-        let state = Arc::new(State { position: start, doubt: Some(doubt), follows_gap: false });
+        let state = Arc::new(FeedState { position: start, doubt: Some(doubt), follows_gap: false });
         let head = Cursor { index: 0, state };
         Self { entries: VecDeque::new(), bytes: 0, max_bytes, base: head.clone(), head, coverage }
     }
@@ -132,7 +153,8 @@ impl<T> Buffer<T> {
         self.coverage.handle_resumption(now);
     }
 
-    /// The feed has reached `position`, with an item and the bytes of its body, or without. Returns the bytes added.
+    /// The feed has reached `position`. `item` is what has brought it there, if anything, with the bytes of its body.
+    /// Returns the bytes that were added to the buffer.
     pub fn advance(
         &mut self,
         item: Option<(Item<T>, usize)>,
@@ -142,24 +164,36 @@ impl<T> Buffer<T> {
     ) -> usize {
         let (item, body_bytes) = item.unzip();
         let before = &self.head.state;
-        let has_moved = (position.last, &position.counts, position.is_exact)
-            != (before.position.last, &before.position.counts, before.position.is_exact);
-        let is_entry = item.is_some() || has_moved || doubt != before.doubt;
-        let follows_gap = item.as_ref().map_or(before.follows_gap, |item| matches!(item, Item::Gap { .. }));
-        let bytes =
-            ENTRY_BYTES + body_bytes.unwrap_or(0) + COUNT_BYTES * position.counts.as_ref().map_or(0, Counts::len);
-        self.head.state = Arc::new(State { position, doubt, follows_gap });
-        if is_entry {
+        let follows_gap = match &item {
+            Some(Item::Gap { .. }) => true,
+            Some(Item::Message { .. }) => false,
+            None => before.follows_gap,
+        };
+        let has_moved = position.last != before.position.last
+            || position.counts != before.position.counts
+            || position.is_exact != before.position.is_exact;
+        // If only the time has changed, the head takes it, and no entry is needed.
+        let needs_entry = item.is_some() || has_moved || doubt != before.doubt;
+        let origins = position.counts.as_ref().map_or(0, Counts::len);
+        self.head.state = Arc::new(FeedState { position, doubt, follows_gap });
+
+        let mut bytes = 0;
+        if needs_entry {
+            bytes = ENTRY_BYTES + body_bytes.unwrap_or(0) + COUNT_BYTES * origins;
             self.entries.push_back(Entry { item, state: Arc::clone(&self.head.state), bytes, received_at: now });
             self.bytes += bytes;
             self.head.index += 1;
         }
-        while (self.entries.len() > 1 && self.bytes > self.max_bytes)
-            || self.entries.front().is_some_and(|entry| now.saturating_sub(entry.received_at) > MAX_AGE_MS)
-        {
+        while self.is_beyond_limits(now) {
             self.evict();
         }
-        if is_entry { bytes } else { 0 }
+        bytes
+    }
+
+    fn is_beyond_limits(&self, now: u64) -> bool {
+        let is_too_large = self.entries.len() > 1 && self.bytes > self.max_bytes;
+        let is_too_old = self.entries.front().is_some_and(|oldest| now.saturating_sub(oldest.received_at) > MAX_AGE_MS);
+        is_too_large || is_too_old
     }
 
     /// Evicts all entries.
@@ -187,17 +221,18 @@ impl<T> Buffer<T> {
         self.join_point(self.head.clone(), &self.head.state.position)
     }
 
-    /// Where a reader joins that resumes at `position`. It misses nothing. If there is no such place, it needs a feed of
-    /// its own.
+    /// Where a reader joins that resumes at `position`, so that it misses nothing. If there is no such place, it needs
+    /// a feed of its own.
     #[must_use]
     pub fn seek(&self, position: &Position) -> Option<JoinPoint> {
         let Some(counts) = &position.counts else { return self.seek_in_order(position) };
         // Only a daemon can judge an origin that this feed does not know.
-        let head = self.head.state.position.counts.as_ref();
-        let is_known = |own: &Counts| {
-            counts.iter().all(|serial| own.lists(serial.origin) || head.is_some_and(|head| head.lists(serial.origin)))
+        let head_counts = self.head.state.position.counts.as_ref();
+        let knows_all_origins = |feed_counts: &Counts| {
+            let is_known = |origin| feed_counts.lists(origin) || head_counts.is_some_and(|head| head.lists(origin));
+            counts.iter().all(|serial| is_known(serial.origin))
         };
-        self.seek_same(position).or_else(|| self.seek_covered(position, is_known))
+        self.seek_same(position).or_else(|| self.seek_covered(position, knows_all_origins))
     }
 
     /// Where a reader without counts joins by the time of its position. It may get messages again.
@@ -206,23 +241,27 @@ impl<T> Buffer<T> {
         if position.counts.is_some() || !self.coverage.is_complete(position) {
             return None;
         }
-        let earlier = self.entries.iter().take_while(|entry| entry.received_at < position.unix_ms);
-        let (count, state) = earlier.fold((0, &self.base.state), |(count, _), entry| (count + 1, &entry.state));
-        let state = Arc::new(State { position: position.clone(), ..**state });
-        Some(self.join_point(Cursor { index: self.base.index + count, state }, position))
+        let mut cursor = self.base.clone();
+        for entry in self.entries.iter().take_while(|entry| entry.received_at < position.unix_ms) {
+            cursor = cursor.after(entry);
+        }
+        // The reader keeps its own position until it has read something.
+        cursor.state = Arc::new(FeedState { position: position.clone(), ..*cursor.state });
+        Some(self.join_point(cursor, position))
     }
 
-    /// Where a current reader with counts joins this feed, which is current too.
+    /// Where a current reader with counts joins this feed, which is current too. An origin that the feed does not know
+    /// is no obstacle here, because a daemon has judged the reader's position already.
     pub(super) fn seek_current(&self, position: &Position) -> Option<JoinPoint> {
-        let same = self.seek_same(position).or_else(|| self.seek_in_order(position));
-        same.or_else(|| self.seek_covered(position, |_| true))
+        self.seek_same(position)
+            .or_else(|| self.seek_in_order(position))
+            .or_else(|| self.seek_covered(position, |_| true))
     }
 
     /// The place after the same last message, with the same counts.
     fn seek_same(&self, position: &Position) -> Option<JoinPoint> {
-        position.last?;
         self.seek_last(position, |state| {
-            !state.follows_gap && state.position.last == position.last && state.position.counts == position.counts
+            state.is_after_last_message_of(position) && state.position.counts == position.counts
         })
     }
 
@@ -231,37 +270,41 @@ impl<T> Buffer<T> {
         if !self.coverage.is_ordered(position) {
             return None;
         }
-        self.seek_last(position, |state| !state.follows_gap && state.position.last == position.last)
+        self.seek_last(position, |state| state.is_after_last_message_of(position))
     }
 
-    /// The last place before which the counts of `position` cover everything.
+    /// The last place up to which the counts of `position` cover everything, and whose own counts `accepts` accepts.
     fn seek_covered(&self, position: &Position, accepts: impl Fn(&Counts) -> bool) -> Option<JoinPoint> {
-        let floor = position.counts.as_ref()?;
-        let is_covered = |own: &Counts| own.iter().all(|serial| floor.covers(serial)) && accepts(own);
+        let covered = position.counts.as_ref()?;
         let point = self.seek_last(position, |state| {
-            state.position.is_exact && state.position.counts.as_ref().is_some_and(is_covered)
+            let Some(feed_counts) = &state.position.counts else { return false };
+            state.position.is_exact && feed_counts.iter().all(|serial| covered.covers(serial)) && accepts(feed_counts)
         })?;
-        Some(JoinPoint { floor: floor.clone(), ..point })
+        Some(JoinPoint { covered: covered.clone(), ..point })
     }
 
-    fn seek_last(&self, position: &Position, matches: impl Fn(&State) -> bool) -> Option<JoinPoint> {
+    /// The last place whose state matches, for a reader at `position`.
+    fn seek_last(&self, position: &Position, matches: impl Fn(&FeedState) -> bool) -> Option<JoinPoint> {
         let states = self.entries.iter().rev().map(|entry| &entry.state).chain([&self.base.state]);
-        let (state, index) = states.zip((0..=self.head.index).rev()).find(|(state, _)| matches(state))?;
+        let indexes = (self.base.index..=self.head.index).rev();
+        let (index, state) = indexes.zip(states).find(|(_, state)| matches(state))?;
         Some(self.join_point(Cursor { index, state: Arc::clone(state) }, position))
     }
 
     fn join_point(&self, cursor: Cursor, position: &Position) -> JoinPoint {
-        JoinPoint { cursor, floor: Counts::default(), unix_ms: position.unix_ms, head: self.head.index }
+        JoinPoint { cursor, covered: Counts::default(), unix_ms: position.unix_ms, head_index: self.head.index }
     }
 
-    /// Whether this message is here.
+    /// Whether this message is in the buffer.
     pub(super) fn contains(&self, message: MessageId) -> bool {
-        self.entries.iter().rev().any(|entry| entry.state.position.last.is_some_and(|(_, last)| last == message))
+        let mut last_messages = self.entries.iter().rev().filter_map(|entry| entry.state.position.last);
+        last_messages.any(|(_, last)| last == message)
     }
 
-    /// The entry at a cursor. None at the head, and if it was evicted.
+    /// The entry at a cursor. None at the head, and if the entry was evicted.
     pub(super) fn get(&self, cursor: &Cursor) -> Option<&Entry<T>> {
-        self.entries.get(usize::try_from(cursor.index.checked_sub(self.base.index)?).ok()?)
+        let offset = cursor.index.checked_sub(self.base.index)?;
+        self.entries.get(usize::try_from(offset).ok()?)
     }
 
     fn evict(&mut self) {
@@ -270,6 +313,6 @@ impl<T> Buffer<T> {
         if entry.item.is_some() {
             self.coverage.handle_eviction(entry.received_at);
         }
-        self.base = Cursor { index: self.base.index + 1, state: entry.state };
+        self.base = self.base.after(&entry);
     }
 }

@@ -1,42 +1,53 @@
-//! The rules for positions without counts, which guess from elapsed time what a subscription has. They serve older
-//! daemons and saved positions, `since`, and subscriptions that begin while the mesh is away.
+//! Some positions have no counts: those from older daemons, those that were saved by older programs, those of `since`,
+//! and those of subscriptions that begin while the mesh is away. Such a subscription resumes by time. The rules here
+//! estimate that time, and err towards the past, because a repeated message can be dropped and a missed one can't be
+//! noticed.
 
 use super::position::Position;
 use crate::control::START_DELAY_MS;
 use crate::time::{Millis, Time};
 
-/// How many milliseconds earlier a subscription resumes than its last daemon was known to have delivered everything.
-/// Daemons get messages at different times, and order them for up to 5 s.
+/// A subscription resumes so much earlier than the time up to which its last daemon had delivered everything. Daemons
+/// get messages at different times, and hold them back for up to 5 s.
 const RESUME_MARGIN_MS: u64 = 10_000;
-/// Added to monotonic times, so that a subscription can begin before the clock did.
+/// The monotonic clock may have begun a moment ago, and can't go below 0. This is added to all its times, so that a
+/// subscription can begin further in the past.
 const OFFSET_MS: u64 = 1 << 44;
 
-/// The time part of a follower's position. It is monotonic, so that setting the wall clock loses nothing.
+fn with_offset(monotonic: Millis) -> Millis {
+    monotonic.after(OFFSET_MS)
+}
+
+/// The time of a follower's position. It is kept by the monotonic clock, so that setting the wall clock loses nothing.
 #[derive(Debug)]
 pub(super) struct Watermark {
-    /// Nothing is asked for that was published before.
+    /// The subscription wants nothing that was published before this time.
     begin: Millis,
-    /// Everything that was published before was delivered, as far as is known.
+    /// As far as is known, everything that was published before this time was delivered.
     complete_until: Millis,
 }
 
 impl Watermark {
-    /// The watermark of a subscription that begins so many milliseconds ago.
+    /// The watermark of a subscription that begins `age_ms` in the past.
     pub(super) fn new(age_ms: u64, time: Time) -> Self {
-        let begin = time.now.after(OFFSET_MS).before(age_ms);
+        let begin = with_offset(time.now).before(age_ms);
         Self { begin, complete_until: begin }
     }
 
-    /// The daemon had nothing to send, and answered a ping that was sent at this time.
+    /// The daemon had nothing to send, and has answered a ping that was sent at `sent`.
     pub(super) fn handle_pong(&mut self, sent: Millis) {
-        self.complete_until = self.complete_until.max(sent.after(OFFSET_MS));
+        self.complete_until = self.complete_until.max(with_offset(sent));
     }
 
-    /// A message has come. More recent ones may still wait at the daemon. A wrong clock at its origin only makes the
-    /// resumption ask for too much, or for no more than the margin.
+    /// A message has come. The watermark moves to its publication rather than to now, because newer messages may still
+    /// wait at the daemon.
+    ///
+    /// That time is by the clock of its origin. If that clock is slow, the subscription resumes too early. If it is
+    /// fast, the watermark stops at now, and only the margin is left.
     pub(super) fn handle_message(&mut self, published_unix_ms: u64, time: Time) {
-        let published = time.now.after(OFFSET_MS).before(time.unix_ms.saturating_sub(published_unix_ms));
-        self.complete_until = self.complete_until.max(published);
+        let age_ms = time.unix_ms.saturating_sub(published_unix_ms);
+        let published_at = with_offset(time.now).before(age_ms);
+        self.complete_until = self.complete_until.max(published_at);
     }
 
     /// Where another daemon has to begin, in milliseconds since 1970.
@@ -44,13 +55,15 @@ impl Watermark {
         time.unix_ms.saturating_sub(self.age_ms(time))
     }
 
-    /// The same for a START. The daemon counts back from when that arrives.
+    /// How much history a START must ask for. The daemon counts back from when that arrives, which may be a while
+    /// later.
     pub(super) fn since_ms(&self, time: Time) -> u64 {
         self.age_ms(time).saturating_add(START_DELAY_MS)
     }
 
     fn age_ms(&self, time: Time) -> u64 {
-        time.now.after(OFFSET_MS).since(self.complete_until.before(RESUME_MARGIN_MS).max(self.begin))
+        let resume_at = self.complete_until.before(RESUME_MARGIN_MS).max(self.begin);
+        with_offset(time.now).since(resume_at)
     }
 }
 
@@ -65,19 +78,24 @@ pub(super) struct Coverage {
 
 impl Coverage {
     pub(super) fn new(start: &Position) -> Self {
-        // After a message or counts, the feed lacks what came before, whenever that was published.
+        // A feed that begins after a message or after counts lacks what came before, whenever that was published.
         let is_by_time = start.last.is_none() && start.counts.is_none();
-        Self { complete_since: if is_by_time { start.unix_ms } else { u64::MAX }, ordered_since: start.unix_ms }
+        let complete_since = if is_by_time { start.unix_ms } else { u64::MAX };
+        Self { complete_since, ordered_since: start.unix_ms }
     }
 
+    /// The feed has what is published from `at` on.
     pub(super) fn handle_start(&mut self, at: u64) {
-        (self.complete_since, self.ordered_since) = (at, at);
+        self.complete_since = at;
+        self.ordered_since = at;
     }
 
+    /// The feed goes on at a daemon that may have another order.
     pub(super) fn handle_resumption(&mut self, now: u64) {
         self.ordered_since = self.ordered_since.max(now);
     }
 
+    /// The buffer has evicted an item that it had received at this time.
     pub(super) fn handle_eviction(&mut self, received_at: u64) {
         self.complete_since = self.complete_since.max(received_at.saturating_add(1));
     }
@@ -87,7 +105,8 @@ impl Coverage {
         self.complete_since <= position.unix_ms
     }
 
-    /// Whether what follows the last message of `position` in the buffer is all that it lacks.
+    /// Whether the buffer has had one order since the time of `position`. A reader at that position then lacks exactly
+    /// what follows its last message in the buffer.
     pub(super) fn is_ordered(&self, position: &Position) -> bool {
         position.last.is_some() && self.ordered_since <= position.unix_ms
     }

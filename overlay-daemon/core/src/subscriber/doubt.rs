@@ -1,11 +1,13 @@
-//! Whether a subscription is current, and when it says that it is not.
+//! An application must be told when its subscription is not current. But every restart of a daemon interrupts
+//! subscriptions for a moment, and warnings about that would be noise. So a doubt that a restart may cause is reported
+//! only if it lasts for [`GRACE_MS`]. Any other is reported at once.
 
 use crate::counts::Cause;
 use crate::time::{Millis, Time};
 
-/// Without any frame for so many milliseconds, a subscription is not current. Its client pings after 5 s.
+/// After so many milliseconds without any frame, a subscription is not current. Its client pings after 5 s.
 pub const SILENCE_MS: u64 = 7_500;
-/// Milliseconds for which a subscription keeps quiet about what every restart of a daemon causes.
+/// For so many milliseconds, a subscription keeps quiet about a doubt that a restart of its daemon may cause.
 pub(crate) const GRACE_MS: u64 = 1_500;
 
 /// Why a subscription may lack messages that were accepted more than 10 s ago.
@@ -13,32 +15,27 @@ pub(crate) const GRACE_MS: u64 = 1_500;
 pub struct Doubt {
     /// The present cause.
     pub cause: Cause,
-    /// Since when it is not current, in milliseconds since 1970.
+    /// Since when it has not been current, in milliseconds since 1970.
     pub since_unix_ms: u64,
 }
 
 /// The doubt that a subscription has, and the one that it reports.
 #[derive(Debug)]
-pub(super) struct DoubtState {
+pub(super) struct DoubtReporter {
     actual: Option<Doubt>,
     reported: Option<Doubt>,
-    /// When `actual` is reported, if it is not yet.
+    /// When the grace period ends, if one is running.
     report_at: Option<Millis>,
 }
 
-/// Whether a subscription works as well as its mesh allows.
-fn is_settled(doubt: Option<Doubt>) -> bool {
-    doubt.is_none_or(|doubt| doubt.cause == Cause::OlderPeer)
-}
-
-impl DoubtState {
+impl DoubtReporter {
     /// The state of a subscription that no daemon has accepted yet.
     pub(super) fn new(time: Time) -> Self {
         let doubt = Some(Doubt { cause: Cause::Disconnected, since_unix_ms: time.unix_ms });
         Self { actual: doubt, reported: doubt, report_at: None }
     }
 
-    pub(super) fn actual(&self) -> Option<Cause> {
+    pub(super) fn actual_cause(&self) -> Option<Cause> {
         self.actual.map(|doubt| doubt.cause)
     }
 
@@ -46,33 +43,40 @@ impl DoubtState {
         self.reported
     }
 
-    /// Sets the cause, and for how many milliseconds it has held.
-    pub(super) fn set(&mut self, doubt: Option<(Cause, u64)>, time: Time) {
-        let before = self.actual;
-        self.actual = doubt.map(|(cause, for_ms)| {
-            let since = time.unix_ms.saturating_sub(for_ms);
-            let since_unix_ms = match before {
-                Some(before) if before.cause == cause => before.since_unix_ms,
-                Some(before) if before.cause != Cause::OlderPeer => before.since_unix_ms.min(since),
-                _ => since,
-            };
-            Doubt { cause, since_unix_ms }
-        });
-        let may_pass = matches!(
-            self.actual(),
-            Some(Cause::Disconnected | Cause::Behind | Cause::Starting | Cause::UnknownPosition)
-        );
-        if may_pass && is_settled(self.reported) {
+    /// The subscription is current.
+    pub(super) fn clear(&mut self) {
+        self.actual = None;
+        self.report_now();
+    }
+
+    /// The subscription is not current, and this cause has held for `age_ms`.
+    pub(super) fn set(&mut self, cause: Cause, age_ms: u64, time: Time) {
+        let cause_since = time.unix_ms.saturating_sub(age_ms);
+        let since_unix_ms = match self.actual {
+            None => cause_since,
+            Some(before) if before.cause == cause => before.since_unix_ms,
+            // An upgrade may last for days. Trouble during it must not look as old as that.
+            Some(before) if before.cause == Cause::OlderPeer => cause_since,
+            Some(before) => before.since_unix_ms.min(cause_since),
+        };
+        self.actual = Some(Doubt { cause, since_unix_ms });
+
+        let may_be_restart =
+            matches!(cause, Cause::Disconnected | Cause::Behind | Cause::Starting | Cause::UnknownPosition);
+        // In a mesh with older daemons, `OlderPeer` is as good as it gets.
+        let has_reported_trouble = self.reported.is_some_and(|doubt| doubt.cause != Cause::OlderPeer);
+        if may_be_restart && !has_reported_trouble {
             self.report_at.get_or_insert(time.now.after(GRACE_MS));
             self.handle_timeout(time.now);
         } else {
-            self.report();
+            self.report_now();
         }
     }
 
     /// Reports the actual doubt without further delay.
-    pub(super) fn report(&mut self) {
-        (self.reported, self.report_at) = (self.actual, None);
+    pub(super) fn report_now(&mut self) {
+        self.reported = self.actual;
+        self.report_at = None;
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
@@ -81,7 +85,7 @@ impl DoubtState {
 
     pub(super) fn handle_timeout(&mut self, now: Millis) {
         if self.report_at.is_some_and(|at| at <= now) {
-            self.report();
+            self.report_now();
         }
     }
 }

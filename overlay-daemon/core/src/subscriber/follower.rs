@@ -1,21 +1,23 @@
-//! One subscription to the mesh, from session to session.
+//! A session can end between any two events, and the next daemon knows nothing about the subscription. So the
+//! subscriber itself keeps everything that is needed to go on: its position, the last number of each publisher, and its
+//! doubt.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
 use super::by_time::Watermark;
-use super::doubt::{Doubt, DoubtState, SILENCE_MS};
-use super::flows::{Flows, Novelty};
+use super::doubt::{Doubt, DoubtReporter, SILENCE_MS};
+use super::flows::{FlowMessage, Flows, Novelty};
 use super::position::Position;
-use super::reassembly::{Delivery, InvalidEvent, Message, Reassembly};
+use super::reassembly::{InvalidEvent, Message, Reassembly, Received};
 use crate::control::{Follow, LaterOperation, Operation, json};
 use crate::counts::Cause;
 use crate::identity::{Incarnation, TenantId, Topic, TopicFilter};
 use crate::record::{COUNTS_SINCE, Progress, Reached, Record};
 use crate::time::{Millis, Time};
 
-/// Pairs of publisher and topic whose last message is remembered.
+/// The most pairs of publisher and topic whose last message is remembered.
 const MAX_FLOWS: usize = 16_384;
 /// A daemon that is current has everything that was accepted so long ago.
 const CURRENT_MS: u64 = 10_000;
@@ -70,38 +72,44 @@ pub enum Event {
 #[derive(Debug)]
 struct Stream {
     daemon: Option<Incarnation>,
-    /// The daemon is of a version that counts.
-    counts: bool,
+    /// Whether the daemon is of a version that counts.
+    is_counting: bool,
     reassembly: Reassembly,
-    /// When the last message, chunk or gap arrived, or the subscription began.
-    last_event: Millis,
-    /// The daemon was silent for too long, so only a new session can make the subscription current.
+    /// When the last message, chunk or gap arrived, or else when the subscription began.
+    last_event_at: Millis,
+    /// Whether the daemon was silent for too long. If it counts, only a new session can then make the subscription
+    /// current.
     is_silent: bool,
 }
 
 /// Follows the messages of some topics, and hands out each once and in its publisher's order.
 ///
-/// In each session, send [`Self::request`] as the payload of a START, and pass the payload of its 200 to
-/// [`Self::handle_answer`]. Only then pass events to [`Self::handle_event`], and after each of them call
-/// [`Self::poll_event`] until it returns `None`. Call [`Self::handle_timeout`] when [`Self::poll_timeout`] says so, also
-/// between sessions. Any call may change [`Self::position`] and [`Self::doubt`].
+/// In each session:
+///
+/// 1. Send [`Self::request`] as the payload of a START.
+/// 2. Pass the payload of its 200 to [`Self::handle_answer`].
+/// 3. Pass each event to [`Self::handle_event`], and then call [`Self::poll_event`] until it returns `None`.
+///
+/// Call [`Self::handle_timeout`] when [`Self::poll_timeout`] says so, also between sessions. Any call may change
+/// [`Self::position`] and [`Self::doubt`].
 #[derive(Debug)]
 pub struct Follower {
     tenant: TenantId,
     topics: Vec<TopicFilter>,
-    /// Where it begins, until a daemon has accepted it.
+    /// Where it begins. None once a daemon has accepted it.
     start: Option<Start>,
-    /// Its `unix_ms` is unused: the watermark has the time.
+    /// The position without its time, which the watermark keeps.
     position: Position,
     watermark: Watermark,
     flows: Flows,
-    doubt: DoubtState,
+    doubt: DoubtReporter,
     stream: Option<Stream>,
-    last_frame: Millis,
-    /// When a session ended whose counts did not cover everything that it had delivered.
-    left_inexact_at: Option<Millis>,
-    /// What was received and not handed out yet: one entry at most, since the caller polls after each event.
-    pending: VecDeque<Delivery>,
+    last_frame_at: Millis,
+    /// When a session ended that had delivered more than its counts covered. The next daemon doesn't know of those
+    /// messages, so its counts can't be taken for exact for a while.
+    inexact_session_ended_at: Option<Millis>,
+    /// What was received and not handed out yet. It has one entry at most, since the caller polls after each event.
+    pending: VecDeque<Received>,
 }
 
 impl Follower {
@@ -115,32 +123,38 @@ impl Follower {
             watermark: start.watermark(time),
             start: Some(start),
             flows: Flows::new(MAX_FLOWS, time.unix_ms),
-            doubt: DoubtState::new(time),
+            doubt: DoubtReporter::new(time),
             stream: None,
-            last_frame: time.now,
-            left_inexact_at: None,
+            last_frame_at: time.now,
+            inexact_session_ended_at: None,
             pending: VecDeque::new(),
         }
     }
 
-    /// The payload of the START for a daemon that has said this incarnation and version of records in HELLO. An earlier
-    /// session counts as ended.
+    /// Begins a session, and returns the payload of its START. `daemon` and `records` are the process and the version
+    /// of the records that the daemon has named in HELLO. An earlier session counts as ended.
     pub fn request(&mut self, daemon: Option<Incarnation>, records: u16, time: Time) -> Bytes {
         self.handle_disconnected(time);
+        // "Now" means the time of the request that a daemon accepts, not that of the first attempt.
         if let Some(start @ (Start::Now | Start::Since(_))) = &self.start {
             self.watermark = start.watermark(time);
         }
+        let is_counting = records >= COUNTS_SINCE;
+        let reassembly = Reassembly::default();
+        self.stream = Some(Stream { daemon, is_counting, reassembly, last_event_at: time.now, is_silent: false });
+
+        let topics = self.topics.clone();
         let since_ms = match self.start {
             Some(Start::Now) => None,
             Some(Start::Since(since_ms)) => Some(since_ms),
             Some(Start::After(_)) | None => Some(self.watermark.since_ms(time)),
         };
-        let after = self.position.last.filter(|(last, _)| daemon == Some(*last)).map(|(_, message)| message);
-        let topics = self.topics.clone();
-        let counts = records >= COUNTS_SINCE;
-        let reassembly = Reassembly::default();
-        self.stream = Some(Stream { daemon, counts, reassembly, last_event: time.now, is_silent: false });
-        if counts {
+        // The last message names a place only in the log of the process that delivered it.
+        let after = match self.position.last {
+            Some((delivered_by, message)) if daemon == Some(delivered_by) => Some(message),
+            _ => None,
+        };
+        if is_counting {
             json(&LaterOperation::Follow(Follow { topics, counts: self.position.counts.clone(), since_ms, after }))
         } else {
             json(&Operation::Subscribe { topics, since_ms, after })
@@ -153,12 +167,16 @@ impl Follower {
     /// The payload is not valid. End the session.
     pub fn handle_answer(&mut self, payload: Bytes, time: Time) -> Result<(), InvalidEvent> {
         let stream = self.stream.as_mut().ok_or(InvalidEvent::Record)?;
-        let progress = match (stream.counts, Record::decode(payload)) {
-            (false, _) => Progress { doubt: Some((Cause::OlderPeer, 0)), reached: Reached::Uncounted },
-            (true, Some(Record::Progress(progress))) => progress,
-            (true, _) => return Err(InvalidEvent::Record),
+        let progress = if !stream.is_counting {
+            Progress { doubt: Some((Cause::OlderPeer, 0)), reached: Reached::Uncounted }
+        } else if let Some(Record::Progress(progress)) = Record::decode(payload) {
+            progress
+        } else {
+            return Err(InvalidEvent::Record);
         };
-        (stream.last_event, self.last_frame, self.start) = (time.now, time.now, None);
+        stream.last_event_at = time.now;
+        self.last_frame_at = time.now;
+        self.start = None;
         self.handle_progress(progress, time);
         Ok(())
     }
@@ -170,49 +188,57 @@ impl Follower {
     pub fn handle_event(&mut self, payload: Bytes, time: Time) -> Result<(), InvalidEvent> {
         self.handle_activity(time);
         let stream = self.stream.as_mut().ok_or(InvalidEvent::Record)?;
-        let delivery = stream.reassembly.handle_event(payload, self.tenant)?;
-        if !matches!(delivery, Some(Delivery::Progress(_))) {
-            stream.last_event = time.now;
-        } else if stream.is_silent {
+        let received = stream.reassembly.handle_event(payload, self.tenant)?;
+        let is_progress = matches!(received, Some(Received::Progress(_)));
+        if is_progress && stream.is_silent {
             return Err(InvalidEvent::Stale);
         }
-        self.pending.extend(delivery);
+        if !is_progress {
+            stream.last_event_at = time.now;
+        }
+        if let Some(received) = received {
+            self.pending.push_back(received);
+        }
         Ok(())
     }
 
     /// Hands out the next message or gap, and moves the position past it.
     pub fn poll_event(&mut self, time: Time) -> Option<Event> {
-        loop {
-            match self.pending.pop_front()? {
-                Delivery::Progress(progress) => self.handle_progress(progress, time),
-                Delivery::Gap { missed, topic } => {
+        while let Some(received) = self.pending.pop_front() {
+            match received {
+                Received::Progress(progress) => self.handle_progress(progress, time),
+                Received::Gap { missed, topic } => {
                     self.flows.handle_gap(topic.as_ref(), time.unix_ms);
                     self.position.is_exact = false;
                     return Some(Event::Gap { missed, topic });
                 }
-                Delivery::Message(message) => {
-                    if let Some(event) = self.handle_message(message, time) {
-                        return Some(event);
+                Received::Message(message) => {
+                    let event = self.handle_message(message, time);
+                    if event.is_some() {
+                        return event;
                     }
                 }
             }
         }
+        None
     }
 
     /// Some frame has come from the daemon at this time, such as a ping.
     pub fn handle_activity(&mut self, time: Time) {
         let Some(stream) = &mut self.stream else { return };
-        self.last_frame = self.last_frame.max(time.now);
-        if stream.is_silent && !stream.counts {
+        self.last_frame_at = self.last_frame_at.max(time.now);
+        // An older daemon never claims to be current, so its late frames can't mislead anybody.
+        if stream.is_silent && !stream.is_counting {
             stream.is_silent = false;
-            self.doubt.set(Some((Cause::OlderPeer, 0)), time);
+            self.doubt.set(Cause::OlderPeer, 0, time);
         }
     }
 
     /// The daemon has answered a ping that was sent at `sent`.
     pub fn handle_pong(&mut self, sent: Millis, time: Time) {
         self.handle_activity(time);
-        if self.stream.as_ref().is_some_and(|stream| sent > stream.last_event) && self.may_advance_time() {
+        let was_idle = self.stream.as_ref().is_some_and(|stream| sent > stream.last_event_at);
+        if was_idle && self.may_advance_watermark() {
             self.watermark.handle_pong(sent);
         }
     }
@@ -220,18 +246,21 @@ impl Follower {
     /// The session or the stream has ended. What was not handed out yet comes again in the next one.
     pub fn handle_disconnected(&mut self, time: Time) {
         self.pending.clear();
-        if self.stream.take().is_some() {
-            if self.start.is_none() && !self.position.is_exact {
-                self.left_inexact_at = Some(time.now);
-            }
-            self.doubt.set(Some((Cause::Disconnected, time.now.since(self.last_frame))), time);
+        if self.stream.is_none() {
+            return;
         }
+        self.stream = None;
+        let was_accepted = self.start.is_none();
+        if was_accepted && !self.position.is_exact {
+            self.inexact_session_ended_at = Some(time.now);
+        }
+        self.doubt.set(Cause::Disconnected, time.now.since(self.last_frame_at), time);
     }
 
     /// When [`Self::handle_timeout`] has something to do.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
-        self.silent_at().into_iter().chain(self.doubt.poll_timeout()).min()
+        [self.silent_at(), self.doubt.poll_timeout()].into_iter().flatten().min()
     }
 
     /// Reports a silent daemon, or a doubt that has not passed by itself.
@@ -240,8 +269,8 @@ impl Follower {
             && let Some(stream) = &mut self.stream
         {
             stream.is_silent = true;
-            self.doubt.set(Some((Cause::Disconnected, time.now.since(self.last_frame))), time);
-            self.doubt.report();
+            self.doubt.set(Cause::Disconnected, time.now.since(self.last_frame_at), time);
+            self.doubt.report_now();
         }
         self.doubt.handle_timeout(time.now);
     }
@@ -265,51 +294,75 @@ impl Follower {
         self.stream.as_ref().is_some_and(|stream| stream.is_silent || is_cut_off)
     }
 
+    /// When the daemon will count as silent. None while the subscription counts as disconnected anyway, as it does
+    /// until its request is answered.
     fn silent_at(&self) -> Option<Millis> {
-        // A request that has no answer yet is in doubt already.
-        let is_watched = self.stream.is_some() && self.doubt.actual() != Some(Cause::Disconnected);
-        is_watched.then(|| self.last_frame.after(SILENCE_MS))
+        let is_connected = self.stream.is_some() && self.doubt.actual_cause() != Some(Cause::Disconnected);
+        is_connected.then(|| self.last_frame_at.after(SILENCE_MS))
     }
 
-    fn may_advance_time(&self) -> bool {
-        self.doubt.actual().map_or(self.position.counts.is_some(), |cause| cause == Cause::OlderPeer)
+    /// Whether what the daemon sends says anything about the time up to which the subscription is complete.
+    fn may_advance_watermark(&self) -> bool {
+        match self.doubt.actual_cause() {
+            None => self.position.counts.is_some(),
+            // In a mesh with older daemons, the time is all that there is to resume by.
+            Some(Cause::OlderPeer) => true,
+            Some(_) => false,
+        }
     }
 
     fn handle_progress(&mut self, progress: Progress, time: Time) {
         match progress.reached {
             Reached::Unchanged => {}
-            Reached::Uncounted => (self.position.counts, self.position.is_exact) = (None, false),
+            Reached::Uncounted => {
+                self.position.counts = None;
+                self.position.is_exact = false;
+            }
             Reached::Counts { counts, is_exact } => {
-                // The daemon speaks of its own log. Once it is current, that has what an earlier one has delivered.
-                self.left_inexact_at.take_if(|at| progress.doubt.is_none() && time.now.since(*at) >= CURRENT_MS);
-                (self.position.counts, self.position.is_exact) =
-                    (Some(counts), is_exact && self.left_inexact_at.is_none())
+                // The daemon's `is_exact` is about its own log. Once it is current, that log has everything that the
+                // earlier session has delivered.
+                let is_long_ago = self.inexact_session_ended_at.is_some_and(|at| time.now.since(at) >= CURRENT_MS);
+                if is_long_ago && progress.doubt.is_none() {
+                    self.inexact_session_ended_at = None;
+                }
+                self.position.counts = Some(counts);
+                self.position.is_exact = is_exact && self.inexact_session_ended_at.is_none();
             }
         }
-        if progress.doubt.is_none() {
-            self.flows.handle_current();
+        match progress.doubt {
+            Some((cause, age_ms)) => self.doubt.set(cause, age_ms.into(), time),
+            None => {
+                self.flows.handle_current();
+                self.doubt.clear();
+            }
         }
-        self.doubt.set(progress.doubt.map(|(cause, for_ms)| (cause, for_ms.into())), time);
     }
 
+    /// Returns the message, or a gap that must come before it. None if it is a repetition.
     fn handle_message(&mut self, message: Message, time: Time) -> Option<Event> {
         let envelope = &message.envelope;
-        let flow = (envelope.publisher, envelope.topic.clone());
-        let is_counted = self.position.counts.is_some();
-        let novelty = self.flows.insert(flow, (envelope.number, message.serial), is_counted, time.unix_ms);
+        let in_flow = FlowMessage {
+            publisher: envelope.publisher,
+            topic: &envelope.topic,
+            number: envelope.number,
+            serial: message.serial,
+            is_counted: self.position.counts.is_some(),
+        };
+        let novelty = self.flows.insert(in_flow, time.unix_ms);
         if let Novelty::Gap(missed) = novelty {
             let topic = Some(envelope.topic.clone());
             self.position.is_exact = false;
-            self.pending.push_front(Delivery::Message(message));
+            self.pending.push_front(Received::Message(message));
             return Some(Event::Gap { missed, topic });
         }
+
         let daemon = self.stream.as_ref().and_then(|stream| stream.daemon);
         self.position.last = daemon.map(|daemon| (daemon, envelope.id(self.tenant)));
-        self.position.pass(message.serial);
+        self.position.count_message(message.serial);
         if novelty == Novelty::Repeated {
             return None;
         }
-        if self.may_advance_time() {
+        if self.may_advance_watermark() {
             self.watermark.handle_message(message.origin.time_ms, time);
         }
         Some(Event::Message(message))

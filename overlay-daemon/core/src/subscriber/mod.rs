@@ -1,10 +1,12 @@
-//! The subscriber's end of a subscription: where it is, what it has had, and whether it is current.
+//! A subscription outlives its sessions: daemons restart, and the next daemon may repeat messages or have them in
+//! another order. The application must still get each message once and in its publisher's order, or get a gap. This
+//! module is the subscriber's end, which sees to that.
 //!
-//! A position never passes a message before that message, or a gap for it, was handed out.
+//! Its rule is that a position never passes a message before that message, or a gap for it, was handed out.
 //!
-//! A [`Follower`] is one subscription to the mesh, from session to session. The client library is a shell around it. The
-//! sidecar shares one among many applications: it puts the events into a [`Buffer`], and each application has a
-//! [`Reader`].
+//! A [`Follower`] is one subscription to the mesh, from session to session. The client library is a shell around it.
+//! The sidecar shares one follower among many applications: it puts the events into a [`Buffer`], and each application
+//! has a [`Reader`] in that buffer.
 
 mod position;
 mod flows;

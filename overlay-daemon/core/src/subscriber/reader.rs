@@ -1,17 +1,19 @@
-//! One application's way through buffers. Times are milliseconds since 1970.
+//! An application that resumes far in the past first reads a feed of its own, and moves to the shared live feed once it
+//! has caught up. The two feeds may come from different daemons, overlap, and differ in order. A [`Reader`] is one
+//! application's way through these buffers, on which it gets each message once.
+//!
+//! Times are milliseconds since 1970.
 
-use std::sync::Arc;
-
-use super::buffer::{Buffer, Cursor, Item, JoinPoint};
+use super::buffer::{Buffer, Cursor, Entry, Item, JoinPoint};
 use super::doubt::Doubt;
-use super::flows::{Flows, Novelty};
+use super::flows::{FlowMessage, Flows, Novelty};
 use super::position::Position;
 use crate::counts::Cause;
 use crate::identity::Topic;
 
-/// Pairs of publisher and topic whose last message is remembered, besides one for each topic.
+/// The most pairs of publisher and topic whose last message is remembered, besides one for each topic.
 const MAX_FLOWS: usize = 512;
-/// A reader whose next item has waited longer is behind.
+/// A reader whose next item has waited for longer than this is behind.
 const MAX_WAIT_MS: u64 = 5_000;
 
 /// What [`Reader::read`] finds.
@@ -30,14 +32,14 @@ pub enum Read<T> {
 /// A cursor in one buffer at a time. It hands out each message once, also when it moves to another buffer.
 #[derive(Debug)]
 pub struct Reader {
-    /// Its cursor advances, and its floor loses each origin that the feed has passed.
+    /// Where it is now. The covered counts lose each origin in which the feed has caught up with them.
     point: JoinPoint,
     flows: Flows,
     doubt: Option<Doubt>,
 }
 
 impl Reader {
-    /// A reader of so many topics.
+    /// A reader that joins at `point`. `topics` is the number of its topics.
     #[must_use]
     pub fn new(point: JoinPoint, topics: usize, now: u64) -> Self {
         let mut reader = Self { point: point.clone(), flows: Flows::new(MAX_FLOWS + topics, now), doubt: None };
@@ -53,25 +55,35 @@ impl Reader {
         self.update_doubt();
     }
 
-    /// Moves to the buffer of a live feed, if that misses nothing. `is_quiet` says that nothing has come for a while.
+    /// Moves to the buffer of a live feed, if that misses nothing, and returns whether it did. `is_quiet` says that its
+    /// present feed has brought nothing for a while.
     pub fn move_to<T>(&mut self, live: &Buffer<T>, is_quiet: bool) -> bool {
         let position = self.position();
         let head = &live.head().state;
+        let are_both_current = self.doubt.is_none() && head.doubt.is_none();
         let point = match (&position.counts, &head.position.counts) {
-            (Some(_), Some(_)) if self.doubt.is_none() && head.doubt.is_none() => live.seek_current(&position),
+            (Some(_), Some(_)) if are_both_current => live.seek_current(&position),
             (None, None) => live.seek(&position).or_else(|| self.seek_by_time(live, &position, is_quiet)),
             _ => None,
         };
-        point.map(|point| self.point = point).is_some()
+        let Some(point) = point else { return false };
+        self.point = point;
+        true
     }
 
-    /// Times depend on the clocks of publishers' daemons. So they decide only where no message can, and only once this
-    /// reader has caught up.
+    /// Finds a place in the live feed by time. Times depend on the clocks of other daemons, so this is the last resort,
+    /// for a reader that has caught up and whose last message can't name a place.
     fn seek_by_time<T>(&self, live: &Buffer<T>, position: &Position, is_quiet: bool) -> Option<JoinPoint> {
-        let daemons = position.last.zip(live.head().state.position.last);
-        let lacks_message =
-            is_quiet || daemons.is_some_and(|((own, last), (other, _))| own != other && live.contains(last));
-        (lacks_message && position.unix_ms > self.flows.known_since()).then(|| live.seek_by_time(position)).flatten()
+        // The live feed has had the reader's last message too, but from another daemon, whose order may differ.
+        let overlaps = match (position.last, live.head().state.position.last) {
+            (Some((own_daemon, message)), Some((live_daemon, _))) => {
+                own_daemon != live_daemon && live.contains(message)
+            }
+            _ => false,
+        };
+        let has_caught_up = is_quiet || overlaps;
+        let would_recognise_repetitions = position.unix_ms > self.flows.known_since();
+        if has_caught_up && would_recognise_repetitions { live.seek_by_time(position) } else { None }
     }
 
     /// Where another subscription would go on, right after the last item.
@@ -80,7 +92,7 @@ impl Reader {
         let mut position = self.point.cursor.state.position.clone();
         position.unix_ms = position.unix_ms.max(self.point.unix_ms);
         if let Some(counts) = &mut position.counts {
-            for serial in self.point.floor.iter() {
+            for serial in self.point.covered.iter() {
                 if counts.lists(serial.origin) {
                     counts.raise(serial);
                 }
@@ -95,25 +107,26 @@ impl Reader {
         self.doubt
     }
 
-    /// Skips to a later cursor of its buffer. Nothing before that may concern the reader.
+    /// Skips to a later cursor of its buffer. Nothing before that cursor may concern the reader.
     pub fn skip_to(&mut self, cursor: Cursor) {
         let point = &mut self.point;
         point.cursor = cursor;
-        let position = &point.cursor.state.position;
-        if point.unix_ms < position.unix_ms {
+        // What the reader had ahead of the feed is dropped once the feed has caught up with it.
+        let feed = &point.cursor.state.position;
+        if point.unix_ms < feed.unix_ms {
             point.unix_ms = 0;
         }
-        if let Some(counts) = position.counts.as_ref().filter(|_| !point.floor.is_empty()) {
-            point.floor.retain(|serial| !counts.covers(serial));
+        if let Some(feed_counts) = &feed.counts {
+            point.covered.retain(|serial| !feed_counts.covers(serial));
         }
     }
 
     /// Skips to the next item for the topics that it `wants`, so that its first position and doubt are up to date.
     pub fn settle<T>(&mut self, buffer: &Buffer<T>, wants: impl Fn(&Topic) -> bool) {
         while let Some(entry) = buffer.get(&self.point.cursor)
-            && !entry.item.as_ref().is_some_and(|item| self.needs(item, &wants))
+            && self.needed_item(entry, &wants).is_none()
         {
-            self.skip_to(Cursor { index: self.point.cursor.index + 1, state: Arc::clone(&entry.state) });
+            self.skip_to(self.point.cursor.after(entry));
         }
         self.update_doubt();
     }
@@ -121,69 +134,83 @@ impl Reader {
     /// Moves past the next item for the topics that it `wants`, or to the next change of its doubt.
     pub fn read<T: Clone>(&mut self, buffer: &Buffer<T>, wants: impl Fn(&Topic) -> bool, now: u64) -> Read<T> {
         loop {
-            if self.fall_behind(buffer, &wants, now) || self.update_doubt() {
+            let cause_before = self.cause();
+            self.check_lag(buffer, &wants, now);
+            self.update_doubt();
+            if self.cause() != cause_before {
                 return Read::Doubt;
             }
+
             let Some(entry) = buffer.get(&self.point.cursor) else {
                 if self.point.cursor.index != buffer.head().index {
                     return Read::Evicted;
                 }
+                // The head may have a later time than the last entry.
                 self.skip_to(buffer.head().clone());
                 return Read::CaughtUp;
             };
-            let mut item = entry.item.as_ref().filter(|item| self.needs(item, &wants));
-            match item {
-                Some(Item::Gap { topic, .. }) => self.flows.handle_gap(topic.as_ref(), now),
-                Some(Item::Message { publisher, topic, number, serial, .. }) => {
-                    let is_counted = entry.state.position.counts.is_some();
-                    match self.flows.insert((*publisher, topic.clone()), (*number, *serial), is_counted, now) {
-                        Novelty::New => {}
-                        Novelty::Repeated => item = None,
-                        Novelty::Gap(missed) => return Read::Item(Item::Gap { missed, topic: Some(topic.clone()) }),
-                    }
-                }
-                None => {}
-            }
-            let mut item = item.cloned();
-            // The reader may have had from another feed what this one has missed.
-            if let Some(Item::Gap { missed, .. }) = item.as_mut().filter(|_| !self.point.floor.is_empty()) {
-                *missed = 0;
-            }
-            self.skip_to(Cursor { index: self.point.cursor.index + 1, state: Arc::clone(&entry.state) });
-            if let Some(item) = item {
+            if let Some(item) = self.read_entry(entry, &wants, now) {
                 return Read::Item(item);
             }
         }
     }
 
-    fn needs<T>(&self, item: &Item<T>, wants: impl Fn(&Topic) -> bool) -> bool {
-        let floor = &self.point.floor;
-        item.is_for(wants) && !matches!(item, Item::Message { serial: Some(serial), .. } if floor.covers(*serial))
-    }
-
-    /// Stays behind until the buffer's head if the next item has waited too long. Returns whether it was current.
-    fn fall_behind<T>(&mut self, buffer: &Buffer<T>, wants: impl Fn(&Topic) -> bool, now: u64) -> bool {
-        let Some(entry) = buffer.get(&self.point.cursor).filter(|entry| {
-            now.saturating_sub(entry.received_at) > MAX_WAIT_MS
-                && entry.item.as_ref().is_some_and(|item| self.needs(item, &wants))
-        }) else {
-            return false;
+    /// Moves past the entry at the cursor, and returns its item if the reader needs that. If a gap must come first, it
+    /// returns the gap, and stays before the entry.
+    fn read_entry<T: Clone>(&mut self, entry: &Entry<T>, wants: impl Fn(&Topic) -> bool, now: u64) -> Option<Item<T>> {
+        let item = match self.needed_item(entry, wants) {
+            None => None,
+            Some(Item::Gap { missed, topic }) => {
+                self.flows.handle_gap(topic.as_ref(), now);
+                // A reader that is ahead of this feed may have had from another one what this one has missed.
+                let missed = if self.point.covered.is_empty() { *missed } else { 0 };
+                Some(Item::Gap { missed, topic: topic.clone() })
+            }
+            Some(message @ Item::Message { publisher, topic, number, serial, .. }) => {
+                let is_counted = entry.state.position.counts.is_some();
+                let in_flow =
+                    FlowMessage { publisher: *publisher, topic, number: *number, serial: *serial, is_counted };
+                match self.flows.insert(in_flow, now) {
+                    Novelty::New => Some(message.clone()),
+                    Novelty::Repeated => None,
+                    Novelty::Gap(missed) => return Some(Item::Gap { missed, topic: Some(topic.clone()) }),
+                }
+            }
         };
-        self.point.head = buffer.head().index;
-        let was_current = self.doubt.is_none();
-        self.doubt.get_or_insert(Doubt { cause: Cause::Behind, since_unix_ms: entry.received_at });
-        was_current
+        self.skip_to(self.point.cursor.after(entry));
+        item
     }
 
-    /// Takes over the feed's doubt, unless that is from before the reader joined. Returns whether the cause changed.
-    fn update_doubt(&mut self) -> bool {
-        if self.point.cursor.index < self.point.head {
-            return false;
+    /// The item of an entry, if it is on the reader's topics and the reader's counts don't cover it.
+    fn needed_item<'a, T>(&self, entry: &'a Entry<T>, wants: impl Fn(&Topic) -> bool) -> Option<&'a Item<T>> {
+        let item = entry.item.as_ref()?;
+        let is_covered =
+            matches!(item, Item::Message { serial: Some(serial), .. } if self.point.covered.covers(*serial));
+        (item.is_for(wants) && !is_covered).then_some(item)
+    }
+
+    fn cause(&self) -> Option<Cause> {
+        self.doubt.map(|doubt| doubt.cause)
+    }
+
+    /// If the next item has waited too long, the reader is behind until it has read up to the buffer's present head.
+    fn check_lag<T>(&mut self, buffer: &Buffer<T>, wants: impl Fn(&Topic) -> bool, now: u64) {
+        let Some(entry) = buffer.get(&self.point.cursor) else { return };
+        let has_waited_too_long = now.saturating_sub(entry.received_at) > MAX_WAIT_MS;
+        if has_waited_too_long && self.needed_item(entry, wants).is_some() {
+            self.point.head_index = buffer.head().index;
+            self.doubt.get_or_insert(Doubt { cause: Cause::Behind, since_unix_ms: entry.received_at });
         }
-        let before = std::mem::replace(&mut self.doubt, self.point.cursor.state.doubt);
+    }
+
+    /// Takes over the feed's doubt, unless that is out of date.
+    fn update_doubt(&mut self) {
+        if self.point.cursor.index < self.point.head_index {
+            return;
+        }
+        self.doubt = self.point.cursor.state.doubt;
         if self.doubt.is_none() {
             self.flows.handle_current();
         }
-        before.map(|doubt| doubt.cause) != self.doubt.map(|doubt| doubt.cause)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::control::{Follow, LaterOperation, Operation, START_DELAY_MS, parse};
-use crate::subscriber::flows::{Flows, Novelty};
+use crate::subscriber::flows::{FlowMessage, Flows, Novelty};
 
 const DAEMON: Option<Incarnation> = Some(Incarnation(1));
 
@@ -123,7 +123,10 @@ fn each_message_comes_once_or_is_reported_once() {
 #[test]
 fn the_least_recent_flow_is_evicted() {
     let mut flows = Flows::new(2, 0);
-    let mut insert = |publisher, now| flows.insert((PublisherId([publisher; 16]), news()), (1, None), true, now);
+    let mut insert = |publisher, now| {
+        let publisher = PublisherId([publisher; 16]);
+        flows.insert(FlowMessage { publisher, topic: &news(), number: 1, serial: None, is_counted: true }, now)
+    };
     let novelties = [insert(1, 10), insert(2, 20), insert(1, 30), insert(3, 40), insert(1, 50)];
     assert_eq!(novelties, [Novelty::New, Novelty::New, Novelty::Repeated, Novelty::New, Novelty::Repeated]);
     assert_eq!(flows.known_since(), 20);
@@ -153,7 +156,9 @@ fn the_time_advances_only_while_the_subscription_is_current_or_cannot_be() {
         assert_eq!(follower.position(at(60_001)).unix_ms, EPOCH + if advances { 50_000 } else { 0 });
         send(&mut follower, std::slice::from_ref(&late), 90_000);
         // A ping in the millisecond of a message may have been sent before it.
-        [89_000, 90_000].into_iter().for_each(|sent| follower.handle_pong(Millis(sent), at(90_000)));
+        for sent in [89_000, 90_000] {
+            follower.handle_pong(Millis(sent), at(90_000));
+        }
         assert_eq!(follower.position(at(90_000)).unix_ms, EPOCH + if advances { 60_000 } else { 0 });
     }
 }

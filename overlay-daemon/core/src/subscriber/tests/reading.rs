@@ -156,7 +156,9 @@ fn a_reader_moves_only_while_it_and_the_live_feed_are_current() {
 fn a_position_without_counts_is_found_only_if_nothing_after_it_is_missing() {
     let after = |number| Position::uncounted(EPOCH, last(number));
     let mut buffer = Buffer::new(Position::uncounted(EPOCH, None), PARTITION, 1_024);
-    (1..=4).for_each(|name| push(&mut buffer, name, None, after(name)));
+    for name in 1..=4 {
+        push(&mut buffer, name, None, after(name));
+    }
     let by_time = |ms| buffer.seek_by_time(&Position::uncounted(EPOCH + ms, None));
     for (point, want) in [
         (buffer.seek(&after(1)), None),

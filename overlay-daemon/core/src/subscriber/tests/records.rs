@@ -3,7 +3,7 @@
 use super::*;
 use crate::frame::CHUNK_BYTES;
 use crate::record::split_chunks;
-use crate::subscriber::reassembly::{Delivery, Reassembly};
+use crate::subscriber::reassembly::{Reassembly, Received};
 
 #[test]
 fn a_position_without_counts_has_the_text_of_version_1() {
@@ -46,7 +46,7 @@ fn chunked(size: usize) -> Vec<Record> {
     std::iter::once(numbered(serial(1, 7), &begin)).chain(chunks).collect()
 }
 
-fn deliveries(records: &[Record]) -> Result<Vec<Delivery>, InvalidEvent> {
+fn deliveries(records: &[Record]) -> Result<Vec<Received>, InvalidEvent> {
     let mut reassembly = Reassembly::default();
     records.iter().filter_map(|record| reassembly.handle_event(record.encode(), TenantId(0)).transpose()).collect()
 }
@@ -54,7 +54,7 @@ fn deliveries(records: &[Record]) -> Result<Vec<Delivery>, InvalidEvent> {
 #[test]
 fn chunks_become_a_message_with_the_number_of_their_begin() {
     let all = deliveries(&chunked(CHUNK_BYTES * 3 + 1)).unwrap();
-    let [Delivery::Message(message)] = &all[..] else { panic!("{all:?}") };
+    let [Received::Message(message)] = &all[..] else { panic!("{all:?}") };
     assert_eq!((message.payload.len(), message.serial), (CHUNK_BYTES * 3 + 1, Some(serial(1, 7))));
 }
 

@@ -1,125 +1,179 @@
-//! Keeps the tables of peers equal. Sessions lose nothing, so after the whole table only its changes travel, and an idle
-//! link carries nothing.
+//! A daemon learns what it lacks by comparing its table with those of its peers, so the peers must keep each other up
+//! to date. A session loses nothing. So a peer gets the whole table once and then only its changes, and an idle link
+//! carries nothing.
 
-use super::exchange::SyncState;
-use super::link_id::LinkId;
-use super::links::exchange_mut;
-use super::{ANNOUNCE_MS, CONTROL, Engine, LinkOutboxes};
+use super::context::Context;
+use super::fetch::Fetcher;
+use super::ledger::{Changes, Ledger};
+use super::links::LinkId;
+use super::outboxes::LinkOutboxes;
+use crate::counts::Serial;
 use crate::identity::TenantId;
-use crate::record::{Item, Record, Table};
+use crate::record::{Count, Item, Record, Table};
 use crate::time::Millis;
 
-/// Bytes of the items of one record, at most.
-const TABLE_BYTES: usize = 60_000;
-/// Records that a link is sent at a time.
+/// The most bytes of items in one record.
+const MAX_ITEM_BYTES: usize = 60_000;
+/// The most records that a link is sent in one announcement. The rest waits for the next one.
 const MAX_RECORDS: usize = 4;
 
-impl Engine {
-    /// Tells every link what has changed.
-    pub(super) fn announce(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
-        for tenant in self.tenant_ids() {
-            let Some(changes) = self.tenants.get_mut(&tenant).map(|it| it.ledger.take_changes()) else { continue };
-            for link in self.link_ids().into_iter().filter(|link| out.has_stream(*link, tenant)).collect::<Vec<_>>() {
-                let Some(exchange) = exchange_mut(&mut self.links, link, tenant) else { continue };
-                exchange.untold.extend(&changes);
-                if !(0..MAX_RECORDS).any(|_| self.tell(link, tenant, now, out)) {
-                    self.announcements.schedule_soon(now);
+/// Schedules an announcement of what has changed in a tenant's ledger. Rows and retirements are urgent, and counts are
+/// not.
+pub(super) fn schedule(cx: &mut Context, tenant: TenantId, now: Millis) {
+    let Some(ledger) = cx.ledger(tenant) else { return };
+    if ledger.has_changed_members() {
+        cx.announcements.schedule_soon(now);
+    } else if ledger.has_changed_counts() {
+        cx.announcements.handle_changed_count(now);
+    }
+}
+
+/// Tells every peer that counts what has changed.
+pub(super) fn announce_changes(cx: &mut Context, now: Millis, out: &mut impl LinkOutboxes) {
+    for tenant in cx.tenants() {
+        let Some(ledger) = cx.ledgers.get_mut(&tenant) else { continue };
+        let changes = ledger.take_changes();
+        for link in cx.links.ids().iter() {
+            if out.has_stream(link, tenant)
+                && let Some(exchange) = cx.links.exchange_mut(link, tenant)
+            {
+                exchange.add_unannounced(&changes);
+                announce_to(cx, link, tenant, now, out);
+            }
+        }
+    }
+}
+
+fn announce_to(cx: &mut Context, link: LinkId, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) {
+    for _ in 0..MAX_RECORDS {
+        let is_finished = send_next_record(cx, link, tenant, now, out);
+        if is_finished {
+            return;
+        }
+    }
+    cx.announcements.schedule_soon(now);
+}
+
+/// Sends a link the next part of what it has not been told. Returns whether nothing is left.
+fn send_next_record(
+    cx: &mut Context,
+    link: LinkId,
+    tenant: TenantId,
+    now: Millis,
+    out: &mut impl LinkOutboxes,
+) -> bool {
+    let Some(ledger) = cx.ledgers.get(&tenant) else { return true };
+    let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return true };
+    let unanswered_sync = exchange.unanswered_sync();
+    if exchange.unannounced().is_empty() && unanswered_sync.is_none() {
+        return true;
+    }
+    let Batch { items, is_last } = next_batch(ledger, exchange.unannounced());
+    // Only the last record answers a Sync, because that answer says that the peer now knows everything.
+    let synced = if is_last { unanswered_sync.unwrap_or(0) } else { 0 };
+    let record = Record::Table(Table { mesh_age_ms: ledger.mesh_age_ms(now), synced, items });
+
+    let is_sent = cx.send_control(link, tenant, &record, out);
+    if !is_sent {
+        return false;
+    }
+    let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return true };
+    if is_last {
+        exchange.handle_announced_all();
+    } else if let Record::Table(table) = &record {
+        exchange.handle_announced_part(&table.items);
+    }
+    is_last
+}
+
+/// The items for one record.
+struct Batch {
+    items: Vec<Item>,
+    is_last: bool,
+}
+
+fn next_batch(ledger: &Ledger, changes: &Changes) -> Batch {
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    for item in ledger.items(changes) {
+        bytes += item.bytes();
+        if bytes > MAX_ITEM_BYTES {
+            return Batch { items, is_last: false };
+        }
+        items.push(item);
+    }
+    Batch { items, is_last: true }
+}
+
+/// A peer asks to be told everything that it has not been told yet.
+pub(super) fn handle_sync(cx: &mut Context, link: LinkId, tenant: TenantId, number: u32, now: Millis) {
+    let Some(ledger) = cx.ledgers.get_mut(&tenant) else { return };
+    let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return };
+    exchange.handle_peer_sync(number);
+    // The peer will tell the mesh that this daemon is within reach. With that, it must pass on what was accepted here.
+    ledger.declare_confirmed();
+    cx.announcements.handle_changed_links(now);
+}
+
+/// Merges what a peer announces, and notes what it has that this daemon lacks.
+pub(super) fn handle_table(
+    cx: &mut Context,
+    fetcher: &mut Fetcher,
+    id: LinkId,
+    tenant: TenantId,
+    table: Table,
+    now: Millis,
+) {
+    let Some(ledger) = cx.ledgers.get_mut(&tenant) else { return };
+    let Some(link) = cx.links.get_mut(id) else { return };
+    let Some(exchange) = link.exchanges.get_mut(&tenant) else { return };
+    let is_missing =
+        |ledger: &Ledger, count: &Count| count.origin != cx.daemon && count.have > ledger.have(count.origin);
+
+    ledger.handle_mesh_start(now.before(table.mesh_age_ms));
+    // A push of the announced messages may still be under way.
+    let push_due_at = now.after(link.round_trip.timeout_ms());
+    for item in table.items {
+        match item {
+            Item::Retirement(retirement) => ledger.merge_retirement(retirement, now),
+            Item::Row(row) => ledger.merge_row(row),
+            Item::Count(count) => {
+                ledger.merge_count(&count);
+                let Some(own) = ledger.sequence(count.origin) else { continue };
+                exchange.handle_count(count, own);
+                if exchange.is_live() && is_missing(ledger, &count) {
+                    fetcher.add_missing(tenant, Serial { origin: count.origin, number: count.have }, push_due_at);
                 }
             }
         }
-        self.announce_to_older(now, out);
     }
 
-    /// Sends a link the next part of what it has not been told. Returns whether that was all.
-    fn tell(&mut self, link: LinkId, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) -> bool {
-        let ledger = self.tenants.get(&tenant).map(|tenant| &tenant.ledger);
-        let (Some(ledger), Some(exchange)) = (ledger, exchange_mut(&mut self.links, link, tenant)) else { return true };
-        let (sync, is_owed) = exchange.their_sync;
-        if exchange.untold.is_empty() && !is_owed {
-            return true;
-        }
-        let mut bytes = 0;
-        let fits = |item: &Item| {
-            bytes += item.bytes();
-            bytes <= TABLE_BYTES
-        };
-        let items = ledger.items(&exchange.untold).take_while(fits).collect();
-        let is_all = bytes <= TABLE_BYTES;
-        let synced = if is_all && is_owed { sync } else { 0 };
-        let record = Record::Table(Table { mesh_age_ms: ledger.mesh_age_ms(now), synced, items });
-        if !out.send(link, tenant, CONTROL, record.encode()) {
-            return false;
-        }
-        self.stats.tx += 1;
-        if is_all {
-            (exchange.untold, exchange.their_sync.1) = Default::default();
-        } else if let Record::Table(table) = &record {
-            table.items.iter().for_each(|item| exchange.untold.remove(item));
-        }
-        is_all
-    }
-
-    pub(super) fn handle_sync(&mut self, link: LinkId, tenant: TenantId, number: u32, now: Millis) {
-        if let Some(exchange) = exchange_mut(&mut self.links, link, tenant) {
-            exchange.their_sync = (number, true);
-            // The peer passes on that this origin is within reach, and with that it must pass on what was accepted here.
-            self.tenants.entry(tenant).and_modify(|tenant| tenant.ledger.vouch(tenant.confirmed));
-            self.announcements.handle_changed_links(now);
-        }
-    }
-
-    pub(super) fn handle_table(&mut self, id: LinkId, tenant_id: TenantId, table: Table, now: Millis) {
-        let (Some(link), Some(tenant)) = (self.links.get_mut(&id), self.tenants.get_mut(&tenant_id)) else { return };
-        let Some(exchange) = link.exchanges.get_mut(&tenant_id) else { return };
-        let ledger = &mut tenant.ledger;
-        let lagging = &mut tenant.lagging;
-        ledger.handle_birth(now.before(table.mesh_age_ms));
-        let due_at = now.after(link.round_trip.timeout_ms()); // a push may be under way
-        for item in table.items {
-            match item {
-                Item::Retirement(retirement) => ledger.merge_retirement(retirement, now),
-                Item::Row(row) => ledger.merge_row(row),
-                Item::Count(count) if ledger.merge_count(&count) => {
-                    let Some(own) = ledger.sequence(count.origin) else { continue };
-                    exchange.compare(count.origin, own);
-                    exchange.claims.entry(count.origin).or_default().count = count;
-                    exchange.compare(count.origin, own);
-                    if count.have > own.have() && count.origin != self.daemon && exchange.state == SyncState::Live {
-                        lagging.add(count.origin, count.have, due_at);
-                    }
-                }
-                Item::Count(_) => {}
+    let sync_sent_at = exchange.handle_synced(table.synced);
+    if let Some(sent_at) = sync_sent_at {
+        // The link has just become live, so the peer can now be asked for all that it has announced.
+        link.round_trip.update(now.since(sent_at));
+        for count in exchange.claims() {
+            if is_missing(ledger, count) {
+                fetcher.add_missing(tenant, Serial { origin: count.origin, number: count.have }, now);
             }
         }
-        if let SyncState::Syncing(since) = exchange.state
-            && table.synced == exchange.sync
-        {
-            exchange.state = SyncState::Live;
-            link.round_trip.update(now.since(since));
-            let offers = exchange.claims.values().map(|claim| claim.count);
-            let offers = offers.filter(|count| count.have > ledger.have(count.origin) && count.origin != self.daemon);
-            offers.for_each(|count| lagging.add(count.origin, count.have, now));
-            self.timers.review.by(now);
-        }
+        cx.next_review.by(now);
+    }
+    if ledger.has_new_writes() {
         // The news of a write has overtaken its entries, so the daemons behind this one lack them too.
-        if ledger.has_untaken_writes() {
-            self.announcements.schedule_soon(now);
-        }
-        if !exchange.suspects.is_empty() {
-            lagging.check.by(now);
-        }
-        self.handle_changes(tenant_id, now);
+        cx.announcements.schedule_soon(now);
     }
+    if exchange.has_mismatches() {
+        fetcher.check_by(tenant, now);
+    }
+}
 
-    /// Has peers and subscriptions told what has changed in a ledger.
-    pub(super) fn handle_changes(&mut self, tenant: TenantId, now: Millis) {
-        self.log_losses(tenant, now);
-        let Some(changes) = self.ledger(tenant).map(|ledger| ledger.changes()) else { return };
-        if !changes.has_only_counts() {
-            self.announcements.schedule_soon(now);
-            self.timers.review.by(now.after(ANNOUNCE_MS));
-        } else if !changes.is_empty() {
-            self.announcements.handle_change(0, now);
+/// Forgets what peers have announced about retired origins, unless they have more of one than this daemon.
+pub(super) fn drop_useless_claims(cx: &mut Context) {
+    for link in cx.links.values_mut() {
+        for (tenant, exchange) in &mut link.exchanges {
+            let Some(ledger) = cx.ledgers.get(tenant) else { continue };
+            exchange.retain_claims(|count| ledger.is_of_interest(count.origin, count.have));
         }
     }
 }

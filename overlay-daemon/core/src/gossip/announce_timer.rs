@@ -1,19 +1,18 @@
-//! When links are told of changed counts.
+//! An announcement wakes a peer just as a message does, and while the trees are whole it tells the peer nothing new. So
+//! a daemon announces less often while the mesh is *calm*, which means that it has no sign of anybody lacking anything.
 //!
-//! An announcement wakes a peer as a message does, and in a mesh whose trees are whole it tells nothing new. So a
-//! daemon announces less often while it has no sign that anybody lacks something. What that delays is the first repair
-//! behind a peer that stops forwarding and keeps its connections open.
+//! The price is a later first repair when a peer stops forwarding but keeps its connections open.
 
 use crate::time::{Deadline, Millis};
 
 /// How long a daemon collects changes before it announces them.
 pub const ANNOUNCE_MS: u64 = 100;
-/// The same in a calm mesh, and half the time between two announcements there. What is then asked for is still new enough
-/// to be pushed on, and in every log.
+/// How long it collects them in a calm mesh. Two announcements are at least twice as far apart there. A message that a
+/// peer asks for after that is still new enough to be pushed on, and is still in every log.
 pub const CALM_ANNOUNCE_MS: u64 = 300;
-/// A mesh is calm so long after the last disturbance.
-const SETTLE_MS: u64 = 3_000;
-/// Messages that take more of the log than this are announced soon in a calm mesh too.
+/// How long after the last disturbance a mesh is calm again.
+const CALM_AFTER_MS: u64 = 3_000;
+/// More unannounced bytes than this count as a disturbance, because they fill the log quickly.
 const MAX_CALM_BYTES: u64 = 128 * 1024;
 
 /// The time of the next announcement.
@@ -22,36 +21,45 @@ pub(super) struct AnnounceTimer {
     due: Deadline,
     announced_at: Millis,
     calm_from: Millis,
-    /// Bytes of the messages that wait for it.
-    bytes: u64,
+    /// The bytes of the messages that have come since the last announcement.
+    unannounced_bytes: u64,
 }
 
 impl AnnounceTimer {
-    /// A count has changed, by so many bytes of messages.
-    pub(super) fn handle_change(&mut self, bytes: u64, now: Millis) {
-        self.bytes += bytes;
-        if self.bytes > MAX_CALM_BYTES {
-            self.handle_disturbance(now);
-        }
-        let calm = now.max(self.announced_at.after(CALM_ANNOUNCE_MS)).after(CALM_ANNOUNCE_MS);
-        self.due.by(if now < self.calm_from { now.after(ANNOUNCE_MS) } else { calm });
+    /// A count has changed because of a message of `bytes`.
+    pub(super) fn handle_message(&mut self, bytes: u64, now: Millis) {
+        self.unannounced_bytes += bytes;
+        self.handle_changed_count(now);
     }
 
-    /// A message was asked for, or could not be pushed.
+    /// A count has changed.
+    pub(super) fn handle_changed_count(&mut self, now: Millis) {
+        if self.unannounced_bytes > MAX_CALM_BYTES {
+            self.handle_disturbance(now);
+        }
+        if now < self.calm_from {
+            self.schedule_soon(now);
+        } else {
+            let collect_from = now.max(self.announced_at.after(CALM_ANNOUNCE_MS));
+            self.due.by(collect_from.after(CALM_ANNOUNCE_MS));
+        }
+    }
+
+    /// Somebody lacks a message: it was asked for, or could not be pushed.
     pub(super) fn handle_disturbance(&mut self, now: Millis) {
-        self.calm_from = now.after(SETTLE_MS);
+        self.calm_from = now.after(CALM_AFTER_MS);
         if self.due.get().is_some() {
             self.schedule_soon(now);
         }
     }
 
-    /// Links or trees have changed.
+    /// Links or trees have changed, so the next announcement is due at once.
     pub(super) fn handle_changed_links(&mut self, now: Millis) {
         self.handle_disturbance(now);
         self.due.by(now);
     }
 
-    /// A link has not heard of everything yet.
+    /// Has the next announcement made within [`ANNOUNCE_MS`], even in a calm mesh.
     pub(super) fn schedule_soon(&mut self, now: Millis) {
         self.due.by(now.after(ANNOUNCE_MS));
     }
@@ -60,7 +68,8 @@ impl AnnounceTimer {
     pub(super) fn take_due(&mut self, now: Millis) -> bool {
         let is_due = self.due.take_due(now);
         if is_due {
-            (self.bytes, self.announced_at) = (0, now);
+            self.unannounced_bytes = 0;
+            self.announced_at = now;
         }
         is_due
     }

@@ -1,149 +1,231 @@
-//! Answers a peer that asks for ranges of numbers: with the oldest messages first, and many on a page.
+//! A peer that lacks messages sends a Want with ranges of numbers, perhaps the whole log. The answer must not hold up
+//! new messages, and must leave the peer's log in the order of age. So it has the oldest messages of all ranges first,
+//! packs many of them into a page, and ends when the lane is full. The peer then asks for the rest.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use super::context::Context;
 use super::ledger::{Ledger, Slot};
-use super::link_id::LinkId;
-use super::links::exchange_mut;
-use super::{Engine, LinkOutboxes};
+use super::links::LinkId;
+use super::outboxes::LinkOutboxes;
 use crate::counts::Serial;
 use crate::identity::{TenantId, Topic};
 use crate::outbox::{Source, TrafficClass};
 use crate::record::{Label, Page, PageEntry, Range, Record, Trace};
-use crate::time::Millis;
+use crate::time::{Deadline, Millis};
 
-/// Pages of one answer, at most.
+/// The most pages in one answer.
 const MAX_PAGES: usize = 16;
-/// How long to wait while a link has no capacity for an answer.
-pub(super) const BUSY_MS: u64 = 20;
+/// How long to wait before the next attempt when a link has no capacity for an answer.
+pub(super) const RETRY_MS: u64 = 20;
 
-/// The frames of an answer.
-struct Answer {
-    /// Frames that it may have.
-    capacity: usize,
-    full: Vec<Bytes>,
-    page: Vec<PageEntry>,
-    free: usize,
-    chunks: Vec<Bytes>,
+/// Answers the Wants of peers.
+#[derive(Debug, Default)]
+pub(super) struct Responder {
+    /// When to try again the answers for which there was no capacity.
+    next_retry: Deadline,
 }
 
-impl Answer {
-    /// Adds an entry, and the chunks that follow it. False if the answer must end, with it or without.
-    fn add(&mut self, entry: PageEntry, chunks: Vec<Bytes>) -> bool {
-        let fits = entry.bytes() <= self.free;
-        let pages = self.full.len() + if fits { 1 } else { 2 };
-        if pages > MAX_PAGES || pages + chunks.len() > self.capacity {
-            return false;
-        }
-        if !fits {
-            self.full.push(Record::Page(Page { is_last: false, entries: std::mem::take(&mut self.page) }).encode());
-            self.free = Page::CAPACITY;
-        }
-        self.free = self.free.saturating_sub(entry.bytes());
-        self.page.push(entry);
-        self.chunks = chunks;
-        self.chunks.is_empty()
-    }
-
-    /// Adds what a ledger has in these ranges. Returns whether that was all.
-    fn fill(&mut self, ledger: &Ledger, ranges: &[Range], now: Millis) -> bool {
-        let trace = |topic: Option<&Topic>, number, at| Trace { topic: topic.cloned(), number, age_ms: now.since(at) };
-        let next = |index: usize, after| {
-            let Range { origin, last, .. } = *ranges.get(index)?;
-            let (number, slot) = ledger.sequence(origin)?.slots_after(after).next().filter(|(it, _)| *it <= last)?;
-            Some((Serial { origin, number }, slot))
-        };
-        let age = |index, after| match next(index, after)?.1 {
-            Slot::Message(stored) => Some(Reverse((stored.message.published_at, index, after))),
-            Slot::Gone(..) | Slot::Retirement => Some(Reverse((Millis(0), index, after))),
-        };
-        let mut told = None;
-        for &Range { origin, after, .. } in ranges {
-            let Some(sequence) = ledger.sequence(origin).filter(|it| after < it.base() && told != Some(origin)) else {
-                continue;
-            };
-            told = Some(origin);
-            let traces = sequence.summary().iter().map(|(topic, mark)| trace(topic, mark.number, mark.at)).collect();
-            if !self.add(PageEntry::Evicted(Serial { origin, number: sequence.base() }, traces), Vec::new()) {
-                return false;
-            }
-        }
-        let mut oldest: BinaryHeap<_> =
-            ranges.iter().enumerate().filter_map(|(at, range)| age(at, range.after)).collect();
-        while let Some(Reverse((_, index, after))) = oldest.pop() {
-            let Some((serial, slot)) = next(index, after) else { continue };
-            let goes_on = match slot {
-                Slot::Message(stored) => {
-                    let label = Label { serial, continues: stored.continues };
-                    let mut frames = stored.message.frames(false);
-                    let age_ms = u32::try_from(now.since(stored.message.published_at)).unwrap_or(u32::MAX);
-                    let record = frames.next().unwrap_or_default();
-                    self.add(PageEntry::Message { label, age_ms, record }, frames.collect())
-                }
-                Slot::Gone(topic, at) => {
-                    self.add(PageEntry::Lost(serial.origin, trace(topic.as_ref(), serial.number, *at)), Vec::new())
-                }
-                // The peer was told of it before it asked, and ignores this unless it had no capacity for it.
-                Slot::Retirement => {
-                    self.add(PageEntry::Lost(serial.origin, trace(None, serial.number, now)), Vec::new())
-                }
-            };
-            if !goes_on {
-                return false;
-            }
-            oldest.extend(age(index, serial.number));
-        }
-        true
-    }
-}
-
-impl Engine {
-    /// A link asks for messages. It replaces an earlier request that is not answered yet.
+impl Responder {
+    /// A link asks for messages. This replaces an earlier request that is not answered yet.
     pub(super) fn handle_want(
         &mut self,
-        (link, tenant): (LinkId, TenantId),
+        cx: &mut Context,
+        link: LinkId,
+        tenant: TenantId,
         ranges: Vec<Range>,
         now: Millis,
         out: &mut impl LinkOutboxes,
     ) {
-        ranges.iter().for_each(|range| self.trees.handle_graft(range.origin, link));
-        self.announcements.handle_disturbance(now);
-        if let Some(exchange) = exchange_mut(&mut self.links, link, tenant) {
-            exchange.wanted = Some(ranges);
-            self.answer(link, tenant, now, out);
+        cx.announcements.handle_disturbance(now);
+        if let Some(exchange) = cx.links.exchange_mut(link, tenant) {
+            exchange.set_peer_want(ranges);
+            self.answer(cx, link, tenant, now, out);
         }
     }
 
-    /// Answers a link's request, or tries again soon if its lanes have no capacity.
-    pub(super) fn answer(&mut self, id: LinkId, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) {
-        let (Some(link), Some(ledger)) = (self.links.get_mut(&id), self.tenants.get(&tenant).map(|it| &it.ledger))
-        else {
-            return;
-        };
-        let Some(exchange) = link.exchanges.get_mut(&tenant) else { return };
-        let Some(ranges) = exchange.wanted.take().filter(|_| out.has_stream(id, tenant)) else { return };
-        if !link.allowance.is_left(self.config.store_bytes, self.log.total_bytes(), now) {
+    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+        self.next_retry.get()
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Millis, out: &mut impl LinkOutboxes) {
+        if !self.next_retry.take_due(now) {
             return;
         }
-        let [small, bulk] =
-            [TrafficClass::Interactive, TrafficClass::Bulk].map(|it| out.capacity(id, tenant, it, Source::Forwarded));
-        let capacity = bulk.max(small.min(1));
-        let mut answer =
-            Answer { capacity, full: Vec::new(), page: Vec::new(), free: Page::CAPACITY, chunks: Vec::new() };
-        if capacity == 0 || !answer.fill(ledger, &ranges, now) && answer.page.is_empty() {
-            exchange.wanted = Some(ranges);
-            self.timers.answer.by(now.after(BUSY_MS));
-            return;
-        }
-        let last = Record::Page(Page { is_last: true, entries: answer.page }).encode();
-        let frames: Vec<Bytes> = answer.full.into_iter().chain([last]).chain(answer.chunks).collect();
-        link.allowance.spend(frames.iter().map(|frame| frame.len() as u64).sum());
-        let class = if frames.len() == 1 && small > 0 { TrafficClass::Interactive } else { TrafficClass::Bulk };
-        for frame in frames {
-            self.send(id, tenant, (class, Source::Forwarded), frame, out);
+        for link in cx.links.ids().iter() {
+            for tenant in cx.tenants() {
+                self.answer(cx, link, tenant, now, out);
+            }
         }
     }
+
+    /// Answers a link's Want, if it has one. It is dropped if the link has used up its quota.
+    fn answer(&mut self, cx: &mut Context, link: LinkId, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) {
+        let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return };
+        let Some(ranges) = exchange.take_peer_want() else { return };
+        if !out.has_stream(link, tenant) {
+            return;
+        }
+        let has_quota = cx.check_quota(link, now);
+        if !has_quota {
+            return;
+        }
+        let Some(ledger) = cx.ledger(tenant) else { return };
+
+        // An answer of one frame may take the lane of small messages.
+        let fits_small_lane = out.capacity(link, tenant, TrafficClass::Interactive, Source::Forwarded) > 0;
+        let bulk_capacity = out.capacity(link, tenant, TrafficClass::Bulk, Source::Forwarded);
+        let capacity = bulk_capacity.max(usize::from(fits_small_lane));
+        let Some(frames) = build_answer(ledger, &ranges, capacity, now) else {
+            if let Some(exchange) = cx.links.exchange_mut(link, tenant) {
+                exchange.set_peer_want(ranges);
+            }
+            self.next_retry.by(now.after(RETRY_MS));
+            return;
+        };
+
+        cx.spend_quota(link, frames.iter().map(|frame| frame.len() as u64).sum());
+        let class = if frames.len() == 1 && fits_small_lane { TrafficClass::Interactive } else { TrafficClass::Bulk };
+        for frame in frames {
+            cx.send(link, tenant, (class, Source::Forwarded), frame, out);
+        }
+    }
+}
+
+/// The frames of an answer, at most `capacity`. None if not even its first entry fits.
+fn build_answer(ledger: &Ledger, ranges: &[Range], capacity: usize, now: Millis) -> Option<Vec<Bytes>> {
+    if capacity == 0 {
+        return None;
+    }
+    let mut answer = Answer::new(capacity);
+    let filled = answer.fill(ledger, ranges, now);
+    if filled.is_break() && answer.open_page.is_empty() {
+        return None;
+    }
+    Some(answer.into_frames())
+}
+
+/// An answer that is being built. Its methods break when nothing more may be added.
+struct Answer {
+    /// The most frames that it may have.
+    capacity: usize,
+    full_pages: Vec<Bytes>,
+    open_page: Vec<PageEntry>,
+    /// The bytes that are left on the open page.
+    free_bytes: usize,
+    /// The chunks of the last entry, which follow the last page.
+    chunks: Vec<Bytes>,
+}
+
+impl Answer {
+    fn new(capacity: usize) -> Self {
+        Self { capacity, full_pages: Vec::new(), open_page: Vec::new(), free_bytes: Page::CAPACITY, chunks: Vec::new() }
+    }
+
+    fn fill(&mut self, ledger: &Ledger, ranges: &[Range], now: Millis) -> ControlFlow<()> {
+        self.add_evictions(ledger, ranges, now)?;
+        self.add_slots(ledger, ranges, now)
+    }
+
+    /// Adds the summary of each origin for which the peer asks for evicted numbers.
+    fn add_evictions(&mut self, ledger: &Ledger, ranges: &[Range], now: Millis) -> ControlFlow<()> {
+        let mut last_added = None;
+        for &Range { origin, after, .. } in ranges {
+            let Some(sequence) = ledger.sequence(origin) else { continue };
+            if after >= sequence.base() || last_added == Some(origin) {
+                continue;
+            }
+            last_added = Some(origin);
+            let topics = sequence.summary().iter();
+            let traces = topics.map(|(topic, newest)| trace(topic, newest.number, newest.published_at, now)).collect();
+            self.add(PageEntry::Evicted(Serial { origin, number: sequence.base() }, traces), Vec::new())?;
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Adds the slots of all ranges, merged so that the oldest message comes first.
+    fn add_slots(&mut self, ledger: &Ledger, ranges: &[Range], now: Millis) -> ControlFlow<()> {
+        // What is left of each range, and a heap of their indexes by the age of their first slots.
+        let mut rests = ranges.to_vec();
+        let mut oldest = BinaryHeap::new();
+        for (index, rest) in rests.iter().enumerate() {
+            if let Some((_, slot)) = first_slot(ledger, *rest) {
+                oldest.push(Reverse((sort_time(slot), index)));
+            }
+        }
+        while let Some(Reverse((_, index))) = oldest.pop() {
+            let Some(rest) = rests.get_mut(index) else { continue };
+            let Some((number, slot)) = first_slot(ledger, *rest) else { continue };
+            self.add_slot(Serial { origin: rest.origin, number }, slot, now)?;
+            rest.after = number;
+            if let Some((_, slot)) = first_slot(ledger, *rest) {
+                oldest.push(Reverse((sort_time(slot), index)));
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn add_slot(&mut self, serial: Serial, slot: &Slot, now: Millis) -> ControlFlow<()> {
+        let lost = match slot {
+            Slot::Message(stored) => {
+                let label = Label { serial, continues: stored.continues };
+                let mut frames = stored.message.unnumbered_frames();
+                let record = frames.next().unwrap_or_default();
+                let entry = PageEntry::Message { label, age_ms: stored.message.age_ms(now), record };
+                return self.add(entry, frames.collect());
+            }
+            Slot::Gone { topic, published_at } => trace(topic.as_ref(), serial.number, *published_at, now),
+            // The retirement was announced before the peer asked. So the peer ignores this entry, unless it had no
+            // capacity for the retirement.
+            Slot::Retirement => trace(None, serial.number, now, now),
+        };
+        self.add(PageEntry::Lost(serial.origin, lost), Vec::new())
+    }
+
+    /// Adds an entry and its chunks, if they fit. An entry with chunks is the last one.
+    fn add(&mut self, entry: PageEntry, chunks: Vec<Bytes>) -> ControlFlow<()> {
+        let needs_new_page = entry.bytes() > self.free_bytes;
+        let pages = self.full_pages.len() + 1 + usize::from(needs_new_page);
+        if pages > MAX_PAGES || pages + chunks.len() > self.capacity {
+            return ControlFlow::Break(());
+        }
+        if needs_new_page {
+            let entries = std::mem::take(&mut self.open_page);
+            self.full_pages.push(Record::Page(Page { is_last: false, entries }).encode());
+            self.free_bytes = Page::CAPACITY;
+        }
+        self.free_bytes = self.free_bytes.saturating_sub(entry.bytes());
+        self.open_page.push(entry);
+        self.chunks = chunks;
+        if self.chunks.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
+
+    fn into_frames(self) -> Vec<Bytes> {
+        let mut frames = self.full_pages;
+        frames.push(Record::Page(Page { is_last: true, entries: self.open_page }).encode());
+        frames.extend(self.chunks);
+        frames
+    }
+}
+
+/// The first slot that a ledger has in a range, with its number.
+fn first_slot(ledger: &Ledger, range: Range) -> Option<(u64, &Slot)> {
+    let (number, slot) = ledger.sequence(range.origin)?.slots_after(range.after).next()?;
+    (number <= range.last).then_some((number, slot))
+}
+
+/// The time by which a slot is sorted into an answer. One without a message goes first.
+fn sort_time(slot: &Slot) -> Millis {
+    match slot {
+        Slot::Message(stored) => stored.message.published_at,
+        Slot::Gone { .. } | Slot::Retirement => Millis(0),
+    }
+}
+
+fn trace(topic: Option<&Topic>, number: u64, published_at: Millis, now: Millis) -> Trace {
+    Trace { topic: topic.cloned(), number, age_ms: now.since(published_at) }
 }

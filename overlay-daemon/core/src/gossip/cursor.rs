@@ -1,131 +1,180 @@
-//! A subscription, as a daemon sees it: a place in the log. It gets each entry as soon as that is logged, or falls behind
-//! and reads it from the log once its queue has capacity.
+//! Subscribers read at their own pace, and a slow one must neither hold up the others nor take unbounded memory. So a
+//! subscription has no backlog of its own, only a [`Cursor`] in the log.
+//!
+//! ```text
+//!  Waiting ──▶ Behind ──── reaches the end of the log ───▶ Live
+//!                ▲                                           │
+//!                └───────────── its queue is full ───────────┘
+//! ```
+//!
+//! A live subscription is offered each entry as soon as it is logged. One that is behind reads the log whenever its
+//! queue has capacity, and gets a gap if the log evicts what it has not read.
 
-use std::sync::Arc;
-
-use bytes::Bytes;
-
-use super::Delivery;
-use super::log::{Content, Entry, Standing};
-use super::message::Message;
-use crate::control::MAX_TOPICS;
+use super::context::Context;
+use super::events::{Events, Step};
+use super::ledger::{DaemonDoubt, Ledger, MAX_LAG_MS};
+use super::links::SyncState;
+use super::log::{Delivery, Entry, Log};
+use super::progress::{Present, ProgressReporter, Report, progress_record};
+use super::selection::{Selection, SentGap};
+use super::summary::is_wanted;
+use crate::control::{Follow, MAX_TOPICS, START_DELAY_MS};
 use crate::counts::{Cause, Counts};
 use crate::identity::{TenantId, Topic, TopicFilter};
 use crate::message::MessageId;
-use crate::record::{Progress, Reached, Record};
+use crate::record::{Progress, Reached};
 use crate::time::Millis;
 
-/// What a subscription is sent next: a gap or its progress, a message, or a gap and then a message.
-#[derive(Debug)]
-pub struct Events {
-    notice: Option<Record>,
-    /// With whether it is sent with its number.
-    message: Option<(Arc<Message>, bool)>,
+/// Where a subscription has asked to begin. Without counts and without a message, it begins by time.
+#[derive(Debug, Default)]
+struct RequestedStart {
+    counts: Option<Counts>,
+    /// The last message that this same daemon delivered to it.
+    after: Option<MessageId>,
+    /// Whether it has asked for history by time, so that a lack of history is a gap.
+    wants_history: bool,
 }
 
-impl Events {
-    pub(super) fn gap(missed: u32, topic: Option<Topic>) -> Self {
-        Self { notice: Some(Record::Gap { missed, topic }), message: None }
-    }
-
-    pub(super) fn progress(progress: Progress) -> Self {
-        Self { notice: Some(Record::Progress(progress)), message: None }
-    }
-
-    /// The number of its messages: 0 or 1.
-    pub(super) fn messages(&self) -> u32 {
-        self.message.is_some().into()
-    }
-
-    /// The number of its frames.
-    pub(super) fn len(&self) -> usize {
-        usize::from(self.notice.is_some()) + self.message.as_ref().map_or(0, |(message, _)| message.frames.len())
-    }
-
-    /// The payload of each frame, with the attributes of its message.
-    pub fn frames(&self) -> impl Iterator<Item = (u8, Bytes)> {
-        let of_message = self.message.iter().flat_map(|(message, is_numbered)| {
-            message.frames(*is_numbered).map(|frame| (message.envelope.attributes, frame))
-        });
-        self.notice.iter().map(|notice| (0, notice.encode())).chain(of_message)
-    }
-}
-
-/// The result of reading for a subscription.
 #[derive(Debug)]
-pub enum Step {
-    /// Queue these, and read on.
-    Send(Events),
-    /// The same, for a gap because the subscriber has read too slowly.
-    Overflow(Events),
-    /// There is more, but no capacity or no time for it now.
-    Full,
+enum Phase {
     /// The daemon can't say yet where the subscription begins.
-    Waiting,
-    /// It has everything, and gets new entries by [`Cursor::offer`].
-    Done,
-}
-
-#[derive(Debug)]
-pub(super) enum Phase {
-    /// It will begin with these counts, after this message, or at [`Cursor::since`]. `reports` says whether a lack of
-    /// history is a gap.
-    Waiting {
-        counts: Option<Counts>,
-        after: Option<MessageId>,
-        reports: bool,
-    },
-    /// It reads the log. At least `missed` of its messages were logged meanwhile. `is_slow` once it has failed to keep up.
+    Waiting(RequestedStart),
+    /// It reads the log.
     Behind {
-        missed: u32,
+        /// How many of its messages wait in the log, at least. A gap reports this number if they are evicted.
+        unread: u32,
+        /// Whether it has failed to keep up, as opposed to having just begun in the past.
         is_slow: bool,
     },
+    /// It is offered each new entry.
     Live,
 }
 
-/// What a follower was told.
-#[derive(Debug, Default)]
-pub(super) struct Told {
-    pub(super) cause: Option<Cause>,
-    pub(super) is_counting: bool,
-    /// When, and whether events have followed.
-    pub(super) at: Millis,
-    pub(super) is_outdated: bool,
-    /// It is to be told its position once it has read the log.
-    pub(super) is_due: bool,
-    /// What it is to be told before it reads the log.
-    pub(super) first: Option<Reached>,
-}
-
-/// The state of a subscription.
+/// The state of a subscription in the daemon.
 #[derive(Debug)]
 pub struct Cursor {
-    pub(super) tenant: TenantId,
-    pub(super) topics: Vec<TopicFilter>,
-    pub(super) phase: Phase,
-    pub(super) began_at: Millis,
-    /// The position in the log of the first entry that it may lack, and of the first one that was not offered to it.
-    pub(super) next: u64,
-    pub(super) offered: u64,
-    /// It skips what was published earlier.
-    pub(super) since: Millis,
-    /// It skips what these counts cover.
-    pub(super) floor: Counts,
-    pub(super) counts_bytes: u64,
-    /// The topics of the gaps that it gets next.
-    pub(super) gaps: Vec<Option<Topic>>,
-    /// The losses before this position in the log were reported when it began.
-    pub(super) reported: u64,
-    /// The topic of its last gap, which also stands for later ones before this position.
-    pub(super) last_gap: Option<(Option<Topic>, u64)>,
-    /// It is not offered new entries any more, so its position must not follow the log.
-    pub(super) is_ending: bool,
-    /// None for a subscription without counted positions.
-    pub(super) told: Option<Told>,
+    tenant: TenantId,
+    topics: Vec<TopicFilter>,
+    phase: Phase,
+    began_at: Millis,
+    /// While it is behind, the position in the log of the next entry to read.
+    next: u64,
+    /// The position of the first entry that it has neither been offered nor will read by itself.
+    next_offer: u64,
+    selection: Selection,
+    /// The topics of the gaps that it gets next. None stands for any topic.
+    pending_gaps: Vec<Option<Topic>>,
+    /// None unless it is a follower, which is told its position and its doubt.
+    reporter: Option<ProgressReporter>,
+    /// Whether it is no longer offered new entries. Its position must then not follow the log.
+    is_draining: bool,
+    memory: u64,
 }
 
+/// Beginning.
 impl Cursor {
-    /// What it asks for.
+    /// Begins a subscription, and returns the first progress for a follower. None if the tenant is not carried here.
+    pub(super) fn new(
+        cx: &Context,
+        tenant: TenantId,
+        request: Follow,
+        is_follower: bool,
+        now: Millis,
+    ) -> Option<(Self, Progress)> {
+        let ledger = cx.ledger(tenant)?;
+        let Follow { topics, counts, since_ms, after } = request;
+        let begins_now = counts.is_none() && since_ms.is_none() && after.is_none() && !ledger.is_starting();
+        let memory = counts.as_ref().map_or(0, |counts| 256 + 32 * counts.len() as u64);
+        let start = RequestedStart { counts, after, wants_history: since_ms.is_some() };
+        let mut cursor = Self {
+            tenant,
+            topics,
+            phase: if begins_now { Phase::Live } else { Phase::Waiting(start) },
+            began_at: now,
+            next: cx.log.end(),
+            next_offer: cx.log.end(),
+            selection: Selection { since: now.before(since_ms.unwrap_or(0)), ..Selection::default() },
+            pending_gaps: Vec::new(),
+            reporter: is_follower.then(ProgressReporter::default),
+            is_draining: false,
+            memory,
+        };
+        let progress = if begins_now && is_follower {
+            cursor.begin_following_now(&cx.log, ledger, now)
+        } else {
+            let doubt = cursor.doubt(&cx.log, ledger, now);
+            cursor.tell(doubt, Reached::Unchanged, now)
+        };
+        Some((cursor, progress))
+    }
+
+    /// Gives a follower that wants only new messages its first position.
+    fn begin_following_now(&mut self, log: &Log, ledger: &Ledger, now: Millis) -> Progress {
+        let positions = ledger.positions();
+        self.selection.covered = positions.backlog();
+        let doubt = self.doubt(log, ledger, now);
+        let progress = self.tell(doubt, positions.at_end_of_log(&self.selection.covered), now);
+
+        // The log has messages that this position does not cover. They are delivered now, or they would come as a
+        // surprise after resuming there.
+        if ledger.is_counting() && !positions.is_exact() {
+            for serial in positions.logged_counts().iter() {
+                self.selection.covered.raise(serial);
+            }
+            let resumption = positions.resume(&mut self.selection.covered, &[]);
+            self.next = resumption.position.unwrap_or(log.end());
+            self.selection.losses_from = log.end();
+            self.phase = Phase::Behind { unread: 0, is_slow: false };
+        }
+        progress
+    }
+
+    /// Finds the place in the log at which a waiting subscription begins, if the daemon can say that by now.
+    fn try_to_begin(&mut self, log: &Log, ledger: &Ledger) {
+        let Phase::Waiting(start) = &mut self.phase else { return };
+        // An isolated daemon may lack a retirement that the counts have passed.
+        let is_isolated = ledger.doubt().is_some_and(|doubt| doubt.cause == Cause::Isolated);
+        if ledger.is_starting() || (is_isolated && start.counts.is_some()) {
+            return;
+        }
+        let RequestedStart { counts, after, wants_history } = std::mem::take(start);
+        self.phase = Phase::Behind { unread: 0, is_slow: false };
+        self.next_offer = log.end();
+
+        let counts = if ledger.is_counting() { counts } else { None };
+        if counts.is_none()
+            && let Some(reporter) = &mut self.reporter
+        {
+            reporter.request_reset();
+        }
+        let last_delivered = after.filter(|id| !log.is_late(id)).and_then(|id| log.position(&id));
+        let positions = ledger.positions();
+        if let Some(position) = last_delivered {
+            self.next = position + 1;
+            self.selection.since = Millis(0);
+            self.selection.covered = counts.unwrap_or_default();
+            positions.add_implied(&mut self.selection.covered);
+        } else if let Some(mut counts) = counts {
+            let resumption = positions.resume(&mut counts, &self.topics);
+            self.next = resumption.position.unwrap_or(log.end()).max(log.start());
+            self.selection.since = Millis(0);
+            self.selection.covered = counts;
+            self.selection.losses_from = log.end();
+            self.add_gaps(resumption.gaps);
+        } else {
+            self.next = log.position_at(self.selection.since);
+            if wants_history {
+                // The client has added this delay to what it really needs.
+                let needed_since = self.selection.since.after(START_DELAY_MS);
+                self.add_gaps(positions.gone_since(needed_since, &self.topics));
+            }
+        }
+    }
+}
+
+/// What the daemon asks and tells a cursor.
+impl Cursor {
+    /// The topics that the subscription asks for.
     #[must_use]
     pub fn topics(&self) -> &[TopicFilter] {
         &self.topics
@@ -134,7 +183,7 @@ impl Cursor {
     /// An estimate of the bytes that its counts take. It never changes.
     #[must_use]
     pub fn memory(&self) -> u64 {
-        self.counts_bytes
+        self.memory
     }
 
     /// The position in the log of its next entry, if it is behind.
@@ -146,102 +195,268 @@ impl Cursor {
     /// Whether [`Engine::read`](super::Engine::read) has anything to do for it.
     #[must_use]
     pub fn needs_reading(&self) -> bool {
-        !matches!(self.phase, Phase::Live) || !self.gaps.is_empty() || self.told.as_ref().is_some_and(|it| it.is_due)
+        let is_position_due = self.reporter.as_ref().is_some_and(ProgressReporter::is_position_due);
+        !matches!(self.phase, Phase::Live) || !self.pending_gaps.is_empty() || is_position_due
     }
 
     /// Has a follower told its position, as soon as it has read the log.
     pub fn request_progress(&mut self) {
-        self.told.iter_mut().for_each(|told| told.is_due |= !self.is_ending);
+        if !self.is_draining
+            && let Some(reporter) = &mut self.reporter
+        {
+            reporter.request_position();
+        }
     }
 
-    /// From now on it is offered nothing: it reads the log from `log_end` to its end once more.
+    /// The daemon is draining, and offers the subscription nothing more. A follower reads the log once more, from
+    /// `log_end` to its end, and is then told its last position.
     pub fn handle_drain(&mut self, log_end: u64) {
         match self.phase {
-            Phase::Waiting { .. } => (self.phase, self.told) = (Phase::Live, None),
-            Phase::Live if self.told.is_some() => {
-                (self.phase, self.next) = (Phase::Behind { missed: 0, is_slow: true }, log_end);
+            Phase::Waiting(_) => {
+                self.phase = Phase::Live;
+                self.reporter = None;
+            }
+            Phase::Live if self.reporter.is_some() => {
+                self.phase = Phase::Behind { unread: 0, is_slow: true };
+                self.next = log_end;
             }
             Phase::Live | Phase::Behind { .. } => {}
         }
         self.request_progress();
-        self.is_ending = true;
+        self.is_draining = true;
     }
 
-    /// Offers it a new entry with one of its topics. Its queue has `capacity` for so many frames.
+    /// Offers the subscription a new entry on one of its topics. Its queue has `capacity` for so many frames.
     pub fn offer(&mut self, Delivery { position, entry }: &Delivery, log_end: u64, capacity: usize) -> Step {
-        if matches!(self.phase, Phase::Waiting { .. }) || *position < self.offered {
+        if matches!(self.phase, Phase::Waiting(_)) || *position < self.next_offer {
             return Step::Done;
         }
-        self.offered = position + 1;
+        self.next_offer = position + 1;
         let Some(events) = self.events(*position, entry) else { return Step::Done };
-        let count = events.messages();
-        match &mut self.phase {
-            Phase::Behind { missed, .. } => *missed = missed.saturating_add(count),
-            _ if events.len() > capacity => {
-                (self.phase, self.next) = (Phase::Behind { missed: count, is_slow: true }, *position);
-                return Step::Full;
-            }
-            _ => return self.send(events, log_end),
+        if let Phase::Behind { unread, .. } = &mut self.phase {
+            *unread = unread.saturating_add(events.message_count());
+            return Step::Done;
         }
-        Step::Done
+        if events.frame_count() > capacity {
+            self.phase = Phase::Behind { unread: events.message_count(), is_slow: true };
+            self.next = *position;
+            return Step::Full;
+        }
+        self.send(events, log_end)
     }
 
-    /// What it gets for an entry with one of its topics.
-    pub(super) fn events(&self, position: u64, entry: &Entry) -> Option<Events> {
-        let is_covered = !self.floor.is_empty() && entry.serials().any(|serial| self.floor.covers(serial));
-        if entry.standing == Standing::Hidden || entry.published_at() < self.since || is_covered {
-            return None;
+    /// Notes what a follower must be told. `has_news` says that there may be new retirements.
+    pub(super) fn review(&mut self, cx: &Context, has_news: bool, now: Millis) {
+        let Some(ledger) = cx.ledger(self.tenant) else { return };
+        if self.reporter.is_none() || self.is_draining {
+            return;
         }
-        let missed = match &entry.content {
-            Content::Loss(_) if position < self.reported => return None,
-            Content::Loss(loss) => loss.missed,
-            Content::Message(..) if entry.standing == Standing::Late => 0,
-            Content::Message(message, missed) => {
-                // A follower knows better what it has missed: it may have had these messages from another daemon.
-                let missed =
-                    Some(u32::try_from(*missed).unwrap_or(u32::MAX)).filter(|it| *it > 0 && self.told.is_none());
-                let notice = missed.map(|missed| Record::Gap { missed, topic: entry.topic().cloned() });
-                let is_numbered = self.told.is_some() && entry.standing == Standing::InOrder;
-                return Some(Events { notice, message: Some((Arc::clone(message), is_numbered)) });
-            }
-        };
-        let is_told =
-            self.last_gap.as_ref().is_some_and(|(topic, end)| position < *end && topic.as_ref() == entry.topic());
-        (!is_told).then(|| Events::gap(missed, entry.topic().cloned()))
+        if has_news && !self.selection.covered.is_empty() {
+            ledger.positions().add_implied(&mut self.selection.covered);
+        }
+        let cause = self.doubt(&cx.log, ledger, now).map(|doubt| doubt.cause);
+        if let Some(reporter) = &mut self.reporter {
+            reporter.review(Present { cause, is_counting: ledger.is_counting() }, now);
+        }
     }
 
-    pub(super) fn send(&mut self, mut events: Events, log_end: u64) -> Step {
-        self.told.iter_mut().for_each(|told| told.is_outdated = true);
-        if let (Some(Record::Gap { topic, .. }), None) = (&mut events.notice, &events.message) {
-            self.last_gap = Some((topic.clone(), log_end));
-            *topic = topic.take().or_else(|| self.only_topic());
+    /// Turns a follower into the subscription of an older client.
+    #[cfg(test)]
+    pub(super) fn stop_following(&mut self) {
+        self.reporter = None;
+    }
+}
+
+/// Reading the log.
+impl Cursor {
+    /// The next events, if they fit into `capacity` frames. It looks at no more entries than `lookups`, and subtracts
+    /// them.
+    pub(super) fn read(&mut self, cx: &Context, capacity: usize, lookups: &mut u32, now: Millis) -> Step {
+        let Some(ledger) = cx.ledger(self.tenant) else { return Step::Done };
+        let log = &cx.log;
+        self.try_to_begin(log, ledger);
+        if capacity == 0 {
+            return if self.needs_reading() { Step::Full } else { Step::Done };
+        }
+        loop {
+            self.give_up_unknown_origins(ledger, now);
+            if let Some(topic) = self.pending_gaps.pop() {
+                return self.send(Events::gap(0, topic), log.end());
+            }
+            self.go_live_at_end(log);
+            if let Some(progress) = self.take_progress(cx, ledger, now) {
+                return Step::Send(Events::progress(progress));
+            }
+            let step = match self.phase {
+                Phase::Waiting(_) => Some(Step::Waiting),
+                Phase::Live => Some(Step::Done),
+                Phase::Behind { .. } if self.next < log.start() => self.skip_evicted(log),
+                Phase::Behind { .. } => self.replay(log, capacity, lookups),
+            };
+            if let Some(step) = step {
+                return step;
+            }
+        }
+    }
+
+    /// Reports a gap if the subscription's counts name origins that this daemon should have heard of by now. The mesh
+    /// has forgotten them, and with them their messages.
+    fn give_up_unknown_origins(&mut self, ledger: &Ledger, now: Millis) {
+        let positions = ledger.positions();
+        if positions.has_unknown(&self.selection.covered) && positions.would_know_origins(self.began_at, now) {
+            positions.remove_unknown(&mut self.selection.covered);
+            self.add_gaps([None]);
+        }
+    }
+
+    fn go_live_at_end(&mut self, log: &Log) {
+        if !matches!(self.phase, Phase::Behind { .. }) || self.next < log.end() {
+            return;
+        }
+        self.phase = Phase::Live;
+        self.next_offer = log.end();
+        if let Some(reporter) = &mut self.reporter
+            && !reporter.was_told_current()
+        {
+            reporter.request_position();
+        }
+    }
+
+    /// Moves past the entries that the log has evicted. Returns None if reading goes on.
+    ///
+    /// A subscription that loses messages for the first time goes on with the oldest entry. One that is too slow would
+    /// only lose the next ones too, so it goes on with new entries.
+    fn skip_evicted(&mut self, log: &Log) -> Option<Step> {
+        let evicted = log.evicted_since(self.tenant, self.next).filter(|topic| is_wanted(&self.topics, *topic));
+        let gaps: Vec<Option<Topic>> = evicted.map(|topic| topic.cloned()).collect();
+        let Phase::Behind { unread, is_slow } = &mut self.phase else { return Some(Step::Done) };
+        if *is_slow && !gaps.is_empty() {
+            let missed = std::mem::take(unread);
+            self.next = log.end();
+            self.request_progress();
+            return Some(Step::Overflow(Events::gap(missed, self.only_topic())));
+        }
+        *is_slow |= !gaps.is_empty();
+        self.next = log.start();
+        self.add_gaps(gaps);
+        None
+    }
+
+    /// Reads up to the next entry that the subscription gets. Returns None at the end of the log.
+    fn replay(&mut self, log: &Log, capacity: usize, lookups: &mut u32) -> Option<Step> {
+        while let Some(entry) = log.at(self.next) {
+            let is_on_its_topics = entry.tenant == self.tenant && is_wanted(&self.topics, entry.topic());
+            let events = if is_on_its_topics { self.events(self.next, entry) } else { None };
+            let is_too_large = events.as_ref().is_some_and(|events| events.frame_count() > capacity);
+            if *lookups == 0 || is_too_large {
+                return Some(Step::Full);
+            }
+            *lookups -= 1;
+            self.next += 1;
+            if let Some(events) = events {
+                if let Phase::Behind { unread, .. } = &mut self.phase {
+                    *unread = unread.saturating_sub(events.message_count());
+                }
+                return Some(self.send(events, log.end()));
+            }
+        }
+        None
+    }
+
+    fn events(&self, position: u64, entry: &Entry) -> Option<Events> {
+        self.selection.events(position, entry, self.reporter.is_some())
+    }
+
+    /// Notes that the subscription is sent a message or a gap.
+    fn send(&mut self, mut events: Events, log_end: u64) -> Step {
+        if let Some(reporter) = &mut self.reporter {
+            reporter.handle_events();
+        }
+        if let Some(topic) = events.lone_gap_topic_mut() {
+            self.selection.last_gap = Some(SentGap { topic: topic.clone(), log_end });
+            if topic.is_none() {
+                *topic = self.only_topic();
+            }
         }
         Step::Send(events)
     }
 
-    pub(super) fn only_topic(&self) -> Option<Topic> {
-        if let [topic] = &self.topics[..] { topic.topic() } else { None }
+    /// The topic of a subscription that asks for exactly one.
+    fn only_topic(&self) -> Option<Topic> {
+        if let [filter] = &self.topics[..] { filter.topic() } else { None }
     }
 
-    /// Has gaps reported on these topics, or one for all if they are many.
-    pub(super) fn add_gaps(&mut self, topics: impl IntoIterator<Item = Option<Topic>>) {
-        self.gaps.extend(topics);
-        if self.gaps.len() > MAX_TOPICS || self.gaps.contains(&None) {
-            self.gaps = vec![None];
+    /// Has a gap reported on each of these topics, or one for all if they are many.
+    fn add_gaps(&mut self, topics: impl IntoIterator<Item = Option<Topic>>) {
+        self.pending_gaps.extend(topics);
+        if self.pending_gaps.len() > MAX_TOPICS || self.pending_gaps.contains(&None) {
+            self.pending_gaps = vec![None];
         }
     }
+}
 
-    pub(super) fn tell(&mut self, doubt: Option<(Cause, Millis)>, reached: Reached, now: Millis) -> Progress {
-        if let Some(told) = &mut self.told {
-            told.cause = doubt.map(|(cause, _)| cause);
-            if reached != Reached::Unchanged {
-                (told.is_counting, told.at, told.is_outdated) = (reached != Reached::Uncounted, now, false);
+/// Telling a follower its position and its doubt.
+impl Cursor {
+    /// Why the subscription is not current. None if it is.
+    fn doubt(&self, log: &Log, ledger: &Ledger, now: Millis) -> Option<DaemonDoubt> {
+        if let Some(doubt) = ledger.doubt() {
+            return Some(doubt);
+        }
+        if ledger.positions().has_unknown(&self.selection.covered) {
+            return Some(DaemonDoubt { cause: Cause::UnknownPosition, since: self.began_at });
+        }
+        let was_current = self.reporter.as_ref().is_some_and(ProgressReporter::was_told_current);
+        let is_behind = match self.phase {
+            Phase::Waiting(_) => true,
+            Phase::Behind { .. } => !was_current || log.lag_ms(self.next, now) > MAX_LAG_MS,
+            // The announcement that has made its origins known may also show that messages are lost.
+            Phase::Live => !was_current && ledger.needs_review(),
+        };
+        is_behind.then_some(DaemonDoubt { cause: Cause::Behind, since: now })
+    }
+
+    /// Takes what a follower must be told now.
+    fn take_progress(&mut self, cx: &Context, ledger: &Ledger, now: Millis) -> Option<Progress> {
+        let doubt = self.doubt(&cx.log, ledger, now);
+        let present = Present { cause: doubt.map(|doubt| doubt.cause), is_counting: ledger.is_counting() };
+        let has_read_log = matches!(self.phase, Phase::Live) && !self.must_filter_backlog(cx, ledger);
+        let report = self.reporter.as_mut()?.take_report(present, has_read_log)?;
+        let reached = match report {
+            Report::Position => {
+                let positions = ledger.positions();
+                let reached = positions.at_end_of_log(&self.selection.covered);
+                self.selection.covered.retain(|serial| positions.is_beyond_log(serial));
+                reached
             }
+            Report::NoCounts => Reached::Uncounted,
+            Report::Doubt => Reached::Unchanged,
+        };
+        Some(self.tell(doubt, reached, now))
+    }
+
+    /// Whether the subscription still skips by time, while old messages are on their way from a peer. It must not be
+    /// told counts yet, because those would end the skipping.
+    fn must_filter_backlog(&self, cx: &Context, ledger: &Ledger) -> bool {
+        if self.selection.since == Millis(0) {
+            return false;
         }
+        let is_offered = |origin| {
+            let connected = cx.links.exchanges(self.tenant).filter(|exchange| exchange.state() != SyncState::Down);
+            connected.filter_map(|exchange| exchange.claim(origin)).any(|count| count.have > ledger.logged(origin))
+        };
+        ledger.positions().backlog().iter().any(|serial| is_offered(serial.origin))
+    }
+
+    /// Makes a Progress record, and notes that it is sent.
+    fn tell(&mut self, doubt: Option<DaemonDoubt>, reached: Reached, now: Millis) -> Progress {
         if matches!(reached, Reached::Counts { .. }) {
-            self.since = Millis(0); // a position means the same to everybody who gets it
+            // A position must mean the same to everybody who gets it, so nothing beyond it may be skipped by time.
+            self.selection.since = Millis(0);
         }
-        let doubt = doubt.map(|(cause, since)| (cause, u32::try_from(now.since(since)).unwrap_or(u32::MAX)));
-        Progress { doubt, reached }
+        let progress = progress_record(doubt, reached, now);
+        if let Some(reporter) = &mut self.reporter {
+            reporter.handle_told(&progress, now);
+        }
+        progress
     }
 }

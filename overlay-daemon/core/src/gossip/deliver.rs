@@ -1,192 +1,251 @@
-//! When a message enters the log: after the one before it, or when that can't be waited for any longer.
+//! Subscriptions see the log, so the order in which entries enter it is the order that applications get. The
+//! [`Sequencer`] is the only way into the log. It holds a message back until its turn, releases the messages that
+//! waited for it, and tells the ledger what was logged and what was evicted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::context::Context;
 use super::ledger::Loss;
-use super::log::{Content, Entry, Standing};
-use super::message::Message;
-use super::order::{Held, Turn};
-use super::{Delivery, Engine, HISTORY_MS};
+use super::links::Route;
+use super::log::{Content, Delivery, Disposition, Entry};
+use super::message::{Message, saturating_u32};
+use super::order::{Held, ReorderBuffer, Turn};
+use super::version1_order::{Due, Version1Order};
+use super::waiting::must_wait;
 use crate::counts::Cause;
 use crate::identity::TenantId;
-use crate::time::Millis;
+use crate::time::{Deadline, Millis};
 
-/// How long a message waits for one that is known to be missing, after the last old message has arrived.
-const WAIT_MS: u64 = 10_000;
-/// How long it waits while old messages keep arriving.
-const MAX_WAIT_MS: u64 = 60_000;
-/// How often the messages that wait are looked at.
+/// How often the held messages are checked.
 const CHECK_MS: u64 = 100;
 
-impl Engine {
-    fn turn(&self, message: &Message, now: Millis) -> Turn {
-        self.order.turn(message, self.log.delivered_number(&message.envelope.previous), now)
+/// Puts messages and losses into the log, in order.
+#[derive(Debug, Default)]
+pub(super) struct Sequencer {
+    buffer: ReorderBuffer,
+    version1: Version1Order,
+    next_check: Deadline,
+    /// The new entries that local subscribers have not been offered yet.
+    deliveries: VecDeque<Delivery>,
+}
+
+impl Sequencer {
+    pub(super) fn buffer(&self) -> &ReorderBuffer {
+        &self.buffer
     }
 
-    /// Whether the message before this one may still come. Ending a wait too soon loses nothing silently: if that
-    /// message comes after all, subscriptions get a gap for it.
-    pub(super) fn must_wait(&self, Held { message, is_pushed, since, .. }: &Held, now: Millis) -> bool {
-        let Some(ledger) = self.ledger(message.tenant) else { return false };
-        let waited_ms = now.since(ledger.backlog_at().max(*since));
-        let is_overdue = waited_ms >= WAIT_MS || now.since(*since) >= MAX_WAIT_MS;
-        if is_overdue && !self.awaits_its_origin(message, *since, now) {
-            return false;
-        }
-        // The log evicts from its front, so new messages stay behind those from before the start.
-        if *is_pushed && ledger.is_starting() {
-            return true;
-        }
-        let Turn::Later { missed } = self.turn(message, now) else { return false };
-        let serial = message.label.serial;
-        if self.order.first_beside(message).is_some_and(|first| first.message.envelope.number < message.envelope.number)
-        {
-            return true;
-        }
-        if message.label.continues {
-            return ledger.have(serial.origin) + 1 < serial.number;
-        }
-        // Its publisher has changed daemons. If nothing is known of it, the last message may be long evicted, and after a
-        // loss it may be gone.
-        let is_unsure = ledger.doubt().is_some_and(|doubt| !matches!(doubt.cause, Cause::Behind | Cause::OlderPeer));
-        missed.is_some() && !self.order.follows_loss(message)
-            || is_unsure
-            || self.awaits_older()
-            || waited_ms < HISTORY_MS
+    pub(super) fn version1_mut(&mut self) -> &mut Version1Order {
+        &mut self.version1
     }
 
-    /// Whether a cut has come between a message and the earlier ones of the same origin. Unless its publisher has moved
-    /// since, that cut hides the later ones too, so waiting for it to heal delays nothing else.
-    fn awaits_its_origin(&self, message: &Message, since: Millis, now: Millis) -> bool {
-        let cut_at = self.ledger(message.tenant).and_then(|ledger| ledger.cut_at());
-        let origin = message.label.serial.origin;
-        message.label.continues
-            && cut_at.is_some_and(|at| now.since(at) < WAIT_MS)
-            && self.order.last_beside(message).is_some_and(|last| last.message.label.serial.origin == origin)
-            && now.since(since) < self.config.dedupe_window_ms
+    pub(super) fn poll_delivery(&mut self) -> Option<Delivery> {
+        self.deliveries.pop_front()
     }
 
-    pub(super) fn hold(&mut self, held: Held, entry: Entry, now: Millis) {
-        self.log.hold(held.message.id, entry);
-        self.order.hold(held);
-        self.timers.release.by(now.after(CHECK_MS));
+    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+        [self.next_check.get(), self.version1.poll_timeout()].into_iter().flatten().min()
     }
 
-    /// Delivers the messages that need not wait any longer, the oldest first.
-    pub(super) fn release_due(&mut self, now: Millis) {
-        let mut due: Vec<Held> = self.order.firsts().filter(|held| !self.must_wait(held, now)).cloned().collect();
-        due.sort_by_key(|held| held.message.published_at);
-        for held in due {
-            let mut next = Some(held);
-            while let Some(Held { message, .. }) = next {
-                self.release(&message, now);
-                next = self.order.first_beside(&message).filter(|held| !self.must_wait(held, now)).cloned();
+    /// Checks the held messages, if that is due.
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Millis) {
+        if self.next_check.take_due(now) {
+            self.release_due(cx, now);
+        }
+    }
+
+    /// The bytes of the held messages, and of what is remembered about their order.
+    pub(super) fn memory(&self) -> u64 {
+        self.buffer.memory() + self.version1.bytes()
+    }
+
+    /// Holds a message back until its turn.
+    pub(super) fn hold(&mut self, cx: &mut Context, held: Held, entry: Entry, now: Millis) {
+        cx.log.hold(held.message.id, entry);
+        self.buffer.hold(held);
+        self.next_check.by(now.after(CHECK_MS));
+    }
+
+    /// Delivers the held messages that need not wait any longer, the oldest first.
+    pub(super) fn release_due(&mut self, cx: &mut Context, now: Millis) {
+        let firsts = self.buffer.first_held_of_each_flow();
+        let due = oldest_first(firsts.filter(|held| !must_wait(cx, &self.buffer, held, now)));
+        for message in due {
+            self.release(cx, &message, now);
+            while let Some(next) = self.buffer.first_held_in_flow_of(&message)
+                && !must_wait(cx, &self.buffer, next, now)
+            {
+                let next = Arc::clone(&next.message);
+                self.release(cx, &next, now);
             }
         }
-        if self.order.firsts().next().is_some() {
-            self.timers.release.by(now.after(CHECK_MS));
+        if !self.buffer.is_empty() {
+            self.next_check.by(now.after(CHECK_MS));
         }
     }
 
-    /// Delivers what was fetched at the start, and waits for messages that no peer has any more. Otherwise first
-    /// positions would lie before it.
-    pub(super) fn release_history(&mut self, tenant: TenantId, now: Millis) {
-        let doubt = self.ledger(tenant).and_then(|ledger| ledger.doubt());
+    /// At the end of the start, delivers the fetched messages that wait for ones which no peer has any more. Otherwise
+    /// the first positions of subscriptions would lie before these old messages.
+    pub(super) fn release_history(&mut self, cx: &mut Context, tenant: TenantId, now: Millis) {
+        let doubt = cx.ledger(tenant).and_then(|ledger| ledger.doubt());
         if doubt.is_some_and(|doubt| doubt.cause != Cause::Behind) {
+            // A daemon that is out of reach may have the missing messages.
             return;
         }
-        let is_history = |held: &&Held| held.message.tenant == tenant && !held.is_pushed;
+        let is_history =
+            |held: &&Held| held.message.tenant == tenant && held.route != Route::Pushed && held.message.is_old(now);
         loop {
-            let firsts = self.order.firsts().filter(is_history).map(|held| Arc::clone(&held.message));
-            let mut due: Vec<_> = firsts.filter(|message| now.since(message.published_at) >= HISTORY_MS).collect();
+            let due = oldest_first(self.buffer.first_held_of_each_flow().filter(is_history));
             if due.is_empty() {
                 return;
             }
-            due.sort_by_key(|message| message.published_at);
-            due.iter().for_each(|message| self.release(message, now));
-        }
-    }
-
-    /// Delivers the earlier messages of a publisher and topic that wait.
-    pub(super) fn release_before(&mut self, message: &Message, now: Millis) {
-        while let Some(first) = self.order.first_beside(message).map(|first| Arc::clone(&first.message))
-            && first.envelope.number < message.envelope.number
-        {
-            self.release(&first, now);
-        }
-    }
-
-    fn release(&mut self, message: &Message, now: Millis) {
-        self.order.release(message);
-        if let Some(entry) = self.log.take_held(&message.id) {
-            self.deliver_in_sequence(entry, now);
-        }
-    }
-
-    /// Logs a message, and those that waited for it.
-    pub(super) fn deliver(&mut self, entry: Entry, now: Millis) {
-        let mut first = Some(entry);
-        let mut next = VecDeque::new();
-        while let Some(mut entry) = first.take().or_else(|| next.pop_front()) {
-            let Content::Message(message, missed) = &mut entry.content else { continue };
-            match self.turn(message, now) {
-                Turn::Late => entry.standing = Standing::Late,
-                turn => {
-                    *missed = if let Turn::Later { missed } = turn { missed.unwrap_or(0) } else { 0 };
-                    self.order.handle_delivery(message, now);
-                }
+            for message in due {
+                self.release(cx, &message, now);
             }
-            for successor in self.order.successors(message) {
-                self.order.release(&successor);
-                next.extend(self.log.take_held(&successor.id));
-            }
-            self.append(entry, now);
         }
     }
 
-    /// Logs the losses that a ledger has found.
-    pub(super) fn log_losses(&mut self, tenant: TenantId, now: Millis) {
-        let Some(ledger) = self.tenants.get_mut(&tenant).map(|tenant| &mut tenant.ledger) else { return };
-        // Among older daemons, the same messages may have come with other numbers.
-        let standing = if ledger.is_counting() { Standing::Ahead } else { Standing::Hidden };
+    /// Delivers the held messages that come before this one in its flow.
+    pub(super) fn release_before(&mut self, cx: &mut Context, message: &Message, now: Millis) {
+        while let Some(earlier) = self.buffer.first_held_before(message) {
+            let earlier = Arc::clone(&earlier.message);
+            self.release(cx, &earlier, now);
+        }
+    }
+
+    fn release(&mut self, cx: &mut Context, message: &Message, now: Millis) {
+        self.buffer.release(message);
+        if let Some(entry) = cx.log.take_held(&message.id) {
+            self.deliver(cx, entry, now);
+        }
+    }
+
+    /// Delivers a message that need not wait for its publisher's previous one. A message of version 1 may still have to
+    /// wait for an earlier one of its daemon.
+    pub(super) fn deliver(&mut self, cx: &mut Context, entry: Entry, now: Millis) {
+        let Some(message) = entry.message() else { return };
+        let is_held = self.version1.hold(message, now);
+        if is_held {
+            cx.log.hold(message.id, entry);
+            self.release_version1(cx, now);
+        } else {
+            self.log_with_successors(cx, entry, now);
+        }
+    }
+
+    /// Delivers the messages of version 1 whose turn it is.
+    pub(super) fn release_version1(&mut self, cx: &mut Context, now: Millis) {
+        for Due { message, missed } in self.version1.take_due(now) {
+            if missed > 0 {
+                // The topics of the missing messages are unknown, so the gap is reported on the topic of this one.
+                let loss = Loss {
+                    topic: Some(message.envelope.topic.clone()),
+                    missed: saturating_u32(missed),
+                    published_at: message.published_at,
+                    serial: None,
+                };
+                self.append(cx, Entry::new(message.tenant, Content::Loss(loss), Disposition::Ahead), now);
+            }
+            if let Some(entry) = cx.log.take_held(&message.id) {
+                self.log_with_successors(cx, entry, now);
+            }
+        }
+    }
+
+    /// Logs a message, and then the messages that waited for it.
+    fn log_with_successors(&mut self, cx: &mut Context, first: Entry, now: Millis) {
+        let mut released = VecDeque::new();
+        self.log_message(cx, first, &mut released, now);
+        while let Some(entry) = released.pop_front() {
+            self.log_message(cx, entry, &mut released, now);
+        }
+    }
+
+    /// Logs a message, and adds the messages that waited for it to `released`.
+    fn log_message(&mut self, cx: &mut Context, mut entry: Entry, released: &mut VecDeque<Entry>, now: Millis) {
+        let Content::Message { message, missed } = &mut entry.content else { return };
+        let turn = self.buffer.turn(message, &cx.log, now);
+        if let Turn::AfterMissing(count) = turn {
+            *missed = count;
+        }
+        if turn == Turn::Late {
+            entry.disposition = Disposition::Late;
+        } else {
+            self.buffer.handle_delivery(message, now);
+        }
+        for successor in self.buffer.successors(message) {
+            self.buffer.release(&successor);
+            if let Some(held) = cx.log.take_held(&successor.id) {
+                released.push_back(held);
+            }
+        }
+        self.append(cx, entry, now);
+    }
+
+    /// Logs the losses that a tenant's ledger has found.
+    pub(super) fn log_losses(&mut self, cx: &mut Context, tenant: TenantId, now: Millis) {
+        let Some(ledger) = cx.ledgers.get_mut(&tenant) else { return };
+        // In a mesh with older daemons, the same messages may have come under other numbers.
+        let disposition = if ledger.is_counting() { Disposition::Ahead } else { Disposition::Hidden };
         for loss in ledger.take_losses() {
-            self.order.handle_loss(now);
-            self.append(Entry::new(tenant, Content::Loss(loss), standing), now);
+            self.buffer.handle_loss(now);
+            self.append(cx, Entry::new(tenant, Content::Loss(loss), disposition), now);
         }
     }
 
-    /// Adds an entry to the log, and evicts what doesn't fit then.
-    pub(super) fn append(&mut self, mut entry: Entry, now: Millis) {
-        let Some(ledger) = self.tenants.get_mut(&entry.tenant).map(|tenant| &mut tenant.ledger) else { return };
-        let position = self.log.end();
+    /// Adds an entry to the log without regard to its turn, and evicts what doesn't fit then.
+    pub(super) fn append(&mut self, cx: &mut Context, mut entry: Entry, now: Millis) {
+        let Some(ledger) = cx.ledgers.get_mut(&entry.tenant) else { return };
+        let position = cx.log.end();
         if let Some(message) = entry.message() {
-            let is_in_order = ledger.handle_logged(message.label.serial, message, position);
-            entry.aliases.iter().for_each(|alias| _ = ledger.handle_logged(*alias, message, position));
-            if is_in_order && entry.standing == Standing::Ahead {
-                entry.standing = Standing::InOrder;
+            let serial = message.label.serial;
+            ledger.handle_logged(serial, message, position);
+            let is_in_order = ledger.logged(serial.origin) >= serial.number;
+            for alias in &entry.aliases {
+                ledger.handle_logged(*alias, message, position);
+            }
+            if is_in_order && entry.disposition == Disposition::Ahead {
+                entry.disposition = Disposition::InOrder;
             }
         }
-        let lost = match (&entry.content, entry.standing) {
-            (Content::Loss(Loss { missed, .. }), Standing::Ahead) => u64::from(*missed).max(1),
-            (_, standing) => u64::from(standing == Standing::Late),
-        };
-        self.stats.lost += if entry.published_at() >= self.started_at { lost } else { 0 };
-        // What is fetched after a start is not kept for longer than its peers keep it.
+        if entry.published_at() >= cx.started_at {
+            cx.stats.lost += lost_messages(&entry);
+        }
+        // What is fetched after a start is kept no longer than the peers keep it.
         let kept_since = if ledger.is_starting() { entry.published_at() } else { now };
         self.deliveries.push_back(Delivery { position, entry: entry.clone() });
-        self.log.append(entry, kept_since, now);
-        self.evict(now);
+        cx.log.append(entry, kept_since, now);
+        evict(cx, now);
     }
+}
 
-    pub(super) fn evict(&mut self, now: Millis) {
-        while let Some(entry) = self.log.evict(now) {
-            let (Some(message), Some(tenant)) = (entry.message(), self.tenants.get_mut(&entry.tenant)) else {
-                continue;
-            };
-            let counted = entry.serials().filter(|serial| tenant.ledger.handle_evicted(*serial, message)).count();
-            if counted == 0 && entry.standing != Standing::Hidden {
-                self.log.forget(&message.id); // no summary has it, so whoever has missed it must still be told
-            }
+fn oldest_first<'a>(held: impl Iterator<Item = &'a Held>) -> Vec<Arc<Message>> {
+    let mut messages: Vec<Arc<Message>> = held.map(|held| Arc::clone(&held.message)).collect();
+    messages.sort_by_key(|message| message.published_at);
+    messages
+}
+
+/// How many lost messages an entry stands for, at least.
+fn lost_messages(entry: &Entry) -> u64 {
+    match (&entry.content, entry.disposition) {
+        (Content::Loss(loss), Disposition::Ahead) => u64::from(loss.missed).max(1),
+        (_, Disposition::Late) => 1,
+        _ => 0,
+    }
+}
+
+/// Evicts the entries that are beyond the limits of the log, and tells the ledgers.
+pub(super) fn evict(cx: &mut Context, now: Millis) {
+    while let Some(entry) = cx.log.evict(now) {
+        let Some(message) = entry.message() else { continue };
+        let Some(ledger) = cx.ledgers.get_mut(&entry.tenant) else { continue };
+        let mut stays_counted = false;
+        for serial in entry.serials() {
+            stays_counted |= ledger.handle_evicted(serial, message);
+        }
+        if !stays_counted && !entry.is_hidden() {
+            // No summary has it. If it comes again it must count as new, so that whoever has missed it still gets it.
+            cx.log.forget(&message.id);
         }
     }
 }

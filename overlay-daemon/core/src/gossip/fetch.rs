@@ -1,217 +1,259 @@
-//! The one way to catch up: after a start, a partition or a lost push, a daemon asks a peer for the numbers that this
-//! peer has and it lacks. Each link has one request at a time.
+//! After a start, a partition or a lost push, a peer has numbers that this daemon lacks. There is one way to catch up
+//! in all three cases: the daemon sends that peer a Want with the ranges of those numbers.
+//!
+//! For example, a peer announces A = 9, and this daemon has A up to 5, and also A8. It first waits for a round trip,
+//! because a push may be under way. Then it asks for 6 to 7, and for 9.
+//!
+//! Each link has one request at a time, and each origin is asked for on one link at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::assembly::{Head, Route, STALL_MS};
-use super::exchange::{MAX_FAILURES, Request};
-use super::ledger::Sequence;
-use super::link_id::LinkId;
-use super::links::{exchange_mut, exchanges};
-use super::{CONTROL, Engine, LinkOutboxes};
+use super::context::Context;
+use super::ledger::{Ledger, Sequence};
+use super::links::{CountingPeer, LinkId, Links, STALL_MS};
+use super::outboxes::LinkOutboxes;
 use crate::counts::Serial;
 use crate::identity::{Incarnation, TenantId};
-use crate::record::{MAX_RANGES, Page, PageEntry, Range, Record, Trace};
-use crate::status::Reason;
-use crate::time::Millis;
+use crate::record::{MAX_RANGES, Range, Record};
+use crate::time::{Deadline, Millis};
 
-/// The numbers up to `last` that a sequence lacks, and that are not `coming`.
-fn holes(origin: Incarnation, sequence: &Sequence, coming: &BTreeSet<Serial>, last: u64) -> Vec<Range> {
-    let coming = coming.iter().filter(|serial| serial.origin == origin).map(|serial| serial.number);
-    let ahead = sequence.ahead().map(|(number, _)| number).take_while(|number| *number <= last);
-    let known: BTreeSet<u64> = ahead.chain(coming.filter(|number| *number <= last)).chain([last + 1]).collect();
-    let mut after = sequence.have();
-    let hole = |known: u64| {
-        let range = Range { origin, after, last: known.saturating_sub(1) };
-        after = after.max(known);
-        (range.after < range.last).then_some(range)
-    };
-    known.into_iter().filter_map(hole).take(MAX_RANGES).collect()
+/// The ranges that are about to be asked for, by link.
+type Wants = BTreeMap<LinkId, Vec<Range>>;
+
+/// A count that a peer has and this daemon lacks.
+#[derive(Clone, Copy, Debug)]
+struct Missing {
+    number: u64,
+    /// When to ask for it, unless it has come by then.
+    due_at: Millis,
 }
 
-impl Engine {
-    /// The highest count of an origin that any peer has.
-    pub(super) fn offered(&self, tenant: TenantId, origin: Incarnation) -> u64 {
-        let offers = exchanges(&self.links, tenant).filter_map(|(.., exchange)| exchange.offer(origin));
-        offers.map(|count| count.have).max().unwrap_or(0)
+/// What is missing of one tenant.
+#[derive(Debug, Default)]
+struct Schedule {
+    missing: BTreeMap<Incarnation, Missing>,
+    next_check: Deadline,
+}
+
+impl Schedule {
+    /// Notes a missing count. An earlier one of the same origin keeps its place, or a busy origin would never be due.
+    fn add(&mut self, Serial { origin, number }: Serial, due_at: Millis) {
+        self.missing.entry(origin).or_insert(Missing { number, due_at });
+        self.next_check.by(due_at);
     }
 
-    /// Asks for what is due.
-    pub(super) fn fetch(&mut self, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) {
-        self.end_overdue_requests(tenant, now);
-        let due = self.update_lagging(tenant, now);
-        let Some(ledger) = self.ledger(tenant) else { return };
-        let requests = exchanges(&self.links, tenant).filter_map(|(.., exchange)| exchange.request.as_ref());
-        let asked: BTreeSet<Incarnation> = requests.flat_map(|request| request.origins.clone()).collect();
-        let assembling = self.links.values().flat_map(|link| link.assemblies.advancing(now));
-        let coming = assembling.filter(|it| it.tenant == tenant).filter_map(|it| Some(it.label?.serial)).collect();
-        let mut wants: BTreeMap<LinkId, Vec<Range>> = BTreeMap::new();
-        // A daemon that starts reads from one peer at a time, so that its log is in the order of age.
-        let may_ask = |origin| if ledger.is_starting() { asked.is_empty() } else { !asked.contains(&origin) };
-        for Serial { origin, number } in due.iter().copied().filter(|serial| may_ask(serial.origin)) {
-            if let (Some((link, have)), Some(own)) = (self.choose(tenant, origin, &wants, now), ledger.sequence(origin))
-            {
-                wants.entry(link).or_default().extend(holes(origin, own, &coming, have.min(number)));
-            }
-        }
-        for link in self.link_ids() {
-            self.ask(link, tenant, wants.remove(&link).unwrap_or_default(), now, out);
-        }
-        let deadlines = exchanges(&self.links, tenant).filter_map(|(.., exchange)| match &exchange.request {
-            Some(request) => Some(request.deadline),
-            None => Some(exchange.resting_until).filter(|until| *until > now),
-        });
-        if let Some(at) = deadlines.chain((!due.is_empty()).then(|| now.after(STALL_MS))).min() {
-            self.tenants.entry(tenant).and_modify(|tenant| tenant.lagging.check.by(at));
-        }
-    }
-
-    fn end_overdue_requests(&mut self, tenant: TenantId, now: Millis) {
-        for link in self.links.values_mut() {
-            let Some(exchange) = link.exchanges.get_mut(&tenant) else { continue };
-            if let Some(request) = exchange.request.as_mut().filter(|request| request.deadline <= now) {
-                request.is_fruitful = false;
-                exchange.end_request(link.round_trip.timeout_ms(), now);
-            }
-        }
-    }
-
-    /// Drops the origins that have caught up. Returns those that are due, each with the number to reach.
-    fn update_lagging(&mut self, id: TenantId, now: Millis) -> Vec<Serial> {
-        let before = self.tenants.get_mut(&id).map(|tenant| std::mem::take(&mut tenant.lagging)).unwrap_or_default();
-        let grace_ms = self.links.values().map(|link| link.round_trip.timeout_ms()).min().unwrap_or(0);
+    /// Drops the counts that have been reached, and returns those that are due.
+    fn update(&mut self, tenant: TenantId, ledger: &Ledger, links: &mut Links, now: Millis) -> Vec<Serial> {
+        let push_ms = links.values().map(|link| link.round_trip.timeout_ms()).min().unwrap_or(0);
         let mut due = Vec::new();
-        for (origin, (number, due_at)) in before.origins {
-            let offered = self.offered(id, origin);
-            let Some(tenant) = self.tenants.get_mut(&id) else { continue };
-            let Some(own) = tenant.ledger.sequence(origin) else { continue };
-            if own.have() >= number.min(offered) {
-                let exchanges = self.links.values_mut().filter_map(|link| link.exchanges.get_mut(&id));
-                exchanges.for_each(|exchange| exchange.compare(origin, own));
+        for (origin, missing) in std::mem::take(&mut self.missing) {
+            let Some(own) = ledger.sequence(origin) else { continue };
+            let offered = links.highest_offer(tenant, origin);
+            let count = Serial { origin, number: missing.number };
+            if own.have() >= missing.number.min(offered) {
+                links.compare_checksums(tenant, origin, own);
                 if offered > own.have() {
-                    tenant.lagging.add(origin, offered, now.after(grace_ms));
+                    self.add(Serial { origin, number: offered }, now.after(push_ms));
                 }
-            } else if now < due_at {
-                tenant.lagging.add(origin, number, due_at);
+            } else if now < missing.due_at {
+                self.add(count, missing.due_at);
             } else {
-                tenant.lagging.origins.insert(origin, (number, due_at));
-                due.push(Serial { origin, number });
+                self.missing.insert(origin, missing);
+                due.push(count);
             }
         }
         due
     }
+}
 
-    /// Whom to ask for an origin, and how much it has. A link that has evicted the next number is asked only if all
-    /// have.
-    fn choose(
-        &self,
-        tenant: TenantId,
-        origin: Incarnation,
-        wants: &BTreeMap<LinkId, Vec<Range>>,
-        now: Millis,
-    ) -> Option<(LinkId, u64)> {
-        let ledger = self.ledger(tenant)?;
-        let have = ledger.have(origin);
-        let is_starting = ledger.is_starting();
-        let offers = || {
-            exchanges(&self.links, tenant).filter_map(move |(link, _, exchange)| {
-                let count = exchange.offer(origin).filter(|count| count.have > have)?;
-                let skipped = if is_starting { 0 } else { count.base.saturating_sub(have) };
-                Some(((exchange.is_failing(), skipped), link, exchange, count.have))
-            })
-        };
-        let best = offers().map(|(quality, ..)| quality).min()?;
-        let may_ask = |link| !is_starting || wants.is_empty() || wants.contains_key(&link);
-        let free =
-            offers().filter(|(quality, link, exchange, _)| *quality == best && exchange.is_free(now) && may_ask(*link));
-        let chosen = free.min_by_key(|(_, link, exchange, _)| (exchange.failures, !wants.contains_key(link)));
-        chosen.map(|(_, link, _, have)| (link, have))
+/// Decides when to ask for missing messages, and whom.
+#[derive(Debug)]
+pub(super) struct Fetcher {
+    schedules: BTreeMap<TenantId, Schedule>,
+}
+
+impl Fetcher {
+    pub(super) fn new(tenants: &[TenantId]) -> Self {
+        Self { schedules: tenants.iter().map(|tenant| (*tenant, Schedule::default())).collect() }
     }
 
-    fn ask(&mut self, id: LinkId, tenant: TenantId, mut ranges: Vec<Range>, now: Millis, out: &mut impl LinkOutboxes) {
-        let Some(link) = self.links.get_mut(&id) else { return };
-        let Some(exchange) = link.exchanges.get_mut(&tenant).filter(|exchange| exchange.is_free(now)) else { return };
-        ranges.extend(std::mem::take(&mut exchange.suspects).into_values());
-        ranges.truncate(MAX_RANGES);
-        let mut origins: Vec<Incarnation> = ranges.iter().map(|range| range.origin).collect();
-        origins.dedup();
-        if !ranges.is_empty() && out.send(id, tenant, CONTROL, Record::Want(ranges).encode()) {
-            let deadline = now.after(link.round_trip.page_timeout_ms() << exchange.failures.min(MAX_FAILURES));
-            exchange.request = Some(Request { origins, asked_at: Some(now), deadline, is_fruitful: false });
-            self.stats.tx += 1;
-            self.stats.grafts += 1;
-            self.announcements.handle_disturbance(now);
+    /// A peer has a count that this daemon lacks. It is asked for at `due_at`, unless it has come by then.
+    pub(super) fn add_missing(&mut self, tenant: TenantId, count: Serial, due_at: Millis) {
+        if let Some(schedule) = self.schedules.get_mut(&tenant) {
+            schedule.add(count, due_at);
         }
     }
 
-    /// A link sent a part of an answer.
-    pub(super) fn handle_page(
-        &mut self,
-        (link, tenant): (LinkId, TenantId),
-        page: Page,
-        now: Millis,
-        out: &mut impl LinkOutboxes,
-    ) -> Result<(), Reason> {
-        // What follows an eviction that is not accepted would be delivered before the messages that another link has.
-        let mut refused = BTreeSet::new();
-        let mut is_fruitful = false;
-        let mut result = Ok(());
-        for entry in page.entries {
-            match entry {
-                PageEntry::Message { label, .. } if refused.contains(&label.serial.origin) => {}
-                PageEntry::Message { label, age_ms, record } => {
-                    let published_at = now.before(age_ms.into());
-                    let head = Head { link, tenant, label: Some(label), route: Route::Fetched, published_at };
-                    let decoded = Record::decode(record.clone()).ok_or(Reason::Protocol);
-                    let handled = decoded.and_then(|decoded| self.handle_head(head, (decoded, record), now, out));
-                    is_fruitful |= handled.is_ok();
-                    result = result.and(handled);
-                }
-                PageEntry::Lost(origin, trace) => {
-                    self.tenants.entry(tenant).and_modify(|tenant| tenant.ledger.handle_lost(origin, trace, now));
-                    is_fruitful = true;
-                }
-                PageEntry::Evicted(base, traces) => match self.handle_evicted((link, tenant), base, &traces, now) {
-                    true => is_fruitful = true,
-                    false => _ = refused.insert(base.origin),
-                },
-            }
-            self.log_losses(tenant, now);
-        }
-        self.advance_request((link, tenant), is_fruitful, page.is_last, now);
-        self.handle_changes(tenant, now);
-        result
+    /// The origins of which a peer had more when that was last checked.
+    pub(super) fn missing_origins(&self, tenant: TenantId) -> impl Iterator<Item = Incarnation> {
+        self.schedules.get(&tenant).into_iter().flat_map(|schedule| schedule.missing.keys().copied())
     }
 
-    /// A link has evicted the numbers up to `base`. False if they are not given up, since another link may have some.
-    fn handle_evicted(&mut self, (link, id): (LinkId, TenantId), base: Serial, traces: &[Trace], now: Millis) -> bool {
-        let claim = exchange_mut(&mut self.links, link, id).and_then(|exchange| exchange.claims.get_mut(&base.origin));
-        let (Some(claim), Some(tenant)) = (claim, self.tenants.get_mut(&id)) else { return false };
-        claim.count.base = base.number;
-        // Beyond the count that it has told, there may be retirements that it has not.
-        let is_told = base.number <= claim.count.have && base.origin != self.daemon;
-        let have = tenant.ledger.have(base.origin);
-        let mut others = exchanges(&self.links, id).filter(|(.., exchange)| !exchange.is_failing());
-        let is_offered =
-            others.any(|(.., it)| it.offer(base.origin).is_some_and(|it| it.base <= have && have < it.have));
-        if base.number > have && is_told && (!is_offered || tenant.ledger.is_starting()) {
-            tenant.ledger.skip(base, traces, now);
+    /// Has a tenant checked for something to ask for, at the time `at` or sooner.
+    pub(super) fn check_by(&mut self, tenant: TenantId, at: Millis) {
+        if let Some(schedule) = self.schedules.get_mut(&tenant) {
+            schedule.next_check.by(at);
         }
-        tenant.ledger.have(base.origin) >= base.number
     }
 
-    fn advance_request(&mut self, (link, tenant): (LinkId, TenantId), is_fruitful: bool, is_last: bool, now: Millis) {
-        let Some(link) = self.links.get_mut(&link) else { return };
-        let Some(exchange) = link.exchanges.get_mut(&tenant) else { return };
-        if let Some(request) = &mut exchange.request {
-            request.asked_at.take().into_iter().for_each(|at| link.round_trip.update(now.since(at)));
-            if is_fruitful {
-                (request.is_fruitful, request.deadline) = (true, now.after(link.round_trip.page_timeout_ms()));
+    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+        self.schedules.values().filter_map(|schedule| schedule.next_check.get()).min()
+    }
+
+    /// Asks for what is due.
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Millis, out: &mut impl LinkOutboxes) {
+        for (tenant, schedule) in &mut self.schedules {
+            if schedule.next_check.take_due(now) {
+                fetch(cx, *tenant, schedule, now, out);
             }
         }
-        if is_last {
-            exchange.end_request(link.round_trip.timeout_ms(), now);
-            self.tenants.entry(tenant).and_modify(|tenant| tenant.lagging.check.by(now));
+    }
+}
+
+fn fetch(cx: &mut Context, tenant: TenantId, schedule: &mut Schedule, now: Millis, out: &mut impl LinkOutboxes) {
+    let Some(ledger) = cx.ledgers.get(&tenant) else { return };
+    for link in cx.links.values_mut() {
+        if let Some(exchange) = link.exchanges.get_mut(&tenant) {
+            exchange.expire_request(&link.round_trip, now);
         }
     }
+    let due = schedule.update(tenant, ledger, &mut cx.links, now);
+    let mut wants = plan_wants(tenant, ledger, &cx.links, &due, now);
+    for link in cx.links.ids().iter() {
+        let ranges = wants.remove(&link).unwrap_or_default();
+        ask(cx, link, tenant, ranges, now, out);
+    }
+
+    for deadline in cx.links.exchanges(tenant).filter_map(|exchange| exchange.next_deadline(now)) {
+        schedule.next_check.by(deadline);
+    }
+    if !due.is_empty() {
+        // A message that was left out because its chunks are coming may stall.
+        schedule.next_check.by(now.after(STALL_MS));
+    }
+}
+
+/// Distributes the counts that are due among the peers.
+fn plan_wants(tenant: TenantId, ledger: &Ledger, links: &Links, due: &[Serial], now: Millis) -> Wants {
+    let requested: BTreeSet<Incarnation> =
+        links.exchanges(tenant).flat_map(|exchange| exchange.requested_origins()).copied().collect();
+    let mut wants = Wants::new();
+    // A daemon that starts reads from one peer at a time, so that its log is in the order of age.
+    if ledger.is_starting() && !requested.is_empty() {
+        return wants;
+    }
+    let arrivals = links.arriving(now).filter(|arrival| arrival.tenant == tenant);
+    let arriving: Vec<Serial> = arrivals.filter_map(|arrival| arrival.label).map(|label| label.serial).collect();
+    for &Serial { origin, number } in due {
+        if requested.contains(&origin) {
+            continue;
+        }
+        let Some(own) = ledger.sequence(origin) else { continue };
+        let Some(offer) = choose_offer(tenant, ledger, links, origin, &wants, now) else { continue };
+        let last = Serial { origin, number: number.min(offer.have) };
+        wants.entry(offer.peer.id).or_default().extend(holes(own, &arriving, last));
+    }
+    wants
+}
+
+/// A peer that has more of an origin than this daemon.
+#[derive(Clone, Copy, Debug)]
+struct Offer<'a> {
+    peer: CountingPeer<'a>,
+    have: u64,
+    drawbacks: Drawbacks,
+}
+
+/// What speaks against an offer. Less is better, and the first field weighs most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Drawbacks {
+    is_failing: bool,
+    /// How many of the missing numbers the peer has evicted.
+    evicted: u64,
+}
+
+/// Chooses the peer to ask for an origin. None if the best ones are busy: to wait for them is better than to lose what
+/// a worse one has evicted.
+fn choose_offer<'a>(
+    tenant: TenantId,
+    ledger: &Ledger,
+    links: &'a Links,
+    origin: Incarnation,
+    wants: &Wants,
+    now: Millis,
+) -> Option<Offer<'a>> {
+    let own_have = ledger.have(origin);
+    let mut offers = Vec::new();
+    for peer in links.counting(tenant) {
+        let Some(count) = peer.exchange.offer(origin) else { continue };
+        if count.have > own_have {
+            // During the start, every peer has evicted old messages, and nobody misses those.
+            let evicted = if ledger.is_starting() { 0 } else { count.base.saturating_sub(own_have) };
+            let drawbacks = Drawbacks { is_failing: peer.exchange.is_failing(), evicted };
+            offers.push(Offer { peer, have: count.have, drawbacks });
+        }
+    }
+    let fewest_drawbacks = offers.iter().map(|offer| offer.drawbacks).min()?;
+    offers.retain(|offer| offer.drawbacks == fewest_drawbacks && offer.peer.exchange.can_be_asked(now));
+    if ledger.is_starting() && !wants.is_empty() {
+        offers.retain(|offer| wants.contains_key(&offer.peer.id));
+    }
+    offers.into_iter().min_by_key(|offer| {
+        let needs_another_request = !wants.contains_key(&offer.peer.id);
+        (offer.peer.exchange.failures(), needs_another_request)
+    })
+}
+
+/// The ranges up to `last` that a sequence lacks, without the messages that are `arriving`.
+fn holes(sequence: &Sequence, arriving: &[Serial], last: Serial) -> Vec<Range> {
+    let origin = last.origin;
+    let ahead = sequence.ahead().map(|(number, _)| number).take_while(|number| *number <= last.number);
+    let arriving = arriving.iter().filter(|serial| serial.origin == origin && serial.number <= last.number);
+    // Each of these numbers ends a hole, if there is one before it.
+    let mut ends: BTreeSet<u64> = ahead.chain(arriving.map(|serial| serial.number)).collect();
+    ends.insert(last.number + 1);
+
+    let mut holes = Vec::new();
+    let mut after = sequence.have();
+    for end in ends {
+        if after + 1 < end && holes.len() < MAX_RANGES {
+            holes.push(Range { origin, after, last: end - 1 });
+        }
+        after = after.max(end);
+    }
+    holes
+}
+
+/// Asks a link for `ranges`, and for the ranges whose checksums differ.
+fn ask(
+    cx: &mut Context,
+    id: LinkId,
+    tenant: TenantId,
+    mut ranges: Vec<Range>,
+    now: Millis,
+    out: &mut impl LinkOutboxes,
+) {
+    let Some(exchange) = cx.links.exchange_mut(id, tenant) else { return };
+    if !exchange.can_be_asked(now) {
+        return;
+    }
+    ranges.extend(exchange.take_mismatches());
+    ranges.truncate(MAX_RANGES);
+    if ranges.is_empty() {
+        return;
+    }
+    let mut origins: Vec<Incarnation> = ranges.iter().map(|range| range.origin).collect();
+    origins.dedup();
+
+    let is_sent = cx.send_control(id, tenant, &Record::Want(ranges), out);
+    if !is_sent {
+        return;
+    }
+    if let Some(link) = cx.links.get_mut(id)
+        && let Some(exchange) = link.exchanges.get_mut(&tenant)
+    {
+        exchange.begin_request(origins, &link.round_trip, now);
+    }
+    cx.stats.grafts += 1;
+    cx.announcements.handle_disturbance(now);
 }

@@ -1,14 +1,15 @@
-//! The log: what this daemon delivers, in one order. Subscriptions read it, and its ids tell a new message from a
-//! duplicate. It is bounded in age, count and bytes; the oldest entries are evicted first.
+//! Subscriptions read at their own pace, peers ask for messages that they have missed, and duplicates must be
+//! recognised. The log serves all three: it holds what this daemon has delivered, in one order, and remembers the ids
+//! for longer than the messages. It is bounded in age, count and bytes, and evicts its oldest entries first.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque, hash_map};
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
 use super::ledger::Loss;
 use super::message::{ENTRY_BYTES, Message};
-use super::summary::{Mark, Summary};
+use super::summary::{Newest, Summary};
 use crate::config::Gossip;
 use crate::counts::Serial;
 use crate::identity::{TenantId, Topic};
@@ -18,57 +19,71 @@ use crate::time::Millis;
 /// A message is kept for at least this long, so that peers can ask for it. A publisher that would push it out sooner is
 /// told to wait.
 const MIN_KEPT_MS: u64 = 2_000;
-/// Bytes that a remembered id takes.
+/// The bytes that a remembered id takes.
 const ID_BYTES: u64 = 128;
+
+/// A new entry of the log, for local subscribers.
+#[derive(Clone, Debug)]
+pub struct Delivery {
+    /// Its position in the log. Each delivery has the next one.
+    pub position: u64,
+    /// The entry.
+    pub entry: Entry,
+}
 
 /// A message or a loss.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// Its tenant.
     pub tenant: TenantId,
-    /// What it is.
+    /// The message or the loss.
     pub content: Content,
     /// What subscriptions do with it.
-    pub standing: Standing,
-    /// Further numbers of a message that several origins have counted.
+    pub disposition: Disposition,
+    /// The further numbers of a message that several origins have counted.
     pub(super) aliases: Vec<Serial>,
-    /// Another daemon has it, or none is needed.
+    /// Whether another daemon has it, or none is needed.
     pub(super) is_confirmed: bool,
     pub(super) logged_at: Millis,
 }
 
-/// What an entry is.
+/// What an entry holds.
 #[derive(Clone, Debug)]
 pub enum Content {
-    /// A message, and how many of its publisher and topic are missing right before it.
-    Message(Arc<Message>, u64),
+    /// A message.
+    Message {
+        /// The message.
+        message: Arc<Message>,
+        /// How many messages of its publisher and topic are missing right before it.
+        missed: u64,
+    },
     /// Messages that will not come.
     Loss(Loss),
 }
 
 /// What subscriptions do with an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// They get it, and with it everything of its origin up to its number.
+pub enum Disposition {
+    /// They get it, and have then had everything of its origin up to its number.
     InOrder,
-    /// They get it, but it has overtaken a lower number of its origin.
+    /// They get it, but their counts stay as they are: it may have overtaken a lower number of its origin.
     Ahead,
-    /// They get a gap. A later message of its publisher could not wait for it.
+    /// They get a gap instead, because a later message of its publisher could not wait for it.
     Late,
     /// They skip it. It is only kept for the sake of its number.
     Hidden,
 }
 
 impl Entry {
-    pub(super) fn new(tenant: TenantId, content: Content, standing: Standing) -> Self {
-        Self { tenant, content, standing, aliases: Vec::new(), is_confirmed: true, logged_at: Millis(0) }
+    pub(super) fn new(tenant: TenantId, content: Content, disposition: Disposition) -> Self {
+        Self { tenant, content, disposition, aliases: Vec::new(), is_confirmed: true, logged_at: Millis(0) }
     }
 
-    /// The message, unless it is a loss.
+    /// The message. None for a loss.
     #[must_use]
     pub fn message(&self) -> Option<&Arc<Message>> {
         match &self.content {
-            Content::Message(message, _) => Some(message),
+            Content::Message { message, .. } => Some(message),
             Content::Loss(_) => None,
         }
     }
@@ -77,22 +92,26 @@ impl Entry {
     #[must_use]
     pub fn topic(&self) -> Option<&Topic> {
         match &self.content {
-            Content::Message(message, _) => Some(&message.envelope.topic),
+            Content::Message { message, .. } => Some(&message.envelope.topic),
             Content::Loss(loss) => loss.topic.as_ref(),
         }
     }
 
     pub(super) fn published_at(&self) -> Millis {
         match &self.content {
-            Content::Message(message, _) => message.published_at,
+            Content::Message { message, .. } => message.published_at,
             Content::Loss(loss) => loss.published_at,
         }
+    }
+
+    pub(super) fn is_hidden(&self) -> bool {
+        self.disposition == Disposition::Hidden
     }
 
     /// All of its numbers.
     pub(super) fn serials(&self) -> impl Iterator<Item = Serial> {
         let first = match &self.content {
-            Content::Message(message, _) => Some(message.label.serial),
+            Content::Message { message, .. } => Some(message.label.serial),
             Content::Loss(loss) => loss.serial,
         };
         first.into_iter().chain(self.aliases.iter().copied())
@@ -103,7 +122,7 @@ impl Entry {
     }
 }
 
-/// What is known of an id that was logged.
+/// What is remembered with the id of a message.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     /// Its position in the log, from which it may have been evicted.
@@ -112,29 +131,70 @@ struct Seen {
     number: Option<u64>,
 }
 
-/// The log, the messages that wait for their turn in it, and the ids of all messages seen within twice the window.
+#[derive(Clone, Copy, Debug)]
+struct AgedId {
+    id: MessageId,
+    position: u64,
+    seen_at: Millis,
+}
+
+/// The ids of the messages that were seen lately.
+#[derive(Debug, Default)]
+struct SeenIds {
+    /// The keys are hashes, which nobody can choose, so a fast hasher with a seed is enough.
+    by_id: HashMap<MessageId, Seen, RandomState>,
+    /// The oldest first. It may have ids that were removed from `by_id`.
+    by_age: VecDeque<AgedId>,
+    /// The highest position of a message whose id has expired.
+    expired_position: u64,
+}
+
+impl SeenIds {
+    /// Adds an id unless it is known, and lets the oldest ones expire beyond `capacity`.
+    fn insert(&mut self, id: MessageId, seen: Seen, capacity: usize, now: Millis) {
+        if let hash_map::Entry::Vacant(entry) = self.by_id.entry(id) {
+            entry.insert(seen);
+            self.by_age.push_back(AgedId { id, position: seen.position, seen_at: now });
+        }
+        while self.by_age.len() > capacity {
+            self.expire_oldest();
+        }
+    }
+
+    fn expire_older_than(&mut self, max_age_ms: u64, now: Millis) {
+        while self.by_age.front().is_some_and(|oldest| now.since(oldest.seen_at) >= max_age_ms) {
+            self.expire_oldest();
+        }
+    }
+
+    fn expire_oldest(&mut self) {
+        let Some(AgedId { id, position, .. }) = self.by_age.pop_front() else { return };
+        // The id may have been forgotten, and then logged again at another position.
+        if self.by_id.get(&id).is_some_and(|seen| seen.position == position) {
+            self.by_id.remove(&id);
+            self.expired_position = self.expired_position.max(position);
+        }
+    }
+}
+
+/// The entries in the order of delivery, the messages that wait for their turn, and the ids of recent messages.
 #[derive(Debug)]
 pub(super) struct Log {
     limits: Gossip,
-    /// The position of the front entry is `first`.
     entries: VecDeque<Entry>,
-    first: u64,
+    /// The position of the first of `entries`.
+    start: u64,
     bytes: u64,
-    /// Whoever holds these back bounds them.
+    /// The bytes of everything that was ever logged.
+    total_bytes: u64,
+    /// The entries that wait for their turn. Whoever holds them back bounds them.
     held: HashMap<MessageId, Entry, RandomState>,
-    /// The positions of what was evicted.
+    seen: SeenIds,
+    /// The topics of what was evicted. The numbers in these summaries are positions in the log.
     evicted: BTreeMap<TenantId, Summary>,
-    /// Messages that were evicted while an outbox still holds them.
+    /// The evicted messages that an outbox still holds. They count against the memory budget until they are sent.
     queued: VecDeque<Arc<Message>>,
     queued_bytes: u64,
-    /// The keys are hashes, which nobody can choose, so a fast hasher with a seed is enough.
-    seen: HashMap<MessageId, Seen, RandomState>,
-    /// Every id in `seen` with its position, the oldest first.
-    seen_at: VecDeque<(MessageId, u64, Millis)>,
-    /// The entries up to this position must go, since their ids are forgotten.
-    forgotten: u64,
-    /// Bytes of everything that was ever logged.
-    total_bytes: u64,
 }
 
 impl Log {
@@ -142,16 +202,14 @@ impl Log {
         Self {
             limits,
             entries: VecDeque::new(),
-            first: 1,
+            start: 1,
             bytes: 0,
+            total_bytes: 0,
             held: HashMap::default(),
+            seen: SeenIds::default(),
             evicted: BTreeMap::new(),
             queued: VecDeque::new(),
             queued_bytes: 0,
-            seen: HashMap::default(),
-            seen_at: VecDeque::new(),
-            forgotten: 0,
-            total_bytes: 0,
         }
     }
 
@@ -160,19 +218,19 @@ impl Log {
         self.limits = limits;
     }
 
-    /// Whether a message is here, or was.
+    /// Whether a message is here, or was here lately.
     pub(super) fn knows(&self, id: &MessageId) -> bool {
-        self.seen.contains_key(id) || self.held.contains_key(id)
+        self.seen.by_id.contains_key(id) || self.held.contains_key(id)
     }
 
-    /// The number that its publisher gave a message, if it was delivered.
+    /// The number that its publisher gave a message, if the message was delivered.
     pub(super) fn delivered_number(&self, id: &MessageId) -> Option<u64> {
-        self.seen.get(id)?.number
+        self.seen.by_id.get(id)?.number
     }
 
     /// Whether a message came, but could not be delivered.
     pub(super) fn is_late(&self, id: &MessageId) -> bool {
-        self.seen.get(id).is_some_and(|seen| seen.number.is_none())
+        self.seen.by_id.get(id).is_some_and(|seen| seen.number.is_none())
     }
 
     /// Remembers an id under which no message is logged.
@@ -181,32 +239,18 @@ impl Log {
     }
 
     fn add_id(&mut self, id: MessageId, seen: Seen, now: Millis) {
-        if let std::collections::hash_map::Entry::Vacant(entry) = self.seen.entry(id) {
-            entry.insert(seen);
-            self.seen_at.push_back((id, seen.position, now));
-        }
-        while self.seen_at.len() > self.limits.dedupe_entries as usize {
-            self.forget_oldest_id();
-        }
+        self.seen.insert(id, seen, self.limits.dedupe_entries as usize, now);
     }
 
-    /// Forgets an evicted message, so that it is new when it comes again.
+    /// Forgets an evicted message, so that it counts as new when it comes again.
     pub(super) fn forget(&mut self, id: &MessageId) {
-        self.seen.remove(id);
+        self.seen.by_id.remove(id);
     }
 
-    fn forget_oldest_id(&mut self) {
-        let Some((id, position, _)) = self.seen_at.pop_front() else { return };
-        if self.seen.get(&id).is_some_and(|seen| seen.position == position) {
-            self.seen.remove(&id);
-            self.forgotten = self.forgotten.max(position);
-        }
-    }
-
-    /// Whether `bytes` more would evict a message that peers had no time to ask for.
+    /// Whether a message of `bytes` would evict one that peers have had no time to ask for.
     pub(super) fn is_full(&self, bytes: u64, now: Millis) -> bool {
-        let full = self.bytes + bytes + ENTRY_BYTES > self.limits.store_bytes;
-        full && self.entries.front().is_some_and(|entry| now.since(entry.logged_at) < MIN_KEPT_MS)
+        let would_evict = self.bytes + bytes + ENTRY_BYTES > self.limits.store_bytes;
+        would_evict && self.entries.front().is_some_and(|oldest| now.since(oldest.logged_at) < MIN_KEPT_MS)
     }
 
     /// Keeps a message until its turn.
@@ -218,12 +262,16 @@ impl Log {
         self.held.remove(id)
     }
 
-    /// Adds an entry, which is kept for the window from `kept_since` on. Call [`Self::evict`] after it.
+    /// Adds an entry whose age counts from `kept_since`. Call [`Self::evict`] afterwards.
     pub(super) fn append(&mut self, mut entry: Entry, kept_since: Millis, now: Millis) {
-        if let Some(message) = entry.message().filter(|_| entry.standing != Standing::Hidden) {
-            let number = (entry.standing != Standing::Late).then_some(message.envelope.number);
+        if let Some(message) = entry.message()
+            && !entry.is_hidden()
+        {
+            let is_delivered = entry.disposition != Disposition::Late;
+            let number = is_delivered.then_some(message.envelope.number);
             self.add_id(message.id, Seen { position: self.end(), number }, now);
         }
+        // The times never decrease, so that the log can be searched by them.
         entry.logged_at = self.entries.back().map_or(kept_since, |last| last.logged_at.max(kept_since));
         self.bytes += entry.bytes();
         self.total_bytes += entry.bytes();
@@ -232,87 +280,115 @@ impl Log {
 
     /// Evicts the oldest entry, if it is beyond a limit.
     pub(super) fn evict(&mut self, now: Millis) -> Option<Entry> {
-        let is_old = now.since(self.entries.front()?.logged_at) >= self.limits.dedupe_window_ms;
-        let is_excess = self.entries.len() > 1 && self.bytes > self.limits.store_bytes;
-        if !is_old && !is_excess && self.first > self.forgotten {
+        let oldest = self.entries.front()?;
+        let is_too_old = now.since(oldest.logged_at) >= self.limits.dedupe_window_ms;
+        let is_too_large = self.entries.len() > 1 && self.bytes > self.limits.store_bytes;
+        let has_expired_id = self.start <= self.seen.expired_position;
+        if !(is_too_old || is_too_large || has_expired_id) {
             return None;
         }
         let entry = self.entries.pop_front()?;
-        if entry.standing != Standing::Hidden {
-            let mark = Mark { number: self.first, at: entry.published_at() };
-            self.evicted.entry(entry.tenant).or_default().add(entry.topic(), mark);
+        if !entry.is_hidden() {
+            let newest = Newest { number: self.start, published_at: entry.published_at() };
+            self.evicted.entry(entry.tenant).or_default().add(entry.topic(), newest);
         }
-        self.first += 1;
+        self.start += 1;
         self.bytes -= entry.bytes();
-        if let Some(message) = entry.message().filter(|message| message.is_queued()) {
+        if let Some(message) = entry.message()
+            && message.is_queued()
+        {
             self.queued_bytes += message.bytes();
             self.queued.push_back(Arc::clone(message));
         }
         Some(entry)
     }
 
-    /// Forgets old ids, and releases what no outbox holds any more.
+    /// Forgets old ids, and releases the evicted messages that no outbox holds any more.
     pub(super) fn purge(&mut self, now: Millis) {
         self.queued.retain(|message| message.is_queued());
         self.queued_bytes = self.queued.iter().map(|message| message.bytes()).sum();
-        // A peer may log a message a whole window later, and offer it for another one.
-        while self.seen_at.front().is_some_and(|(.., at)| now.since(*at) >= 2 * self.limits.dedupe_window_ms) {
-            self.forget_oldest_id();
-        }
+        // A peer may log a message a whole window later than this daemon, and then offer it for another window.
+        self.seen.expire_older_than(2 * self.limits.dedupe_window_ms, now);
     }
 
-    /// The topics of what was evicted from `position` on.
+    /// The topics of what was evicted from `position` on. None stands for any topic.
     pub(super) fn evicted_since(&self, tenant: TenantId, position: u64) -> impl Iterator<Item = Option<&Topic>> {
-        let marks = self.evicted.get(&tenant).into_iter().flat_map(Summary::iter);
-        marks.filter(move |(_, mark)| mark.number >= position).map(|(topic, _)| topic)
+        let topics = self.evicted.get(&tenant).into_iter().flat_map(Summary::iter);
+        topics.filter(move |(_, newest)| newest.number >= position).map(|(topic, _)| topic)
     }
 
     /// The position of a message, if it is in the log.
     pub(super) fn position(&self, id: &MessageId) -> Option<u64> {
-        self.seen.get(id).map(|seen| seen.position).filter(|position| *position >= self.first)
+        let position = self.seen.by_id.get(id)?.position;
+        (position >= self.start).then_some(position)
     }
 
-    /// A message that is here, logged or held.
+    /// The entry of a message that is logged or held back.
+    pub(super) fn get(&self, id: &MessageId) -> Option<&Entry> {
+        match self.position(id) {
+            Some(position) => self.at(position),
+            None => self.held.get(id),
+        }
+    }
+
     pub(super) fn get_mut(&mut self, id: &MessageId) -> Option<&mut Entry> {
         match self.position(id) {
-            Some(position) => self.entries.get_mut(usize::try_from(position - self.first).ok()?),
+            Some(position) => {
+                let index = self.index(position)?;
+                self.entries.get_mut(index)
+            }
             None => self.held.get_mut(id),
         }
     }
 
-    /// The entry at `position`, if it is still there.
+    /// The entry at `position`, unless it is evicted or still to come.
     pub(super) fn at(&self, position: u64) -> Option<&Entry> {
-        self.entries.get(usize::try_from(position.checked_sub(self.first)?).ok()?)
+        self.entries.get(self.index(position)?)
     }
 
-    /// A position before every entry that was published at `since` or later. Some from there on may be older.
+    fn index(&self, position: u64) -> Option<usize> {
+        let offset = position.checked_sub(self.start)?;
+        usize::try_from(offset).ok()
+    }
+
+    /// A position from which the log has every entry that was published at `since` or later, and maybe older ones.
     pub(super) fn position_at(&self, since: Millis) -> u64 {
-        self.first + self.entries.partition_point(|entry| entry.logged_at < since) as u64
+        self.start + self.entries.partition_point(|entry| entry.logged_at < since) as u64
+    }
+
+    /// For how many milliseconds the next entry has waited for a subscription that is at `position`.
+    pub(super) fn lag_ms(&self, position: u64, now: Millis) -> u64 {
+        self.at(position.max(self.start)).map_or(0, |entry| now.since(entry.logged_at))
     }
 
     /// The position of the oldest entry.
     pub(super) fn start(&self) -> u64 {
-        self.first
+        self.start
     }
 
     /// The position that the next entry will have.
     pub(super) fn end(&self) -> u64 {
-        self.first + self.entries.len() as u64
+        self.start + self.entries.len() as u64
     }
 
-    /// Entries in the log, and their bytes.
-    pub(super) fn size(&self) -> (usize, u64) {
-        (self.entries.len(), self.bytes)
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
     }
 
-    /// Bytes of everything that was ever logged.
+    /// The bytes of the entries in the log.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The bytes of everything that was ever logged.
     pub(super) fn total_bytes(&self) -> u64 {
         self.total_bytes
     }
 
-    /// Bytes of all entries, also of evicted ones that an outbox holds, and of what is remembered of older ones.
+    /// The bytes of the entries, of the evicted ones that an outbox holds, and of what is remembered of older ones.
     pub(super) fn memory(&self) -> u64 {
+        let ids = self.seen.by_age.len() as u64 * ID_BYTES;
         let summaries: u64 = self.evicted.values().map(Summary::memory).sum();
-        self.bytes + self.queued_bytes + self.seen_at.len() as u64 * ID_BYTES + summaries
+        self.bytes + self.queued_bytes + ids + summaries
     }
 }

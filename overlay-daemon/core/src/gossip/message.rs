@@ -1,4 +1,5 @@
-//! A message as a daemon keeps it.
+//! One message sits in the log, in a ledger and in many outboxes at once. So it is kept as encoded frames that all of
+//! them share, and is never copied or encoded again.
 
 use std::sync::Arc;
 
@@ -10,13 +11,15 @@ use crate::outbox::{Source, TrafficClass};
 use crate::record::Label;
 use crate::time::Millis;
 
-/// Bytes that an entry of the log takes besides its frames.
+/// The bytes that an entry of the log takes besides its frames.
 pub(super) const ENTRY_BYTES: u64 = 512;
+/// A message of this age is *old*. Nobody pushes it any more: it is announced, and peers ask for it.
+pub(super) const OLD_MS: u64 = 1_000;
 
-/// A message, complete and verified. It never changes, and is shared by everyone who needs it.
+/// A complete and verified message. It never changes.
 #[derive(Debug)]
 pub struct Message {
-    /// Its name.
+    /// The hash that identifies it.
     pub id: MessageId,
     /// Its tenant.
     pub tenant: TenantId,
@@ -26,7 +29,7 @@ pub struct Message {
     pub label: Label,
     /// Whether it was published here or forwarded.
     pub source: Source,
-    /// What it is.
+    /// Its publisher, topic and headers.
     pub envelope: Arc<Envelope>,
     /// When it was published, by this daemon's clock.
     pub published_at: Millis,
@@ -35,8 +38,19 @@ pub struct Message {
 }
 
 impl Message {
+    /// The bytes that it takes in the log.
     pub(super) fn bytes(&self) -> u64 {
         self.frames.iter().map(|frame| frame.len() as u64).sum::<u64>() + ENTRY_BYTES
+    }
+
+    /// See [`OLD_MS`].
+    pub(super) fn is_old(&self, now: Millis) -> bool {
+        now.since(self.published_at) >= OLD_MS
+    }
+
+    /// Its age as records carry it.
+    pub(super) fn age_ms(&self, now: Millis) -> u32 {
+        saturating_u32(now.since(self.published_at))
     }
 
     /// Whether an outbox still holds one of its frames.
@@ -46,14 +60,26 @@ impl Message {
 
     /// Its frames, with its number or without. They share its memory.
     pub fn frames(&self, is_numbered: bool) -> impl Iterator<Item = Bytes> {
-        let skipped = move |index| if index == 0 && !is_numbered { Label::PREFIX_BYTES } else { 0 };
-        self.frames.iter().enumerate().map(move |(index, frame)| frame.slice(skipped(index).min(frame.len())..))
+        self.frames.iter().enumerate().map(move |(index, frame)| {
+            let start = if index == 0 && !is_numbered { Label::PREFIX_BYTES } else { 0 };
+            frame.slice(start.min(frame.len())..)
+        })
     }
 
-    /// Its lane: chunks give way to small messages.
+    /// Its frames as a Message or a Begin, and then every Chunk.
+    pub(super) fn unnumbered_frames(&self) -> impl Iterator<Item = Bytes> {
+        self.frames(false)
+    }
+
+    /// Its traffic class. A message with chunks gives way to small ones.
     pub(super) fn class(&self) -> TrafficClass {
         if self.frames.len() > 1 { TrafficClass::Bulk } else { TrafficClass::Interactive }
     }
+}
+
+/// Narrows an age or a count to its field in a record.
+pub(super) fn saturating_u32(number: u64) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
 }
 
 /// The BLAKE3-256 of a payload.

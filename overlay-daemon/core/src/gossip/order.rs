@@ -1,7 +1,9 @@
-//! Puts each publisher's messages on a topic in order.
+//! The messages of one publisher on one topic are a *flow*, and must be delivered in order. They can arrive in any
+//! order, even through different origins. So each message names the one before it ([`Envelope::previous`]), and waits
+//! in the [`ReorderBuffer`] until that one is delivered.
 //!
-//! Every message names the one before it ([`Envelope::previous`]), and is delivered once that one was. A chain of hashes
-//! can't be jumped: an invented message stands beside the real ones and pushes none of them aside.
+//! The link between two messages is a hash rather than a number, because anybody can claim a number. If a peer invents
+//! a message 8, that one stands beside the real 8, and the real 9 still follows the real 8.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -9,211 +11,263 @@ use std::sync::Arc;
 
 use lru::LruCache;
 
+use super::links::Route;
+use super::log::Log;
 use super::message::Message;
 use crate::identity::{Incarnation, TenantId, Topic};
 use crate::message::{Envelope, MessageId, PublisherId};
 use crate::time::Millis;
 
-/// A message that was published so long before a later one was delivered is too late.
+/// A message is too late if it was published more than this before a later one of its flow was delivered.
 const LATE_MS: u64 = 500;
-/// Messages of a publisher on a topic that may be missing between two, and so many more for each millisecond between
-/// them. A message with a higher number is an invention: subscribers would take what really follows for old.
-const MAX_MISSED: (u64, u64) = (10_000, 100);
-/// Publishers and topics whose last message is remembered. The least recently used is evicted.
+/// How many messages may be missing between two of a flow. A message that skips more is taken for an invention, after
+/// which subscribers would drop the real ones as old.
+const MAX_MISSED: u64 = 10_000;
+/// How many more may be missing for each millisecond between the two.
+const MAX_MISSED_PER_MS: u64 = 100;
+/// The most flows whose last message is remembered. The least recently used one is evicted.
 const MAX_FLOWS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(65_535);
-/// Bytes that a flow takes besides its topic.
+/// The bytes that a flow takes besides its topic.
 const FLOW_BYTES: u64 = 192;
-/// Bytes that all flows take, at most.
+/// The bytes that all flows may take.
 const MAX_FLOW_BYTES: u64 = 16 << 20;
 
-/// The messages of one publisher on one topic.
-type FlowKey = (PublisherId, TenantId, Topic);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct FlowKey {
+    publisher: PublisherId,
+    tenant: TenantId,
+    topic: Topic,
+}
 
+impl FlowKey {
+    fn new(tenant: TenantId, envelope: &Envelope) -> Self {
+        Self { publisher: envelope.publisher, tenant, topic: envelope.topic.clone() }
+    }
+
+    fn of(message: &Message) -> Self {
+        Self::new(message.tenant, &message.envelope)
+    }
+
+    /// The bytes that its flow takes.
+    fn bytes(&self) -> u64 {
+        FLOW_BYTES + self.topic.as_str().len() as u64
+    }
+}
+
+/// The last delivered message of a flow.
 #[derive(Debug)]
-struct Flow {
-    last: MessageId,
+struct LastDelivered {
+    id: MessageId,
+    /// The number that its publisher gave it.
     number: u64,
-    /// The origin that counted the last message.
+    /// The origin that counted it.
     origin: Incarnation,
-    /// Messages with a lower number that were published before this are too late. A number alone proves nothing: a peer
-    /// may have invented it.
+    /// A message with a lower number is too late if it was published before this time. The number alone proves nothing,
+    /// because a peer may have invented the last message.
     late_before: Millis,
 }
 
 /// When a message may be delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {
+    /// It follows the last delivered message, or is the first of its flow.
     Now,
-    /// After the message before it. `missed` of them are missing; None if no earlier one is known.
-    Later {
-        missed: Option<u64>,
-    },
+    /// So many messages are missing between the last delivered one and this one.
+    AfterMissing(u64),
+    /// It is not the first of its flow, but no earlier one is known.
+    AfterUnknown,
     /// Never: later messages were delivered, or its number can't be right.
     Late,
 }
 
-/// A message that waits.
+/// A message that waits for an earlier one.
 #[derive(Clone, Debug)]
 pub(super) struct Held {
     pub(super) message: Arc<Message>,
     /// The daemon that sent it.
-    pub(super) from: Incarnation,
-    pub(super) is_pushed: bool,
+    pub(super) sender: Incarnation,
+    pub(super) route: Route,
     pub(super) since: Millis,
 }
 
-/// Messages that wait for an earlier one, and the last message of every publisher and topic.
+/// The held messages of one flow, by their publisher's number and their id.
+type HeldInFlow = BTreeMap<(u64, MessageId), Held>;
+
+/// The messages that wait for an earlier one, and the last delivered message of every flow.
 #[derive(Debug)]
-pub(super) struct Order {
-    flows: LruCache<FlowKey, Flow>,
+pub(super) struct ReorderBuffer {
+    flows: LruCache<FlowKey, LastDelivered>,
     flow_bytes: u64,
-    waiting: BTreeMap<FlowKey, BTreeMap<(u64, MessageId), Held>>,
-    held_bytes: BTreeMap<Incarnation, u64>,
+    held: BTreeMap<FlowKey, HeldInFlow>,
+    held_bytes_by_sender: BTreeMap<Incarnation, u64>,
     /// When a loss was last logged.
     lost_at: Option<Millis>,
 }
 
-fn flow_key(tenant: TenantId, envelope: &Envelope) -> FlowKey {
-    (envelope.publisher, tenant, envelope.topic.clone())
-}
-
-fn flow_bytes(topic: &Topic) -> u64 {
-    FLOW_BYTES + topic.as_str().len() as u64
-}
-
-impl Default for Order {
+impl Default for ReorderBuffer {
     fn default() -> Self {
         Self {
             flows: LruCache::sparse(MAX_FLOWS),
             flow_bytes: 0,
-            waiting: BTreeMap::new(),
-            held_bytes: BTreeMap::new(),
+            held: BTreeMap::new(),
+            held_bytes_by_sender: BTreeMap::new(),
             lost_at: None,
         }
     }
 }
 
-impl Order {
-    /// When a message may be delivered. `previous` is the number of the one before it, if the log knows that.
-    pub(super) fn turn(&self, message: &Message, previous: Option<u64>, now: Millis) -> Turn {
-        let Envelope { number, previous: previous_id, .. } = *message.envelope;
-        let flow = self.flows.peek(&flow_key(message.tenant, &message.envelope));
-        if flow.is_some_and(|flow| number <= flow.number && message.published_at < flow.late_before) {
+impl ReorderBuffer {
+    /// When a message may be delivered. The log knows the messages that were delivered lately.
+    pub(super) fn turn(&self, message: &Message, log: &Log, now: Millis) -> Turn {
+        let Envelope { number, previous, .. } = *message.envelope;
+        let last = self.flows.peek(&FlowKey::of(message));
+        if last.is_some_and(|last| number <= last.number && message.published_at < last.late_before) {
             return Turn::Late;
         }
-        let previous = previous.or(flow.filter(|flow| flow.last == previous_id).map(|flow| flow.number));
-        match (previous.or((number == 1).then_some(0)), flow) {
-            (Some(previous), _) if previous.checked_add(1) == Some(number) => Turn::Now,
-            (Some(_), _) => Turn::Late,
-            (None, None) => Turn::Later { missed: None },
-            (None, Some(flow)) => {
-                let missed = number.saturating_sub(flow.number).saturating_sub(1).max(1);
-                let is_plausible = missed <= MAX_MISSED.0 + MAX_MISSED.1 * now.since(flow.late_before);
-                if is_plausible { Turn::Later { missed: Some(missed) } } else { Turn::Late }
-            }
+        let previous_number = match (log.delivered_number(&previous), last) {
+            (Some(logged_number), _) => Some(logged_number),
+            (None, Some(last)) if last.id == previous => Some(last.number),
+            (None, _) if number == 1 => Some(0),
+            (None, _) => None,
+        };
+        if let Some(previous_number) = previous_number {
+            let is_next = previous_number.checked_add(1) == Some(number);
+            return if is_next { Turn::Now } else { Turn::Late };
         }
+        let Some(last) = last else { return Turn::AfterUnknown };
+        let missed = number.saturating_sub(last.number).saturating_sub(1).max(1);
+        let is_plausible = missed <= MAX_MISSED + MAX_MISSED_PER_MS * now.since(last.late_before);
+        if is_plausible { Turn::AfterMissing(missed) } else { Turn::Late }
     }
 
+    /// A loss was logged.
     pub(super) fn handle_loss(&mut self, now: Millis) {
         self.lost_at = Some(now);
     }
 
-    /// Whether messages were lost since the last one of this publisher and topic was delivered.
+    /// Whether a loss was logged since the last delivery in this message's flow.
     pub(super) fn follows_loss(&self, message: &Message) -> bool {
-        let flow = self.flows.peek(&flow_key(message.tenant, &message.envelope));
-        flow.is_some_and(|flow| Some(flow.late_before) <= self.lost_at)
+        let Some(lost_at) = self.lost_at else { return false };
+        self.flows.peek(&FlowKey::of(message)).is_some_and(|last| last.late_before <= lost_at)
     }
 
-    /// The origin that counted the message before this one, if that is the last one of its publisher and topic here.
+    /// The origin that counted the previous message, if that one is held or is the last delivered one of its flow.
     pub(super) fn origin_of_previous(&self, tenant: TenantId, envelope: &Envelope) -> Option<Incarnation> {
-        let key = flow_key(tenant, envelope);
+        let key = FlowKey::new(tenant, envelope);
         let previous = (envelope.number.saturating_sub(1), envelope.previous);
-        let held = self.waiting.get(&key).and_then(|waiting| waiting.get(&previous));
-        let delivered = || self.flows.peek(&key).filter(|flow| flow.last == envelope.previous).map(|flow| flow.origin);
-        held.map(|held| held.message.label.serial.origin).or_else(delivered)
+        if let Some(held) = self.held.get(&key).and_then(|flow| flow.get(&previous)) {
+            return Some(held.message.label.serial.origin);
+        }
+        let last = self.flows.peek(&key)?;
+        (last.id == envelope.previous).then_some(last.origin)
     }
 
-    /// A message is delivered: it is now the last of its flow.
+    /// A message is delivered, and is now the last of its flow.
     pub(super) fn handle_delivery(&mut self, message: &Message, now: Millis) {
-        let key = flow_key(message.tenant, &message.envelope);
-        let last = message.id;
-        let number = message.envelope.number;
-        let origin = message.label.serial.origin;
-        if let Some(flow) = self.flows.get_mut(&key) {
-            *flow = Flow { last, number, origin, late_before: flow.late_before.max(now.before(LATE_MS)) };
+        let key = FlowKey::of(message);
+        let mut delivered = LastDelivered {
+            id: message.id,
+            number: message.envelope.number,
+            origin: message.label.serial.origin,
+            late_before: now.before(LATE_MS),
+        };
+        if let Some(last) = self.flows.get_mut(&key) {
+            delivered.late_before = delivered.late_before.max(last.late_before);
+            *last = delivered;
             return;
         }
-        self.flow_bytes += flow_bytes(&key.2);
-        // Those before it may still be under way.
-        let late_before = if number == 1 { now.before(LATE_MS) } else { now.after(LATE_MS) };
-        if let Some((evicted, _)) = self.flows.push(key, Flow { last, number, origin, late_before }) {
-            self.flow_bytes -= flow_bytes(&evicted.2);
+        if delivered.number != 1 {
+            // The flow begins in its middle here. Earlier messages may still be under way, and would then look new.
+            delivered.late_before = now.after(LATE_MS);
         }
-        while self.flow_bytes > MAX_FLOW_BYTES
-            && let Some((evicted, _)) = self.flows.pop_lru()
-        {
-            self.flow_bytes -= flow_bytes(&evicted.2);
+        self.add_flow(key, delivered);
+    }
+
+    fn add_flow(&mut self, key: FlowKey, delivered: LastDelivered) {
+        self.flow_bytes += key.bytes();
+        let evicted = self.flows.push(key, delivered);
+        if let Some((evicted, _)) = evicted {
+            self.flow_bytes -= evicted.bytes();
+        }
+        while self.flow_bytes > MAX_FLOW_BYTES {
+            let Some((evicted, _)) = self.flows.pop_lru() else { break };
+            self.flow_bytes -= evicted.bytes();
         }
     }
 
-    /// Whether a sender's message can be held back within `limit` bytes. Each sender may take as much as it leaves free
-    /// (Choudhury and Hahne 1998), so that none takes all.
-    pub(super) fn has_capacity(&self, from: Incarnation, bytes: u64, limit: u64) -> bool {
-        self.held_bytes.get(&from).copied().unwrap_or(0) + bytes <= limit.saturating_sub(self.held_bytes())
+    /// Whether a message can be held, if all held messages may take `limit` bytes. Each sender may take only as much as
+    /// is still free (Choudhury and Hahne 1998), so that none takes all.
+    pub(super) fn has_capacity(&self, held: &Held, limit: u64) -> bool {
+        let taken_by_sender = self.held_bytes_by_sender.get(&held.sender).copied().unwrap_or(0);
+        let free = limit.saturating_sub(self.held_bytes());
+        taken_by_sender + held.message.bytes() <= free
     }
 
     pub(super) fn hold(&mut self, held: Held) {
         let message = &held.message;
-        *self.held_bytes.entry(held.from).or_default() += message.bytes();
-        let waiting = self.waiting.entry(flow_key(message.tenant, &message.envelope)).or_default();
-        waiting.insert((message.envelope.number, message.id), held);
+        *self.held_bytes_by_sender.entry(held.sender).or_default() += message.bytes();
+        let flow = self.held.entry(FlowKey::of(message)).or_default();
+        flow.insert((message.envelope.number, message.id), held);
     }
 
     /// Ends the wait of a message.
     pub(super) fn release(&mut self, message: &Message) {
-        let key = flow_key(message.tenant, &message.envelope);
-        let Some(waiting) = self.waiting.get_mut(&key) else { return };
-        let Some(held) = waiting.remove(&(message.envelope.number, message.id)) else { return };
-        if waiting.is_empty() {
-            self.waiting.remove(&key);
+        let key = FlowKey::of(message);
+        let Some(flow) = self.held.get_mut(&key) else { return };
+        let Some(held) = flow.remove(&(message.envelope.number, message.id)) else { return };
+        if flow.is_empty() {
+            self.held.remove(&key);
         }
-        self.held_bytes.entry(held.from).and_modify(|bytes| *bytes -= message.bytes());
-        self.held_bytes.retain(|_, bytes| *bytes > 0);
+        if let Some(bytes) = self.held_bytes_by_sender.get_mut(&held.sender) {
+            *bytes -= message.bytes();
+        }
+        self.held_bytes_by_sender.retain(|_, bytes| *bytes > 0);
     }
 
-    /// The messages that wait for this one.
+    /// The held messages that name this one as their previous one. Only inventions make them more than one.
     pub(super) fn successors(&self, message: &Message) -> Vec<Arc<Message>> {
-        let number = message.envelope.number.saturating_add(1);
-        let next = self.waiting_beside(message).map(|all| all.range((number, MessageId::NONE)..)).into_iter().flatten();
-        let next = next.take_while(|((next, _), _)| *next == number).map(|(_, held)| &held.message);
+        let Some(flow) = self.held_in_flow_of(message) else { return Vec::new() };
+        let next_number = message.envelope.number.saturating_add(1);
+        let later = flow.range((next_number, MessageId::NONE)..).map(|(_, held)| &held.message);
+        let next = later.take_while(|later| later.envelope.number == next_number);
         next.filter(|next| next.envelope.previous == message.id).cloned().collect()
     }
 
-    /// The first message that waits of the same publisher and topic.
-    pub(super) fn first_beside(&self, message: &Message) -> Option<&Held> {
-        self.waiting_beside(message)?.values().next()
+    /// The held message with the lowest number in the flow of this one.
+    pub(super) fn first_held_in_flow_of(&self, message: &Message) -> Option<&Held> {
+        self.held_in_flow_of(message)?.values().next()
     }
 
-    /// The last message that waits of the same publisher and topic.
-    pub(super) fn last_beside(&self, message: &Message) -> Option<&Held> {
-        self.waiting_beside(message)?.values().next_back()
+    /// The same as [`Self::first_held_in_flow_of`], but only if its number is lower than that of this message.
+    pub(super) fn first_held_before(&self, message: &Message) -> Option<&Held> {
+        self.first_held_in_flow_of(message).filter(|first| first.message.envelope.number < message.envelope.number)
     }
 
-    fn waiting_beside(&self, message: &Message) -> Option<&BTreeMap<(u64, MessageId), Held>> {
-        (!self.waiting.is_empty()).then(|| self.waiting.get(&flow_key(message.tenant, &message.envelope)))?
+    /// The held message with the highest number in the flow of this one.
+    pub(super) fn last_held_in_flow_of(&self, message: &Message) -> Option<&Held> {
+        self.held_in_flow_of(message)?.values().next_back()
     }
 
-    /// The first message that waits of each publisher and topic.
-    pub(super) fn firsts(&self) -> impl Iterator<Item = &Held> {
-        self.waiting.values().filter_map(|waiting| waiting.values().next())
+    fn held_in_flow_of(&self, message: &Message) -> Option<&HeldInFlow> {
+        // Usually nothing is held, and then the key need not be built.
+        if self.is_empty() { None } else { self.held.get(&FlowKey::of(message)) }
     }
 
-    /// Bytes of the messages held back.
+    /// The held message with the lowest number in each flow.
+    pub(super) fn first_held_of_each_flow(&self) -> impl Iterator<Item = &Held> {
+        self.held.values().filter_map(|flow| flow.values().next())
+    }
+
+    /// Whether no message is held.
+    pub(super) fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
     pub(super) fn held_bytes(&self) -> u64 {
-        self.held_bytes.values().sum()
+        self.held_bytes_by_sender.values().sum()
     }
 
-    /// Bytes of everything here.
+    /// The bytes of the held messages and of the flows.
     pub(super) fn memory(&self) -> u64 {
         self.held_bytes() + self.flow_bytes
     }

@@ -1,32 +1,63 @@
-//! A message comes from a peer or a publisher: it is verified, gets its number, and is passed on.
+//! A message can come from a local publisher, by a push, or in an answer, and it can come many times. However it comes,
+//! it takes the same steps through the [`Pipeline`]:
+//!
+//! 1. If it is a duplicate, it ends here, and its link may be pruned.
+//! 2. It is assembled from its chunks, and verified against its hash.
+//! 3. It is counted: under the number with which it came, or else under this daemon's next one.
+//! 4. If it is new, it is pushed on. If it came straight from its origin, it is acknowledged.
+//! 5. It is delivered, or held back until its turn.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::assembly::{Arrival, Head, Route};
+use super::acks::PendingAcks;
+use super::aliases::add_alias;
+use super::confirmations::Confirmations;
+use super::context::Context;
+use super::deliver::Sequencer;
 use super::ledger::Stored;
-use super::link_id::LinkId;
-use super::log::{Content, Entry, Standing};
+use super::links::{Arrival, LinkId, MessageKey, Route};
+use super::log::{Content, Disposition, Entry};
 use super::message::{Message, digest};
 use super::order::Held;
-use super::{CONTROL, Engine, HISTORY_MS, LinkOutboxes};
+use super::outboxes::LinkOutboxes;
+use super::push::Pusher;
+use super::waiting::must_wait;
 use crate::identity::TenantId;
-use crate::message::MessageId;
 use crate::outbox::Source;
 use crate::record::{Chunk, Label, Record};
 use crate::status::Reason;
 use crate::time::Millis;
 
-/// Further numbers of one entry, at most. For one more, the message is logged again, so that the log bounds them.
-const MAX_ALIASES: usize = 8;
+/// What is known about a frame of a message besides its content.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Provenance {
+    pub(super) link: LinkId,
+    pub(super) tenant: TenantId,
+    /// The number that the sender gave the message, if it counts.
+    pub(super) label: Option<Label>,
+    pub(super) route: Route,
+    pub(super) published_at: Millis,
+}
 
-impl Engine {
-    /// A link sent a Message or a Begin. `frame` is what is kept of it.
-    pub(super) fn handle_head(
+/// The stages through which every message passes.
+#[derive(Debug, Default)]
+pub(super) struct Pipeline {
+    pub(super) pusher: Pusher,
+    pub(super) acks: PendingAcks,
+    pub(super) confirmations: Confirmations,
+    pub(super) sequencer: Sequencer,
+}
+
+impl Pipeline {
+    /// Handles the first frame of a message: a Message, or the Begin of one with chunks. `frame` is what is kept of it.
+    pub(super) fn handle_first_frame(
         &mut self,
-        Head { link, tenant, label, route, published_at }: Head,
-        (record, frame): (Record, Bytes),
+        cx: &mut Context,
+        provenance: Provenance,
+        record: Record,
+        frame: Bytes,
         now: Millis,
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
@@ -35,158 +66,248 @@ impl Engine {
             Record::Begin { origin, envelope } => (origin, envelope, None),
             _ => return Err(Reason::Protocol),
         };
+        let Provenance { link, tenant, label, mut route, mut published_at } = provenance;
         let id = envelope.id(tenant);
-        let from = Some(link);
+        // The answer of an older daemon looks like a push. Only its announcement has said how old the message is.
+        let announced_time = cx.take_older_request(link, MessageKey { tenant, id }, now);
+        if let Some(announced_time) = announced_time {
+            published_at = announced_time;
+            route = Route::Fetched;
+        }
         let frames = vec![frame];
-        let mut arrival = Arrival { id, tenant, from, label, origin, envelope, published_at, route, frames };
-        self.match_older_request(&mut arrival, now);
-        if self.absorb_duplicate(&arrival, now, out) {
+        let arrival = Arrival { id, tenant, from: Some(link), label, origin, envelope, published_at, route, frames };
+
+        let is_absorbed = self.absorb_duplicate(cx, &arrival, now, out);
+        if is_absorbed {
             return Ok(());
         }
-        match payload {
-            Some(payload) if digest(&payload) == arrival.envelope.hash => self.accept(arrival, now, out),
-            Some(_) => Err(Reason::Protocol),
-            None => {
-                let dropped = match self.links.get_mut(&link).filter(|_| out.has_memory(arrival.envelope.size.into())) {
-                    Some(link) => link.assemblies.begin(arrival, now),
-                    None => Some(arrival),
-                };
-                dropped.into_iter().for_each(|arrival| self.ask_older_again(&arrival, now));
-                Ok(())
-            }
+        let Some(payload) = payload else {
+            begin_assembly(cx, link, arrival, now, out);
+            return Ok(());
+        };
+        if digest(&payload) != arrival.envelope.hash {
+            return Err(Reason::Protocol);
         }
+        self.accept(cx, arrival, now, out)
     }
 
+    /// Handles a chunk, and the messages that it completes.
     pub(super) fn handle_chunk(
         &mut self,
-        (link, tenant): (LinkId, TenantId),
-        (chunk, frame): (&Chunk, &Bytes),
+        cx: &mut Context,
+        provenance: Provenance,
+        chunk: &Chunk,
+        frame: &Bytes,
         now: Millis,
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
-        let complete = self.links.get_mut(&link).map(|link| link.assemblies.add(tenant, chunk, frame, now));
+        let Some(link) = cx.links.get_mut(provenance.link) else { return Ok(()) };
+        let complete = link.assemblies.add(provenance.tenant, chunk, frame, now);
         let mut result = Ok(());
-        for (arrival, is_valid) in complete.into_iter().flatten() {
-            if !is_valid {
+        for arrival in complete {
+            if !arrival.has_valid_chunks() {
                 result = Err(Reason::Protocol);
-            } else if !self.absorb_duplicate(&arrival, now, out) {
-                result = result.and(self.accept(arrival, now, out));
+                continue;
+            }
+            // Another link may have completed the same message meanwhile.
+            let is_absorbed = self.absorb_duplicate(cx, &arrival, now, out);
+            if !is_absorbed {
+                let accepted = self.accept(cx, arrival, now, out);
+                result = result.and(accepted);
             }
         }
         result
     }
 
-    /// Deals with a message that is here already. False if it is new, or must be logged again for a new number.
-    fn absorb_duplicate(&mut self, arrival: &Arrival, now: Millis, out: &mut impl LinkOutboxes) -> bool {
-        let &Arrival { id, tenant, label, origin, route, published_at, .. } = arrival;
-        // A checksum that differs makes a daemon fetch messages that it has. One of them may be evicted before the answer
-        // comes, together with its id, and must not count as new then. Nor must a message from before the start, if this
-        // daemon has skipped its number because another peer had evicted it.
-        let is_gone = |Label { serial, .. }: Label| {
-            let sequence = self.ledger(tenant)?.sequence(serial.origin)?;
-            Some(sequence.is_gone(serial.number) || serial.number <= sequence.base() && published_at < self.started_at)
-        };
-        if route == Route::Fetched && label.and_then(is_gone) == Some(true) {
+    /// Deals with a message that is or was here already. Returns false if it is new, or if it must be logged again for
+    /// the sake of a new number.
+    fn absorb_duplicate(
+        &mut self,
+        cx: &mut Context,
+        arrival: &Arrival,
+        now: Millis,
+        out: &mut impl LinkOutboxes,
+    ) -> bool {
+        if is_outdated_answer(cx, arrival) {
             return true;
         }
-        let Some(link) = arrival.from.filter(|_| self.log.knows(&id)) else { return false };
-        let is_free = |label: &Label| self.tenants.get_mut(&tenant).is_some_and(|it| it.ledger.is_free(label.serial));
-        if let Some(label) = label.filter(is_free) {
-            if !self.add_alias(tenant, id, label, now) {
+        let Some(link) = arrival.from else { return false };
+        if !cx.log.knows(&arrival.id) {
+            return false;
+        }
+        let new_label = check_label(cx, arrival);
+        if let Some(label) = new_label {
+            let is_added = add_alias(cx, arrival.tenant, arrival.id, label, now);
+            if !is_added {
                 return false;
             }
-        } else if route == Route::Pushed {
-            let tree = label.map_or(origin.daemon, |label| label.serial.origin);
-            if self.trees.handle_duplicate(tree, link, now) {
-                self.send(link, tenant, CONTROL, Record::Prune(tree).encode(), out);
+        } else if arrival.route == Route::Pushed {
+            let origin = arrival.label.map_or(arrival.origin.daemon, |label| label.serial.origin);
+            let is_pruned = self.pusher.trees_mut().handle_duplicate(origin, link, now);
+            if is_pruned {
+                cx.send_control(link, arrival.tenant, &Record::Prune(origin), out);
             }
         }
-        self.stats.duplicates += 1;
-        self.queue_ack(link, (tenant, id), origin);
-        true
-    }
-
-    /// Gives a message that is here one more number, which must be free. False if it is not here, or has too many.
-    pub(super) fn add_alias(&mut self, tenant: TenantId, id: MessageId, label: Label, now: Millis) -> bool {
-        let position = self.log.position(&id);
-        let Some(entry) = self.log.get_mut(&id) else { return false };
-        let has_capacity = entry.aliases.len() < MAX_ALIASES || label.serial.origin == self.daemon;
-        let (Some(message), Some(tenant)) = (entry.message().filter(|_| has_capacity), self.tenants.get_mut(&tenant))
-        else {
-            return false;
-        };
-        tenant
-            .ledger
-            .insert(label.serial, Stored { message: Arc::clone(message), continues: label.continues, position });
-        entry.aliases.push(label.serial);
-        self.announcements.handle_change(0, now);
+        cx.stats.duplicates += 1;
+        self.acks.handle_message(cx, link, arrival.key(), arrival.origin);
         true
     }
 
     /// Counts a verified message, passes it on, and delivers it when it is its turn.
     ///
     /// # Errors
-    /// It would have to wait, and there is no capacity. It is asked for again later.
-    pub(super) fn accept(&mut self, arrival: Arrival, now: Millis, out: &mut impl LinkOutboxes) -> Result<(), Reason> {
+    /// [`Reason::Overflow`] if it would have to wait and there is no capacity for that. It is fetched later.
+    pub(super) fn accept(
+        &mut self,
+        cx: &mut Context,
+        arrival: Arrival,
+        now: Millis,
+        out: &mut impl LinkOutboxes,
+    ) -> Result<(), Reason> {
+        let key = arrival.key();
         let from = arrival.from;
         let route = arrival.route;
-        let is_known = self.log.knows(&arrival.id);
-        let Some(message) = self.number(arrival).map(Arc::new) else { return Err(Reason::Auth) };
-        let sender = from.and_then(|link| self.links.get(&link)).map_or(self.daemon, |link| link.remote.daemon);
-        let held = Held { message: Arc::clone(&message), from: sender, is_pushed: route == Route::Pushed, since: now };
-        let mut waits = !is_known && self.must_wait(&held, now);
-        if waits && !self.order.has_capacity(sender, message.bytes(), self.config.store_bytes / 4) {
+        let is_duplicate = cx.log.knows(&key.id);
+        let message = self.number(cx, arrival).ok_or(Reason::Auth)?;
+        let message = Arc::new(message);
+
+        let sending_link = from.and_then(|link| cx.links.get(link));
+        let sender = sending_link.map_or(cx.daemon, |link| link.remote.daemon);
+        let has_second_holder = sending_link.map_or(cx.peers.is_empty(), |link| self.confirmations.may_confirm(link));
+        let held = Held { message: Arc::clone(&message), sender, route, since: now };
+
+        let mut waits = !is_duplicate && must_wait(cx, self.sequencer.buffer(), &held, now);
+        if waits && !self.sequencer.buffer().has_capacity(&held, cx.config.store_bytes / 4) {
             if route == Route::Pushed {
-                self.ask_older_for(from, (message.tenant, message.id), message.published_at, now);
+                cx.handle_dropped(from, key, message.published_at, now);
                 return Err(Reason::Overflow);
             }
-            self.release_before(&message, now);
+            // Dropping a fetched message would only have it fetched again, so its flow gives up the wait instead.
+            self.sequencer.release_before(cx, &message, now);
             waits = false;
         }
-        let Some(tenant) = self.tenants.get_mut(&message.tenant) else { return Err(Reason::Auth) };
-        let stored = Stored { message: Arc::clone(&message), continues: message.label.continues, position: None };
-        tenant.ledger.insert(message.label.serial, stored);
-        self.announcements.handle_change(message.bytes(), now);
-        if now.since(message.published_at) < HISTORY_MS {
-            self.spread(&message, from, now, out);
-        } else {
-            tenant.ledger.handle_backlog(now);
-            self.announcements.handle_disturbance(now);
+
+        self.count_and_forward(cx, &message, from, now, out);
+        if let Some(link) = from {
+            self.acks.handle_message(cx, link, key, message.origin);
         }
-        from.into_iter().for_each(|link| self.queue_ack(link, (message.tenant, message.id), message.origin));
-        let standing = if is_known { Standing::Hidden } else { Standing::Ahead };
-        let mut entry = Entry::new(message.tenant, Content::Message(Arc::clone(&message), 0), standing);
-        let sender = from.and_then(|link| self.links.get(&link));
-        entry.is_confirmed = sender.map_or(self.peers.is_empty(), |link| self.confirmations.may_confirm(link));
-        if is_known {
-            self.append(entry, now);
+
+        let disposition = if is_duplicate { Disposition::Hidden } else { Disposition::Ahead };
+        let mut entry = Entry::new(key.tenant, Content::Message { message, missed: 0 }, disposition);
+        entry.is_confirmed = has_second_holder;
+        if is_duplicate {
+            self.sequencer.append(cx, entry, now);
         } else if waits {
-            self.hold(held, entry, now);
+            self.sequencer.hold(cx, held, entry, now);
         } else {
-            self.deliver_in_sequence(entry, now);
+            self.sequencer.deliver(cx, entry, now);
         }
         Ok(())
     }
 
-    /// Makes a message of an arrival. One without a free number gets the next of this daemon: it comes from a publisher
-    /// or an older daemon, or another message has taken its number.
-    fn number(&mut self, arrival: Arrival) -> Option<Message> {
-        let Arrival { id, tenant, from, label: given, origin, envelope, published_at, route, mut frames } = arrival;
-        let ledger = &mut self.tenants.get_mut(&tenant)?.ledger;
-        let label = given.filter(|label| ledger.is_free(label.serial)).unwrap_or_else(|| {
-            let continues =
-                route == Route::Read || self.order.origin_of_previous(tenant, &envelope) == Some(self.daemon);
-            Label { serial: ledger.next_serial(), continues }
-        });
-        let first = frames.first_mut()?;
-        let is_numbered = given.is_some() && route == Route::Pushed;
-        if !is_numbered || given != Some(label) {
-            *first = Record::Numbered(label, first.slice(if is_numbered { Label::PREFIX_BYTES } else { 0 }..)).encode();
+    /// Enters a message into its ledger. A new one is pushed on, and an old one is only announced.
+    fn count_and_forward(
+        &mut self,
+        cx: &mut Context,
+        message: &Arc<Message>,
+        from: Option<LinkId>,
+        now: Millis,
+        out: &mut impl LinkOutboxes,
+    ) {
+        let Some(ledger) = cx.ledgers.get_mut(&message.tenant) else { return };
+        let stored = Stored { message: Arc::clone(message), continues: message.label.continues, position: None };
+        ledger.insert(message.label.serial, stored);
+        cx.announcements.handle_message(message.bytes(), now);
+        if message.is_old(now) {
+            ledger.handle_old_message(now);
+            cx.announcements.handle_disturbance(now);
+        } else {
+            self.pusher.spread(cx, message, from, now, out);
         }
-        // It isn't older than the one before it, whatever its sender says.
-        let previous = (route != Route::Pushed).then(|| self.log.get_mut(&envelope.previous)).flatten();
-        let published_at = previous.map_or(published_at, |previous| previous.published_at().max(published_at));
+    }
+
+    /// Turns an arrival into a message with a number. It gets this daemon's next number if it comes from a publisher or
+    /// an older daemon, or if another message has taken its own. None if the tenant is not carried here.
+    fn number(&self, cx: &mut Context, arrival: Arrival) -> Option<Message> {
+        let free_label = check_label(cx, &arrival);
+        let label = match free_label {
+            Some(label) => label,
+            None => self.own_label(cx, &arrival)?,
+        };
+        let published_at = plausible_publication_time(cx, &arrival);
+        let Arrival { id, tenant, from, label: given_label, origin, envelope, route, mut frames, .. } = arrival;
+
+        let first = frames.first_mut()?;
+        let label_in_frame = if route == Route::Pushed { given_label } else { None };
+        if label_in_frame != Some(label) {
+            let start = if label_in_frame.is_some() { Label::PREFIX_BYTES } else { 0 };
+            *first = Record::Numbered(label, first.slice(start..)).encode();
+        }
         let source = if from.is_some() { Source::Forwarded } else { Source::Local };
         Some(Message { id, tenant, origin, label, source, envelope, published_at, frames })
+    }
+
+    /// The label under which this daemon counts a message itself.
+    fn own_label(&self, cx: &Context, arrival: &Arrival) -> Option<Label> {
+        let serial = cx.ledger(arrival.tenant)?.next_serial();
+        let previous_origin = self.sequencer.buffer().origin_of_previous(arrival.tenant, &arrival.envelope);
+        let continues = arrival.route == Route::OlderLog || previous_origin == Some(cx.daemon);
+        Some(Label { serial, continues })
+    }
+}
+
+/// Begins to track the origin in a message's label, and returns the label if its number is still free.
+fn check_label(cx: &mut Context, arrival: &Arrival) -> Option<Label> {
+    let label = arrival.label?;
+    let ledger = cx.ledgers.get_mut(&arrival.tenant)?;
+    ledger.admit(label.serial.origin);
+    ledger.is_free(label.serial).then_some(label)
+}
+
+/// When a message was published. It is not older than its publisher's previous message, whatever its sender says.
+fn plausible_publication_time(cx: &Context, arrival: &Arrival) -> Millis {
+    if arrival.route == Route::Pushed {
+        return arrival.published_at;
+    }
+    let previous = cx.log.get(&arrival.envelope.previous);
+    previous.map_or(arrival.published_at, |previous| previous.published_at().max(arrival.published_at))
+}
+
+/// Whether a fetched message must not count as new, even if the log does not know its id.
+///
+/// A checksum that differs makes a daemon fetch numbers that it has passed. It may have evicted such a message together
+/// with its id. Or the message is from before the start, and was skipped because another peer had evicted it.
+fn is_outdated_answer(cx: &Context, arrival: &Arrival) -> bool {
+    if arrival.route != Route::Fetched {
+        return false;
+    }
+    let Some(Label { serial, .. }) = arrival.label else { return false };
+    let Some(sequence) = cx.ledger(arrival.tenant).and_then(|ledger| ledger.sequence(serial.origin)) else {
+        return false;
+    };
+    let was_skipped_at_start = serial.number <= sequence.base() && arrival.published_at < cx.started_at;
+    sequence.is_gone(serial.number) || was_skipped_at_start
+}
+
+/// Begins to collect the chunks of a message, if there is memory for them.
+fn begin_assembly(cx: &mut Context, link: LinkId, arrival: Arrival, now: Millis, out: &impl LinkOutboxes) {
+    let has_memory = out.has_memory(arrival.envelope.size.into());
+    let dropped = match cx.links.get_mut(link) {
+        Some(link) if has_memory => link.assemblies.begin(arrival, now),
+        _ => Some(arrival),
+    };
+    if let Some(dropped) = dropped {
+        cx.handle_dropped(dropped.from, dropped.key(), dropped.published_at, now);
+    }
+}
+
+/// Drops the messages whose chunks have stopped coming.
+pub(super) fn drop_stalled_assemblies(cx: &mut Context, now: Millis) {
+    let mut stalled = Vec::new();
+    for link in cx.links.values_mut() {
+        stalled.extend(link.assemblies.take_stalled(now));
+    }
+    for arrival in stalled {
+        cx.handle_dropped(arrival.from, arrival.key(), arrival.published_at, now);
     }
 }

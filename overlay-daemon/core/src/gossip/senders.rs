@@ -1,13 +1,14 @@
-//! Who sends most of the new messages, and must leave a part of each lane to the others.
+//! One peer that floods the mesh could fill every outbox, and leave no room for the messages of the others. To prevent
+//! that, a daemon must know whether one sender brings most of the new messages.
 
 use std::collections::BTreeMap;
 
-use super::link_id::LinkId;
+use super::links::LinkId;
 
-/// After so many new messages, those before them count half.
+/// When the counts add up to this, they are halved, so that recent messages weigh most.
 const RECENT_MESSAGES: u32 = 1_024;
 
-/// Who brought the last new messages: a link, or none for local publishers.
+/// How many of the recent new messages each sender has brought. A sender is a link, or None for local publishers.
 #[derive(Debug, Default)]
 pub(super) struct Senders {
     counts: BTreeMap<Option<LinkId>, u32>,
@@ -19,13 +20,15 @@ impl Senders {
         *self.counts.entry(from).or_default() += 1;
         self.total += 1;
         if self.total >= RECENT_MESSAGES {
-            self.counts.values_mut().for_each(|count| *count /= 2);
+            for count in self.counts.values_mut() {
+                *count /= 2;
+            }
             self.total = self.counts.values().sum();
         }
     }
 
-    /// Whether one brings more than all others together.
-    pub(super) fn is_heaviest(&self, from: Option<LinkId>) -> bool {
-        self.counts.get(&from).is_some_and(|count| count * 2 > self.total)
+    /// Whether a link brings more than all other senders together.
+    pub(super) fn is_heaviest(&self, link: LinkId) -> bool {
+        self.counts.get(&Some(link)).is_some_and(|count| count * 2 > self.total)
     }
 }

@@ -1,46 +1,58 @@
-//! What is remembered of messages that are gone: the newest one of each topic. Whoever has come past that one has missed
-//! nothing on this topic, so a busy topic causes no gap on a quiet one.
+//! When messages are evicted, a subscription that is behind must learn whether it has missed any. Reporting every
+//! eviction would let a busy topic cause gaps on a quiet one. So a [`Summary`] remembers the newest evicted message of
+//! each topic.
+//!
+//! For example, 1 to 900 are evicted, and the last of them on `alerts` was 40. A subscription to `alerts` that resumes
+//! after 50 has missed nothing.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::identity::{Topic, TopicFilter};
 use crate::record::Trace;
 use crate::time::Millis;
 
-/// Bytes of a summary in a record, at most.
+/// The most bytes that a summary takes in a record.
 const MAX_BYTES: usize = 56_000;
-/// What is left of a full summary: enough for 500 topics of 64 bytes.
+/// The size to which a full summary is trimmed: enough for 500 topics of 64 bytes.
 const TRIMMED_BYTES: usize = 500 * (17 + 64);
 
-/// A message's number, and when it was published.
+/// The highest number and the latest time of publication among some messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct Newest {
     pub(super) number: u64,
-    pub(super) at: Millis,
+    pub(super) published_at: Millis,
 }
 
-impl Mark {
+impl Newest {
     fn raise(&mut self, other: Self) {
-        *self = Self { number: self.number.max(other.number), at: self.at.max(other.at) };
+        self.number = self.number.max(other.number);
+        self.published_at = self.published_at.max(other.published_at);
     }
 }
 
-/// When it is full, the oldest topics are forgotten, and count as messages that may have had any topic.
+/// The topics of messages that are gone. When it is full, it forgets the oldest topics, and treats their messages as if
+/// they could have had any topic.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
-    any: Mark,
-    topics: BTreeMap<Topic, Mark>,
+    any_topic: Newest,
+    topics: BTreeMap<Topic, Newest>,
+    /// The bytes that `topics` take in a record.
     bytes: usize,
 }
 
 impl Summary {
-    /// Adds a message. Without a topic, it may have had any.
-    pub(super) fn add(&mut self, topic: Option<&Topic>, mark: Mark) {
-        let Some(topic) = topic else { return self.any.raise(mark) };
-        if let Some(known) = self.topics.get_mut(topic) {
-            return known.raise(mark);
+    /// Adds a message. One without a topic may have had any.
+    pub(super) fn add(&mut self, topic: Option<&Topic>, message: Newest) {
+        let Some(topic) = topic else {
+            self.any_topic.raise(message);
+            return;
+        };
+        if let Some(newest) = self.topics.get_mut(topic) {
+            newest.raise(message);
+            return;
         }
-        self.topics.insert(topic.clone(), mark);
+        self.topics.insert(topic.clone(), message);
         self.bytes += Trace::bytes(Some(topic));
         if self.bytes > MAX_BYTES {
             self.trim(TRIMMED_BYTES);
@@ -49,21 +61,26 @@ impl Summary {
 
     /// Forgets the oldest topics, until the others take at most `bytes` in a record.
     pub(super) fn trim(&mut self, bytes: usize) {
-        let mut topics: Vec<(Topic, Mark)> = std::mem::take(&mut self.topics).into_iter().collect();
-        topics.sort_by_key(|(_, mark)| std::cmp::Reverse(mark.number));
-        while self.bytes > bytes
-            && let Some((topic, mark)) = topics.pop()
-        {
+        let mut topics: Vec<(Topic, Newest)> = std::mem::take(&mut self.topics).into_iter().collect();
+        topics.sort_by_key(|(_, newest)| Reverse(newest.number));
+        while self.bytes > bytes {
+            let Some((topic, newest)) = topics.pop() else { break };
             self.bytes -= Trace::bytes(Some(&topic));
-            self.any.raise(mark);
+            self.any_topic.raise(newest);
         }
         self.topics = topics.into_iter().collect();
     }
 
-    /// Every topic with its newest message.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (Option<&Topic>, Mark)> {
-        let any = (self.any.number > 0).then_some((None, self.any));
-        any.into_iter().chain(self.topics.iter().map(|(topic, mark)| (Some(topic), *mark)))
+    /// Every topic with its newest message. None stands for any topic.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Option<&Topic>, Newest)> {
+        let any_topic = (self.any_topic.number > 0).then_some((None, self.any_topic));
+        let topics = self.topics.iter().map(|(topic, newest)| (Some(topic), *newest));
+        any_topic.into_iter().chain(topics)
+    }
+
+    /// When the last of the messages was published.
+    pub(super) fn last_published_at(&self) -> Option<Millis> {
+        self.iter().map(|(_, newest)| newest.published_at).max()
     }
 
     /// An estimate of the memory that it takes.
@@ -72,27 +89,39 @@ impl Summary {
     }
 }
 
-/// Whether a subscription asks for a topic. None may be any topic.
+/// Whether a subscription with these filters asks for a topic. None stands for any topic, so everybody wants it.
 pub(super) fn is_wanted(filters: &[TopicFilter], topic: Option<&Topic>) -> bool {
-    topic.map(TopicFilter::from).is_none_or(|topic| filters.iter().any(|filter| filter.covers(&topic)))
+    let Some(topic) = topic else { return true };
+    let topic = TopicFilter::from(topic);
+    filters.iter().any(|filter| filter.covers(&topic))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Adds a message on a topic of its own, whose name has 63 bytes.
+    fn add(summary: &mut Summary, number: u64) {
+        let topic = format!("{number:063}").parse().unwrap();
+        summary.add(Some(&topic), Newest { number, published_at: Millis(0) });
+    }
+
     #[test]
     fn a_full_summary_keeps_its_newest_topics() {
         let mut summary = Summary::default();
-        let fit = (MAX_BYTES / (17 + 63)) as u64;
-        let mut add = |number: u64| {
-            summary.add(Some(&format!("{number:063}").parse().unwrap()), Mark { number, at: Millis(0) });
-            summary.iter().map(|(topic, mark)| (topic.is_some(), mark.number)).collect::<Vec<_>>()
-        };
-        let full = (1..=fit).map(&mut add).last().unwrap();
-        assert_eq!(full, (1..=fit).map(|number| (true, number)).collect::<Vec<_>>());
-        let trimmed = add(fit + 1);
-        assert_eq!((trimmed.len(), trimmed[0]), (1 + 506, (false, fit + 1 - 506)));
+        let capacity = (MAX_BYTES / (17 + 63)) as u64;
+        for number in 1..=capacity {
+            add(&mut summary, number);
+        }
+        assert!(summary.iter().all(|(topic, _)| topic.is_some()));
+        assert!(summary.iter().map(|(_, newest)| newest.number).eq(1..=capacity));
+
+        add(&mut summary, capacity + 1);
+        assert_eq!(summary.iter().count(), 1 + 506);
+        let (topic, forgotten) = summary.iter().next().unwrap();
+        assert_eq!(topic, None);
+        assert_eq!(forgotten.number, capacity + 1 - 506);
+
         summary.trim(2 * (17 + 63));
         assert_eq!(summary.topics.len(), 2);
     }

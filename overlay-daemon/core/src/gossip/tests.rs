@@ -23,14 +23,20 @@ mod version1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use self::mesh::*;
+use super::ledger::{Ledger, PeerSnapshot};
 use super::*;
 use crate::backoff::Jitter;
-use crate::config::Profile;
-use crate::identity::Topic;
+use crate::config::{Gossip, Profile};
+use crate::counts::Serial;
+use crate::identity::{Incarnation, TenantId, Topic};
 use crate::message::{Envelope, MessageId, Origin, PublisherId, PublisherNonce};
-use crate::record::{Chunk, split_chunks};
-use crate::time::Time;
+use crate::outbox::{Source, TrafficClass};
+use crate::record::{Chunk, Name, Record, split_chunks};
+use crate::status::Reason;
+use crate::time::{Millis, Time};
 use crate::topology;
 
 const TENANT: TenantId = TenantId(0);
@@ -50,7 +56,9 @@ fn a_calm_mesh_delivers_fast_and_once() {
                 mesh.publish(publisher, 100);
             }
             mesh.run(50);
-            publishers.iter_mut().for_each(|publisher| mesh.confirm(publisher));
+            for publisher in publishers.iter_mut() {
+                mesh.confirm(publisher);
+            }
             let everywhere = (round + 1) * publishers.len();
             late += mesh.members.iter().flatten().filter(|m| m.received.len() < everywhere).count();
             if round == 59 {
@@ -114,19 +122,35 @@ fn halves_that_meet_again_reorder_nothing() {
             mesh.wires.keys().copied().filter(|(a, b)| *a < members / 2 && *b >= members / 2).collect();
         for phase in 0..6 {
             match phase % 3 {
-                1 => cut.iter().for_each(|(a, b)| mesh.disconnect(*a, *b)),
-                0 if phase > 0 => cut.iter().for_each(|(a, b)| mesh.connect(*a, *b)),
+                1 => {
+                    for (a, b) in &cut {
+                        mesh.disconnect(*a, *b);
+                    }
+                }
+                0 if phase > 0 => {
+                    for (a, b) in &cut {
+                        mesh.connect(*a, *b);
+                    }
+                }
                 _ => {}
             }
-            publishers.iter_mut().for_each(|publisher| publisher.at = (publisher.at + members / 2) % members);
+            for publisher in publishers.iter_mut() {
+                publisher.at = (publisher.at + members / 2) % members;
+            }
             for _ in 0..40 {
-                publishers.iter_mut().for_each(|publisher| mesh.publish(publisher, 50));
+                for publisher in publishers.iter_mut() {
+                    mesh.publish(publisher, 50);
+                }
                 let ms = mesh.random.below(200);
                 mesh.run(ms);
-                publishers.iter_mut().for_each(|publisher| mesh.confirm(publisher));
+                for publisher in publishers.iter_mut() {
+                    mesh.confirm(publisher);
+                }
             }
         }
-        cut.iter().for_each(|(a, b)| mesh.connect(*a, *b));
+        for (a, b) in cut.iter() {
+            mesh.connect(*a, *b);
+        }
         mesh.run(12_000);
         mesh.check(seed);
     });
@@ -140,6 +164,6 @@ fn an_evicted_message_with_headers_is_freed() {
     let envelope = Envelope { headers: Bytes::from_static(b"text/plain"), ..Arc::unwrap_or_clone(envelope) };
     test.push_numbered(0, 1, &(envelope.into(), payload));
     let message = Arc::downgrade(&test.delivered().remove(0));
-    test.run(3 * test.engine.config.dedupe_window_ms);
-    assert!(message.upgrade().is_none() && test.engine.log.memory() < 100);
+    test.run(3 * test.engine.cx().config.dedupe_window_ms);
+    assert!(message.upgrade().is_none() && test.engine.cx().log.memory() < 100);
 }

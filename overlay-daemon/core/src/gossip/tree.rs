@@ -1,104 +1,108 @@
-//! Which links a message is pushed to: one Plumtree tree for each daemon that accepts messages.
+//! Pushing every message to every peer would bring each daemon many copies. Plumtree prunes the links that bring only
+//! duplicates, so that the *eager* links, over which messages are pushed, settle into a tree of the fastest paths. The
+//! other links are *lazy*, and carry only counts. A peer that has to ask for a message becomes eager again.
 //!
-//! One tree for all would be short for one daemon's messages and long for the others'. A tree
-//! starts with `fanout` links (P-5) and those that ask for more, and loses those that only bring duplicates, so that
-//! it settles on the fastest paths.
+//! One tree for all would be short for the messages of one daemon and long for those of the others. So each origin has
+//! its own, which begins with `fanout` eager links (P-5).
 
 use std::collections::BTreeMap;
 
-use super::link_id::{LinkId, LinkSet};
+use super::links::{LinkId, LinkSet};
 use crate::identity::Incarnation;
 use crate::time::Millis;
 
-/// Trees that are remembered; the least recently used one is evicted and starts anew. A mesh has
-/// one for each daemon that publishes.
+/// The most trees that are remembered. The least recently used one is evicted, and begins anew when it is needed.
 const MAX_TREES: usize = 1_024;
 const _: () = assert!(MAX_TREES >= crate::topology::MAX_MEMBERS as usize);
-/// Duplicates in a row after which a link is pruned. One alone may be chance.
-const DUPLICATES: u8 = 2;
+/// A link is pruned after so many duplicates in a row. One alone may be chance.
+const PRUNE_AFTER_DUPLICATES: u8 = 2;
 
 #[derive(Debug, Default)]
 struct Tree {
-    /// Links that are not pushed to.
     lazy: LinkSet,
-    /// For each link, the duplicates that it brought since it last brought a new message.
+    /// For each link, the duplicates that it has brought since it last brought a new message.
     duplicates: BTreeMap<LinkId, u8>,
-    used: Millis,
+    used_at: Millis,
 }
 
-/// The trees, by the daemon that accepts the messages.
+/// The tree of each origin that publishes.
 #[derive(Debug, Default)]
 pub(super) struct Trees(BTreeMap<Incarnation, Tree>);
 
-impl Tree {
-    /// A tree with `fanout` of these links. Each origin starts with others, so that they share the work.
-    fn new(origin: Incarnation, links: LinkSet, fanout: usize) -> Self {
-        let links: Vec<LinkId> = links.iter().collect();
-        let first = usize::try_from(origin.0 % links.len().max(1) as u64).unwrap_or(0);
-        let (later, sooner) = links.split_at(first);
-        Self { lazy: sooner.iter().chain(later).skip(fanout).copied().collect(), ..Self::default() }
-    }
+/// All but `fanout` of the links. Each origin begins with other eager links, so that the links share the work.
+fn first_lazy_links(origin: Incarnation, links: LinkSet, fanout: usize) -> LinkSet {
+    let mut links: Vec<LinkId> = links.iter().collect();
+    let first_eager = usize::try_from(origin.0 % links.len().max(1) as u64).unwrap_or(0);
+    links.rotate_left(first_eager);
+    links.into_iter().skip(fanout).collect()
 }
 
 impl Trees {
-    /// Creates the tree of an origin that has none, with at most `fanout` of the links.
+    /// Creates the tree of an origin that has none, with at most `fanout` eager links.
     pub(super) fn start(&mut self, origin: Incarnation, links: LinkSet, fanout: usize, now: Millis) {
         if !self.0.contains_key(&origin) {
-            *self.tree(origin, now) = Tree { used: now, ..Tree::new(origin, links, fanout) };
+            self.tree_mut(origin, now).lazy = first_lazy_links(origin, links, fanout);
         }
     }
 
-    fn tree(&mut self, origin: Incarnation, now: Millis) -> &mut Tree {
-        if self.0.len() >= MAX_TREES
-            && !self.0.contains_key(&origin)
-            && let Some(oldest) = self.0.iter().min_by_key(|(_, tree)| tree.used).map(|(origin, _)| *origin)
-        {
-            self.0.remove(&oldest);
+    /// The tree of an origin, which is created if need be and counts as used now.
+    fn tree_mut(&mut self, origin: Incarnation, now: Millis) -> &mut Tree {
+        if self.0.len() >= MAX_TREES && !self.0.contains_key(&origin) {
+            self.evict_least_recently_used();
         }
         let tree = self.0.entry(origin).or_default();
-        tree.used = now;
+        tree.used_at = now;
         tree
     }
 
-    /// Links that the messages of `origin` are not pushed to.
-    pub(super) fn lazy(&mut self, origin: Incarnation, now: Millis) -> LinkSet {
-        self.tree(origin, now).lazy
+    fn evict_least_recently_used(&mut self) {
+        let oldest = self.0.iter().min_by_key(|(_, tree)| tree.used_at);
+        if let Some((&origin, _)) = oldest {
+            self.0.remove(&origin);
+        }
     }
 
-    /// A link brought a new message of `origin`: it is a branch of the tree.
+    /// The links to which the messages of `origin` are not pushed.
+    pub(super) fn lazy(&mut self, origin: Incarnation, now: Millis) -> LinkSet {
+        self.tree_mut(origin, now).lazy
+    }
+
+    /// A link has brought a new message of `origin`, so it is a branch of the tree.
     pub(super) fn handle_new(&mut self, origin: Incarnation, link: LinkId, now: Millis) {
-        let tree = self.tree(origin, now);
+        let tree = self.tree_mut(origin, now);
         tree.duplicates.remove(&link);
         tree.lazy.remove(link);
     }
 
-    /// A link brought a duplicate. Whether it is to be pruned.
+    /// A link has brought a duplicate. Returns whether it was pruned for that.
     pub(super) fn handle_duplicate(&mut self, origin: Incarnation, link: LinkId, now: Millis) -> bool {
-        let tree = self.tree(origin, now);
-        let count = tree.duplicates.entry(link).or_default();
-        *count = count.saturating_add(1);
-        let prune = *count >= DUPLICATES;
-        if prune {
-            *count = 0;
-            tree.lazy.insert(link);
+        let tree = self.tree_mut(origin, now);
+        let duplicates = tree.duplicates.entry(link).or_default();
+        *duplicates = duplicates.saturating_add(1);
+        if *duplicates < PRUNE_AFTER_DUPLICATES {
+            return false;
         }
-        prune
+        *duplicates = 0;
+        tree.lazy.insert(link);
+        true
     }
 
-    /// A link asked not to be pushed the messages of `origin`.
+    /// A link asks not to be pushed the messages of `origin`.
     pub(super) fn handle_prune(&mut self, origin: Incarnation, link: LinkId) {
-        // An origin without a tree was invented, and must not evict another's.
+        // An origin without a tree was invented, and must not evict the tree of a real one.
         if let Some(tree) = self.0.get_mut(&origin) {
             tree.lazy.insert(link);
         }
     }
 
-    /// A link asked for a message of `origin`, and is pushed the next ones.
+    /// A link has asked for a message of `origin`, so it is pushed the next ones.
     pub(super) fn handle_graft(&mut self, origin: Incarnation, link: LinkId) {
-        self.0.entry(origin).and_modify(|tree| tree.lazy.remove(link));
+        if let Some(tree) = self.0.get_mut(&origin) {
+            tree.lazy.remove(link);
+        }
     }
 
-    /// A link is new, closed, or asked to be pushed everything.
+    /// Makes a link eager in every tree, because it has asked for that or because its id will be used again.
     pub(super) fn reset_link(&mut self, link: LinkId) {
         for tree in self.0.values_mut() {
             tree.lazy.remove(link);

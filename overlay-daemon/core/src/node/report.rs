@@ -9,7 +9,7 @@ use super::session_state::{SessionKind, SessionState, StreamKind};
 use super::shares::ApplicationStats;
 use crate::config::{Peer, PeerIndex};
 use crate::control;
-use crate::gossip::Doubt;
+use crate::gossip::DaemonDoubt;
 use crate::grant::Principal;
 use crate::session::Role;
 use crate::time::Millis;
@@ -41,7 +41,7 @@ impl Node {
             "ready": self.observed.readiness.ready,
             "conditions": conditions,
             "current": doubt.is_none(),
-            "doubt": doubt.map(|Doubt { cause, since }| {
+            "doubt": doubt.map(|DaemonDoubt { cause, since }| {
                 json!({"reason": cause.label(), "detail": cause.detail(), "for_ms": now.since(since)})
             }),
             "peers": self.peer_reports(),

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use super::promise::GIVE_UP_MS;
 use crate::counts::Serial;
-use crate::gossip::{MAX_ORIGINS, Pursuit};
+use crate::gossip::{LagTracker, MAX_ORIGINS};
 use crate::identity::Incarnation;
 use crate::time::Millis;
 
@@ -41,7 +41,7 @@ pub(super) struct WriteCounts {
     unknown_origins: BTreeMap<Incarnation, u64>,
     /// It has only origins that gossip knows, which bounds it.
     missing: BTreeMap<Incarnation, MissingWrites>,
-    lag: Pursuit,
+    lag: LagTracker,
 }
 
 impl WriteCounts {
@@ -121,7 +121,7 @@ impl WriteCounts {
 
     /// Makes [`Self::update_lag`] return false until the daemon has all writes that are announced by its next call.
     pub(super) fn reset_lag(&mut self) {
-        self.lag = Pursuit::default();
+        self.lag = LagTracker::default();
     }
 
     /// Gives up the missing writes of each origin for which `may_come` has been false for [`GIVE_UP_MS`]. Returns

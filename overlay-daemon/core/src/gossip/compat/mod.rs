@@ -1,92 +1,121 @@
-//! Everything that only daemons of earlier versions need, during an upgrade or a rollback. They know no counts: they
-//! announce each message by its id, and ask for it by that. What they send is counted under this daemon's own origin.
+//! During an upgrade or a rollback, some peers are of [older versions](super::PeerVersion) that know no counts. They
+//! announce each message by its id (IHave), and ask for it by that id (Graft). This module speaks their protocol. What
+//! they send is counted under this daemon's own origin.
+//!
+//! | Module | What it does |
+//! | --- | --- |
+//! | `announce_ids` | tells older peers of the messages in the log, and sends those that they ask for |
+//! | `request_ids` | asks older peers for the messages that they have announced |
+//! | `read_log` | gets the history from an older peer when this daemon starts |
+//! | `serve_log` | gives the history to an older peer that starts |
+//! | `version1` | does what only the first release needs |
 
-mod announce;
-mod missing;
+mod announce_ids;
+mod request_ids;
 mod read_log;
 mod serve_log;
-pub(super) mod state;
-pub(super) mod version;
-mod version1;
+pub(super) mod version1;
 
-use self::state::OlderLink;
-use self::version::{PeerVersion, RECENT_MS};
-use super::link_id::LinkId;
-use super::links::Remote;
-use super::{Engine, LinkOutboxes};
+use super::context::Context;
+use super::links::{LinkId, MessageKey, OlderLink, PeerVersion, Remote};
+use super::outboxes::LinkOutboxes;
+use super::receive::Pipeline;
 use crate::identity::TenantId;
 use crate::record::Record;
 use crate::status::Reason;
 use crate::time::Millis;
 
-impl Engine {
-    /// The state for a new link, unless its daemon counts.
-    pub(super) fn new_older_link(&mut self, remote: &Remote, now: Millis) -> Option<OlderLink> {
-        (remote.version != PeerVersion::Counting).then(|| {
-            self.compat.check.by(now);
-            let recent = self.log.end() - self.log.position_at(now.before(RECENT_MS));
-            let announcer = self.compat.returning.announcer(remote, recent, now);
-            OlderLink {
-                up_at: now,
-                announcer,
-                has_told_all: remote.version == PeerVersion::One,
-                ..OlderLink::default()
-            }
-        })
+use announce_ids::ReturningPeers;
+use read_log::{HistorySource, LogDownloader};
+use request_ids::IdRequester;
+
+pub(super) use read_log::needs_older_history;
+
+/// A record that only older daemons send, and where it came from.
+#[derive(Debug)]
+pub(super) struct OlderRecord {
+    pub(super) link: LinkId,
+    pub(super) tenant: TenantId,
+    pub(super) record: Record,
+}
+
+/// The state that concerns all links to older daemons. The state of each link is in its [`OlderLink`].
+#[derive(Debug, Default)]
+pub(super) struct Compat {
+    returning: ReturningPeers,
+    requester: IdRequester,
+    downloader: LogDownloader,
+}
+
+impl Compat {
+    /// Makes the state for a new link to an older daemon.
+    pub(super) fn new_link(&mut self, cx: &mut Context, remote: &Remote, now: Millis) -> OlderLink {
+        cx.next_compat_check.by(now);
+        OlderLink {
+            up_at: now,
+            announced: self.returning.begin_announcing(remote, &cx.log, now),
+            // Version 1 never says when it has announced everything.
+            has_announced_all: remote.version == PeerVersion::One,
+            ..OlderLink::default()
+        }
     }
 
-    fn older_mut(&mut self, link: LinkId) -> Option<&mut OlderLink> {
-        self.links.get_mut(&link)?.older.as_mut()
-    }
-
-    fn older_links(&self) -> Vec<LinkId> {
-        self.links.iter().filter(|(_, link)| link.older.is_some()).map(|(id, _)| *id).collect()
-    }
-
-    /// The tenants that a link carries.
-    fn carried(&self, link: LinkId, out: &impl LinkOutboxes) -> Vec<TenantId> {
-        self.tenants.keys().copied().filter(|tenant| out.has_stream(link, *tenant)).collect()
-    }
-
-    /// An older daemon sent a record that only those have.
-    pub(super) fn handle_older(
+    pub(super) fn handle_record(
         &mut self,
-        (link, tenant): (LinkId, TenantId),
-        record: Record,
+        cx: &mut Context,
+        pipeline: &mut Pipeline,
+        OlderRecord { link, tenant, record }: OlderRecord,
         now: Millis,
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
-        let Some(older) = self.older_mut(link) else { return Err(Reason::Protocol) };
+        let Some(older) = cx.links.older_mut(link) else { return Err(Reason::Protocol) };
         match record {
             Record::IHave { complete, messages } => {
-                older.has_told_all |= complete;
-                self.handle_ihave((link, tenant), &messages, now);
+                older.has_announced_all |= complete;
+                self.requester.handle_ihave(cx, link, tenant, &messages, now);
             }
             Record::Graft { id, chunks } => {
-                self.handle_graft((link, tenant), (id, chunks), now, out);
+                let message = MessageKey { tenant, id };
+                announce_ids::handle_graft(cx, pipeline.pusher.trees_mut(), link, message, chunks, now, out);
                 return Ok(());
             }
             Record::History(ms) => older.history_since = Some(now.before(ms.into())),
-            Record::ReadLog { before } => older.reads_before = Some(before),
+            Record::ReadLog { before } => older.wants_log_before = Some(before),
             Record::AnnounceNewest => older.wants_newest = true,
-            Record::LogPage(page) => self.handle_log_page(link, page, now, out)?,
+            Record::LogPage(page) => self.downloader.handle_page(cx, pipeline, link, page, now, out)?,
             _ => return Err(Reason::Protocol),
         }
-        self.compat.check.by(now);
+        cx.next_compat_check.by(now);
         Ok(())
     }
 
-    pub(super) fn handle_older_timeout(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
-        self.deliver_sequences(now);
-        if !self.compat.check.take_due(now) {
+    /// Advances the start, answers older peers and asks them for messages, if that is due.
+    pub(super) fn handle_timeout(
+        &mut self,
+        cx: &mut Context,
+        pipeline: &mut Pipeline,
+        now: Millis,
+        out: &mut impl LinkOutboxes,
+    ) {
+        if !cx.next_compat_check.take_due(now) {
             return;
         }
-        let is_fetching = self.start_among_older(now, out);
-        for link in self.older_links() {
-            self.serve_log(link, now, out);
-            if !is_fetching {
-                self.ask_for_missing(link, now, out);
+        let source = self.downloader.advance_start(cx, &mut pipeline.sequencer, &mut self.requester, now, out);
+        for link in cx.links.ids_where(|link| link.older.is_some()).iter() {
+            serve_log::serve(cx, link, now, out);
+            if source == HistorySource::SingleMessages {
+                self.requester.ask(cx, link, now, out);
             }
         }
     }
+
+    pub(super) fn memory(&self) -> u64 {
+        self.downloader.memory()
+    }
+}
+
+/// Tells every older peer of the messages that it has not heard of.
+pub(super) fn announce(cx: &mut Context, pipeline: &mut Pipeline, now: Millis, out: &mut impl LinkOutboxes) {
+    version1::push_log(cx, &mut pipeline.confirmations, now, out);
+    announce_ids::announce(cx, now, out);
 }

@@ -1,184 +1,257 @@
-//! The start of a daemon among older ones. If no counting peer has the history, it reads the log of one of version 3, which comes with the
-//! newest message first. Without such a peer, it asks for each message that is announced.
+//! A daemon that starts needs the messages from before its start. If it is the first upgraded one, no peer that counts
+//! has them. It then takes the best source that there is:
+//!
+//! 1. It downloads the log of a peer of version 3. That comes with the newest message first, so all of it is collected
+//!    before the first message is taken.
+//! 2. Without such a peer, it asks for each message that the older peers announce.
 
 use bytes::Bytes;
 
-use super::version::PeerVersion;
-use crate::gossip::assembly::{Head, Route};
-use crate::gossip::link_id::LinkId;
+use super::request_ids::IdRequester;
+use crate::gossip::announce_timer::ANNOUNCE_MS;
+use crate::gossip::context::Context;
+use crate::gossip::deliver::Sequencer;
+use crate::gossip::links::{LinkId, Links, PeerVersion, Route};
 use crate::gossip::message::ENTRY_BYTES;
-use crate::gossip::{ANNOUNCE_MS, CONTROL, Engine, LinkOutboxes};
+use crate::gossip::outboxes::LinkOutboxes;
+use crate::gossip::receive::{Pipeline, Provenance};
 use crate::identity::TenantId;
-use crate::record::{LogPage, Next, Record};
+use crate::record::{LogFrame, LogPage, Next, Record};
 use crate::status::Reason;
 use crate::time::Millis;
 
-/// A peer that sends no page for so long is given up.
+/// A download that gets no page for so long is given up.
 const PAGE_TIMEOUT_MS: u64 = 5_000;
-/// A peer that has been up for so much longer than this daemon has everything that is to be had.
-const OLDER_MS: u64 = 10_000;
+/// A history that goes back so far before this daemon's start is as much as any peer can give.
+const ENOUGH_HISTORY_MS: u64 = 10_000;
 
-/// A message of a peer's log.
+/// How this daemon gets the messages that older peers have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HistorySource {
+    /// It asks for each message that they announce.
+    SingleMessages,
+    /// It is starting, and gets a whole log from a peer that counts or from one of version 3.
+    WholeLog,
+}
+
+/// Whether the history must come from an older daemon: there is one, and no peer that counts has been up for long.
+pub(in crate::gossip) fn needs_older_history(cx: &Context) -> bool {
+    let has_older_peer = cx.links.values().any(|link| link.older.is_some());
+    let has_counting_peer = cx.links.values().any(|link| link.older.is_none());
+    let is_count_young = cx.ledgers.values().any(|ledger| ledger.mesh_age_ms(cx.started_at) < ENOUGH_HISTORY_MS);
+    has_older_peer && (!has_counting_peer || is_count_young)
+}
+
+/// A message from a peer's log.
 #[derive(Debug)]
-struct Logged {
+struct DownloadedMessage {
     tenant: TenantId,
     published_at: Millis,
     frames: Vec<Bytes>,
 }
 
-/// The log that is being read. It is at most as large as this daemon's own may be.
+/// A peer's log, as far as it has come. The download ends when it is as large as this daemon's own log may be.
 #[derive(Debug)]
-pub(super) struct Reader {
+struct Download {
     link: LinkId,
-    heard_at: Millis,
-    messages: Vec<Logged>,
+    last_page_at: Millis,
+    /// The newest first.
+    messages: Vec<DownloadedMessage>,
     bytes: u64,
 }
 
-impl Reader {
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+impl Download {
+    fn new(link: LinkId, last_page_at: Millis) -> Self {
+        Self { link, last_page_at, messages: Vec::new(), bytes: 0 }
+    }
+
+    fn add_frame(&mut self, frame: &LogFrame, now: Millis) -> Result<(), Reason> {
+        // The frame is copied, because a slice would keep the whole page in memory.
+        let bytes = Bytes::copy_from_slice(&frame.record);
+        self.bytes += bytes.len() as u64 + ENTRY_BYTES;
+        match Record::decode(bytes.clone()) {
+            Some(Record::Message { .. } | Record::Begin { .. }) => {
+                let published_at = now.before(frame.published_ms.into());
+                self.messages.push(DownloadedMessage { tenant: frame.tenant, published_at, frames: vec![bytes] });
+            }
+            Some(Record::Chunk(_)) => {
+                let message = self.messages.last_mut().ok_or(Reason::Protocol)?;
+                message.frames.push(bytes);
+            }
+            _ => return Err(Reason::Protocol),
+        }
+        Ok(())
+    }
+
+    /// Takes the downloaded messages, the oldest first, and ends the start. The log is complete from `since` on.
+    fn finish(
+        self,
+        cx: &mut Context,
+        pipeline: &mut Pipeline,
+        since: Millis,
+        now: Millis,
+        out: &mut impl LinkOutboxes,
+    ) -> Result<(), Reason> {
+        let mut result = Ok(());
+        for DownloadedMessage { tenant, published_at, frames } in self.messages.into_iter().rev() {
+            let provenance = Provenance { link: self.link, tenant, label: None, route: Route::OlderLog, published_at };
+            for frame in frames {
+                let handled = match Record::decode(frame.clone()) {
+                    Some(Record::Chunk(chunk)) => pipeline.handle_chunk(cx, provenance, &chunk, &frame, now, out),
+                    Some(record) => pipeline.handle_first_frame(cx, provenance, record, frame, now, out),
+                    None => Ok(()),
+                };
+                result = result.and(handled);
+            }
+        }
+        finish_start(cx, &mut pipeline.sequencer, since, now);
+        // The peer whose log this was may have lagged behind the others.
+        for link in cx.links.ids_where(|link| link.remote.version == PeerVersion::Three).iter() {
+            cx.send_to_link(link, &Record::AnnounceNewest, out);
+        }
+        result
     }
 }
 
-impl Engine {
-    /// Whether history must come from an older daemon: there is one, and no peer that counts has been up for long.
-    pub(in crate::gossip) fn reads_older(&self) -> bool {
-        let is_young = self.ledgers().any(|ledger| ledger.mesh_age_ms(self.started_at) < OLDER_MS);
-        let has = |is_older| self.links.values().any(|link| link.older.is_some() == is_older);
-        has(true) && (is_young || !has(false))
+/// Gets the history from older peers, with one download at a time.
+#[derive(Debug, Default)]
+pub(super) struct LogDownloader {
+    download: Option<Download>,
+}
+
+impl LogDownloader {
+    pub(super) fn memory(&self) -> u64 {
+        self.download.as_ref().map_or(0, |download| download.bytes)
     }
 
-    /// Takes the next step of the start. Returns whether history comes in another way than by asking for each message.
-    pub(super) fn start_among_older(&mut self, now: Millis, out: &mut impl LinkOutboxes) -> bool {
-        let has_counting = !self.reads_older();
-        let has_pages = self.readable().next().is_some();
-        if !self.ledgers().any(|ledger| ledger.is_starting()) {
-            // What is older was evicted where this daemon got its history.
-            let since =
-                self.ledgers().map(|ledger| ledger.complete_since().min(self.started_at.before(OLDER_MS))).min();
-            self.compat.horizon = self.compat.horizon.or(since);
-            self.compat.reader = None;
-            return false;
-        }
-        let is_alive = |it: &Reader| self.links.contains_key(&it.link) && now.since(it.heard_at) < PAGE_TIMEOUT_MS;
-        self.compat.reader = self.compat.reader.take().filter(|reader| is_alive(reader) && !has_counting);
-        let older: Vec<_> = self.links.values().filter_map(|link| link.older.as_ref()).collect();
-        if older.is_empty() {
-            return false;
-        }
-        self.compat.check.by(now.after(ANNOUNCE_MS));
-        if has_pages && !has_counting && self.compat.reader.is_none() {
-            self.begin_reading(now, out);
-        } else if !has_pages && !has_counting && older.iter().all(|it| it.has_told_all && it.missing.is_empty()) {
-            // A peer that claims too much hides no gap.
-            let since = older.iter().map(|it| it.history_since.unwrap_or(self.started_at)).max();
-            self.finish_start(since.max(self.compat.horizon).unwrap_or(now), now);
-        }
-        has_pages || has_counting
-    }
-
-    fn finish_start(&mut self, complete_since: Millis, now: Millis) {
-        for ledger in self.tenants.values_mut().map(|tenant| &mut tenant.ledger) {
-            ledger.handle_birth(complete_since);
-            ledger.finish_start();
-        }
-        self.release_due(now);
-        self.timers.review.by(now);
-    }
-
-    /// The links whose log can be read, each with how often that was tried.
-    fn readable(&self) -> impl Iterator<Item = (u32, LinkId)> {
-        let links = self.links.iter().filter(|(_, link)| link.remote.version == PeerVersion::Three);
-        links.filter_map(|(id, link)| Some((link.older.as_ref()?.reads, *id)))
-    }
-
-    fn begin_reading(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
-        let ready = self.readable().filter(|(_, link)| !self.carried(*link, out).is_empty());
-        let Some((_, link)) = ready.min() else { return };
-        if self.ask_older(link, &Record::ReadLog { before: u64::MAX }, out) {
-            self.older_mut(link).into_iter().for_each(|older| older.reads = older.reads.saturating_add(1));
-            self.compat.reader = Some(Reader { link, heard_at: now, messages: Vec::new(), bytes: 0 });
-        }
-    }
-
-    /// Sends a record that is about all tenants.
-    fn ask_older(&mut self, link: LinkId, record: &Record, out: &mut impl LinkOutboxes) -> bool {
-        self.carried(link, out).first().is_some_and(|tenant| self.send(link, *tenant, CONTROL, record.encode(), out))
-    }
-
-    /// A peer sent a page of its log.
-    pub(super) fn handle_log_page(
+    /// Takes the next step of the start, and returns where messages come from for now.
+    pub(super) fn advance_start(
         &mut self,
+        cx: &mut Context,
+        sequencer: &mut Sequencer,
+        requester: &mut IdRequester,
+        now: Millis,
+        out: &mut impl LinkOutboxes,
+    ) -> HistorySource {
+        if !cx.ledgers.values().any(|ledger| ledger.is_starting()) {
+            self.download = None;
+            // Anything older had been evicted where this daemon got its history.
+            if let Some(complete_since) = cx.ledgers.values().map(|ledger| ledger.complete_since()).min() {
+                requester.limit_history(complete_since.min(cx.started_at.before(ENOUGH_HISTORY_MS)));
+            }
+            return HistorySource::SingleMessages;
+        }
+
+        let is_needed = needs_older_history(cx);
+        if let Some(download) = &self.download {
+            let is_stalled = now.since(download.last_page_at) >= PAGE_TIMEOUT_MS;
+            if !is_needed || is_stalled || cx.links.get(download.link).is_none() {
+                self.download = None;
+            }
+        }
+        if cx.links.older().next().is_none() {
+            return HistorySource::SingleMessages;
+        }
+        cx.next_compat_check.by(now.after(ANNOUNCE_MS));
+        if !is_needed {
+            return HistorySource::WholeLog;
+        }
+        if sources(&cx.links).next().is_some() {
+            if self.download.is_none() {
+                self.begin_download(cx, now, out);
+            }
+            return HistorySource::WholeLog;
+        }
+        if cx.links.older().all(|older| older.has_announced_all && older.missing.is_empty()) {
+            // The shortest history counts, so that a peer which claims too much hides no gap.
+            let peers_since = cx.links.older().map(|older| older.history_since.unwrap_or(cx.started_at)).max();
+            let since = peers_since.max(requester.oldest_wanted()).unwrap_or(now);
+            finish_start(cx, sequencer, since, now);
+        }
+        HistorySource::SingleMessages
+    }
+
+    /// Begins to download from the peer that was tried least often.
+    fn begin_download(&mut self, cx: &mut Context, now: Millis, out: &mut impl LinkOutboxes) {
+        let usable = sources(&cx.links).filter(|source| !cx.tenants_of(source.link, out).is_empty());
+        let Some(LogSource { link, .. }) = usable.min_by_key(|source| source.downloads) else { return };
+        let is_sent = cx.send_to_link(link, &Record::ReadLog { before: u64::MAX }, out);
+        if is_sent && let Some(older) = cx.links.older_mut(link) {
+            older.downloads = older.downloads.saturating_add(1);
+            self.download = Some(Download::new(link, now));
+        }
+    }
+
+    /// A peer has sent a page of its log.
+    pub(super) fn handle_page(
+        &mut self,
+        cx: &mut Context,
+        pipeline: &mut Pipeline,
         link: LinkId,
         page: LogPage,
         now: Millis,
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
-        let Some(mut reader) = self.compat.reader.take_if(|reader| reader.link == link) else { return Ok(()) };
-        reader.heard_at = now;
-        for frame in page.frames {
-            // A copy: a slice would keep the whole page in memory.
-            let record = Bytes::copy_from_slice(&frame.record);
-            reader.bytes += record.len() as u64 + ENTRY_BYTES;
-            match (Record::decode(record.clone()), reader.messages.last_mut()) {
-                (Some(Record::Chunk(_)), Some(message)) => message.frames.push(record),
-                (Some(Record::Message { .. } | Record::Begin { .. }), _) => {
-                    let published_at = now.before(frame.published_ms.into());
-                    reader.messages.push(Logged { tenant: frame.tenant, published_at, frames: vec![record] });
-                }
-                _ => return Err(Reason::Protocol),
-            }
+        // The download ends here, unless it is put back below.
+        let Some(mut download) = self.download.take_if(|download| download.link == link) else { return Ok(()) };
+        download.last_page_at = now;
+        for frame in &page.frames {
+            download.add_frame(frame, now)?;
         }
-        let since = now.before(page.history_ms.into());
-        let has_other = self.readable().any(|(reads, _)| reads == 0);
+        let history_since = now.before(page.history_ms.into());
+        if download.bytes >= cx.config.store_bytes {
+            // The oldest message may lack chunks, so the history begins after it.
+            let oldest = download.messages.pop();
+            let since = oldest.map_or(history_since, |oldest| oldest.published_at);
+            return download.finish(cx, pipeline, since, now, out);
+        }
+
+        let has_untried_source = sources(&cx.links).any(|source| source.downloads == 0);
         match page.next {
-            _ if reader.bytes >= self.config.store_bytes => {
-                let since = reader.messages.pop().map_or(since, |oldest| oldest.published_at);
-                return self.finish_reading(reader, since, now, out);
-            }
-            Next::End if !has_other || since.after(OLDER_MS) < self.started_at => {
-                return self.finish_reading(reader, since, now, out);
-            }
-            Next::Page => self.compat.reader = Some(reader),
+            Next::Page => self.download = Some(download),
             Next::Before(before) => {
-                self.compat.reader = self.ask_older(link, &Record::ReadLog { before }, out).then_some(reader);
+                let is_sent = cx.send_to_link(link, &Record::ReadLog { before }, out);
+                if is_sent {
+                    self.download = Some(download);
+                }
             }
-            Next::End => {} // it has just started too, and another peer may have more
-            // It is itself reading. The timeout of a page is the pause before the next attempt.
+            Next::End => {
+                // A peer with a short history has just started too, and another one may have more.
+                let is_enough = history_since.after(ENOUGH_HISTORY_MS) < cx.started_at;
+                if is_enough || !has_untried_source {
+                    return download.finish(cx, pipeline, history_since, now, out);
+                }
+            }
             Next::Unfinished(_) => {
-                let heard_at = if has_other { Millis(0) } else { now.before(PAGE_TIMEOUT_MS - ANNOUNCE_MS) };
-                self.compat.reader = Some(Reader { link, heard_at, messages: Vec::new(), bytes: 0 });
+                // The peer is downloading a log itself. The next attempt begins when this download times out, so its
+                // last page is backdated: to turn to another peer at once, or to this one again after a short pause.
+                let last_page_at =
+                    if has_untried_source { Millis(0) } else { now.before(PAGE_TIMEOUT_MS - ANNOUNCE_MS) };
+                self.download = Some(Download::new(link, last_page_at));
             }
         }
         Ok(())
     }
+}
 
-    /// Takes the messages that were read, the oldest first.
-    fn finish_reading(
-        &mut self,
-        reader: Reader,
-        since: Millis,
-        now: Millis,
-        out: &mut impl LinkOutboxes,
-    ) -> Result<(), Reason> {
-        let link = reader.link;
-        let mut result = Ok(());
-        for Logged { tenant, published_at, frames } in reader.messages.into_iter().rev() {
-            let head = Head { link, tenant, label: None, route: Route::Read, published_at };
-            for (record, frame) in frames.into_iter().filter_map(|frame| Some((Record::decode(frame.clone())?, frame)))
-            {
-                result = result.and(match record {
-                    Record::Chunk(chunk) => self.handle_chunk((link, tenant), (&chunk, &frame), now, out),
-                    record => self.handle_head(head, (record, frame), now, out),
-                });
-            }
-        }
-        self.finish_start(since, now);
-        // That peer may have lagged.
-        for (_, link) in self.readable().collect::<Vec<_>>() {
-            self.ask_older(link, &Record::AnnounceNewest, out);
-        }
-        result
+/// A link whose log can be downloaded.
+struct LogSource {
+    link: LinkId,
+    /// How often that was tried.
+    downloads: u32,
+}
+
+fn sources(links: &Links) -> impl Iterator<Item = LogSource> {
+    let version3 = links.iter().filter(|(_, link)| link.remote.version == PeerVersion::Three);
+    version3.filter_map(|(id, link)| Some(LogSource { link: id, downloads: link.older.as_ref()?.downloads }))
+}
+
+/// Ends the start of every tenant. The log has everything that was published from `complete_since` on.
+fn finish_start(cx: &mut Context, sequencer: &mut Sequencer, complete_since: Millis, now: Millis) {
+    for ledger in cx.ledgers.values_mut() {
+        ledger.handle_mesh_start(complete_since);
+        ledger.finish_start();
     }
+    sequencer.release_due(cx, now);
+    cx.next_review.by(now);
 }

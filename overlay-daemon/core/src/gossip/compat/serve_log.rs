@@ -1,127 +1,170 @@
-//! Daemons of version 3 that have just started and read this daemon's log. Each gets one answer at a time, in the lane of
-//! large messages, so that new ones never wait for it.
+//! A daemon of version 3 that has just started downloads the log of a peer, the newest message first. That must not
+//! hold up new messages. So it gets one answer of a few pages at a time, in the lane of large messages.
 
-use bytes::Bytes;
-
-use super::announce::MAX_AHEAD;
-use crate::gossip::answer::BUSY_MS;
-use crate::gossip::link_id::LinkId;
-use crate::gossip::log::{Content, Entry, Standing};
-use crate::gossip::{ANNOUNCE_MS, Engine, LinkOutboxes};
+use super::announce_ids::{MAX_OUT_OF_TURN, announce_out_of_turn};
+use crate::gossip::announce_timer::ANNOUNCE_MS;
+use crate::gossip::answer::RETRY_MS;
+use crate::gossip::context::Context;
+use crate::gossip::links::LinkId;
+use crate::gossip::log::{Content, Disposition, Entry};
+use crate::gossip::message::saturating_u32;
+use crate::gossip::outboxes::LinkOutboxes;
 use crate::identity::TenantId;
 use crate::outbox::{Source, TrafficClass};
 use crate::record::{LogFrame, LogPage, Next, Record};
 use crate::time::Millis;
 
-/// Pages of one answer, at most, unless one message alone needs more.
+/// The most pages in one answer, unless its first message alone needs more.
 const MAX_PAGES: usize = 16;
-/// Messages of other tenants that are passed over for one answer, at most.
+/// The most entries that are looked up for one answer. Those of other tenants add nothing to it.
 const MAX_LOOKUPS: u64 = 65_536;
-/// What looking up one message costs a link, in bytes of the log.
+/// The bytes that one lookup is charged to the link's quota.
 const LOOKUP_BYTES: u64 = 64;
-/// The newest messages are those of so many milliseconds.
+/// A peer that asks for the newest messages is told of those that are younger than this.
 const NEWEST_MS: u64 = 15_000;
 
-impl Engine {
-    /// Answers what a link has asked about the log, or tries again soon.
-    pub(super) fn serve_log(&mut self, id: LinkId, now: Millis, out: &mut impl LinkOutboxes) {
-        let carried = self.carried(id, out);
-        let Some(link) = self.links.get_mut(&id) else { return };
-        let Some(older) = link.older.as_mut().filter(|it| it.wants_newest || it.reads_before.is_some()) else { return };
-        // A new link may be about to carry more tenants.
-        if carried.len() < self.tenants.len() && (carried.is_empty() || now.since(older.up_at) < ANNOUNCE_MS) {
-            return self.compat.check.by(now.after(if carried.is_empty() { ANNOUNCE_MS } else { BUSY_MS }));
-        }
-        let wants_newest = std::mem::take(&mut older.wants_newest);
-        let before = older.reads_before.take();
-        if !link.allowance.is_left(self.config.store_bytes, self.log.total_bytes(), now) {
-            return;
-        }
-        if wants_newest {
-            link.allowance.spend(LOOKUP_BYTES * MAX_AHEAD);
-            self.announce_ahead(id, 0, NEWEST_MS, now, out);
-        }
-        if before.is_some_and(|before| !self.send_pages(id, before, &carried, now, out)) {
-            self.older_mut(id).into_iter().for_each(|older| older.reads_before = before);
-            self.compat.check.by(now.after(BUSY_MS));
-        }
+/// Answers what a link has asked about the log, or tries again soon.
+pub(super) fn serve(cx: &mut Context, link: LinkId, now: Millis, out: &mut impl LinkOutboxes) {
+    let tenants = cx.tenants_of(link, out);
+    let Some(older) = cx.links.older_mut(link) else { return };
+    if !older.wants_newest && older.wants_log_before.is_none() {
+        return;
+    }
+    if tenants.is_empty() {
+        cx.next_compat_check.by(now.after(ANNOUNCE_MS));
+        return;
+    }
+    // A new link may be about to carry more tenants.
+    if tenants.len() < cx.ledgers.len() && now.since(older.up_at) < ANNOUNCE_MS {
+        cx.next_compat_check.by(now.after(RETRY_MS));
+        return;
     }
 
-    /// False if a link has no capacity for the answer.
-    fn send_pages(
-        &mut self,
-        link: LinkId,
-        before: u64,
-        carried: &[TenantId],
-        now: Millis,
-        out: &mut impl LinkOutboxes,
-    ) -> bool {
-        const LANE: (TrafficClass, Source) = (TrafficClass::Bulk, Source::Forwarded);
-        let Some(tenant) = carried.first().copied().filter(|it| !out.is_busy(link, *it, LANE.0)) else { return false };
-        let capacity = out.capacity(link, tenant, LANE.0, LANE.1);
-        let Some((pages, lookups)) = self.pages(before, carried, capacity, now) else { return false };
-        let mut cost = LOOKUP_BYTES * lookups;
-        for payload in pages.into_iter().map(|page| Record::LogPage(page).encode()) {
-            cost += payload.len() as u64;
-            self.send(link, tenant, LANE, payload, out);
-        }
-        self.links.entry(link).and_modify(|link| link.allowance.spend(cost));
-        true
+    let wants_newest = std::mem::take(&mut older.wants_newest);
+    let wants_log_before = older.wants_log_before.take();
+    let has_quota = cx.check_quota(link, now);
+    if !has_quota {
+        return;
+    }
+    if wants_newest {
+        cx.spend_quota(link, LOOKUP_BYTES * MAX_OUT_OF_TURN);
+        announce_out_of_turn(cx, link, 0, NEWEST_MS, now, out);
+    }
+    let Some(before) = wants_log_before else { return };
+    let is_sent = send_pages(cx, link, before, &tenants, now, out);
+    if !is_sent && let Some(older) = cx.links.older_mut(link) {
+        older.wants_log_before = Some(before);
+        cx.next_compat_check.by(now.after(RETRY_MS));
+    }
+}
+
+/// Sends the newest messages before the position `before`. Returns false if the link has no capacity for them.
+fn send_pages(
+    cx: &mut Context,
+    link: LinkId,
+    before: u64,
+    tenants: &[TenantId],
+    now: Millis,
+    out: &mut impl LinkOutboxes,
+) -> bool {
+    // The pages have the messages of all tenants, and travel on the stream of the first.
+    let Some(&stream) = tenants.first() else { return false };
+    if out.is_busy(link, stream, TrafficClass::Bulk) {
+        return false;
+    }
+    let capacity = out.capacity(link, stream, TrafficClass::Bulk, Source::Forwarded);
+    let Some(answer) = LogAnswer::build(cx, before, tenants, capacity, now) else { return false };
+    let mut cost = LOOKUP_BYTES * answer.lookups;
+    for page in answer.pages {
+        let payload = Record::LogPage(page).encode();
+        cost += payload.len() as u64;
+        cx.send(link, stream, (TrafficClass::Bulk, Source::Forwarded), payload, out);
+    }
+    cx.spend_quota(link, cost);
+    true
+}
+
+/// The pages of one answer.
+struct LogAnswer {
+    /// It has at least one page, which may be empty.
+    pages: Vec<LogPage>,
+    history_ms: u32,
+    /// The bytes that are left on the last page.
+    free_bytes: usize,
+    /// How many entries of the log were looked up for it.
+    lookups: u64,
+}
+
+impl LogAnswer {
+    fn new(next: Next, history_ms: u32) -> Self {
+        Self { pages: vec![LogPage::new(next, history_ms)], history_ms, free_bytes: LogPage::ROOM, lookups: 0 }
     }
 
-    /// The newest messages before a position, on at most `capacity` pages, and how many were looked up for them. None if
-    /// the capacity isn't enough for the first one.
-    fn pages(&self, before: u64, tenants: &[TenantId], capacity: usize, now: Millis) -> Option<(Vec<LogPage>, u64)> {
-        let page = LogPage::new(Next::Page, millis(self.history_ms(now)));
-        let mut pages = vec![page.clone()];
-        let mut free = LogPage::ROOM;
-        let newest = before.min(self.log.end());
-        let mut position = newest;
-        if self.ledgers().any(|ledger| ledger.is_starting()) {
-            return Some((vec![LogPage::new(Next::End, 0)], 0)); // it turns to another peer
+    /// The newest messages before the position `before`, on at most `capacity` pages. None if not even the first one
+    /// fits.
+    fn build(cx: &Context, before: u64, tenants: &[TenantId], capacity: usize, now: Millis) -> Option<Self> {
+        if cx.ledgers.values().any(|ledger| ledger.is_starting()) {
+            // An empty log makes the peer turn to another daemon.
+            return Some(Self::new(Next::End, 0));
         }
-        let start = self.log.start().max(position.saturating_sub(MAX_LOOKUPS));
-        while let Some(entry) = position.checked_sub(1).filter(|at| *at >= start).and_then(|at| self.log.at(at)) {
-            if tenants.contains(&entry.tenant) && matches!(entry.standing, Standing::InOrder | Standing::Ahead) {
-                let frames: Vec<LogFrame> = frames(entry, now);
-                let is_first = pages.iter().all(|page| page.frames.is_empty());
-                let fits = frames.iter().map(LogFrame::len).sum::<usize>() <= free;
-                let needed = pages.len() - usize::from(is_first) + if fits { 0 } else { frames.len() };
-                if needed > if is_first { capacity } else { capacity.min(MAX_PAGES) } {
-                    if is_first {
-                        return None;
-                    }
+        let mut answer = Self::new(Next::Page, saturating_u32(cx.history_ms(now)));
+        let end = before.min(cx.log.end());
+        let start = cx.log.start().max(end.saturating_sub(MAX_LOOKUPS));
+        for position in (start..end).rev() {
+            let Some(entry) = cx.log.at(position) else { break };
+            let is_delivered = matches!(entry.disposition, Disposition::InOrder | Disposition::Ahead);
+            if is_delivered && tenants.contains(&entry.tenant) {
+                let frames = log_frames(entry, now);
+                if answer.fits(&frames, capacity) {
+                    answer.add(frames);
+                } else if answer.is_empty() {
+                    return None;
+                } else {
                     break;
                 }
-                for frame in frames {
-                    if frame.len() > free {
-                        pages.push(page.clone());
-                        free = LogPage::ROOM;
-                    }
-                    free -= frame.len();
-                    pages.last_mut()?.frames.push(frame);
-                }
             }
-            position -= 1;
+            answer.lookups += 1;
         }
-        pages.last_mut()?.next = if position > self.log.start() { Next::Before(position) } else { Next::End };
-        Some((pages, newest - position))
+        let rest_before = end - answer.lookups;
+        let last_page = answer.pages.last_mut()?;
+        last_page.next = if rest_before > cx.log.start() { Next::Before(rest_before) } else { Next::End };
+        Some(answer)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.pages.iter().all(|page| page.frames.is_empty())
+    }
+
+    /// Whether the frames of one message fit. Unless all fit on the last page, each is taken to need a page of its own.
+    fn fits(&self, frames: &[LogFrame], capacity: usize) -> bool {
+        let bytes: usize = frames.iter().map(LogFrame::len).sum();
+        let more_pages = if bytes <= self.free_bytes { 0 } else { frames.len() };
+        if self.is_empty() { more_pages <= capacity } else { self.pages.len() + more_pages <= capacity.min(MAX_PAGES) }
+    }
+
+    fn add(&mut self, frames: Vec<LogFrame>) {
+        for frame in frames {
+            if frame.len() > self.free_bytes {
+                self.pages.push(LogPage::new(Next::Page, self.history_ms));
+                self.free_bytes = LogPage::ROOM;
+            }
+            self.free_bytes -= frame.len();
+            if let Some(page) = self.pages.last_mut() {
+                page.frames.push(frame);
+            }
+        }
     }
 }
 
-fn millis(ms: u64) -> u32 {
-    u32::try_from(ms).unwrap_or(u32::MAX)
-}
-
-/// The frames of a logged message.
-fn frames(entry: &Entry, now: Millis) -> Vec<LogFrame> {
-    let Content::Message(message, missed) = &entry.content else { return Vec::new() };
-    let about = LogFrame {
+/// The frames of a logged message. A loss has none.
+fn log_frames(entry: &Entry, now: Millis) -> Vec<LogFrame> {
+    let Content::Message { message, missed } = &entry.content else { return Vec::new() };
+    let log_frame = |record| LogFrame {
         tenant: message.tenant,
-        logged_ms: millis(now.since(entry.logged_at)),
-        published_ms: millis(now.since(message.published_at)),
-        missed: u32::try_from(*missed).unwrap_or(u32::MAX),
-        record: Bytes::new(),
+        logged_ms: saturating_u32(now.since(entry.logged_at)),
+        published_ms: message.age_ms(now),
+        missed: saturating_u32(*missed),
+        record,
     };
-    message.frames(false).map(|record| LogFrame { record, ..about.clone() }).collect()
+    message.unnumbered_frames().map(log_frame).collect()
 }

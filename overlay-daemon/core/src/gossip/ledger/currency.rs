@@ -1,67 +1,185 @@
-//! Whether a daemon is current: nothing is hidden from it, and it has what it had heard of a moment ago.
+//! Applications must be told when they may lack messages. A daemon is *current* if no accepted message can be hidden
+//! from it, and if it has logged what it had heard of a moment ago. Otherwise it is in *doubt*, and this module finds
+//! the cause. The first line that applies decides:
+//!
+//! | The daemon | Cause |
+//! | --- | --- |
+//! | is not ready yet | `Starting` |
+//! | has no synced peer, while it is starting or while one of the next two lines applies | `Isolated` |
+//! | is in a mesh with an older daemon | `OlderPeer` |
+//! | can't reach two peers of each other | `Partition` |
+//! | does not keep up | `Behind` |
+//! | was in a mesh with an older daemon a moment ago | `OlderPeer` |
 
-use crate::counts::{Cause, Serial};
+use super::ended::SPREAD_MS;
+use super::lag::LagTracker;
+use super::origin_table::OriginTable;
+use super::peer_snapshot::PeerSnapshot;
+use super::reachability::Reachability;
+use super::sequence::Sequence;
+use crate::counts::Cause;
+use crate::record::Contact;
 use crate::time::Millis;
 
-/// A daemon or subscription that lacks a message for so long says that it is behind.
-pub(crate) const MAX_LAG_MS: u64 = 5_000;
+/// With default timers, a daemon notices within this time that it is cut off.
+const CUT_DETECTION_MS: u64 = 10_000;
 
-/// Why a daemon or subscription is not current, and since when.
+/// Why a daemon, or one of the subscriptions that it serves, is not current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Doubt {
-    /// The latest cause.
+pub struct DaemonDoubt {
+    /// The present cause.
     pub cause: Cause,
-    /// When the first one arose.
+    /// When it stopped being current, perhaps for another cause.
     pub since: Millis,
 }
 
-/// Follows the distance between what a daemon has heard of and what it has.
-#[derive(Debug, Default)]
-pub(crate) struct Pursuit {
-    /// What it lacked at that time.
-    goal: Option<(Millis, Vec<Serial>)>,
-    /// It has everything that it had heard of then.
-    reached_at: Option<Millis>,
+/// How far a daemon is with its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StartPhase {
+    NotReady,
+    /// It has found no peer, and so still lacks the messages from before its start.
+    ReadyWithoutPeers,
+    Over,
 }
 
-impl Pursuit {
-    /// `lacking` is what the daemon lacks now, and `has` says whether it has a number. Returns whether it keeps up.
-    pub(crate) fn update(&mut self, lacking: Vec<Serial>, has: impl Fn(Serial) -> bool, now: Millis) -> bool {
-        // What only a lost peer had offered is not waited for.
-        let is_lacking = |origin| lacking.binary_search_by_key(&origin, |serial| serial.origin).is_ok();
-        let is_reached = |goal: &[Serial]| goal.iter().all(|serial| has(*serial) || !is_lacking(serial.origin));
-        if let Some((at, _)) = self.goal.take_if(|(_, goal)| is_reached(goal)) {
-            self.reached_at = Some(at);
+/// Whether a daemon is current.
+#[derive(Debug)]
+pub(super) struct Currency {
+    doubt: Option<DaemonDoubt>,
+    /// When the last doubt ended. It has no meaning while the daemon is in doubt.
+    current_since: Millis,
+    lag: LagTracker,
+    /// When the mesh last had an older daemon, or was still recovering from that. None once it has recovered.
+    mixed_at: Option<Millis>,
+    /// When the daemon was last isolated or in a partition.
+    cut_at: Option<Millis>,
+}
+
+impl Currency {
+    pub(super) fn new(now: Millis) -> Self {
+        Self {
+            doubt: Some(DaemonDoubt { cause: Cause::Starting, since: now }),
+            current_since: now,
+            lag: LagTracker::default(),
+            mixed_at: None,
+            cut_at: None,
         }
-        if lacking.is_empty() {
-            self.reached_at = Some(now);
+    }
+
+    pub(super) fn doubt(&self) -> Option<DaemonDoubt> {
+        self.doubt
+    }
+
+    /// Since when the daemon has been current. None if it is not.
+    pub(super) fn current_since(&self) -> Option<Millis> {
+        self.doubt.is_none().then_some(self.current_since)
+    }
+
+    /// Whether the mesh has an older daemon, or has not yet recovered from that.
+    pub(super) fn is_mesh_mixed(&self) -> bool {
+        self.mixed_at.is_some()
+    }
+
+    pub(super) fn cut_at(&self) -> Option<Millis> {
+        self.cut_at
+    }
+
+    /// What this daemon knew up to the returned time has reached every daemon that does not know itself to be cut off.
+    /// None unless this daemon has been current for long enough to say so.
+    pub(super) fn known_everywhere_until(&self, now: Millis) -> Option<Millis> {
+        let current_ms = now.since(self.current_since()?);
+        (current_ms >= CUT_DETECTION_MS).then(|| now.before(CUT_DETECTION_MS))
+    }
+
+    /// Decides whether the daemon is current. Returns whether anything has changed that subscriptions must be told.
+    pub(super) fn review(
+        &mut self,
+        table: &OriginTable,
+        snapshot: &PeerSnapshot,
+        phase: StartPhase,
+        now: Millis,
+    ) -> bool {
+        let doubt_before = self.doubt;
+        let was_mixed = self.is_mesh_mixed();
+        let reachability = table.membership.reachability();
+
+        let mut cause = cause_of_hidden_messages(reachability, snapshot, phase);
+        if cause.is_some() {
+            // Afterwards, the daemon must first fetch everything that it hears of then.
+            self.lag = LagTracker::default();
         } else {
-            self.goal.get_or_insert((now, lacking));
+            let keeps_up = self.lag.update_from(&table.sequences, snapshot, Sequence::logged, now);
+            if !keeps_up {
+                cause = Some(Cause::Behind);
+            }
         }
-        self.reached_at.is_some_and(|at| now.since(at) <= MAX_LAG_MS)
+        self.review_mixed_mesh(reachability, snapshot, cause, now);
+        if cause.is_none() && self.is_mesh_mixed() {
+            cause = Some(Cause::OlderPeer);
+        }
+        self.set_cause(cause, now);
+
+        self.doubt != doubt_before || self.is_mesh_mixed() != was_mixed
+    }
+
+    /// The last older daemon may have stood between two parts of the mesh, which must first exchange their numbers. So
+    /// the mesh counts as mixed until it has been quiet for [`SPREAD_MS`] without one.
+    fn review_mixed_mesh(
+        &mut self,
+        reachability: &Reachability,
+        snapshot: &PeerSnapshot,
+        cause: Option<Cause>,
+        now: Millis,
+    ) {
+        if reachability.has_older {
+            self.mixed_at = Some(now);
+            return;
+        }
+        let Some(mixed_at) = self.mixed_at else { return };
+        let is_syncing = snapshot.has_contact(|contact| matches!(contact, Contact::Open(_)));
+        if cause.is_some() || is_syncing {
+            self.mixed_at = Some(now);
+        } else if now.since(mixed_at) >= SPREAD_MS {
+            self.mixed_at = None;
+        }
+    }
+
+    fn set_cause(&mut self, cause: Option<Cause>, now: Millis) {
+        if self.doubt.is_some() {
+            self.current_since = now;
+        }
+        if matches!(cause, Some(Cause::Isolated | Cause::Partition)) {
+            self.cut_at = Some(now);
+        }
+        let Some(cause) = cause else {
+            self.doubt = None;
+            return;
+        };
+        let since = match self.doubt {
+            None => now,
+            // An upgrade may last for days. Trouble during it must not look as old as that.
+            Some(before) if before.cause == Cause::OlderPeer && cause != Cause::OlderPeer => now,
+            Some(before) => before.since,
+        };
+        self.doubt = Some(DaemonDoubt { cause, since });
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::identity::Incarnation;
-
-    #[test]
-    fn a_daemon_keeps_up_while_it_has_what_it_had_heard_of_five_seconds_ago() {
-        let mut pursuit = Pursuit::default();
-        // The origin that it lacks, up to which number, and how much it has of each origin.
-        for (ms, (origin, heard), have, keeps_up, case) in [
-            (0, (1, 2), 0, false, "it has never had everything"),
-            (1_000, (1, 4), 2, true, "it has reached its first goal"),
-            (5_000, (1, 6), 3, true, "that was heard of five seconds ago"),
-            (5_001, (1, 6), 3, false, "and now longer"),
-            (5_002, (2, 9), 3, true, "nobody offers the first origin any more"),
-            (6_001, (2, 9), 3, false, "its second goal was from 1,000"),
-        ] {
-            let lacking = vec![Serial { origin: Incarnation(origin), number: heard }];
-            assert_eq!(pursuit.update(lacking, |serial| serial.number <= have, Millis(ms)), keeps_up, "{case}");
-        }
-        assert!(pursuit.update(Vec::new(), |_| false, Millis(60_000)));
+/// Why there may be messages that the daemon has not heard of: the first four lines of the table above.
+fn cause_of_hidden_messages(reachability: &Reachability, snapshot: &PeerSnapshot, phase: StartPhase) -> Option<Cause> {
+    // Until a peer has announced its whole table, this daemon may lack retirements that positions have passed.
+    let has_synced_peer = snapshot.has_contact(|contact| matches!(contact, Contact::Live(_) | Contact::Older));
+    let is_connected = snapshot.is_connected && has_synced_peer;
+    let needs_peer = phase == StartPhase::ReadyWithoutPeers || reachability.is_split || reachability.has_older;
+    if phase == StartPhase::NotReady {
+        Some(Cause::Starting)
+    } else if needs_peer && !is_connected {
+        Some(Cause::Isolated)
+    } else if reachability.has_older {
+        Some(Cause::OlderPeer)
+    } else if reachability.is_split || !reachability.ended_together.is_empty() {
+        Some(Cause::Partition)
+    } else {
+        None
     }
 }

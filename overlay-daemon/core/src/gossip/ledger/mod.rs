@@ -1,342 +1,417 @@
-//! The bookkeeping of one tenant: what this daemon has of each origin, which origins are within reach, and what follows
-//! from that. `docs/completeness.md` states the invariant, and why these rules keep it.
+//! A daemon must know which messages it lacks, and whether there may be some that it has not even heard of. The ledger
+//! is the bookkeeping that answers both questions for one tenant. `docs/completeness.md` states the invariant, and why
+//! these rules keep it.
+//!
+//! | Module | Question |
+//! | --- | --- |
+//! | `sequence`, `sequences` | Which numbers of each origin does this daemon have? |
+//! | `reachability`, `membership` | Which origins are within reach, and can a message be hidden with the others? |
+//! | `retirements` | Which origins have ended, so that positions need not list them? |
+//! | `changes`, `origin_table` | What do peers tell each other about all that? |
+//! | `peer_snapshot`, `newcomers` | What does this daemon's own row say about its peers? |
+//! | `ended` | When are the last messages of an origin given up, and when is it retired? |
+//! | `lag`, `startup`, `currency` | Has this daemon finished its start, and is it current? |
+//! | `position` | Which position does a subscription get, and where does it resume? |
 
 mod sequence;
-mod members;
+mod sequences;
+mod reachability;
+mod membership;
 mod retirements;
-mod currency;
-mod table;
+mod changes;
+mod origin_table;
+mod peer_snapshot;
 mod newcomers;
-mod review;
+mod ended;
+mod lag;
+mod startup;
+mod currency;
 mod position;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use self::members::{Rows, View};
-use self::newcomers::Newcomers;
-use self::retirements::Retirements;
 use super::message::Message;
-use super::summary::Mark;
-use crate::counts::{Cause, Serial};
-use crate::identity::{Incarnation, Topic};
-use crate::record::{Name, Row, Trace};
+use crate::counts::Serial;
+use crate::identity::Incarnation;
+use crate::record::{Count, Item, Name, Retirement, Row, Stage, Trace};
 use crate::time::Millis;
 
-pub use currency::Doubt;
-pub(crate) use currency::MAX_LAG_MS;
-pub(crate) use currency::Pursuit;
-pub(super) use members::REMOVED;
-pub(super) use review::Surroundings;
+use currency::{Currency, StartPhase};
+use ended::EndedOrigins;
+use membership::Membership;
+use newcomers::Newcomers;
+use origin_table::OriginTable;
+use position::Positions;
+use startup::Startup;
+
+pub(super) use changes::Changes;
+pub use currency::DaemonDoubt;
+pub(crate) use lag::{LagTracker, MAX_LAG_MS};
+pub(super) use peer_snapshot::PeerSnapshot;
+pub(super) use reachability::REMOVED;
 pub(super) use sequence::{Sequence, Slot, Stored};
-pub(super) use table::Changes;
+pub use sequences::Loss;
+pub(crate) use sequences::MAX_ORIGINS;
 
-/// Origins that are known, at most. A message of a further one is counted under this daemon's own.
-pub(crate) const MAX_ORIGINS: usize = 8_192;
-/// Bytes that all summaries may take, and as many all rows. Summaries beyond it forget their topics.
-const MAX_TABLE_BYTES: u64 = 4 << 20;
-/// An estimate of the memory that an origin takes besides its row and summary, and of that for a retirement.
-const ORIGIN_BYTES: u64 = 320;
-
-/// Messages that this daemon will never have. Subscriptions that want them get a gap.
-#[derive(Clone, Debug)]
-pub struct Loss {
-    /// None if it is unknown.
-    pub topic: Option<Topic>,
-    /// How many, at least. 0 if that is unknown.
-    pub missed: u32,
-    /// When the newest one was published.
-    pub published_at: Millis,
-    /// The number of the newest one.
-    pub serial: Option<Serial>,
-}
-
-/// The counts of one tenant.
+/// The bookkeeping of one tenant.
+///
+/// Messages and what peers announce change the counts at once. The conclusions, such as [`Self::doubt`], change only in
+/// [`Self::review`].
 #[derive(Debug)]
 pub(super) struct Ledger {
-    own: Incarnation,
-    sequences: BTreeMap<Incarnation, Sequence>,
-    /// The origins that a position may have to list: all but most of the retired ones.
-    listed: BTreeSet<Incarnation>,
-    /// The highest own number that a peer has.
-    shared: u64,
-    retirements: Retirements,
-    membership: Membership,
+    table: OriginTable,
     newcomers: Newcomers,
-    state: State,
-    history: History,
-    /// What peers have not been told yet.
-    changes: Changes,
-    /// What the log has not been told yet.
-    losses: Vec<Loss>,
-    /// The origins whose last write has changed, or that were forgotten, since values last asked.
-    untaken_writes: BTreeSet<Incarnation>,
-    summary_bytes: u64,
-}
-
-#[derive(Debug, Default)]
-struct Membership {
-    rows: Rows,
-    bytes: u64,
-    view: View,
-    /// Rows have changed since the view was made.
-    is_stale: bool,
-    /// The origins that have ended and are not retired: since when, and with which count.
-    ending: BTreeMap<Incarnation, (Millis, u64)>,
-    /// How often this daemon has retired origins whose end nobody could report.
-    losses: u64,
-}
-
-#[derive(Debug)]
-struct State {
-    /// None once the daemon has what was published before its start.
-    starting: Option<review::Start>,
-    /// When the mesh last had a daemon that does not count, or was still recovering from that. None if it is over.
-    mixed_at: Option<Millis>,
-    pursuit: Pursuit,
-    doubt: Option<Doubt>,
-    current_since: Millis,
-    /// When it was last isolated or in a partition.
-    cut_at: Option<Millis>,
-    /// Subscriptions must be told of a change.
+    ended: EndedOrigins,
+    /// None once the daemon has the messages from before its start.
+    startup: Option<Startup>,
+    currency: Currency,
+    /// When the mesh began to count. No daemon knows what was published before.
+    mesh_started_at: Millis,
+    /// When an old message last arrived. Shortly after that, more of them are likely to come.
+    old_message_at: Millis,
+    /// The highest number of this daemon's own origin that a peer has confirmed.
+    highest_confirmed: u64,
+    /// Whether subscriptions must be told of a change.
     has_news: bool,
 }
 
-#[derive(Debug)]
-struct History {
-    /// No daemon knows what was published before.
-    born_at: Millis,
-    /// When the newest message that is gone was published.
-    gone_at: Millis,
-    /// When an old message last arrived: there may be more.
-    backlog_at: Millis,
-}
-
+/// Drawing conclusions, and reading them.
 impl Ledger {
     pub(super) fn new(own: Incarnation, name: Name, now: Millis) -> Self {
-        let mut ledger = Self {
-            own,
-            sequences: BTreeMap::new(),
-            listed: BTreeSet::new(),
-            shared: 0,
-            retirements: Retirements::default(),
-            membership: Membership::default(),
-            newcomers: Newcomers::default(),
-            state: State {
-                starting: Some(review::Start::new(now)),
-                mixed_at: None,
-                pursuit: Pursuit::default(),
-                doubt: Some(Doubt { cause: Cause::Starting, since: now }),
-                current_since: now,
-                cut_at: None,
-                has_news: false,
-            },
-            history: History { born_at: now, gone_at: Millis(0), backlog_at: Millis(0) },
-            changes: Changes::default(),
-            losses: Vec::new(),
-            untaken_writes: BTreeSet::new(),
-            summary_bytes: 0,
+        Self {
+            table: OriginTable::new(own, name),
+            newcomers: Newcomers::new(name),
+            ended: EndedOrigins::default(),
+            startup: Some(Startup::new(now)),
+            currency: Currency::new(now),
+            mesh_started_at: now,
+            old_message_at: Millis(0),
+            highest_confirmed: 0,
+            has_news: false,
+        }
+    }
+
+    /// Draws the conclusions from everything that has changed.
+    pub(super) fn review(&mut self, snapshot: &PeerSnapshot, now: Millis) {
+        self.review_own_row(snapshot, now);
+        if snapshot.peers.is_empty() {
+            self.table.sequences.waive_replication();
+        }
+        self.review_ended_origins(snapshot, now);
+        self.table.sequences.advance_all_logged();
+        self.review_startup(snapshot, now);
+        self.review_currency(snapshot, now);
+        if let Some(until) = self.currency.known_everywhere_until(now) {
+            self.table.retirements.settle(until);
+        }
+        self.table.unlist_retired_origins();
+    }
+
+    fn review_own_row(&mut self, snapshot: &PeerSnapshot, now: Millis) {
+        self.newcomers.review_introduction(snapshot, &self.table.membership);
+        let peers = self.newcomers.peers_for_row(snapshot, &self.table.membership, now);
+        self.table.membership.change_own_row(|row| row.peers = peers);
+        self.table.update_reachability();
+        self.newcomers.note_reached(&self.table.membership, now);
+    }
+
+    fn review_ended_origins(&mut self, snapshot: &PeerSnapshot, now: Millis) {
+        self.ended.update(&self.table, now);
+        self.ended.give_up_missing(&mut self.table, snapshot, self.old_message_at, now);
+        if !self.is_starting() && self.membership().own_stage() == Stage::Running {
+            self.ended.retire_due(&mut self.table, now);
+        }
+        self.table.update_reachability();
+    }
+
+    fn review_startup(&mut self, snapshot: &PeerSnapshot, now: Millis) {
+        if self.awaits_introduction() {
+            return;
+        }
+        let Some(startup) = &mut self.startup else { return };
+        let is_over = startup.review(&self.table, snapshot, now);
+        if is_over {
+            self.finish_start();
+        }
+    }
+
+    fn review_currency(&mut self, snapshot: &PeerSnapshot, now: Millis) {
+        let phase = if self.delays_readiness(now) {
+            StartPhase::NotReady
+        } else if self.is_starting() {
+            StartPhase::ReadyWithoutPeers
+        } else {
+            StartPhase::Over
         };
-        ledger.add_origin(own);
-        ledger.set_row(Row::new(own, name));
-        ledger
+        let has_changed = self.currency.review(&self.table, snapshot, phase, now);
+        self.has_news |= has_changed;
     }
 
-    pub(super) fn sequence(&self, origin: Incarnation) -> Option<&Sequence> {
-        self.sequences.get(&origin)
-    }
-
-    /// See [`Sequence::have`].
-    pub(super) fn have(&self, origin: Incarnation) -> u64 {
-        self.sequence(origin).map_or(0, Sequence::have)
-    }
-
-    pub(super) fn passed(&self, origin: Incarnation) -> u64 {
-        self.sequence(origin).map_or(0, Sequence::passed)
-    }
-
-    fn add_origin(&mut self, origin: Incarnation) {
-        self.sequences.entry(origin).or_insert_with(|| {
-            self.changes.counts.insert(origin);
-            self.listed.insert(origin);
-            Sequence::default()
-        });
-    }
-
-    /// Whether an origin is known, or now is since there is capacity for it.
-    fn admit(&mut self, origin: Incarnation) -> bool {
-        if self.sequences.len() < MAX_ORIGINS {
-            self.add_origin(origin);
-        }
-        self.sequences.contains_key(&origin)
-    }
-
-    /// The number of this daemon's next entry.
-    pub(super) fn next_serial(&self) -> Serial {
-        Serial { origin: self.own, number: self.have(self.own) + 1 }
-    }
-
-    /// Whether a peer's message may take this number. Among honest peers, a number stands for one message only.
-    pub(super) fn is_free(&mut self, Serial { origin, number }: Serial) -> bool {
-        origin != self.own && self.admit(origin) && self.sequence(origin).is_some_and(|known| known.is_free(number))
-    }
-
-    /// Changes a sequence, and passes what can be passed then.
-    fn change<T>(&mut self, origin: Incarnation, change: impl FnOnce(&mut Sequence) -> T) -> Option<T> {
-        let sequence = self.sequences.get_mut(&origin)?;
-        let told = |sequence: &Sequence| (sequence.have(), sequence.heard());
-        let before = told(sequence);
-        let bytes = sequence.summary().memory();
-        let result = change(sequence);
-        if origin != self.own {
-            sequence.hear(sequence.have());
-        }
-        self.summary_bytes = self.summary_bytes + sequence.summary().memory() - bytes;
-        if self.summary_bytes > MAX_TABLE_BYTES {
-            self.summary_bytes -= sequence.summary().memory();
-            sequence.summary_mut().trim(0);
-        }
-        if before != told(sequence) {
-            self.changes.counts.insert(origin);
-            self.listed.insert(origin);
-        }
-        self.pass(origin);
-        Some(result)
-    }
-
-    /// A retirement is passed only after everything of its origin. This daemon's own must also have reached a peer, or
-    /// a position could depend on an entry that dies with this process.
-    fn pass(&mut self, origin: Incarnation) {
-        let Some(sequence) = self.sequences.get(&origin).filter(|known| known.passed() < known.have()) else { return };
-        let is_passable = |(number, last): &(u64, Serial)| {
-            self.passed(last.origin) >= last.number && (origin != self.own || *number <= self.shared)
-        };
-        let limit = sequence.open_retirements().find(|entry| !is_passable(entry)).map_or(u64::MAX, |(at, _)| at - 1);
-        self.sequences.entry(origin).and_modify(|sequence| sequence.pass(limit));
-    }
-
-    /// Adds a message with a free number, or with [`Self::next_serial`].
-    pub(super) fn insert(&mut self, serial: Serial, stored: Stored) {
-        self.change(serial.origin, |sequence| sequence.insert(serial.number, stored));
-    }
-
-    /// A message was logged. Returns whether everything before this number of it was too.
-    pub(super) fn handle_logged(&mut self, serial: Serial, message: &Message, position: u64) -> bool {
-        self.change(serial.origin, |sequence| sequence.handle_logged(serial.number, message.id, position));
-        self.passed(serial.origin) >= serial.number
-    }
-
-    /// A message was evicted. Returns whether this number of it stays counted.
-    pub(super) fn handle_evicted(&mut self, serial: Serial, message: &Message) -> bool {
-        self.history.gone_at = self.history.gone_at.max(message.published_at);
-        self.change(serial.origin, |sequence| sequence.handle_evicted(serial.number, message)).unwrap_or(true)
-    }
-
-    /// A peer has no message with the next number of an origin.
-    pub(super) fn handle_lost(&mut self, origin: Incarnation, trace: Trace, now: Millis) {
-        let serial = Serial { origin, number: trace.number };
-        if serial.number == self.have(origin) + 1 && self.is_free(serial) {
-            self.push_lost(origin, trace.topic, now.before(trace.age_ms));
+    /// Ends the start. The daemon has the messages from before it, or will not get them soon.
+    pub(super) fn finish_start(&mut self) {
+        if self.is_starting() {
+            self.startup = None;
+            self.table.sequences.report_skips();
+            self.has_news = true;
         }
     }
 
-    fn push_lost(&mut self, origin: Incarnation, topic: Option<Topic>, at: Millis) {
-        let serial = Serial { origin, number: self.have(origin) + 1 };
-        self.report(serial, topic.clone(), at);
-        self.change(origin, |sequence| sequence.push_lost(topic, at));
-    }
-
-    /// Gives up the numbers up to `base`, of which only these traces are left.
-    pub(super) fn skip(&mut self, base: Serial, traces: &[Trace], now: Millis) {
-        let origin = base.origin;
-        let passed = self.passed(base.origin);
-        let mark = |trace: &Trace| Mark { number: trace.number, at: now.before(trace.age_ms) };
-        for trace in traces {
-            self.history.gone_at = self.history.gone_at.max(mark(trace).at);
-            // No subscription has begun while the daemon starts.
-            if trace.number > passed && !self.is_starting() {
-                self.report(Serial { origin, number: trace.number }, trace.topic.clone(), mark(trace).at);
-            }
-        }
-        self.change(origin, |sequence| {
-            traces.iter().for_each(|trace| sequence.summary_mut().add(trace.topic.as_ref(), mark(trace)));
-            sequence.skip_to(base.number);
-        });
-    }
-
-    fn report(&mut self, serial: Serial, topic: Option<Topic>, published_at: Millis) {
-        self.history.gone_at = self.history.gone_at.max(published_at);
-        self.losses.push(Loss { topic, missed: 0, published_at, serial: Some(serial) });
-    }
-
-    /// Takes the losses that are to be logged, before anybody reads a position.
-    pub(super) fn take_losses(&mut self) -> Vec<Loss> {
-        std::mem::take(&mut self.losses)
-    }
-
-    /// Tells peers that an accepted message may have one of this daemon's numbers up to this one, and no other holder.
-    pub(super) fn vouch(&mut self, number: u64) {
-        self.change(self.own, |sequence| sequence.hear(number));
-    }
-
-    /// Nothing is known of what was published before this time, if no earlier one is known.
-    pub(super) fn handle_birth(&mut self, at: Millis) {
-        self.history.born_at = self.history.born_at.min(at);
-    }
-
-    /// The daemon has every message that was published after this time, unless it is not current.
-    pub(super) fn complete_since(&self) -> Millis {
-        self.history.born_at.max(self.history.gone_at)
-    }
-
-    /// An old message has arrived.
-    pub(super) fn handle_backlog(&mut self, now: Millis) {
-        self.history.backlog_at = now;
-    }
-
-    /// When that last happened.
-    pub(super) fn backlog_at(&self) -> Millis {
-        self.history.backlog_at
-    }
-
-    /// Whether the daemon still fetches what was published before its start.
+    /// Whether the daemon still fetches the messages from before its start.
     pub(super) fn is_starting(&self) -> bool {
-        self.state.starting.is_some()
+        self.startup.is_some()
     }
 
-    /// Whether counts say what a subscription has. With older daemons they don't: a message then has other numbers in
-    /// each part of the mesh.
+    /// Whether the start keeps the daemon from being ready. A newcomer waits for its introduction without a limit.
+    pub(super) fn delays_readiness(&self, now: Millis) -> bool {
+        self.awaits_introduction() || self.startup.as_ref().is_some_and(|startup| startup.delays_readiness(now))
+    }
+
+    /// Whether this daemon is a newcomer that the mesh has not met, and so must accept nothing.
+    pub(super) fn awaits_introduction(&self) -> bool {
+        self.newcomers.awaits_introduction()
+    }
+
+    /// Whether counts say what a subscription has. They don't while the mesh has older daemons, because a message then
+    /// has different numbers in different parts of the mesh.
     pub(super) fn is_counting(&self) -> bool {
-        !self.is_starting() && self.state.mixed_at.is_none()
+        !self.is_starting() && !self.currency.is_mesh_mixed()
     }
 
-    /// Why the daemon is not current.
-    pub(super) fn doubt(&self) -> Option<Doubt> {
-        self.state.doubt
+    /// Why the daemon is not current. None if it is.
+    pub(super) fn doubt(&self) -> Option<DaemonDoubt> {
+        self.currency.doubt()
     }
 
     /// When the daemon was last isolated or in a partition.
     pub(super) fn cut_at(&self) -> Option<Millis> {
-        self.state.cut_at
-    }
-
-    /// Whether a peer runs, and is within reach only through others.
-    pub(super) fn lacks_session(&self) -> bool {
-        self.membership.view.lacks_session
+        self.currency.cut_at()
     }
 
     /// Whether rows have come that [`Self::doubt`] does not reflect yet.
     pub(super) fn needs_review(&self) -> bool {
-        self.membership.is_stale
+        self.membership().is_reachability_stale()
     }
 
-    /// Whether subscriptions must be told of a change.
+    /// Whether subscriptions must be told of a change that happened since the last call.
     pub(super) fn take_news(&mut self) -> bool {
-        std::mem::take(&mut self.state.has_news)
+        let has_new_retirement = self.table.retirements.take_news();
+        let has_other_news = std::mem::take(&mut self.has_news);
+        has_new_retirement || has_other_news
     }
 
-    /// An estimate of the memory that it takes. Slots are part of the log's entries.
+    /// The rows of all origins, and which of them are within reach.
+    pub(super) fn membership(&self) -> &Membership {
+        &self.table.membership
+    }
+
+    /// How often this daemon has reported a gap because two peers ended together.
+    pub(super) fn joint_losses(&self) -> u64 {
+        self.ended.joint_losses()
+    }
+
+    /// Makes and reads the positions of subscriptions.
+    pub(super) fn positions(&self) -> Positions<'_> {
+        Positions::new(&self.table, &self.currency, self.is_counting(), self.mesh_started_at)
+    }
+
+    /// An estimate of the memory that the ledger takes. The messages are counted with the log.
     pub(super) fn memory(&self) -> u64 {
-        let entries = self.sequences.len() + self.retirements.len();
-        entries as u64 * ORIGIN_BYTES + self.membership.bytes + self.summary_bytes
+        self.table.memory()
+    }
+}
+
+/// The numbers of messages.
+impl Ledger {
+    pub(super) fn sequence(&self, origin: Incarnation) -> Option<&Sequence> {
+        self.table.sequences.get(origin)
+    }
+
+    /// See [`Sequence::have`].
+    pub(super) fn have(&self, origin: Incarnation) -> u64 {
+        self.table.sequences.have(origin)
+    }
+
+    /// See [`Sequence::logged`].
+    pub(super) fn logged(&self, origin: Incarnation) -> u64 {
+        self.table.sequences.logged(origin)
+    }
+
+    /// What this daemon has of each origin that positions list.
+    pub(super) fn counts(&self) -> Vec<Serial> {
+        self.table.sequences.listed().map(|(origin, sequence)| Serial { origin, number: sequence.have() }).collect()
+    }
+
+    /// Whether positions list this origin.
+    pub(super) fn is_listed(&self, origin: Incarnation) -> bool {
+        self.table.sequences.is_listed(origin)
+    }
+
+    /// Whether it is worth remembering that a peer has an origin up to the number `have`.
+    pub(super) fn is_of_interest(&self, origin: Incarnation, have: u64) -> bool {
+        self.is_listed(origin) || self.sequence(origin).is_some_and(|sequence| sequence.have() < have)
+    }
+
+    /// The next number of this daemon's own origin.
+    pub(super) fn next_serial(&self) -> Serial {
+        self.table.sequences.next_serial()
+    }
+
+    /// Begins to track an origin, unless too many are known.
+    pub(super) fn admit(&mut self, origin: Incarnation) {
+        self.table.sequences.admit(origin);
+    }
+
+    /// Whether a peer's message may take this number. Its origin must have been [admitted](Self::admit).
+    pub(super) fn is_free(&self, serial: Serial) -> bool {
+        self.table.sequences.is_free(serial)
+    }
+
+    /// Adds a message under a free number, or under [`Self::next_serial`].
+    pub(super) fn insert(&mut self, serial: Serial, stored: Stored) {
+        self.table.sequences.insert(serial, stored);
+    }
+
+    /// A message has entered the log at `position`.
+    pub(super) fn handle_logged(&mut self, serial: Serial, message: &Message, position: u64) {
+        self.table.sequences.handle_logged(serial, message, position);
+    }
+
+    /// The log has evicted a message. Returns whether this number of it stays counted.
+    pub(super) fn handle_evicted(&mut self, serial: Serial, message: &Message) -> bool {
+        self.table.sequences.handle_evicted(serial, message)
+    }
+
+    /// A peer says that a message is lost. That counts only if it is the next one that this daemon lacks.
+    pub(super) fn handle_lost(&mut self, origin: Incarnation, trace: Trace, now: Millis) {
+        self.table.sequences.handle_lost(origin, trace, now);
+    }
+
+    /// Gives up the numbers up to `base`. `traces` says which topics they had.
+    pub(super) fn skip(&mut self, base: Serial, traces: &[Trace], now: Millis) {
+        self.table.sequences.skip(base, traces, now);
+    }
+
+    /// Takes the losses that were found. Log them before any subscription is told its position.
+    pub(super) fn take_losses(&mut self) -> Vec<Loss> {
+        self.table.sequences.take_losses()
+    }
+
+    /// Lets peers know that this daemon's own messages up to `number` may have been accepted. They then wait for these
+    /// messages, or report them as lost.
+    pub(super) fn declare_accepted(&mut self, number: u64) {
+        self.table.sequences.declare_accepted(number);
+    }
+
+    /// A peer has confirmed this daemon's own message with this number.
+    pub(super) fn handle_confirmed(&mut self, number: u64) {
+        self.highest_confirmed = self.highest_confirmed.max(number);
+    }
+
+    /// Calls [`Self::declare_accepted`] for all confirmed messages. Usually the peer that confirmed a message spreads
+    /// the news of it. Call this whenever that can't be relied on.
+    pub(super) fn declare_confirmed(&mut self) {
+        self.declare_accepted(self.highest_confirmed);
+    }
+}
+
+/// How far the history goes back.
+impl Ledger {
+    /// A peer says that the mesh has counted since `at`.
+    pub(super) fn handle_mesh_start(&mut self, at: Millis) {
+        self.mesh_started_at = self.mesh_started_at.min(at);
+    }
+
+    /// For how many milliseconds the mesh has counted.
+    pub(super) fn mesh_age_ms(&self, now: Millis) -> u64 {
+        now.since(self.mesh_started_at)
+    }
+
+    /// While the daemon is current, it has every message that was published after this time.
+    pub(super) fn complete_since(&self) -> Millis {
+        self.mesh_started_at.max(self.table.sequences.newest_gone_at())
+    }
+
+    /// A message has arrived that was published a while ago.
+    pub(super) fn handle_old_message(&mut self, now: Millis) {
+        self.old_message_at = now;
+    }
+
+    /// When an old message last arrived.
+    pub(super) fn old_message_at(&self) -> Millis {
+        self.old_message_at
+    }
+}
+
+/// What this daemon says about itself.
+impl Ledger {
+    pub(super) fn set_stage(&mut self, stage: Stage) {
+        self.table.membership.change_own_row(|row| row.stage = stage);
+    }
+
+    pub(super) fn set_excluded_node(&mut self, node: Option<Name>) {
+        self.table.membership.change_own_row(|row| row.excluded_node = node);
+    }
+
+    pub(super) fn set_newcomers(&mut self, names: BTreeSet<Name>) {
+        self.newcomers.set_names(names);
+    }
+}
+
+/// The exchange with peers.
+impl Ledger {
+    /// Whether a row or a retirement has changed since [`Self::take_changes`].
+    pub(super) fn has_changed_members(&self) -> bool {
+        self.table.membership.has_changes() || self.table.retirements.has_changes()
+    }
+
+    /// Whether a count has changed since [`Self::take_changes`].
+    pub(super) fn has_changed_counts(&self) -> bool {
+        self.table.sequences.has_changes()
+    }
+
+    /// Takes what has changed since the last call.
+    pub(super) fn take_changes(&mut self) -> Changes {
+        self.table.take_changes()
+    }
+
+    /// The whole table as changes, for a peer that has been told nothing.
+    pub(super) fn everything(&self) -> Changes {
+        self.table.everything()
+    }
+
+    /// The present values of what has changed, in the order in which they are announced.
+    pub(super) fn items(&self, changes: &Changes) -> impl Iterator<Item = Item> {
+        self.table.items(changes)
+    }
+
+    /// Merges a count that a peer has announced.
+    pub(super) fn merge_count(&mut self, count: &Count) {
+        self.table.merge_count(count);
+    }
+
+    /// Merges a row that a peer has announced.
+    pub(super) fn merge_row(&mut self, row: Row) {
+        self.table.merge_row(row);
+    }
+
+    /// Merges a retirement that a peer has announced.
+    pub(super) fn merge_retirement(&mut self, retirement: Retirement, now: Millis) {
+        self.table.merge_retirement(retirement, now);
+    }
+
+    /// Notes that a write of values may have been accepted. A write of an unknown origin is ignored.
+    pub(super) fn hear_write(&mut self, write: Serial) {
+        self.table.sequences.hear_write(write);
+    }
+
+    /// Whether [`Self::take_writes`] would return anything.
+    pub(super) fn has_new_writes(&self) -> bool {
+        self.table.sequences.has_new_writes()
+    }
+
+    /// The origins that have written values since the last call, each with the number of its last write. The number is
+    /// None if the origin has been forgotten.
+    pub(super) fn take_writes(&mut self) -> Vec<(Incarnation, Option<u64>)> {
+        self.table.sequences.take_writes()
     }
 }

@@ -1,87 +1,105 @@
-//! Daemons that are being added to a running mesh. Their pods may wait for a node for any time.
+//! When a mesh grows, the peers files name daemons whose pods may wait for a node for any time. Two missing peers are
+//! normally a cause for doubt, so every scale-up would make the whole mesh "not current". Two rules prevent that.
 //!
-//! Two missing daemons that may confirm each other's messages are a cause for doubt. Newcomers can't do that: one accepts
-//! nothing until it is *introduced*, which means that the row of another daemon within reach names it. Rows name a
-//! newcomer only once it has been within reach of an introduced daemon, which therefore has its row. Until then they have
-//! [`UNMET`] in its place, so that all such newcomers together count as one missing daemon. That is enough for doubt as
-//! soon as one of their peers is missing too.
+//! 1. A newcomer accepts no message until it is *introduced*, which means that the row of a reachable daemon names it.
+//! 2. Rows name a newcomer only once it has been within reach of an introduced daemon, which therefore has its row.
+//!    Until then they have [`UNMET`] in its place.
+//!
+//! For example, a mesh of three grows to six. The three new daemons all appear as the one name `UNMET`, and one missing
+//! daemon is no cause for doubt. If one of their peers goes missing too, that makes two, and the mesh is in doubt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Ledger, Surroundings};
-use crate::record::{Contact, Name, Row, Stage};
+use super::membership::Membership;
+use super::peer_snapshot::PeerSnapshot;
+use crate::record::{Contact, Name};
 use crate::time::Millis;
 
 /// The name that stands for every newcomer that the mesh has not met. No daemon has it.
 const UNMET: Name = Name(u64::MAX);
-/// A newcomer is named once it has been within reach for so long. Its first sessions often end at once, because both
-/// sides have dialed, and a named one that is out of reach would cause doubt.
+/// How long a newcomer must be within reach before a row names it. Its first sessions often end at once, because both
+/// sides have dialed, and a named daemon that is out of reach would cause doubt.
 const STEADY_MS: u64 = 1_000;
 
-/// What the peers file says about newcomers, and how far this daemon is.
-#[derive(Debug, Default)]
+/// The newcomers among this daemon and its peers.
+#[derive(Debug)]
 pub(super) struct Newcomers {
-    /// The newcomers among this daemon and its peers.
+    own_name: Name,
+    /// The names that the peers file marks as new.
     names: BTreeSet<Name>,
-    /// Since when each of them has been within reach, if it is.
+    /// The newcomers that are within reach, each with the time since when.
     reached_at: BTreeMap<Name, Millis>,
-    /// Whether this daemon takes part in the mesh. It then does for the rest of its life.
+    /// Whether this daemon takes part in the mesh. Once it does, it does for the rest of its life.
     is_introduced: bool,
 }
 
-impl Ledger {
-    pub(in crate::gossip) fn set_newcomers(&mut self, names: BTreeSet<Name>) {
-        self.newcomers.names = names;
+impl Newcomers {
+    pub(super) fn new(own_name: Name) -> Self {
+        Self { own_name, names: BTreeSet::new(), reached_at: BTreeMap::new(), is_introduced: false }
     }
 
-    /// Whether this daemon is a newcomer that the mesh has not met, and so must accept nothing.
-    pub(in crate::gossip) fn awaits_introduction(&self) -> bool {
-        let is_newcomer = self.own_name().is_some_and(|name| self.newcomers.names.contains(&name));
-        is_newcomer && !self.newcomers.is_introduced
+    pub(super) fn set_names(&mut self, names: BTreeSet<Name>) {
+        self.names = names;
     }
 
-    fn own_name(&self) -> Option<Name> {
-        self.membership.rows.get(&self.own).map(|row| row.name)
+    /// Whether this daemon is a newcomer that the mesh has not met.
+    pub(super) fn awaits_introduction(&self) -> bool {
+        self.names.contains(&self.own_name) && !self.is_introduced
     }
 
-    /// Writes this daemon's peers into its row, and brings the view up to date.
-    pub(super) fn review_own_peers(&mut self, around: &Surroundings, now: Millis) {
-        // A peer that takes no part in the counting has no row, and relies on none.
-        let needs_none = !self.awaits_introduction() || around.peers.is_empty() || around.has_outsider;
-        if needs_none || self.own_name().is_some_and(|name| self.is_named(name)) {
-            self.newcomers.is_introduced = true;
+    /// Notes whether this daemon is introduced by now, or needs no introduction.
+    pub(super) fn review_introduction(&mut self, snapshot: &PeerSnapshot, membership: &Membership) {
+        // A peer that takes no part in the counting has no row that could name this daemon, and relies on none.
+        let needs_introduction =
+            self.awaits_introduction() && !snapshot.peers.is_empty() && !snapshot.has_uncounted_peer;
+        if !needs_introduction || is_named(self.own_name, membership) {
+            self.is_introduced = true;
         }
-        let mut peers: Vec<_> = around.peers.iter().map(|peer| self.entry_for(*peer, now)).collect();
+    }
+
+    /// The peers as this daemon's row lists them.
+    pub(super) fn peers_for_row(
+        &self,
+        snapshot: &PeerSnapshot,
+        membership: &Membership,
+        now: Millis,
+    ) -> Vec<(Name, Contact)> {
+        let mut peers = Vec::with_capacity(snapshot.peers.len());
+        for &(name, contact) in &snapshot.peers {
+            let is_newcomer = self.names.contains(&name) && contact != Contact::Older;
+            if !is_newcomer || self.has_met(name, membership, now) {
+                peers.push((name, contact));
+            } else if self.is_introduced || matches!(contact, Contact::Live(_)) {
+                peers.push((UNMET, contact));
+            } else {
+                // An open session would count as one in which messages may have been confirmed.
+                peers.push((UNMET, Contact::None));
+            }
+        }
         peers.sort_unstable();
-        self.change_own_row(|row| row.peers = peers);
-        self.update_view();
-        let Newcomers { names, reached_at, .. } = &self.newcomers;
-        let reached = names.iter().filter(|name| self.rows_within_reach().any(|row| row.name == **name));
-        self.newcomers.reached_at = reached.map(|name| (*name, reached_at.get(name).copied().unwrap_or(now))).collect();
+        peers
     }
 
-    /// What this daemon's row says about a peer.
-    fn entry_for(&self, (name, contact): (Name, Contact), now: Millis) -> (Name, Contact) {
-        if !self.newcomers.names.contains(&name) || contact == Contact::Older {
-            return (name, contact);
+    /// Whether this daemon's row may name a newcomer.
+    fn has_met(&self, name: Name, membership: &Membership, now: Millis) -> bool {
+        let is_steady = self.reached_at.get(&name).is_some_and(|at| now.since(*at) >= STEADY_MS);
+        self.is_introduced && (is_steady || is_named(name, membership))
+    }
+
+    /// Notes which newcomers are within reach now.
+    pub(super) fn note_reached(&mut self, membership: &Membership, now: Millis) {
+        let before = std::mem::take(&mut self.reached_at);
+        for name in &self.names {
+            if membership.own_and_running_rows().any(|row| row.name == *name) {
+                let since = before.get(name).copied().unwrap_or(now);
+                self.reached_at.insert(*name, since);
+            }
         }
-        if self.newcomers.is_introduced {
-            let is_steady = self.newcomers.reached_at.get(&name).is_some_and(|at| now.since(*at) >= STEADY_MS);
-            let is_met = is_steady || self.is_named(name);
-            return (if is_met { name } else { UNMET }, contact);
-        }
-        // An open session would count as one in which messages may have been confirmed.
-        (UNMET, if matches!(contact, Contact::Live(_)) { contact } else { Contact::None })
     }
+}
 
-    /// Whether a daemon within reach has a peer of this name.
-    fn is_named(&self, name: Name) -> bool {
-        self.rows_within_reach().any(|row| row.peers.iter().any(|(peer, _)| *peer == name))
-    }
-
-    /// Without those of other daemons that are stopping: they may be of an earlier, larger mesh.
-    fn rows_within_reach(&self) -> impl Iterator<Item = &Row> {
-        let rows = self.membership.view.reachable.iter().filter_map(|origin| self.membership.rows.get(origin));
-        rows.filter(|row| row.stage == Stage::Running || row.origin == self.own)
-    }
+/// Whether a reachable daemon has a peer of this name. Other daemons that are stopping don't count, because they may
+/// belong to an earlier, larger mesh.
+fn is_named(name: Name, membership: &Membership) -> bool {
+    membership.own_and_running_rows().any(|row| row.peers.iter().any(|(peer, _)| *peer == name))
 }

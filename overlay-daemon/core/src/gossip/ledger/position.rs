@@ -1,9 +1,16 @@
-//! Positions: the counts that a subscription is told, and where it goes on when it presents them again.
+//! A subscription must be able to resume at any daemon, although each daemon's log has its own order. So its position
+//! is not an offset in a log but a set of counts, one for each origin. This module makes such positions, and finds the
+//! place in the log at which one of them goes on.
+//!
+//! For example, a subscription presents A = 7, B = 2, and the log has A6, B2, B3, A7, A8. It reads from B3 on, and
+//! skips A7 because its counts cover that. If B3 had been evicted, it would get a gap on the topic of B3 instead.
 
 use std::collections::BTreeSet;
 
-use super::review::SPREAD_MS;
-use super::{Ledger, Sequence, Slot};
+use super::currency::Currency;
+use super::ended::SPREAD_MS;
+use super::origin_table::OriginTable;
+use super::sequence::{Sequence, Slot};
 use crate::counts::{Counts, MAX_LISTED, Serial};
 use crate::gossip::summary::is_wanted;
 use crate::identity::{Topic, TopicFilter};
@@ -13,142 +20,193 @@ use crate::time::Millis;
 /// The topics on which a subscription has missed messages. None stands for any topic.
 pub(in crate::gossip) type Gaps = BTreeSet<Option<Topic>>;
 
-impl Ledger {
-    /// Whether a position need not list an origin with this count, since it has passed a retirement that says as much.
-    fn is_implied(&self, last: Serial) -> bool {
-        self.retirements.of(last.origin).any(|retirement| {
-            let is_passed = self.passed(retirement.entry.origin) >= retirement.entry.number;
-            retirement.is_settled && is_passed && last.number <= retirement.last.number
-        })
+/// Where a subscription goes on.
+#[derive(Debug)]
+pub(in crate::gossip) struct Resumption {
+    /// The position in the log of the first message that its counts don't cover. None if they cover all.
+    pub(in crate::gossip) position: Option<u64>,
+    /// The topics of the messages that its counts don't cover, and that are gone.
+    pub(in crate::gossip) gaps: Gaps,
+}
+
+/// A view of a ledger that makes and reads positions.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::gossip) struct Positions<'a> {
+    table: &'a OriginTable,
+    currency: &'a Currency,
+    /// Whether counts say what a subscription has.
+    is_counting: bool,
+    mesh_started_at: Millis,
+}
+
+impl<'a> Positions<'a> {
+    pub(super) fn new(
+        table: &'a OriginTable,
+        currency: &'a Currency,
+        is_counting: bool,
+        mesh_started_at: Millis,
+    ) -> Self {
+        Self { table, currency, is_counting, mesh_started_at }
     }
 
-    pub(super) fn shorten_list(&mut self) {
-        let mut listed = std::mem::take(&mut self.listed);
-        listed.retain(|origin| {
-            let last = Serial { origin: *origin, number: self.sequence(*origin).map_or(0, Sequence::heard) };
-            !(self.is_retired(*origin) && self.is_implied(last))
-        });
-        self.listed = listed;
+    /// The counts up to which the log has had everything.
+    pub(in crate::gossip) fn logged_counts(self) -> Counts {
+        self.table.sequences.listed().map(|(origin, sequence)| Serial { origin, number: sequence.logged() }).collect()
     }
 
-    /// Whether the counts cover everything that the log has had. What a retired origin left ahead of a hole was not
-    /// accepted, or has another number too.
-    pub(in crate::gossip) fn is_exact(&self) -> bool {
-        let is_exact = |origin| self.sequence(origin).is_none_or(Sequence::is_exact) || self.is_retired(origin);
-        self.listed.iter().copied().all(is_exact)
+    /// Whether [`Self::logged_counts`] cover everything that the log has had. Retired origins don't matter: what one of
+    /// them has left ahead of a hole was never accepted, or has another number too.
+    pub(in crate::gossip) fn is_exact(self) -> bool {
+        self.table.sequences.listed().all(|(origin, sequence)| sequence.is_exact() || self.table.is_retired(origin))
     }
 
-    /// Everything that the log has had without a hole.
-    pub(in crate::gossip) fn frontier(&self) -> Counts {
-        self.listed.iter().map(|origin| Serial { origin: *origin, number: self.passed(*origin) }).collect()
+    /// The counts that a daemon in doubt has heard of and has not logged yet. These messages are older than a
+    /// subscription that begins now, so it skips them.
+    pub(in crate::gossip) fn backlog(self) -> Counts {
+        if self.currency.doubt().is_none() || !self.is_counting {
+            return Counts::default();
+        }
+        let behind = self.table.sequences.listed().filter(|(_, sequence)| sequence.heard() > sequence.logged());
+        behind.map(|(origin, sequence)| Serial { origin, number: sequence.heard() }).collect()
     }
 
-    /// The counts that a daemon in doubt has heard of and has not logged yet. A subscription that begins now skips them.
-    pub(in crate::gossip) fn backlog(&self) -> Counts {
-        let listed = self.listed.iter().filter(|_| self.doubt().is_some() && self.is_counting());
-        let heard =
-            listed.filter_map(|origin| Some(Serial { origin: *origin, number: self.sequence(*origin)?.heard() }));
-        heard.filter(|serial| serial.number > self.passed(serial.origin)).collect()
-    }
-
-    /// The position of a subscription that has read the whole log, and that began with the counts `floor`.
-    pub(in crate::gossip) fn reached(&self, floor: &Counts) -> Reached {
-        if !self.is_counting() {
+    /// The position of a subscription that has read the whole log, and that also has what `covered` covers.
+    pub(in crate::gossip) fn at_end_of_log(self, covered: &Counts) -> Reached {
+        if !self.is_counting {
             return Reached::Uncounted;
         }
-        let mut counts = self.frontier();
-        // This origin is always listed, so that a mesh which has forgotten everything does not know the position.
-        counts.retain(|serial| serial.number > 0 || serial.origin == self.own);
-        floor.iter().filter(|serial| self.is_beyond(*serial)).for_each(|serial| counts.raise(serial));
-        let is_exact = self.is_exact() && counts.len() <= MAX_LISTED;
-        Reached::Counts { counts: self.truncate(counts), is_exact }
+        let mut counts = self.logged_counts();
+        // This daemon is always listed, so that a mesh which has forgotten everything sees an unknown origin.
+        counts.retain(|serial| serial.number > 0 || serial.origin == self.table.sequences.own());
+        for serial in covered.iter() {
+            if self.is_beyond_log(serial) {
+                counts.raise(serial);
+            }
+        }
+        if counts.len() > MAX_LISTED {
+            return Reached::Counts { counts: self.truncate(&counts), is_exact: false };
+        }
+        Reached::Counts { counts, is_exact: self.is_exact() }
     }
 
-    /// Leaving out an origin only repeats its messages, or reports them. An unknown one stays: a gap is due for it.
-    fn truncate(&self, counts: Counts) -> Counts {
-        if counts.len() <= MAX_LISTED {
-            return counts;
-        }
+    /// Keeps the [`MAX_LISTED`] most important origins. Leaving one out is safe: its messages are then repeated, or
+    /// reported as a gap. That does not hold for an unknown origin, so those come first.
+    fn truncate(self, counts: &Counts) -> Counts {
         let mut serials: Vec<Serial> = counts.iter().collect();
-        serials.sort_by_cached_key(|Serial { origin, .. }| {
-            (self.sequences.contains_key(origin), *origin != self.own, self.is_retired(*origin))
+        serials.sort_by_cached_key(|serial| {
+            let is_known = self.table.sequences.contains(serial.origin);
+            let is_other_daemon = serial.origin != self.table.sequences.own();
+            (is_known, is_other_daemon, self.table.is_retired(serial.origin))
         });
         serials.into_iter().take(MAX_LISTED).collect()
     }
 
     /// Whether a subscription with this count has more than the log has had, or knows an origin that is unknown here.
-    pub(in crate::gossip) fn is_beyond(&self, serial: Serial) -> bool {
-        self.sequence(serial.origin).is_none_or(|sequence| {
-            // An origin that crashes may have delivered messages which no peer has.
-            let is_void = self.is_retired(serial.origin) && sequence.passed() >= sequence.heard();
-            serial.number > sequence.passed() && !is_void
-        })
+    pub(in crate::gossip) fn is_beyond_log(self, serial: Serial) -> bool {
+        let Some(sequence) = self.table.sequences.get(serial.origin) else { return true };
+        // An origin that crashes may have delivered messages that no peer has. Nobody will ever log those.
+        let is_finished = self.table.is_retired(serial.origin) && sequence.logged() >= sequence.heard();
+        serial.number > sequence.logged() && !is_finished
     }
 
     /// Whether counts name an origin that is unknown here.
-    pub(in crate::gossip) fn has_unknown(&self, counts: &Counts) -> bool {
-        counts.iter().any(|serial| !self.sequences.contains_key(&serial.origin))
+    pub(in crate::gossip) fn has_unknown(self, counts: &Counts) -> bool {
+        counts.iter().any(|serial| !self.table.sequences.contains(serial.origin))
     }
 
-    /// Drops the unknown origins from counts that were presented at `since`, if news of them would have come by now.
-    /// Returns whether it did: their messages are lost.
-    pub(in crate::gossip) fn drop_unknown(&self, counts: &mut Counts, since: Millis, now: Millis) -> bool {
-        let is_alone = self.membership.rows.get(&self.own).is_some_and(|row| row.peers.is_empty());
-        let has_waited = is_alone || now.since(since.max(self.state.current_since)) >= SPREAD_MS;
-        let is_due = self.doubt().is_none() && has_waited && self.has_unknown(counts);
-        if is_due {
-            counts.retain(|serial| self.sequences.contains_key(&serial.origin));
-        }
-        is_due
+    /// Whether this daemon would by now have heard of every origin that existed at the time `since`.
+    pub(in crate::gossip) fn would_know_origins(self, since: Millis, now: Millis) -> bool {
+        let Some(current_since) = self.currency.current_since() else { return false };
+        self.table.membership.is_alone() || now.since(since.max(current_since)) >= SPREAD_MS
     }
 
-    /// Adds the origins that counts leave out, as far as their messages are in the log or may still come.
-    pub(in crate::gossip) fn expand(&self, counts: &mut Counts) {
-        self.retirements.expand(counts);
-        self.prune(counts);
+    /// Removes the origins that are unknown here.
+    pub(in crate::gossip) fn remove_unknown(self, counts: &mut Counts) {
+        counts.retain(|serial| self.table.sequences.contains(serial.origin));
     }
 
-    fn prune(&self, counts: &mut Counts) {
+    /// Adds the retired origins that counts imply, as far as their messages are in the log or may still come.
+    pub(in crate::gossip) fn add_implied(self, counts: &mut Counts) {
+        self.table.retirements.add_implied(counts);
+        self.remove_finished(counts);
+    }
+
+    /// Removes the origins that are no longer listed, and of which the log has nothing.
+    fn remove_finished(self, counts: &mut Counts) {
+        let sequences = &self.table.sequences;
         counts.retain(|Serial { origin, .. }| {
-            self.listed.contains(&origin) || self.sequence(origin).is_none_or(|known| known.base() < known.have())
+            let is_all_evicted = sequences.get(origin).is_some_and(|sequence| sequence.base() == sequence.have());
+            sequences.is_listed(origin) || !is_all_evicted
         });
     }
 
-    /// Finds what counts don't cover: the first such position in the log, and the topics of what is gone. The counts are
-    /// [expanded](Self::expand).
-    pub(in crate::gossip) fn resume(&self, counts: &mut Counts, topics: &[TopicFilter]) -> (Option<u64>, Gaps) {
-        self.retirements.expand(counts);
-        let mut first = u64::MAX;
-        let mut gaps = Gaps::new();
-        for (origin, sequence) in &self.sequences {
-            let count = counts.get(*origin);
-            let mut add_gap = |topic: Option<&Topic>| gaps.extend(is_wanted(topics, topic).then(|| topic.cloned()));
-            if count < sequence.base() {
-                let unseen = sequence.summary().iter().filter(|(_, mark)| mark.number > count);
-                unseen.for_each(|(topic, _)| add_gap(topic));
-                first = sequence.skipped_after(count).map_or(first, |position| first.min(position));
-            }
-            for (_, slot) in sequence.slots_after(count) {
-                match slot {
-                    Slot::Message(stored) => first = first.min(stored.position.unwrap_or(u64::MAX)),
-                    Slot::Gone(topic, _) => add_gap(topic.as_ref()),
-                    Slot::Retirement => {}
-                }
-            }
-            let ahead = sequence.ahead().filter(|(number, _)| *number > count);
-            first = ahead.filter_map(|(_, stored)| stored.position).fold(first, u64::min);
+    /// Finds where a subscription with these counts and topics goes on. It also [adds](Self::add_implied) the origins
+    /// that the counts imply.
+    pub(in crate::gossip) fn resume(self, counts: &mut Counts, topics: &[TopicFilter]) -> Resumption {
+        self.table.retirements.add_implied(counts);
+        let mut resumption = Resumption { position: None, gaps: Gaps::new() };
+        for (origin, sequence) in self.table.sequences.iter() {
+            resumption.include_after(sequence, counts.get(origin), topics);
         }
-        self.prune(counts);
-        (Some(first).filter(|first| *first < u64::MAX), gaps)
+        self.remove_finished(counts);
+        resumption
     }
 
-    /// The topics of what was published at `since` or later, and is gone.
-    pub(in crate::gossip) fn gone_since(&self, since: Millis, topics: &[TopicFilter]) -> Gaps {
-        if self.history.born_at >= since {
+    /// The wanted topics of the messages that were published at `since` or later, and are gone.
+    pub(in crate::gossip) fn gone_since(self, since: Millis, topics: &[TopicFilter]) -> Gaps {
+        if self.mesh_started_at >= since {
             return Gaps::from([None]);
         }
-        let summaries = self.sequences.values().filter(|_| self.history.gone_at >= since).map(Sequence::summary);
-        let gone = summaries.flat_map(|summary| summary.iter()).filter(|(_, mark)| mark.at >= since);
-        gone.filter(|(topic, _)| is_wanted(topics, *topic)).map(|(topic, _)| topic.cloned()).collect()
+        let mut gaps = Gaps::new();
+        if self.table.sequences.newest_gone_at() < since {
+            return gaps;
+        }
+        for (_, sequence) in self.table.sequences.iter() {
+            for (topic, newest) in sequence.summary().iter() {
+                if newest.published_at >= since && is_wanted(topics, topic) {
+                    gaps.insert(topic.cloned());
+                }
+            }
+        }
+        gaps
+    }
+}
+
+impl Resumption {
+    /// Includes everything that a sequence has or had after the number `count`.
+    fn include_after(&mut self, sequence: &Sequence, count: u64, topics: &[TopicFilter]) {
+        if count < sequence.base() {
+            for (topic, newest) in sequence.summary().iter() {
+                if newest.number > count {
+                    self.include_gap(topic, topics);
+                }
+            }
+            self.include_position(sequence.first_skipped_position(count));
+        }
+        for (_, slot) in sequence.slots_after(count) {
+            match slot {
+                Slot::Message(stored) => self.include_position(stored.position),
+                Slot::Gone { topic, .. } => self.include_gap(topic.as_ref(), topics),
+                Slot::Retirement => {}
+            }
+        }
+        for (number, stored) in sequence.ahead() {
+            if number > count {
+                self.include_position(stored.position);
+            }
+        }
+    }
+
+    fn include_position(&mut self, position: Option<u64>) {
+        let Some(position) = position else { return };
+        if self.position.is_none_or(|first| position < first) {
+            self.position = Some(position);
+        }
+    }
+
+    fn include_gap(&mut self, topic: Option<&Topic>, wanted: &[TopicFilter]) {
+        if is_wanted(wanted, topic) {
+            self.gaps.insert(topic.cloned());
+        }
     }
 }

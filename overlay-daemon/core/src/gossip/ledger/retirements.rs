@@ -1,4 +1,9 @@
-//! The origins that have ended. A retirement only shortens positions: if more of its origin turns up, they list it again.
+//! A position has one count for each origin, and every restart makes a new origin. So that positions don't grow for
+//! ever, a living origin *retires* one that has ended: it gives one of its own numbers to the statement "that origin
+//! ended at number n".
+//!
+//! For example, A retires B under A's number 8, and B's last number is 5. A position with A = 8 then implies B = 5, and
+//! need not list B. A retirement only shortens positions: if B's number 6 turns up after all, they list B again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,84 +12,126 @@ use crate::identity::Incarnation;
 use crate::record::Retirement;
 use crate::time::Millis;
 
-/// Retirements that are remembered: four rolling restarts of the largest mesh.
+/// The most retirements that are remembered: enough for four rolling restarts of the largest mesh.
 const MAX_RETIREMENTS: usize = 4_096;
 
-/// Orders retirements so that each comes after all that its author knew.
-pub(in crate::gossip) type Key = (u64, Serial);
-
-pub(super) fn key(retirement: &Retirement) -> Key {
-    (retirement.generation, retirement.entry)
+/// Identifies a retirement, and orders it after all those that its author knew.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RetirementId {
+    generation: u64,
+    entry: Serial,
 }
 
-/// The newest retirements. A position from before a forgotten one gets a gap.
+impl RetirementId {
+    pub(super) fn of(retirement: &Retirement) -> Self {
+        Self { generation: retirement.generation, entry: retirement.entry }
+    }
+}
+
+/// The newest retirements. When it is full, it evicts the oldest, and a position from before that one gets a gap.
 #[derive(Debug, Default)]
 pub(super) struct Retirements {
-    by_age: BTreeMap<Key, Retirement>,
-    by_origin: BTreeMap<Incarnation, BTreeSet<Key>>,
-    /// Those that some daemon may not know yet, and when they came.
-    unsettled: BTreeMap<Key, Millis>,
-    /// The newest one that was forgotten.
-    forgotten: Option<Key>,
+    by_id: BTreeMap<RetirementId, Retirement>,
+    by_retired_origin: BTreeMap<Incarnation, BTreeSet<RetirementId>>,
+    /// The retirements that some daemon may not know yet, each with the time at which it arrived here.
+    unsettled: BTreeMap<RetirementId, Millis>,
+    /// The retirements that are not announced yet.
+    changed: BTreeSet<RetirementId>,
+    last_evicted: Option<RetirementId>,
+    /// Whether one was added since [`Self::take_news`].
+    has_news: bool,
 }
 
 impl Retirements {
-    pub(super) fn get(&self, key: &Key) -> Option<&Retirement> {
-        self.by_age.get(key)
+    pub(super) fn get(&self, id: RetirementId) -> Option<&Retirement> {
+        self.by_id.get(&id)
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
-        self.by_age.keys().copied()
+    pub(super) fn ids(&self) -> impl Iterator<Item = RetirementId> {
+        self.by_id.keys().copied()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.by_age.len()
+        self.by_id.len()
     }
 
-    /// The retirements of an origin. Several daemons may have written one.
+    /// The retirements of an origin. Several daemons may each have written one.
     pub(super) fn of(&self, origin: Incarnation) -> impl Iterator<Item = &Retirement> {
-        self.by_origin.get(&origin).into_iter().flatten().filter_map(|key| self.by_age.get(key))
+        let ids = self.by_retired_origin.get(&origin).into_iter().flatten();
+        ids.filter_map(|id| self.by_id.get(id))
     }
 
-    pub(super) fn is_forgotten(&self, retirement: &Retirement) -> bool {
-        Some(key(retirement)) <= self.forgotten
+    pub(super) fn has_any_of(&self, origin: Incarnation) -> bool {
+        self.of(origin).next().is_some()
     }
 
+    /// Whether a retirement is no newer than one that was evicted.
+    pub(super) fn is_too_old(&self, id: RetirementId) -> bool {
+        self.last_evicted.is_some_and(|evicted| id <= evicted)
+    }
+
+    /// The generation for a retirement that this daemon writes now.
     pub(super) fn next_generation(&self) -> u64 {
-        self.by_age.last_key_value().map_or(1, |((generation, _), _)| generation.saturating_add(1))
+        self.by_id.last_key_value().map_or(1, |(newest, _)| newest.generation.saturating_add(1))
     }
 
-    /// Adds a retirement. Returns the oldest one if there is no capacity for it any more.
+    /// Adds a retirement. Returns the one that was evicted to make room, if any.
     pub(super) fn insert(&mut self, retirement: Retirement, now: Millis) -> Option<Retirement> {
-        self.by_origin.entry(retirement.last.origin).or_default().insert(key(&retirement));
-        self.unsettled.extend((!retirement.is_settled).then_some((key(&retirement), now)));
-        self.by_age.insert(key(&retirement), retirement);
-        if self.by_age.len() <= MAX_RETIREMENTS {
-            return None;
+        let id = RetirementId::of(&retirement);
+        self.by_id.insert(id, retirement);
+        self.by_retired_origin.entry(retirement.last.origin).or_default().insert(id);
+        if !retirement.is_settled {
+            self.unsettled.insert(id, now);
         }
-        let (key, oldest) = self.by_age.pop_first()?;
-        self.forgotten = Some(key);
-        self.unsettled.remove(&key);
-        if self.by_origin.get_mut(&oldest.last.origin).is_some_and(|keys| keys.remove(&key) && keys.is_empty()) {
-            self.by_origin.remove(&oldest.last.origin);
+        self.changed.insert(id);
+        self.has_news = true;
+        if self.len() > MAX_RETIREMENTS { self.evict_oldest() } else { None }
+    }
+
+    fn evict_oldest(&mut self) -> Option<Retirement> {
+        let (id, oldest) = self.by_id.pop_first()?;
+        self.last_evicted = Some(id);
+        self.unsettled.remove(&id);
+        if let Some(ids) = self.by_retired_origin.get_mut(&oldest.last.origin) {
+            ids.remove(&id);
+            if ids.is_empty() {
+                self.by_retired_origin.remove(&oldest.last.origin);
+            }
         }
         Some(oldest)
     }
 
-    /// Every daemon knows the retirements that came here until `until`.
+    /// Marks the retirements that arrived up to the time `until` as known to every daemon.
     pub(super) fn settle(&mut self, until: Millis) {
-        self.unsettled.retain(|key, came_at| {
-            self.by_age.entry(*key).and_modify(|retirement| retirement.is_settled = *came_at <= until);
-            *came_at > until
-        });
+        for (id, arrived_at) in &self.unsettled {
+            if let Some(retirement) = self.by_id.get_mut(id) {
+                retirement.is_settled = *arrived_at <= until;
+            }
+        }
+        self.unsettled.retain(|_, arrived_at| *arrived_at > until);
     }
 
-    /// Lists again the origins that a position leaves out because it has passed their retirement.
-    pub(super) fn expand(&self, counts: &mut Counts) {
-        for retirement in self.by_age.values().rev() {
+    /// Adds to `counts` the origins that they imply. It begins with the newest retirement, because an origin that is
+    /// added may itself have retired others.
+    pub(super) fn add_implied(&self, counts: &mut Counts) {
+        for retirement in self.by_id.values().rev() {
             if counts.covers(retirement.entry) {
                 counts.raise(retirement.last);
             }
         }
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    /// Takes the retirements that were added since the last call, for peers.
+    pub(super) fn take_changes(&mut self) -> BTreeSet<RetirementId> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Whether a retirement was added since the last call, for subscriptions.
+    pub(super) fn take_news(&mut self) -> bool {
+        std::mem::take(&mut self.has_news)
     }
 }

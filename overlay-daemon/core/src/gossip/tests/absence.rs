@@ -27,9 +27,13 @@ impl Mesh {
         }
         self.paused.remove(&member);
         self.run(10);
-        peers.iter().for_each(|other| self.disconnect(member, *other));
+        for other in peers.iter() {
+            self.disconnect(member, *other);
+        }
         self.run(300);
-        peers.iter().for_each(|other| self.connect(member, *other));
+        for other in peers.iter() {
+            self.connect(member, *other);
+        }
     }
 }
 
@@ -69,7 +73,9 @@ fn a_daemon_that_starts_again_gets_the_history_in_order() {
                     mesh.publish(publisher, if round % 60 == index { 100_000 } else { 30 });
                 }
                 mesh.run(40);
-                publishers.iter_mut().for_each(|publisher| mesh.confirm(publisher));
+                for publisher in publishers.iter_mut() {
+                    mesh.confirm(publisher);
+                }
             }
         };
         publish_for(&mut mesh, &mut publishers, 40);

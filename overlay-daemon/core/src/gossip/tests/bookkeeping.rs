@@ -10,7 +10,7 @@ const ENDED: Incarnation = Incarnation(99);
 
 struct Books {
     ledger: Ledger,
-    around: Surroundings,
+    snapshot: PeerSnapshot,
     now: Millis,
 }
 
@@ -25,10 +25,12 @@ fn ended(number: u64) -> Serial {
 impl Books {
     /// A ledger whose peers have it as their only peer. Origins and names have the same numbers.
     fn starting(peers: &[u64]) -> Self {
-        let around = Surroundings { peers: live(peers), is_connected: true, ..Surroundings::default() };
+        let snapshot = PeerSnapshot { peers: live(peers), is_connected: true, ..PeerSnapshot::default() };
         let now = Millis(1_000_000);
-        let mut books = Self { ledger: Ledger::new(Incarnation(OWN), Name(OWN), now), around, now };
-        peers.iter().for_each(|peer| books.row(*peer, Stage::Running, &[OWN]));
+        let mut books = Self { ledger: Ledger::new(Incarnation(OWN), Name(OWN), now), snapshot, now };
+        for peer in peers.iter() {
+            books.row(*peer, Stage::Running, &[OWN]);
+        }
         books
     }
 
@@ -52,10 +54,10 @@ impl Books {
 
     /// Reviews now, and after each of so many seconds.
     fn run(&mut self, seconds: u64) {
-        self.ledger.review(&self.around, self.now);
+        self.ledger.review(&self.snapshot, self.now);
         for _ in 0..seconds {
             self.now = self.now.after(1_000);
-            self.ledger.review(&self.around, self.now);
+            self.ledger.review(&self.snapshot, self.now);
         }
     }
 
@@ -101,9 +103,9 @@ fn a_position_passes_an_own_retirement_only_once_a_peer_has_it() {
     let own = Incarnation(OWN);
     books.hear(ENDED, 0);
     books.run(6);
-    assert_eq!((books.ledger.have(own), books.ledger.frontier().get(own)), (1, 0));
+    assert_eq!((books.ledger.have(own), books.ledger.positions().logged_counts().get(own)), (1, 0));
     books.hear(own, 1);
-    assert_eq!(books.ledger.frontier().get(own), 1);
+    assert_eq!(books.ledger.positions().logged_counts().get(own), 1);
 }
 
 #[test]
@@ -147,11 +149,11 @@ fn nothing_is_written_off_or_settled_in_a_partition() {
     books.ledger.merge_retirement(retirement(1, Serial { origin: Incarnation(98), number: 0 }), books.now);
     // A missing daemon has a peer that nobody has heard from.
     books.row(70, Stage::Running, &[OWN, 80]);
-    books.around.peers[1].1 = Contact::None;
+    books.snapshot.peers[1].1 = Contact::None;
     books.hear(ENDED, 1);
     books.run(60);
     assert_eq!((books.cause(), books.lost()), (Some(Cause::Partition), vec![]));
-    books.around.peers = live(&[60, 70]);
+    books.snapshot.peers = live(&[60, 70]);
     books.run(9);
     assert_eq!((books.lost(), books.retirements()[0].is_settled), (vec![1], false));
 }
@@ -181,8 +183,8 @@ fn a_doubt_keeps_its_beginning_unless_it_was_only_an_older_peer() {
     let mut beginnings = Vec::new();
     for (contacts, is_connected, cause, has_news) in steps {
         books.ledger.take_news();
-        books.around.peers = [Name(60), Name(70)].into_iter().zip(contacts).collect();
-        books.around.is_connected = is_connected;
+        books.snapshot.peers = [Name(60), Name(70)].into_iter().zip(contacts).collect();
+        books.snapshot.is_connected = is_connected;
         books.run(1);
         assert_eq!((books.cause(), books.ledger.take_news()), (Some(cause), has_news));
         beginnings.push(books.now.since(books.ledger.doubt().unwrap().since));
@@ -211,11 +213,11 @@ fn of_daemons_that_stop_together_the_farthest_from_a_running_one_goes_first() {
         books.row(60, Stage::Running, &[OWN, 70]);
         books.row(70, stage, peers);
         books.run(0);
-        assert!(!books.ledger.has_dependant());
+        assert!(!books.ledger.membership().has_dependant());
         books.ledger.set_stage(Stage::Leaving);
         assert!(books.ledger.needs_review());
         books.run(0);
-        assert_eq!(books.ledger.has_dependant(), waits, "{stage:?} {peers:?}");
+        assert_eq!(books.ledger.membership().has_dependant(), waits, "{stage:?} {peers:?}");
     }
 }
 
@@ -239,7 +241,7 @@ fn a_skipped_range_leaves_its_topics_and_they_count_as_memory() {
     let traces = topics.clone().map(|topic| Trace { topic, number: 2, age_ms: 0 });
     books.ledger.skip(ended(3), &traces, books.now);
     assert_eq!(books.ledger.memory() - before, 2 * (64 + Trace::bytes(topics[0].as_ref()) as u64));
-    let (_, gaps) = books.ledger.resume(&mut Default::default(), &["*".parse().unwrap()]);
+    let gaps = books.ledger.positions().resume(&mut Default::default(), &["*".parse().unwrap()]).gaps;
     assert_eq!(gaps, BTreeSet::from(topics));
 }
 
@@ -248,8 +250,12 @@ fn a_forgotten_retirement_takes_its_origin_along_unless_that_has_spoken_since() 
     let mut books = Books::new(&[60]);
     let gone = Serial { origin: Incarnation(98), number: 1 };
     let mut retire = |number, last| books.ledger.merge_retirement(retirement(number, last), books.now);
-    [(1, ended(0)), (2, gone)].into_iter().for_each(|(number, last)| retire(number, last));
-    (3..=4_096).for_each(|number| retire(number, Serial { origin: Incarnation(97), number: 0 }));
+    for (number, last) in [(1, ended(0)), (2, gone)] {
+        retire(number, last);
+    }
+    for number in 3..=4_096 {
+        retire(number, Serial { origin: Incarnation(97), number: 0 });
+    }
     books.row(ENDED.0, Stage::Running, &[]);
     let before = books.ledger.memory();
     books.ledger.skip(gone, &[Trace { topic: "news".parse().ok(), number: 1, age_ms: 0 }], books.now);
@@ -265,11 +271,11 @@ fn a_forgotten_retirement_takes_its_origin_along_unless_that_has_spoken_since() 
 fn after_a_doubt_a_daemon_is_current_only_with_what_it_has_heard_of_since() {
     let mut books = Books::new(&[60, 70]);
     books.row(70, Stage::Running, &[OWN, 80]);
-    books.around.peers[1].1 = Contact::None;
+    books.snapshot.peers[1].1 = Contact::None;
     books.run(0);
     assert_eq!(books.cause(), Some(Cause::Partition));
     books.hear(Incarnation(70), 1);
-    books.around.peers = live(&[60, 70]);
+    books.snapshot.peers = live(&[60, 70]);
     books.run(0);
     assert_eq!(books.cause(), Some(Cause::Behind));
 }
@@ -279,7 +285,7 @@ fn counting_begins_only_when_every_session_after_the_last_older_peer_is_live() {
     let mut books = Books::new(&[60, 70]);
     let origin = Incarnation(70);
     for (contact, counts) in [(Contact::Older, false), (Contact::Open(origin), false), (Contact::Live(origin), true)] {
-        books.around.peers[1].1 = contact;
+        books.snapshot.peers[1].1 = contact;
         books.run(6);
         assert_eq!(books.ledger.is_counting(), counts, "{contact:?}");
     }
@@ -290,7 +296,9 @@ fn a_change_that_was_told_is_not_told_again() {
     let books = Books::new(&[60]);
     let mut changes = books.ledger.everything();
     let items: Vec<Item> = books.ledger.items(&changes).collect();
-    items.iter().for_each(|item| changes.remove(item));
+    for item in items.iter() {
+        changes.remove(item);
+    }
     assert!(!items.is_empty() && changes.is_empty());
 }
 
@@ -299,7 +307,9 @@ fn two_peers_that_end_together_are_a_gap_but_one_is_not() {
     // Each origin that has ended, with its peer. In the last case, that peer's row has never come.
     for (ended, losses) in [(&[(70, 80), (80, 70)][..], 1), (&[(70, 60)], 0), (&[(70, 80)], 1)] {
         let mut books = Books::new(&[60]);
-        ended.iter().for_each(|(id, peer)| books.row(*id, Stage::Running, &[*peer]));
+        for (id, peer) in ended.iter() {
+            books.row(*id, Stage::Running, &[*peer]);
+        }
         books.run(6);
         assert_eq!((books.lost().len(), books.retirements().len()), (losses, ended.len()));
     }
@@ -322,11 +332,12 @@ fn a_daemon_that_cannot_fetch_the_log_starts_after_thirty_seconds_and_retires_no
 fn a_start_needs_the_table_of_a_peer_and_the_log_of_an_older_one() {
     let open = Contact::Open(Incarnation(60));
     let live = Contact::Live(Incarnation(60));
-    for (contact, reads_older, is_starting) in [(open, false, true), (live, true, true), (live, false, false)] {
+    for (contact, needs_older_history, is_starting) in [(open, false, true), (live, true, true), (live, false, false)] {
         let mut books = Books::starting(&[60]);
-        (books.around.peers[0].1, books.around.reads_older) = (contact, reads_older);
+        books.snapshot.peers[0].1 = contact;
+        books.snapshot.needs_older_history = needs_older_history;
         books.run(10);
-        assert_eq!(books.ledger.is_starting(), is_starting, "{contact:?} {reads_older}");
+        assert_eq!(books.ledger.is_starting(), is_starting, "{contact:?} {needs_older_history}");
     }
 }
 
@@ -334,10 +345,14 @@ fn a_start_needs_the_table_of_a_peer_and_the_log_of_an_older_one() {
 fn a_forgotten_retirement_that_is_told_again_changes_nothing() {
     let mut books = Books::new(&[60]);
     let mut retire = |number, last| books.ledger.merge_retirement(retirement(number, last), books.now);
-    (1..=2).for_each(|number| retire(number, ended(0)));
-    (3..=4_097).for_each(|number| retire(number, Serial { origin: Incarnation(97), number: 0 }));
+    for number in 1..=2 {
+        retire(number, ended(0));
+    }
+    for number in 3..=4_097 {
+        retire(number, Serial { origin: Incarnation(97), number: 0 });
+    }
     books.run(12);
-    assert!(!books.ledger.frontier().lists(ENDED), "its second retirement still stands for it");
+    assert!(!books.ledger.positions().logged_counts().lists(ENDED), "its second retirement still stands for it");
     books.ledger.merge_retirement(retirement(1, ended(5)), books.now);
     assert_eq!(books.ledger.sequence(ENDED).map(|sequence| sequence.heard()), Some(0));
 }
@@ -351,7 +366,7 @@ fn each_change_of_the_own_row_has_a_higher_version() {
         items.find_map(|it| if let Item::Row(row) = it { (row.name == Name(OWN)).then_some(row.version) } else { None })
     };
     let before = version(&books);
-    books.around.peers = live(&[60, 70]);
+    books.snapshot.peers = live(&[60, 70]);
     books.run(1);
     assert!(version(&books) > before);
 }
@@ -362,6 +377,6 @@ fn resuming_drops_the_counts_that_no_message_needs() {
     books.ledger.merge_retirement(retirement(1, ended(0)), books.now);
     books.run(12);
     let mut counts = [ended(0), Serial { origin: Incarnation(60), number: 1 }].into_iter().collect();
-    assert_eq!(books.ledger.resume(&mut counts, &[]).0, None);
+    assert_eq!(books.ledger.positions().resume(&mut counts, &[]).position, None);
     assert_eq!([ENDED, Incarnation(60)].map(|origin| counts.lists(origin)), [false, true]);
 }

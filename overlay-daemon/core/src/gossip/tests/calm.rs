@@ -1,6 +1,7 @@
 //! A calm mesh announces seldom, and still repairs.
 
 use super::*;
+use crate::gossip::message::OLD_MS;
 
 /// Publishes `count` messages, 50 a second. Returns the records without a message that members sent meanwhile.
 fn publish(mesh: &mut Mesh, publisher: &mut Publisher, count: usize, size: usize) -> u64 {
@@ -43,12 +44,12 @@ fn messages_get_past_a_daemon_that_freezes_in_a_calm_mesh() {
         mesh.paused.insert(frozen);
         let count = if seed % 2 == 0 { 1 } else { 50 };
         publish(&mut mesh, &mut publisher, count, 100);
-        mesh.run(HISTORY_MS);
+        mesh.run(OLD_MS);
         let others = mesh.members.iter().flatten().enumerate().filter(|(index, _)| *index != frozen);
-        others.for_each(|(index, member)| {
-            assert_eq!((member.received.len(), member.gaps.len()), (20 + count, 0), "{index}")
-        });
-        assert!(mesh.slowest_ms < HISTORY_MS, "{} virtual ms", mesh.slowest_ms);
+        for (index, member) in others {
+            assert_eq!((member.received.len(), member.gaps.len()), (20 + count, 0), "{index}");
+        }
+        assert!(mesh.slowest_ms < OLD_MS, "{} virtual ms", mesh.slowest_ms);
         assert!(mesh.members.iter().flatten().any(|member| member.engine.stats().grafts > 0), "nobody was behind it");
     });
 }

@@ -27,18 +27,22 @@ fn g1_a_false_number_is_never_delivered() {
         let mut test = Scripted::new(2);
         let mut chain = Chain::new(1);
         let messages = ["1", "2", "3"].map(|payload| chain.next(payload));
-        messages[..first].iter().for_each(|message| test.push(1, message));
+        for message in messages[..first].iter() {
+            test.push(1, message);
+        }
         for previous in [messages[0].0.id(TENANT), MessageId([7; 32])] {
             test.push(0, &chain.invent(u64::MAX, previous));
         }
-        messages[first..].iter().for_each(|message| test.push(1, message));
+        for message in messages[first..].iter() {
+            test.push(1, message);
+        }
         test.run(20_000);
         assert_eq!(test.numbers(), [1, 2, 3], "{first} true messages came first");
     }
 }
 
-/// F6: a link invents a message that a publisher may publish soon, and that follows none. While it waits, the true one is
-/// delivered, so that it would come too late.
+/// F6: a link invents a message that a publisher may publish soon, and that follows none. While it waits, the true one
+/// is delivered, so that it would come too late.
 #[test]
 fn g1_an_invention_that_waited_does_not_turn_back() {
     let mut test = Scripted::new(2);
@@ -52,8 +56,8 @@ fn g1_an_invention_that_waited_does_not_turn_back() {
     assert_eq!(test.numbers(), (1..=20).collect::<Vec<u64>>());
 }
 
-/// A link takes a number with an invention, or says that it is evicted. The checksum of an honest link reveals that, and
-/// the true message is delivered and counted anew.
+/// A link takes a number with an invention, or says that it is evicted. The checksum of an honest link reveals that,
+/// and the true message is delivered and counted anew.
 #[test]
 fn g1_a_taken_number_hides_no_message() {
     for invents in [true, false] {
@@ -72,6 +76,6 @@ fn g1_a_taken_number_hides_no_message() {
         assert_eq!(test.wants(1), [(0, 1)]);
         test.answer(1, vec![entry(1, 0, &real)]);
         let last = test.delivered().pop().unwrap();
-        assert_eq!((last.id, last.label.serial.origin), (real.0.id(TENANT), test.engine.daemon));
+        assert_eq!((last.id, last.label.serial.origin), (real.0.id(TENANT), test.engine.cx().daemon));
     }
 }

@@ -49,8 +49,8 @@ impl Mesh {
     }
 }
 
-/// G1, G3: others' messages are neither lost nor held up for long, though the flood alone takes half of what each daemon
-/// can read.
+/// G1, G3: others' messages are neither lost nor held up for long, though the flood alone takes half of what each
+/// daemon can read.
 #[test]
 fn g3_a_flood_leaves_room_for_others() {
     for_each_seed("g3_a_flood_leaves_room_for_others", 0..8, |seed| {
@@ -62,7 +62,9 @@ fn g3_a_flood_leaves_room_for_others() {
         mesh.hostile.insert(1);
         let process = mesh.members[1].as_ref().unwrap().process;
         let mut publishers = publishers(3, members);
-        publishers.iter_mut().filter(|publisher| publisher.at == 1).for_each(|publisher| publisher.at = 0);
+        for publisher in publishers.iter_mut().filter(|publisher| publisher.at == 1) {
+            publisher.at = 0;
+        }
         let mut chain = Chain::new(1 << 80);
         for ms in 0..5_000 {
             if let Some(record) = kind.next(&mut chain, process, mesh.now) {

@@ -46,7 +46,10 @@ impl Follower {
                 self.cause = progress.doubt.map(|(cause, _)| cause);
                 self.told.push(progress.reached.clone());
                 match progress.reached {
-                    Reached::Counts { counts, is_exact } => (self.counts, self.is_exact) = (Some(counts), is_exact),
+                    Reached::Counts { counts, is_exact } => {
+                        self.counts = Some(counts);
+                        self.is_exact = is_exact;
+                    }
                     Reached::Uncounted => self.counts = None,
                     Reached::Unchanged => {}
                 }

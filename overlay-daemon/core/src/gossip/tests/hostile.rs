@@ -20,7 +20,9 @@ fn f10_counts_of_another_tenant_do_not_hide_the_message() {
 #[test]
 fn g5_every_link_is_asked_for_what_it_offers() {
     let mut test = Scripted::new(MAX_LINKS);
-    (0..MAX_LINKS).for_each(|link| test.offer(link, 1));
+    for link in 0..MAX_LINKS {
+        test.offer(link, 1);
+    }
     test.run(35_000);
     assert_eq!(test.wants(MAX_LINKS - 1), [(0, 1)]);
 }
@@ -29,7 +31,9 @@ fn g5_every_link_is_asked_for_what_it_offers() {
 #[test]
 fn g5_a_slow_link_does_not_delay_the_others() {
     let mut test = Scripted::new(2);
-    [0, 1].into_iter().for_each(|link| test.offer(link, 1));
+    for link in [0, 1] {
+        test.offer(link, 1);
+    }
     test.run(1_000);
     assert_eq!((test.wants(0), test.wants(1)), (vec![(0, 1)], vec![(0, 1)]));
 }
@@ -69,7 +73,9 @@ fn g3_a_new_link_inherits_nothing_of_a_closed_one() {
 fn g10_a_log_is_read_three_times_a_minute() {
     let mut test = Scripted::new(2);
     test.configure(|config| config.store_bytes = 1 << 20);
-    (1..=20).for_each(|n| test.push_numbered(0, n, &Chain::new(n.into()).next(vec![7; 40_000])));
+    for n in 1..=20 {
+        test.push_numbered(0, n, &Chain::new(n.into()).next(vec![7; 40_000]));
+    }
     test.out.0.clear();
     let read = |test: &mut Scripted, link| {
         test.receive(link, Record::Want(vec![Range { origin: ORIGIN, after: 0, last: 20 }])).unwrap();
@@ -93,9 +99,11 @@ fn g7_a_message_does_not_circulate() {
     }
     let pushes = test.out.0.iter().filter(|(.., record)| matches!(record, Record::Numbered(..))).count();
     assert_eq!((pushes, test.numbers()), (2, vec![1]));
-    (11..10_000).for_each(|n| test.push_numbered(0, n, &message(1)));
+    for n in 11..10_000 {
+        test.push_numbered(0, n, &message(1));
+    }
     assert!(test.numbers().is_empty());
-    assert!(test.engine.ledger(TENANT).unwrap().sequence(ORIGIN).unwrap().ahead().count() < 2_000);
+    assert!(test.engine.cx().ledger(TENANT).unwrap().sequence(ORIGIN).unwrap().ahead().count() < 2_000);
 }
 
 /// I-4, G1: links keep sending false chunks of a message, also while the honest link sends it.
@@ -120,7 +128,9 @@ fn chunks_survive_reordering_and_loss() {
     let [first, second] = [1, 2].map(|n| records_of(&Chain::new(n).next(vec![7; 200_000])));
     for (number, records, order) in [(1, first, &[4, 2, 3, 1][..]), (2, second, &[1, 2, 4])] {
         test.receive(0, Record::Numbered(label(number), records[0].encode())).unwrap();
-        order.iter().for_each(|index| test.receive(0, records[*index].clone()).unwrap());
+        for index in order.iter() {
+            test.receive(0, records[*index].clone()).unwrap();
+        }
     }
     test.offer(0, 2);
     test.run(250);
@@ -178,7 +188,7 @@ fn m1_tables_are_bounded() {
             test.answer(0, vec![PageEntry::Evicted(Serial { origin, number: 1 }, traces)]);
         }
     }
-    let memory = test.engine.ledger(TENANT).unwrap().memory();
+    let memory = test.engine.cx().ledger(TENANT).unwrap().memory();
     assert!((8 << 20..13 << 20).contains(&memory), "{memory}");
     let label = crate::record::Label { serial: Serial { origin: Incarnation(5), number: 1 }, continues: false };
     test.receive(1, Record::Numbered(label, records_of(&message(1))[0].encode())).unwrap();
@@ -209,22 +219,26 @@ fn m1_messages_that_wait_are_bounded() {
     for n in 0..1_500 {
         test.push(0, &Chain::new(n % 500).invent(7, MessageId([1; 32])));
     }
-    assert!((1 << 16..=1 << 18).contains(&test.engine.order.held_bytes()));
+    assert!((1 << 16..=1 << 18).contains(&test.engine.sequencer().buffer().held_bytes()));
     test.run(11_000);
-    assert_eq!(test.engine.order.held_bytes(), 0);
+    assert_eq!(test.engine.sequencer().buffer().held_bytes(), 0);
 }
 
-/// G1: a link floods the daemon with large messages that wait for one which never comes. A small message still waits for
-/// the one before it.
+/// G1: a link floods the daemon with large messages that wait for one which never comes. A small message still waits
+/// for the one before it.
 #[test]
 fn g1_a_flood_of_waiting_messages_reorders_nothing() {
     let mut test = Scripted::new(2);
     let mut chain = Chain::new(1);
     let messages = ["1", "2", "3"].map(|payload| chain.next(payload));
     test.push(1, &messages[0]);
-    (2..300)
-        .for_each(|n| test.push(0, &Chain { last: (MessageId([1; 32]), 7), ..Chain::new(n) }.next(vec![7; 60_000])));
-    [2, 1].into_iter().for_each(|index| test.push(1, &messages[index]));
+    for n in 2..300 {
+        let mut chain = Chain { last: (MessageId([1; 32]), 7), ..Chain::new(n) };
+        test.push(0, &chain.next(vec![7; 60_000]));
+    }
+    for index in [2, 1] {
+        test.push(1, &messages[index]);
+    }
     assert_eq!(test.numbers(), [1, 2, 3]);
 }
 
@@ -233,7 +247,7 @@ fn g1_a_flood_of_waiting_messages_reorders_nothing() {
 #[test]
 fn g1_forwarded_messages_are_never_local() {
     let mut test = Scripted::new(2);
-    let own = test.engine.daemon;
+    let own = test.engine.cx().daemon;
     let (envelope, payload) = message(1);
     let record = Record::Message { origin: Origin { daemon: own, time_ms: 0 }, envelope, payload };
     let label = crate::record::Label { serial: Serial { origin: own, number: 7 }, continues: false };
@@ -246,8 +260,8 @@ fn g1_forwarded_messages_are_never_local() {
 }
 
 /// G1: a link invents messages in a publisher's name, with the highest number, with a false number or with a false
-/// `previous`, before and while it publishes. It also repeats its messages. Each of its true messages is delivered, once
-/// and in order, however rarely it publishes.
+/// `previous`, before and while it publishes. It also repeats its messages. Each of its true messages is delivered,
+/// once and in order, however rarely it publishes.
 #[test]
 fn g1_invented_messages_silence_nobody() {
     for pause_ms in [1, 700, 10_000, 300_000] {
@@ -261,11 +275,15 @@ fn g1_invented_messages_silence_nobody() {
             if number > 0 {
                 invented.extend([chain.invent(number + 1, last), chain.invent(u64::MAX, last)]);
             }
-            invented.iter().for_each(|message| test.push(0, message));
+            for message in invented.iter() {
+                test.push(0, message);
+            }
             test.run(pause_ms);
             let message = chain.next(vec![round]);
             sent.push(message.0.id(TENANT));
-            [1, 0].into_iter().for_each(|link| test.push(link, &message));
+            for link in [1, 0] {
+                test.push(link, &message);
+            }
         }
         test.run(11_000);
         let got: Vec<MessageId> = test.delivered().iter().map(|it| it.id).filter(|id| sent.contains(id)).collect();
@@ -279,7 +297,9 @@ fn g5_a_withheld_message_reorders_nothing() {
     let mut test = Scripted::new(2);
     let mut chain = Chain::new(1);
     let messages = ["1", "2", "3", "4", "5"].map(|payload| chain.next(payload));
-    [1, 5, 3].into_iter().for_each(|number| test.push_numbered(1, number, &messages[number as usize - 1]));
+    for number in [1, 5, 3] {
+        test.push_numbered(1, number, &messages[number as usize - 1]);
+    }
     test.offer(0, 5);
     test.run(9_000);
     assert_eq!(test.numbers(), [1]);

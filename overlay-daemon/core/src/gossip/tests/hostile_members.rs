@@ -50,7 +50,7 @@ impl Mesh {
         let kind = self.below(15);
         // Mostly a number that its origin is about to use.
         let have =
-            self.members[victim].as_ref().and_then(|it| it.engine.ledger(TENANT)).map_or(0, |it| it.have(origin));
+            self.members[victim].as_ref().and_then(|it| it.engine.cx().ledger(TENANT)).map_or(0, |it| it.have(origin));
         let serial = Serial { origin, number: have + [1, 1, 2, 50][self.below(4)] };
         let table = |item| Record::Table(Table { items: vec![item], ..Table::default() });
         let inventions = &mut self.invented;

@@ -195,7 +195,9 @@ impl Mesh {
             slowest_ms: 0,
             longest_silence_ms: 0,
         };
-        (0..members as usize).for_each(|member| mesh.start(member));
+        for member in 0..members as usize {
+            mesh.start(member);
+        }
         mesh
     }
 
@@ -206,7 +208,9 @@ impl Mesh {
             self.run(100);
         }
         let now = self.now;
-        self.members.iter_mut().flatten().for_each(|member| member.received_at = now);
+        for member in self.members.iter_mut().flatten() {
+            member.received_at = now;
+        }
     }
 
     pub(super) fn start(&mut self, member: usize) {
@@ -224,8 +228,16 @@ impl Mesh {
         let (cursor, _) = engine.subscribe(TENANT, request, false, now).unwrap();
         // A message that is published in the same millisecond may be before it.
         let since = now.before(since_ms.unwrap_or(0)).after(1);
-        let (links, received, gaps) = Default::default();
-        self.members[member] = Some(Member { engine, process, links, cursor, since, received_at: now, received, gaps });
+        self.members[member] = Some(Member {
+            engine,
+            process,
+            links: BTreeMap::new(),
+            cursor,
+            since,
+            received_at: now,
+            received: Vec::new(),
+            gaps: Vec::new(),
+        });
         for peer in self.peers[member].clone() {
             self.connect(member, peer as usize);
         }
@@ -271,7 +283,9 @@ impl Mesh {
     /// Ends a daemon without a word.
     pub(super) fn kill(&mut self, member: usize) {
         let peers: Vec<usize> = self.members[member].iter().flat_map(|m| m.links.keys().copied()).collect();
-        peers.into_iter().for_each(|other| self.disconnect(member, other));
+        for other in peers {
+            self.disconnect(member, other);
+        }
         self.members[member] = None;
     }
 
@@ -354,7 +368,9 @@ impl Mesh {
         }
         let ms = 1 + self.random.below(20);
         self.run(ms);
-        publishers.iter_mut().for_each(|publisher| self.confirm(publisher));
+        for publisher in publishers.iter_mut() {
+            self.confirm(publisher);
+        }
     }
 
     /// Tells a publisher what became of its message.
@@ -427,8 +443,8 @@ impl Mesh {
         });
     }
 
-    /// Every subscriber of an honest member has every message that was published since it began and accepted, once and in
-    /// order, or a later gap. Returns how many are lost.
+    /// Every subscriber of an honest member has every message that was published since it began and accepted, once and
+    /// in order, or a later gap. Returns how many are lost.
     pub(super) fn check(&self, seed: u64) -> usize {
         let mut checked = 0;
         let mut all_lost = 0;
@@ -454,7 +470,8 @@ impl Mesh {
                 lost.len(),
                 lost.first()
             );
-            (checked, all_lost) = (checked + due().count(), all_lost + lost.len());
+            checked += due().count();
+            all_lost += lost.len();
         }
         // Subscribers end with their daemons.
         assert!(checked > self.accepted.len() / 4, "seed {seed}: only {checked} deliveries were checked");

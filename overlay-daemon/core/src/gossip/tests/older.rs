@@ -95,7 +95,9 @@ fn g3_announcements_of_an_older_peer_are_bounded() {
 fn it_can_read_the_log_and_ask_for_chunks() {
     let mut test = among_older(1, PeerVersion::Two);
     let large = Chain::new(1).next(vec![7; 200_000]);
-    [&message(2), &large].into_iter().for_each(|message| test.push(0, message));
+    for message in [&message(2), &large] {
+        test.push(0, message);
+    }
     test.out.0.clear();
     test.receive(0, Record::Graft { id: large.0.id(TENANT), chunks: 0b101 }).unwrap();
     assert_eq!(test.sent(0), [1, 3].map(|index| records_of(&large).remove(index)));

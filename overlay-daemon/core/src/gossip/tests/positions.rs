@@ -36,7 +36,9 @@ fn a_position_stays_before_a_hole() {
     let mut test = with_origin();
     let mut follower = Follower::new(&mut test, "*", None);
     assert_eq!(follower.counts, Some(counts(&[(OWN, 0)])));
-    [1, 3].into_iter().for_each(|n| test.push_numbered(0, n, &message(n)));
+    for n in [1, 3] {
+        test.push_numbered(0, n, &message(n));
+    }
     assert_eq!(follower.read(&mut test), ["1", "ahead"]);
     assert_eq!((follower.count(ORIGIN), follower.is_exact), (Some(1), false));
     assert_eq!(Follower::new(&mut test, "*", None).read(&mut test), ["ahead"], "its first position doesn't cover that");
@@ -56,7 +58,9 @@ fn a_position_stays_before_a_hole() {
 fn only_evicted_topics_have_a_gap() {
     let mut test = with_origin();
     test.push_numbered(0, 1, &message_on("quiet", 1));
-    (2..=500).for_each(|n| test.push_numbered(0, n, &message_on(&format!("busy.{n:059}"), n)));
+    for n in 2..=500 {
+        test.push_numbered(0, n, &message_on(&format!("busy.{n:059}"), n));
+    }
     test.run(121_000);
     for (topic, count, want) in
         [("quiet", 0, &["gap quiet"][..]), ("quiet", 1, &[]), ("never", 0, &[]), ("busy.*", 1, &["gap *"])]
@@ -65,7 +69,9 @@ fn only_evicted_topics_have_a_gap() {
         assert_eq!(follower.read(&mut test), want, "{topic} {count}");
         assert_eq!(follower.count(ORIGIN), Some(500));
     }
-    (501..=900).for_each(|n| test.push_numbered(0, n, &message_on(&format!("busy.{n:059}"), n)));
+    for n in 501..=900 {
+        test.push_numbered(0, n, &message_on(&format!("busy.{n:059}"), n));
+    }
     test.run(121_000);
     for (count, want) in [(1, &["gap never"][..]), (400, &[])] {
         assert_eq!(
@@ -83,7 +89,9 @@ fn what_one_peer_has_evicted_is_fetched_from_another() {
     let mut follower = Follower::new(&mut test, "news", None);
     let trace = |topic: &str, number| Trace { topic: topic.parse().ok(), number, age_ms: 0 };
     let evicted = |number, traces| PageEntry::Evicted(Serial { origin: ORIGIN, number }, traces);
-    [0, 1].into_iter().for_each(|link| test.offer(link, 3));
+    for link in [0, 1] {
+        test.offer(link, 3);
+    }
     test.run(300);
     assert_eq!(test.wants(0), [(0, 3)]);
     test.answer(0, vec![evicted(2, vec![trace("news", 2)]), entry(3, 0, &message(3))]);
@@ -103,7 +111,9 @@ fn what_one_peer_has_evicted_is_fetched_from_another() {
 #[test]
 fn what_the_log_has_before_an_evicted_range_is_still_delivered() {
     let mut test = with_origin();
-    [1, 2].into_iter().for_each(|n| test.push_numbered(0, n, &message(n)));
+    for n in [1, 2] {
+        test.push_numbered(0, n, &message(n));
+    }
     test.offer(0, 9);
     let trace = Trace { topic: "news".parse().ok(), number: 9, age_ms: 0 };
     test.answer(0, vec![PageEntry::Evicted(Serial { origin: ORIGIN, number: 9 }, vec![trace])]);
@@ -161,12 +171,14 @@ fn a_position_before_a_forgotten_retirement_has_a_gap() {
     let mut test = Scripted::new(2);
     let author = peer(1).0;
     let retire = |n: u64| retirement(n, Serial { origin: Incarnation(1_000 + n), number: 0 });
-    (1..=4_096).for_each(|n| test.tell(1, vec![retire(n)]));
+    for n in 1..=4_096 {
+        test.tell(1, vec![retire(n)]);
+    }
     test.run(12_000);
     let resume = |test: &mut Scripted, count| Follower::new(test, "*", Some(counts(&[(author, count)]))).read(test);
     assert_eq!(resume(&mut test, 0), [""; 0]);
     test.tell(1, vec![retire(4_097), retire(1)]);
-    assert!(test.engine.ledger(TENANT).unwrap().sequence(Incarnation(1_001)).is_none());
+    assert!(test.engine.cx().ledger(TENANT).unwrap().sequence(Incarnation(1_001)).is_none());
     assert_eq!((resume(&mut test, 0), resume(&mut test, 1)), (vec!["gap *".to_owned()], vec![]));
 }
 
@@ -179,7 +191,9 @@ fn an_unknown_origin_is_waited_for_and_then_reported() {
     test.run(4_000);
     assert_eq!((other.read(&mut test), other.cause), (vec![], Some(Cause::UnknownPosition)));
     assert_eq!(other.count(Incarnation(7)), Some(1));
-    [1, 2].into_iter().for_each(|n| test.push_numbered(0, n, &message(n)));
+    for n in [1, 2] {
+        test.push_numbered(0, n, &message(n));
+    }
     test.run(1_000);
     assert_eq!((lucky.read(&mut test), lucky.cause), (vec!["2".to_owned()], None));
     assert_eq!((other.read(&mut test), other.cause), (vec!["gap *".to_owned()], None));
@@ -251,7 +265,7 @@ fn positions_are_not_counted_beside_an_older_peer() {
 fn a_daemon_alone_becomes_ready_and_serves_once_it_has_no_peers() {
     let mut test = Scripted::starting(1, PeerVersion::Counting);
     test.engine.handle_link_down(test.links[0], &mut test.out);
-    test.engine = Engine::new((OWN, Name(1)), test.engine.config.clone(), &[TENANT], vec![peer(0).1], START);
+    test.engine = Engine::new((OWN, Name(1)), test.engine.cx().config.clone(), &[TENANT], vec![peer(0).1], START);
     let mut follower = Follower::new(&mut test, "*", None);
     assert!(test.engine.is_starting(START.after(4_999)) && !test.engine.is_starting(START.after(5_000)));
     test.run(60_000);
@@ -265,7 +279,9 @@ fn a_daemon_alone_becomes_ready_and_serves_once_it_has_no_peers() {
 fn a_checksum_that_differs_is_suspect_only_if_the_peer_has_skipped_nothing() {
     for (base, want) in [(0, &[(0, 3)][..]), (1, &[])] {
         let mut test = with_origin();
-        (1..=3).for_each(|n| test.push_numbered(0, n, &message(n)));
+        for n in 1..=3 {
+            test.push_numbered(0, n, &message(n));
+        }
         let count = Count { origin: ORIGIN, base, have: 3, heard: 3, sum: 1, ..Count::default() };
         test.tell(0, vec![Item::Count(count)]);
         test.run(100);
@@ -276,19 +292,23 @@ fn a_checksum_that_differs_is_suspect_only_if_the_peer_has_skipped_nothing() {
 #[test]
 fn a_checksum_adds_up_the_ids() {
     let mut test = with_origin();
-    (1..=3).for_each(|n| test.push_numbered(0, n, &message(n)));
+    for n in 1..=3 {
+        test.push_numbered(0, n, &message(n));
+    }
     let first_bytes = |message: &Arc<Message>| u32::from_be_bytes(*message.id.0.first_chunk().unwrap());
     let sum = test.delivered().iter().map(first_bytes).fold(0, u32::wrapping_add);
     test.run(121_000);
-    let sequence = test.engine.ledger(TENANT).unwrap().sequence(ORIGIN).unwrap();
-    assert_eq!((sequence.evicted(), sequence.sum_at(2), sequence.sum_at(3)), (3, None, Some(sum)));
+    let sequence = test.engine.cx().ledger(TENANT).unwrap().sequence(ORIGIN).unwrap();
+    assert_eq!((sequence.last_evicted(), sequence.checksum_at(2), sequence.checksum_at(3)), (3, None, Some(sum)));
 }
 
 #[test]
 fn a_skip_takes_exactly_its_range() {
     let mut test = with_origin();
-    [1, 2, 4, 6].into_iter().for_each(|n| test.push_numbered(0, n, &message(n)));
-    let ledger = &mut test.engine.tenants.get_mut(&TENANT).unwrap().ledger;
+    for n in [1, 2, 4, 6] {
+        test.push_numbered(0, n, &message(n));
+    }
+    let ledger = test.engine.cx_mut().ledgers.get_mut(&TENANT).unwrap();
     for (number, want) in [(1, (1, 2, vec![4, 6])), (4, (4, 4, vec![6]))] {
         ledger.skip(Serial { origin: ORIGIN, number }, &[], START);
         let sequence = ledger.sequence(ORIGIN).unwrap();
@@ -300,7 +320,9 @@ fn a_skip_takes_exactly_its_range() {
 fn an_answer_with_a_message_that_is_evicted_meanwhile_brings_nothing() {
     let mut test = with_origin();
     test.configure(|config| config.dedupe_entries = 2);
-    (1..=3).for_each(|n| test.push_numbered(0, n, &message(n)));
+    for n in 1..=3 {
+        test.push_numbered(0, n, &message(n));
+    }
     test.delivered();
     test.answer(0, vec![entry(1, 0, &message(1))]);
     assert!(test.engine.poll_delivery().is_none());

@@ -20,16 +20,22 @@ impl Mesh {
                 self.publish(publisher, size);
             }
             self.run(20);
-            publishers.iter_mut().for_each(|publisher| self.confirm(publisher));
+            for publisher in publishers.iter_mut() {
+                self.confirm(publisher);
+            }
         }
     }
 
     /// Restarts some members at once. Their subscribers resume a second before the daemons were gone.
     fn restart(&mut self, members: &[usize], publishers: &mut [Publisher]) {
         let resumes_at = self.now.before(1_000);
-        members.iter().for_each(|member| self.kill(*member));
+        for member in members.iter() {
+            self.kill(*member);
+        }
         self.publish_steadily(publishers, DOWN_MS);
-        members.iter().for_each(|member| self.start_since(*member, Some(self.now.since(resumes_at))));
+        for member in members.iter() {
+            self.start_since(*member, Some(self.now.since(resumes_at)));
+        }
     }
 }
 
@@ -41,7 +47,7 @@ fn restarts_of_a_busy_mesh_hold_nobody_up() {
         let members = members as usize;
         let mut publishers = publishers(2, members);
         mesh.publish_steadily(&mut publishers, 15_000);
-        assert!(mesh.members.iter().flatten().all(|member| member.engine.log.start() > 1), "logs are full");
+        assert!(mesh.members.iter().flatten().all(|member| member.engine.cx().log.start() > 1), "logs are full");
         for restart in 0..restarts {
             // If two return together, one finds a peer that has nothing either.
             let at_once = if members > 3 && restart % 3 == 2 { 2 } else { 1 };
@@ -65,11 +71,14 @@ fn a_peer_that_lags_leaves_no_hole_in_the_history() {
         let mut mesh = Mesh::with_config(5, seed, Gossip::defaults(Profile::Micronode));
         mesh.settle();
         let mut publishers = publishers(2, 2);
-        publishers.iter_mut().for_each(|publisher| publisher.at = 3);
+        for publisher in publishers.iter_mut() {
+            publisher.at = 3;
+        }
         mesh.publish_steadily(&mut publishers, 9_000);
         mesh.paused.insert(0);
         mesh.publish_steadily(&mut publishers, 3_000);
-        (mesh.speed, mesh.bandwidth) = (1, 150 + mesh.random.below(600));
+        mesh.speed = 1;
+        mesh.bandwidth = 150 + mesh.random.below(600);
         mesh.restart(&[2], &mut publishers);
         for (paused, max_ms) in
             [(Some(0), 2_500), (None, 1_000), (Some(2).filter(|_| seed % 2 == 1), 2_000), (None, 5_000)]
@@ -91,7 +100,9 @@ fn a_daemon_gets_the_whole_history_beside_one_that_starts_too() {
             Mesh::with_config(5, seed, Gossip { dedupe_window_ms: 40_000, store_bytes: 8 << 20, ..small_log() });
         mesh.settle();
         let mut publishers = publishers(2, 2);
-        publishers.iter_mut().for_each(|publisher| publisher.at = 3);
+        for publisher in publishers.iter_mut() {
+            publisher.at = 3;
+        }
         mesh.publish_steadily(&mut publishers, 42_000);
         mesh.bandwidth = 1_500 + mesh.random.below(2_000);
         mesh.restart(&[0], &mut publishers);
@@ -101,7 +112,7 @@ fn a_daemon_gets_the_whole_history_beside_one_that_starts_too() {
         assert_eq!(mesh.check(seed), 0);
         let engine = &mesh.members[2].as_ref().unwrap().engine;
         assert!(engine.stats().grafts < 200, "{:?}", engine.stats());
-        assert!(mesh.now.since(engine.log.at(engine.log.start()).unwrap().published_at()) > 39_000);
+        assert!(mesh.now.since(engine.cx().log.at(engine.cx().log.start()).unwrap().published_at()) > 39_000);
     });
 }
 
@@ -115,11 +126,14 @@ fn restarts_on_a_starved_machine_lose_nothing() {
         mesh.settle();
         let mut publishers = publishers(3, 2);
         mesh.publish_steadily(&mut publishers, 35_000);
-        (mesh.speed, mesh.bandwidth) = (2, 1_000 + mesh.random.below(4_000));
+        mesh.speed = 2;
+        mesh.bandwidth = 1_000 + mesh.random.below(4_000);
         for member in [2, 3, 4, 2, 3, 4] {
             mesh.restart(&[member], &mut publishers);
             let others: Vec<usize> = (0..5).filter(|other| *other != member).collect();
-            others.iter().for_each(|other| mesh.disconnect(member, *other));
+            for other in others.iter() {
+                mesh.disconnect(member, *other);
+            }
             let first = mesh.random.below(4) as usize;
             for step in 0..30 {
                 if step < 6 {
@@ -168,7 +182,9 @@ fn a_daemon_that_slept_catches_up_at_once() {
             Mesh::with_config(4, 1, Gossip { dedupe_window_ms: 30_000, store_bytes: 4 << 20, ..small_log() });
         mesh.settle();
         let mut publishers = publishers(3, 4);
-        publishers.iter_mut().filter(|publisher| publisher.at == 2).for_each(|publisher| publisher.at = 0);
+        for publisher in publishers.iter_mut().filter(|publisher| publisher.at == 2) {
+            publisher.at = 0;
+        }
         mesh.publish_steadily(&mut publishers, 10_000);
         mesh.paused.insert(2);
         mesh.publish_steadily(&mut publishers, asleep_ms);

@@ -26,7 +26,9 @@ fn listen(follower: &mut Follower, test: &mut Scripted) -> Vec<String> {
 #[test]
 fn a_follower_goes_on_after_the_message_that_it_names() {
     let mut test = with_origin();
-    (1..=4).for_each(|n| test.push_numbered(0, n, &message(n)));
+    for n in 1..=4 {
+        test.push_numbered(0, n, &message(n));
+    }
     let after = Some(message(2).0.id(TENANT));
     let request = Follow { topics: vec!["*".parse().unwrap()], after, ..Follow::default() };
     let mut follower = Follower::with(&mut test, request);

@@ -84,13 +84,17 @@ impl Scenario {
     fn publish(&mut self, fault: impl FnOnce(&mut Mesh)) {
         let mut fault = Some(fault);
         for _ in 0..ROUNDS {
-            self.publishers.iter_mut().for_each(|publisher| self.mesh.publish_traced(publisher));
+            for publisher in self.publishers.iter_mut() {
+                self.mesh.publish_traced(publisher);
+            }
             self.mesh.run(8);
             if let Some(fault) = fault.take() {
                 fault(&mut self.mesh);
             }
             self.mesh.run(ROUND_MS - 8);
-            self.publishers.iter_mut().for_each(|publisher| self.mesh.confirm(publisher));
+            for publisher in self.publishers.iter_mut() {
+                self.mesh.confirm(publisher);
+            }
         }
     }
 
@@ -119,7 +123,10 @@ impl Scenario {
 
     /// Notes the figures of what `run` publishes.
     fn measure(&mut self, phase: &'static str, run: impl FnOnce(&mut Self)) {
-        (self.mesh.copies, self.mesh.bytes, self.mesh.slowest_ms, self.mesh.hops) = Default::default();
+        self.mesh.copies = 0;
+        self.mesh.bytes = 0;
+        self.mesh.slowest_ms = 0;
+        self.mesh.hops.clear();
         run(self);
         self.await_delivery();
         let mesh = &self.mesh;
@@ -151,7 +158,9 @@ impl Scenario {
         self.measure("5 s later", Self::steady);
         self.measure("10 s later", Self::steady);
         assert!(self.reachable().len() + failures.len() < members, "no daemon is cut off");
-        failures.iter().for_each(|index| self.mesh.kill(*index));
+        for index in failures.iter() {
+            self.mesh.kill(*index);
+        }
         self.mesh.paused.clear();
         for index in failures {
             self.mesh.start(index);

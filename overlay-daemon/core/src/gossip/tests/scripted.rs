@@ -114,7 +114,9 @@ impl Scripted {
     /// An engine that is current, with so many links to daemons that count.
     pub(super) fn new(links: usize) -> Self {
         let mut test = Self::starting(links, PeerVersion::Counting);
-        (0..links).for_each(|index| test.sync(index, peer(index)));
+        for index in 0..links {
+            test.sync(index, peer(index));
+        }
         test.run(1_000);
         assert_eq!(test.engine.doubt(), None);
         test.out.0.clear();
@@ -129,7 +131,9 @@ impl Scripted {
                 self.now,
             )
             .unwrap();
-        [TENANT, OTHER].into_iter().for_each(|tenant| self.engine.handle_tenant_up(link, tenant, self.now));
+        for tenant in [TENANT, OTHER] {
+            self.engine.handle_tenant_up(link, tenant, self.now);
+        }
         link
     }
 
@@ -145,7 +149,7 @@ impl Scripted {
     }
 
     pub(super) fn configure(&mut self, change: impl FnOnce(&mut Gossip)) {
-        let mut config = self.engine.config.clone();
+        let mut config = self.engine.cx().config.clone();
         change(&mut config);
         self.engine.handle_config(&config);
     }
@@ -163,14 +167,18 @@ impl Scripted {
 
     /// A link pushes a message without a number, so that the engine counts it.
     pub(super) fn push(&mut self, link: usize, message: &Published) {
-        records_of(message).into_iter().for_each(|record| _ = self.receive(link, record));
+        for record in records_of(message) {
+            let _ = self.receive(link, record);
+        }
     }
 
     /// A link pushes a message with a number of [`ORIGIN`].
     pub(super) fn push_numbered(&mut self, link: usize, number: u64, message: &Published) {
         let mut records = records_of(message);
         records[0] = Record::Numbered(label(number), records[0].encode());
-        records.into_iter().for_each(|record| _ = self.receive(link, record));
+        for record in records {
+            let _ = self.receive(link, record);
+        }
     }
 
     pub(super) fn tell(&mut self, link: usize, items: Vec<Item>) {
@@ -211,7 +219,7 @@ impl Scripted {
     /// Takes the messages that subscribers get.
     pub(super) fn delivered(&mut self) -> Vec<Arc<Message>> {
         let entries = std::iter::from_fn(|| self.engine.poll_delivery()).map(|delivery| delivery.entry);
-        let entries = entries.filter(|entry| matches!(entry.standing, Standing::InOrder | Standing::Ahead));
+        let entries = entries.filter(|entry| matches!(entry.disposition, Disposition::InOrder | Disposition::Ahead));
         entries.filter_map(|entry| entry.message().cloned()).collect()
     }
 

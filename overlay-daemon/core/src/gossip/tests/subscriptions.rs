@@ -102,7 +102,9 @@ fn a_subscription_without_room_falls_behind_and_says_so_after_five_seconds() {
 #[test]
 fn reading_skips_other_topics_and_looks_at_a_bounded_number_of_entries() {
     let mut test = with_origin();
-    (1..=3).for_each(|n| test.push_numbered(0, n, &message_on("other", n)));
+    for n in 1..=3 {
+        test.push_numbered(0, n, &message_on("other", n));
+    }
     let mut follower = Follower::new(&mut test, "news", Some(counts(&[(OWN, 0)])));
     assert!(matches!(test.engine.read(&mut follower.cursor, 1, &mut 2, test.now), Step::Full));
     assert_eq!((follower.cursor.behind_at(), follower.cursor.memory()), (Some(3), 288));
@@ -114,7 +116,9 @@ fn reading_skips_other_topics_and_looks_at_a_bounded_number_of_entries() {
 fn a_slow_subscription_is_told_how_many_it_has_skipped() {
     let mut test = with_origin();
     let mut follower = Follower::new(&mut test, "news", None);
-    (1..=3).for_each(|n| test.push_numbered(0, n, &message(n)));
+    for n in 1..=3 {
+        test.push_numbered(0, n, &message(n));
+    }
     test.answer(0, vec![lost("news", 4)]);
     follower.offer(&mut test, 0);
     assert_eq!(follower.step(&test, 1, 9), ["1"]);
@@ -182,7 +186,9 @@ fn in_a_drain_a_follower_reads_what_it_was_not_offered_before_its_last_position(
     let mut follower = Follower::new(&mut test, "*", None);
     let request = Follow { topics: vec!["*".parse().unwrap()], ..Follow::default() };
     let (mut released, _) = test.engine.subscribe(TENANT, request, false, test.now).unwrap();
-    [&mut follower.cursor, &mut released].into_iter().for_each(|cursor| cursor.handle_drain(test.engine.log_end()));
+    for cursor in [&mut follower.cursor, &mut released] {
+        cursor.handle_drain(test.engine.log_end());
+    }
     test.push_numbered(0, 1, &message(1));
     test.delivered();
     assert_eq!((follower.read(&mut test), follower.count(ORIGIN)), (vec!["1".to_owned()], Some(1)));
@@ -201,7 +207,9 @@ fn a_retirement_that_comes_after_a_position_has_passed_it_covers_its_origin() {
     follower.read(&mut test);
     test.tell(1, vec![retirement(1, Serial { origin: ORIGIN, number: 2 })]);
     follower.read(&mut test);
-    (1..=3).for_each(|n| test.push_numbered(0, n, &message(n)));
+    for n in 1..=3 {
+        test.push_numbered(0, n, &message(n));
+    }
     assert_eq!(follower.read(&mut test), ["3"]);
 }
 
@@ -210,7 +218,9 @@ fn a_retired_origin_is_neither_repeated_nor_listed_with_numbers_that_nobody_has(
     let mut test = Scripted::new(2);
     let author = peer(1).0;
     test.push(0, &message(9));
-    (1..=2).for_each(|n| test.push_numbered(0, n, &message(n)));
+    for n in 1..=2 {
+        test.push_numbered(0, n, &message(n));
+    }
     test.tell(1, vec![retirement(1, Serial { origin: ORIGIN, number: 2 })]);
     test.run(12_000);
     for position in [&[(author, 1)][..], &[(author, 1), (ORIGIN, 5)]] {
@@ -227,7 +237,9 @@ fn an_isolated_daemon_serves_history_by_time_but_no_position() {
         test.tell(link, vec![Item::Row(Row { version: 2, peers, ..Row::new(peer(link).0, peer(link).1) })]);
     }
     test.push(0, &message(1));
-    test.links.clone().into_iter().for_each(|link| test.engine.handle_link_down(link, &mut test.out));
+    for link in test.links.clone() {
+        test.engine.handle_link_down(link, &mut test.out);
+    }
     test.run(100);
     assert_eq!(since(&mut test, 1_000).read(&mut test), ["1"]);
     let mut follower = Follower::new(&mut test, "*", Some(counts(&[(OWN, 0)])));
@@ -263,7 +275,7 @@ fn only_a_client_without_counted_positions_is_told_how_many_messages_of_a_publis
     let mut chain = Chain::new(1);
     let mut counting = Follower::new(&mut test, "*", None);
     let mut older = Follower::new(&mut test, "*", None);
-    older.cursor.told = None;
+    older.cursor.stop_following();
     let [first, _, _, fourth] = ["1", "2", "3", "4"].map(|payload| chain.next(payload));
     test.push_numbered(0, 1, &first);
     push_moved(&mut test, 2, &fourth);

@@ -12,7 +12,7 @@ const START: u64 = 1_700_000_000_000;
 
 impl Scripted {
     fn receive_old(&mut self, record: &Received) {
-        let time = Time { now: self.now, unix_ms: START + self.now.since(self.engine.started_at) };
+        let time = Time { now: self.now, unix_ms: START + self.now.since(self.engine.cx().started_at) };
         self.engine.handle_version1_record(self.links[0], TENANT, record, time, &mut self.out).unwrap();
     }
 
@@ -31,7 +31,9 @@ impl Scripted {
 
 fn old_message(number: u64, time_ms: u64) -> Received {
     let mut record = b"\0\0\0\x04news\0\x01n".to_vec();
-    [7, number, time_ms].into_iter().for_each(|field| record.put_u64(field));
+    for field in [7, number, time_ms] {
+        record.put_u64(field);
+    }
     record.put_u32(0);
     record.put_slice(&digest(b""));
     Received::decode(record.into(), TENANT).unwrap()
@@ -62,7 +64,7 @@ fn its_history_is_not_delivered_and_no_message_waits_for_ever() {
     bridged.receive_old(&old_message(80, START - 70_000));
     bridged.receive_old(&old_message(93, START));
     assert_eq!(bridged.old_numbers(0), [91]);
-    assert_eq!((bridged.old_numbers(10_000), bridged.engine.compat.memory()), (vec![93], 0));
+    assert_eq!((bridged.old_numbers(10_000), bridged.engine.sequencer().version1_mut().bytes()), (vec![93], 0));
     assert_eq!(bridged.engine.stats().lost, 1);
 }
 

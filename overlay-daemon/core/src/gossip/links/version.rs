@@ -1,26 +1,22 @@
-//! The versions that peers speak.
+//! During an upgrade or a rollback, peers speak different versions of the protocol. This is what sets them apart.
 
 use crate::record::{COUNTS_SINCE, ENVELOPES_SINCE, LOG_PAGES_SINCE};
 
-/// Subscriptions that resume by time ask for less than this. Where history must be asked for message by message, only so
-/// much of a busy log is: more would hold up new messages for minutes.
-pub(super) const RECENT_MS: u64 = 30_000;
-
-/// What a peer speaks.
+/// The version of the protocol that a peer speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerVersion {
     /// Its records are [translated](crate::record::version1). It is pushed every message, and confirms none.
     One,
-    /// It announces ids, and is asked for each message.
+    /// It announces the ids of messages, and is asked for each message by its id.
     Two,
-    /// Its log can also be read in pages.
+    /// It works like version 2, and its log can also be read in pages.
     Three,
-    /// It counts.
+    /// It numbers messages and announces counts, as this daemon does.
     Counting,
 }
 
 impl PeerVersion {
-    /// From the version of the records that a peer names in HELLO.
+    /// The version of a peer that names this version of the records in HELLO.
     #[must_use]
     pub fn of(records: u16) -> Self {
         match records {

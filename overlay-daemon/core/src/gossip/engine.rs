@@ -1,0 +1,540 @@
+//! The rest of the daemon needs one thing to call, and should not know the parts of gossip. The [`Engine`] owns those
+//! parts, and hands each call, record and timeout to the one that it concerns.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::answer::Responder;
+use super::compat::{self, Compat, OlderRecord, version1};
+use super::context::{Context, GossipStats};
+use super::cursor::Cursor;
+use super::events::Step;
+use super::fetch::Fetcher;
+use super::handover::{self, Handover};
+use super::ledger::{DaemonDoubt, Ledger};
+use super::links::{Link, LinkId, PeerVersion, Remote, Route};
+use super::log::Delivery;
+use super::outboxes::LinkOutboxes;
+use super::receive::{self, Pipeline, Provenance};
+use super::situation::Situation;
+use super::{announce, deliver, liveness, pages, publish, review};
+use crate::config::Gossip;
+use crate::control::Follow;
+use crate::counts::Serial;
+use crate::identity::{Incarnation, TenantId};
+use crate::message::{Envelope, MessageId};
+use crate::record::version1::Received;
+use crate::record::{Name, Progress, Record};
+use crate::status::{Reason, Rejection};
+use crate::time::{Millis, Time};
+
+/// The gossip engine of one daemon.
+///
+/// Call [`Self::publish`] for a local publisher's message, [`Self::handle_record`] for every gossip record, and
+/// [`Self::handle_timeout`] when [`Self::poll_timeout`] says so. After each of these:
+///
+/// 1. Call [`Self::poll_news`].
+/// 2. Call [`Self::poll_delivery`] and [`Self::poll_confirmation`] until they return nothing.
+/// 3. Call [`Self::flush`] before the outboxes are emptied.
+#[derive(Debug)]
+pub struct Engine {
+    cx: Context,
+    pipeline: Pipeline,
+    fetcher: Fetcher,
+    responder: Responder,
+    compat: Compat,
+    /// Set once the daemon has begun to stop.
+    handover: Option<Handover>,
+    next_tick: Millis,
+    /// The memory of the ledgers and the links at the last tick. Adding it up for each message would be too slow.
+    bookkeeping_bytes: u64,
+}
+
+/// Configuration.
+impl Engine {
+    /// An engine without links, for the process `daemon` of the daemon `name`.
+    #[must_use]
+    pub fn new(
+        (daemon, name): (Incarnation, Name),
+        config: Gossip,
+        tenants: &[TenantId],
+        peers: Vec<Name>,
+        now: Millis,
+    ) -> Self {
+        let cx = Context::new(daemon, name, config, tenants, peers, now);
+        Self {
+            bookkeeping_bytes: bookkeeping_bytes(&cx),
+            cx,
+            pipeline: Pipeline::default(),
+            fetcher: Fetcher::new(tenants),
+            responder: Responder::default(),
+            compat: Compat::default(),
+            handover: None,
+            next_tick: now.next_tick(),
+        }
+    }
+
+    /// Changes the limits.
+    pub fn handle_config(&mut self, config: &Gossip) {
+        self.cx.log.resize(config.clone());
+        self.cx.config = config.clone();
+    }
+
+    /// Sets the names of the configured peers. If there are any, a message is accepted only when one of them has it.
+    pub fn handle_peers(&mut self, peers: Vec<Name>, now: Millis) {
+        self.cx.peers.set_names(peers);
+        self.cx.next_review.by(now);
+    }
+
+    /// Sets the names of the daemons that are being added to the mesh. This daemon's own name matters only at its
+    /// start.
+    pub fn handle_newcomers(&mut self, names: &[String], now: Millis) {
+        let names: BTreeSet<Name> = names.iter().map(|name| name.as_str().into()).collect();
+        for ledger in self.cx.ledgers.values_mut() {
+            ledger.set_newcomers(names.clone());
+        }
+        self.cx.next_review.by(now);
+    }
+
+    /// Sets whether peers on this daemon's own node confirm nothing. `node` is that node, if other daemons may rely on
+    /// this.
+    pub fn handle_placement(&mut self, excludes_own_node: bool, node: Option<Name>, now: Millis) {
+        self.pipeline.confirmations.set_placement(&mut self.cx, excludes_own_node, node, now);
+    }
+}
+
+/// Links.
+impl Engine {
+    /// A link is up. None if there are [`MAX_LINKS`](super::MAX_LINKS) already.
+    pub fn handle_link_up(&mut self, remote: Remote, now: Millis) -> Option<LinkId> {
+        let id = self.cx.links.free_id()?;
+        let older = match remote.version {
+            PeerVersion::Counting => None,
+            _ => Some(self.compat.new_link(&mut self.cx, &remote, now)),
+        };
+        liveness::add_link(&mut self.cx, id, remote, older, now);
+        Some(id)
+    }
+
+    /// A link carries one more tenant, or has dropped some of what it was sent. It is told everything again.
+    pub fn handle_tenant_up(&mut self, link: LinkId, tenant: TenantId, now: Millis) {
+        liveness::restart_tenant(&mut self.cx, link, tenant, now);
+    }
+
+    /// A peer has opened a gossip stream.
+    pub fn handle_streams(&mut self, now: Millis) {
+        self.cx.next_review.by(now);
+    }
+
+    /// The peer of a link does not carry a tenant, so it can't confirm that tenant's messages.
+    pub fn handle_tenant_refused(&mut self, link: LinkId, tenant: TenantId, now: Millis) {
+        liveness::handle_tenant_refused(&mut self.cx, link, tenant, now);
+    }
+
+    /// Replaces [`Remote::silence_timeout_ms`].
+    pub fn set_silence_timeout(&mut self, link: LinkId, silence_timeout_ms: u64) {
+        if let Some(link) = self.cx.links.get_mut(link) {
+            link.remote.silence_timeout_ms = silence_timeout_ms;
+        }
+    }
+
+    /// A frame has come from a link.
+    pub fn handle_activity(&mut self, link: LinkId, now: Millis) {
+        liveness::handle_activity(&mut self.cx, &mut self.fetcher, link, now);
+    }
+
+    /// A link is closed, and everything that it had queued is gone.
+    pub fn handle_link_down(&mut self, link: LinkId, out: &mut impl LinkOutboxes) {
+        if self.cx.links.get(link).is_none() {
+            return;
+        }
+        liveness::remove_link(&mut self.cx, &mut self.fetcher, link, out);
+        self.pipeline.pusher.trees_mut().reset_link(link);
+        self.pipeline.acks.remove_link(link);
+    }
+}
+
+/// Records and timeouts.
+impl Engine {
+    /// A record has come from a link, on the stream of `tenant`. `frame` is its payload, in memory of its own.
+    ///
+    /// # Errors
+    /// The record, or a part of it, has had no effect. The caller counts it under this reason.
+    pub fn handle_record(
+        &mut self,
+        link: LinkId,
+        tenant: TenantId,
+        (record, frame): (Record, Bytes),
+        now: Millis,
+        out: &mut impl LinkOutboxes,
+    ) -> Result<(), Reason> {
+        self.cx.stats.rx += 1;
+        if !self.cx.ledgers.contains_key(&tenant) {
+            return Err(Reason::Auth);
+        }
+        self.handle_activity(link, now);
+        let Self { cx, pipeline, fetcher, responder, compat, .. } = self;
+        let pushed = Provenance { link, tenant, label: None, route: Route::Pushed, published_at: now };
+        match record {
+            // The records of all versions.
+            Record::Message { .. } | Record::Begin { .. } => {
+                pipeline.handle_first_frame(cx, pushed, record, frame, now, out)?;
+            }
+            Record::Chunk(chunk) => pipeline.handle_chunk(cx, pushed, &chunk, &frame, now, out)?,
+            Record::Ack(ids) => {
+                for id in ids {
+                    pipeline.confirmations.handle_ack(cx, link, id, now);
+                }
+            }
+            Record::Prune(origin) => pipeline.pusher.trees_mut().handle_prune(origin, link),
+            Record::GraftAll => {
+                pipeline.pusher.trees_mut().reset_link(link);
+                cx.announcements.handle_changed_links(now);
+            }
+
+            // The records of older peers.
+            _ if cx.links.version(link) != Some(PeerVersion::Counting) => {
+                compat.handle_record(cx, pipeline, OlderRecord { link, tenant, record }, now, out)?;
+            }
+
+            // The records of peers that count.
+            Record::Numbered(label, inner) => {
+                let record = Record::decode(inner).ok_or(Reason::Protocol)?;
+                pipeline.handle_first_frame(
+                    cx,
+                    Provenance { label: Some(label), ..pushed },
+                    record,
+                    frame,
+                    now,
+                    out,
+                )?;
+            }
+            Record::Sync(number) => announce::handle_sync(cx, link, tenant, number, now),
+            Record::Table(table) => {
+                announce::handle_table(cx, fetcher, link, tenant, table, now);
+                review::handle_ledger_change(cx, &mut pipeline.sequencer, tenant, now);
+            }
+            Record::Want(ranges) => {
+                for range in &ranges {
+                    pipeline.pusher.trees_mut().handle_graft(range.origin, link);
+                }
+                responder.handle_want(cx, link, tenant, ranges, now, out);
+            }
+            Record::Page(page) => {
+                if page.is_last {
+                    fetcher.check_by(tenant, now);
+                }
+                let handled = pages::handle_page(cx, pipeline, link, tenant, page, now, out);
+                review::handle_ledger_change(cx, &mut pipeline.sequencer, tenant, now);
+                handled?;
+            }
+            _ => return Err(Reason::Protocol),
+        }
+        version1::push_log(cx, &mut pipeline.confirmations, now, out);
+        Ok(())
+    }
+
+    /// A record has come from a link of version 1.
+    ///
+    /// # Errors
+    /// As for [`Self::handle_record`].
+    pub fn handle_version1_record(
+        &mut self,
+        link: LinkId,
+        tenant: TenantId,
+        received: &Received,
+        time: Time,
+        out: &mut impl LinkOutboxes,
+    ) -> Result<(), Reason> {
+        self.handle_activity(link, time.now);
+        let order = self.pipeline.sequencer.version1_mut();
+        let translated = version1::screen_record(&mut self.cx, order, link, tenant, received, time);
+        let Some(record) = translated else { return Ok(()) };
+        self.handle_record(link, tenant, (record.clone(), record.encode()), time.now, out)
+    }
+
+    /// Queues the acknowledgements of everything that was received since the last call.
+    pub fn flush(&mut self, out: &mut impl LinkOutboxes) {
+        self.pipeline.acks.flush(&mut self.cx, out);
+    }
+
+    /// When [`Self::handle_timeout`] next has something to do.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Millis> {
+        let deadlines = [
+            Some(self.next_tick),
+            self.cx.next_compat_check.get(),
+            self.fetcher.poll_timeout(),
+            self.pipeline.sequencer.poll_timeout(),
+            self.cx.next_review.get(),
+            self.cx.announcements.poll_timeout(),
+            self.responder.poll_timeout(),
+            self.pipeline.confirmations.poll_timeout(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Does the work that is due.
+    pub fn handle_timeout(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
+        if now >= self.next_tick {
+            self.next_tick = now.next_tick();
+            self.cx.next_review.by(now);
+            self.purge(now);
+        }
+        self.pipeline.sequencer.release_version1(&mut self.cx, now);
+        self.compat.handle_timeout(&mut self.cx, &mut self.pipeline, now, out);
+        self.fetcher.handle_timeout(&mut self.cx, now, out);
+        self.pipeline.sequencer.handle_timeout(&mut self.cx, now);
+        if self.cx.next_review.take_due(now) {
+            self.review(now, out);
+        }
+        if self.cx.announcements.take_due(now) {
+            self.announce(now, out);
+        }
+        self.responder.handle_timeout(&mut self.cx, now, out);
+        self.pipeline.confirmations.handle_timeout(now);
+    }
+
+    /// Frees what is old.
+    fn purge(&mut self, now: Millis) {
+        self.cx.log.purge(now);
+        deliver::evict(&mut self.cx, now);
+        receive::drop_stalled_assemblies(&mut self.cx, now);
+        announce::drop_useless_claims(&mut self.cx);
+        self.bookkeeping_bytes = bookkeeping_bytes(&self.cx);
+    }
+
+    fn review(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
+        liveness::mark_silent_links(&mut self.cx, self.next_tick, now);
+        for tenant in self.cx.tenants() {
+            review::review_tenant(&mut self.cx, &mut self.fetcher, &mut self.pipeline.sequencer, tenant, now, out);
+        }
+    }
+
+    fn announce(&mut self, now: Millis, out: &mut impl LinkOutboxes) {
+        announce::announce_changes(&mut self.cx, now, out);
+        compat::announce(&mut self.cx, &mut self.pipeline, now, out);
+    }
+}
+
+/// Publishers.
+impl Engine {
+    /// Publishes a message, and returns its id and whether it is confirmed already. If it is not, it is accepted only
+    /// when [`Self::poll_confirmation`] says so. A publisher that repeats a message gets the same id, and the message
+    /// is delivered once.
+    ///
+    /// # Errors
+    /// - 403 if the tenant is not carried here.
+    /// - 400 if later messages of the same publisher were delivered before this one.
+    /// - 503 if the mesh has not met this newcomer, if no peer is connected that could confirm the message, if the log
+    ///   is full of messages that are too young to be evicted, or if too many messages wait for earlier ones.
+    pub fn publish(
+        &mut self,
+        tenant: TenantId,
+        envelope: Envelope,
+        payload: Bytes,
+        time: Time,
+        out: &mut impl LinkOutboxes,
+    ) -> Result<(MessageId, bool), Rejection> {
+        let outcome = publish::publish(&mut self.cx, &mut self.pipeline, tenant, envelope, payload, time, out)?;
+        Ok((outcome.id, outcome.is_confirmed))
+    }
+
+    /// The next message whose wait is over, and whether a peer has confirmed it in time.
+    pub fn poll_confirmation(&mut self) -> Option<(MessageId, bool)> {
+        let outcome = self.pipeline.confirmations.poll_outcome()?;
+        Some((outcome.id, outcome.is_confirmed))
+    }
+
+    /// How many messages that were published here wait for a confirmation.
+    #[must_use]
+    pub fn unconfirmed(&self) -> usize {
+        self.pipeline.confirmations.awaited()
+    }
+}
+
+/// Subscriptions.
+impl Engine {
+    /// Begins a subscription. If it `follows`, it is told counted positions, beginning with the progress that is
+    /// returned here. None if the tenant is not carried here.
+    #[must_use]
+    pub fn subscribe(
+        &self,
+        tenant: TenantId,
+        request: Follow,
+        follows: bool,
+        now: Millis,
+    ) -> Option<(Cursor, Progress)> {
+        Cursor::new(&self.cx, tenant, request, follows, now)
+    }
+
+    /// Whether [`Self::review_cursor`] must be called for every subscription, before the next delivery.
+    pub fn poll_news(&mut self) -> bool {
+        let mut has_news = false;
+        for ledger in self.cx.ledgers.values_mut() {
+            has_news |= ledger.take_news();
+        }
+        has_news
+    }
+
+    /// Notes what a follower must be told. Call it once a second, and when [`Self::poll_news`] says so.
+    pub fn review_cursor(&self, cursor: &mut Cursor, has_news: bool, now: Millis) {
+        cursor.review(&self.cx, has_news, now);
+    }
+
+    /// The next entry for local subscribers.
+    pub fn poll_delivery(&mut self) -> Option<Delivery> {
+        self.pipeline.sequencer.poll_delivery()
+    }
+
+    /// The next events of a subscription whose queue has `capacity` for so many frames. It looks at no more entries
+    /// than `lookups`, and subtracts them.
+    pub fn read(&self, cursor: &mut Cursor, capacity: usize, lookups: &mut u32, now: Millis) -> Step {
+        cursor.read(&self.cx, capacity, lookups, now)
+    }
+
+    /// The position that the next entry of the log will have.
+    #[must_use]
+    pub fn log_end(&self) -> u64 {
+        self.cx.log.end()
+    }
+
+    /// By how many milliseconds a subscriber lags that gets the entry at `position` next.
+    #[must_use]
+    pub fn lag_ms(&self, position: u64, now: Millis) -> u64 {
+        self.cx.log.lag_ms(position, now)
+    }
+}
+
+/// Stopping.
+impl Engine {
+    /// The daemon will stop soon.
+    pub fn handle_leaving(&mut self) {
+        handover::declare_leaving(&mut self.cx);
+    }
+
+    /// The daemon accepts and confirms nothing more. Call this until it returns true: peers then have everything that
+    /// the daemon has, and its last row is announced.
+    pub fn leave(&mut self, now: Millis, out: &mut impl LinkOutboxes) -> bool {
+        if self.has_left() {
+            return true;
+        }
+        if self.handover.is_none() {
+            self.handover = Some(Handover::begin(&mut self.cx, &mut self.pipeline, now));
+        }
+        let is_complete = self.handover.as_ref().is_some_and(|handover| handover.is_complete(&self.cx, &self.pipeline));
+        if is_complete {
+            handover::write_last_row(&mut self.cx, &mut self.pipeline, out);
+            self.announce(now, out);
+        }
+        is_complete
+    }
+
+    /// Whether the daemon has written its last row.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        handover::has_left(&self.cx)
+    }
+}
+
+/// Readiness and metrics.
+impl Engine {
+    /// Whether this daemon has just started, and can't serve subscriptions yet.
+    #[must_use]
+    pub fn is_starting(&self, now: Millis) -> bool {
+        self.cx.ledgers.values().any(|ledger| ledger.delays_readiness(now))
+    }
+
+    /// Whether a peer is running, but is reachable only through other daemons.
+    #[must_use]
+    pub fn lacks_session(&self) -> bool {
+        self.cx.ledgers.values().any(|ledger| ledger.membership().lacks_session())
+    }
+
+    /// Why this daemon is not current, in the tenant with the gravest cause. None if it is current in all.
+    #[must_use]
+    pub fn doubt(&self) -> Option<DaemonDoubt> {
+        self.cx.ledgers.values().filter_map(Ledger::doubt).min_by_key(|doubt| doubt.cause)
+    }
+
+    /// The counters since the start.
+    #[must_use]
+    pub fn stats(&self) -> GossipStats {
+        self.cx.stats
+    }
+
+    /// The bytes of all messages and of the bookkeeping about them. A message counts once, however many queues share
+    /// it.
+    #[must_use]
+    pub fn memory(&self) -> u64 {
+        let arriving: u64 = self.cx.links.values().map(|link| link.assemblies.bytes()).sum();
+        let waiting = self.pipeline.sequencer.memory() + self.compat.memory();
+        arriving + waiting + self.cx.log.memory() + self.bookkeeping_bytes
+    }
+
+    /// For how many milliseconds the log goes back without a loss. That is how much history a subscription can get.
+    #[must_use]
+    pub fn history_ms(&self, now: Millis) -> u64 {
+        self.cx.history_ms(now)
+    }
+
+    /// The number of entries in the log, and their bytes.
+    #[must_use]
+    pub fn logged_size(&self) -> (usize, u64) {
+        (self.cx.log.len(), self.cx.log.bytes())
+    }
+}
+
+/// What [values](crate::values) use.
+impl Engine {
+    pub(crate) fn situation(&self, tenant: TenantId, out: &impl LinkOutboxes) -> Situation {
+        Situation::of(&self.cx, &self.pipeline.confirmations, tenant, out)
+    }
+
+    /// Whether a chain of live sessions leads to an origin.
+    pub(crate) fn reaches(&self, tenant: TenantId, origin: Incarnation) -> bool {
+        self.cx.ledger(tenant).is_some_and(|ledger| ledger.membership().reaches(origin))
+    }
+
+    /// This daemon has accepted a write, or has got one of another origin. Peers hear of that before they get its next
+    /// row. Returns whether the origin is known.
+    pub(crate) fn vouch_for_write(&mut self, tenant: TenantId, write: Serial, now: Millis) -> bool {
+        self.cx.announcements.handle_changed_count(now);
+        let Some(ledger) = self.cx.ledgers.get_mut(&tenant) else { return false };
+        // A peer may send its values before its table, so its origin may be new here.
+        if self.cx.links.values().any(|link| link.remote.daemon == write.origin) {
+            ledger.admit(write.origin);
+        }
+        ledger.hear_write(write);
+        ledger.sequence(write.origin).is_some()
+    }
+
+    /// The origins that have written values since the last call, each with the number of its last write. The number is
+    /// None if the origin has been forgotten.
+    pub(crate) fn take_writes(&mut self, tenant: TenantId) -> Vec<(Incarnation, Option<u64>)> {
+        self.cx.ledgers.get_mut(&tenant).map(Ledger::take_writes).unwrap_or_default()
+    }
+}
+
+/// What the tests of gossip look into.
+#[cfg(test)]
+impl Engine {
+    pub(super) fn cx(&self) -> &Context {
+        &self.cx
+    }
+
+    pub(super) fn cx_mut(&mut self) -> &mut Context {
+        &mut self.cx
+    }
+
+    pub(super) fn sequencer(&mut self) -> &mut deliver::Sequencer {
+        &mut self.pipeline.sequencer
+    }
+}
+
+fn bookkeeping_bytes(cx: &Context) -> u64 {
+    let ledgers: u64 = cx.ledgers.values().map(Ledger::memory).sum();
+    let links: u64 = cx.links.values().map(Link::memory).sum();
+    ledgers + links
+}

@@ -1,0 +1,90 @@
+//! When two peers end at about the same time, the mesh must report a gap, because nobody knows what only they had. A
+//! rolling restart or a scale-down must not cause that. So a daemon that stops first hands over:
+//!
+//! 1. It confirms nothing more, and notes the counts that it has.
+//! 2. It waits until its own messages are confirmed, and until peers have those counts.
+//! 3. It publishes its last row, with [`Stage::Done`]. Nobody then needs to wonder what it took with it.
+
+use std::collections::BTreeMap;
+
+use super::aliases::adopt;
+use super::context::Context;
+use super::links::Exchange;
+use super::outboxes::LinkOutboxes;
+use super::receive::Pipeline;
+use crate::counts::Serial;
+use crate::identity::{Incarnation, TenantId};
+use crate::record::Stage;
+use crate::time::Millis;
+
+/// Tells the mesh that this daemon will stop soon.
+pub(super) fn declare_leaving(cx: &mut Context) {
+    for ledger in cx.ledgers.values_mut() {
+        if ledger.membership().own_stage() == Stage::Running {
+            ledger.set_stage(Stage::Leaving);
+            cx.next_review.by(Millis(0));
+        }
+    }
+}
+
+/// Whether this daemon has written its last row.
+pub(super) fn has_left(cx: &Context) -> bool {
+    cx.ledgers.values().all(|ledger| ledger.membership().own_stage() == Stage::Done)
+}
+
+/// A handover that has begun.
+#[derive(Debug)]
+pub(super) struct Handover {
+    /// The counts that peers must have before this daemon stops.
+    counts: BTreeMap<TenantId, Vec<Serial>>,
+}
+
+impl Handover {
+    /// Takes step 1.
+    pub(super) fn begin(cx: &mut Context, pipeline: &mut Pipeline, now: Millis) -> Self {
+        declare_leaving(cx);
+        pipeline.acks.stop();
+        let peers: Vec<Incarnation> = cx.links.values().map(|link| link.remote.daemon).collect();
+        for tenant in cx.tenants() {
+            for peer in &peers {
+                adopt(cx, tenant, *peer, now);
+            }
+        }
+        Self { counts: cx.ledgers.iter().map(|(tenant, ledger)| (*tenant, ledger.counts())).collect() }
+    }
+
+    /// Whether step 2 is over.
+    pub(super) fn is_complete(&self, cx: &Context, pipeline: &Pipeline) -> bool {
+        let is_all_confirmed = pipeline.confirmations.awaited() == 0;
+        is_all_confirmed && self.counts.iter().all(|(tenant, counts)| is_handed_over(cx, *tenant, counts))
+    }
+}
+
+/// Takes step 3. The caller must then announce the new rows.
+pub(super) fn write_last_row(cx: &mut Context, pipeline: &mut Pipeline, out: &mut impl LinkOutboxes) {
+    pipeline.acks.flush(cx, out);
+    for ledger in cx.ledgers.values_mut() {
+        ledger.declare_confirmed();
+        ledger.set_stage(Stage::Done);
+    }
+}
+
+fn is_handed_over(cx: &Context, tenant: TenantId, counts: &[Serial]) -> bool {
+    let Some(ledger) = cx.ledger(tenant) else { return true };
+    if ledger.membership().has_dependant() {
+        return false;
+    }
+    let mut staying: Vec<&Exchange> = Vec::new();
+    for peer in cx.links.counting(tenant) {
+        let has_left = ledger.membership().stage_of(peer.link.remote.daemon) == Some(Stage::Done);
+        if peer.exchange.is_live() && !has_left {
+            staying.push(peer.exchange);
+        }
+    }
+    if staying.is_empty() {
+        // Nobody is left who could take anything.
+        return true;
+    }
+    let mut unretired = counts.iter().filter(|count| ledger.is_listed(count.origin));
+    unretired.all(|count| staying.iter().any(|exchange| exchange.has(*count)))
+}

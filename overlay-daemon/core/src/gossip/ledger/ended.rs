@@ -1,0 +1,151 @@
+//! An origin that has ended sends nothing more. If daemons kept waiting for its missing messages they would never be
+//! current again, and if positions kept listing it they would grow for ever. So a daemon takes two steps.
+//!
+//! 1. It reports the messages as lost that somebody had and that no peer offers any more.
+//! 2. Once the origin is complete, it retires it.
+//!
+//! Both steps wait [`SPREAD_MS`] first, because news that is still on its way may make them unnecessary.
+
+use std::collections::BTreeMap;
+
+use super::origin_table::OriginTable;
+use super::peer_snapshot::PeerSnapshot;
+use super::sequence::Sequence;
+use crate::counts::Serial;
+use crate::identity::Incarnation;
+use crate::record::{Retirement, Trace};
+use crate::time::Millis;
+
+/// How long news may take to spread through a mesh.
+pub(super) const SPREAD_MS: u64 = 5_000;
+/// The most lost numbers that get a slot each in one review, which keeps the messages before them in place. More are
+/// skipped all at once.
+const MAX_LOST_SLOTS: u64 = 1_024;
+
+/// How far an ended origin has come.
+#[derive(Clone, Copy, Debug)]
+struct LastProgress {
+    /// See [`Sequence::have`].
+    have: u64,
+    /// When the origin ended, or when one of its messages last filled a hole.
+    at: Millis,
+}
+
+/// The origins that have ended and are not yet retired with all of their numbers.
+#[derive(Debug, Default)]
+pub(super) struct EndedOrigins {
+    origins: BTreeMap<Incarnation, LastProgress>,
+    joint_losses: u64,
+}
+
+impl EndedOrigins {
+    /// How often this daemon has reported a gap because two peers ended together.
+    pub(super) fn joint_losses(&self) -> u64 {
+        self.joint_losses
+    }
+
+    /// Finds the origins that have ended. While the mesh is split or has older daemons, there is no way to tell, and
+    /// all waits begin anew.
+    pub(super) fn update(&mut self, table: &OriginTable, now: Millis) {
+        let before = std::mem::take(&mut self.origins);
+        let reachability = table.membership.reachability();
+        if reachability.is_split || reachability.has_older {
+            return;
+        }
+        for (origin, sequence) in table.sequences.listed() {
+            if !has_ended(origin, sequence, table) {
+                continue;
+            }
+            let progress = match before.get(&origin) {
+                Some(progress) if progress.have == sequence.have() => *progress,
+                _ => LastProgress { have: sequence.have(), at: now },
+            };
+            self.origins.insert(origin, progress);
+        }
+    }
+
+    /// Reports the missing messages that no peer offers as lost. It waits as long as old messages keep arriving.
+    pub(super) fn give_up_missing(
+        &mut self,
+        table: &mut OriginTable,
+        snapshot: &PeerSnapshot,
+        old_message_at: Millis,
+        now: Millis,
+    ) {
+        let sequences = &mut table.sequences;
+        let mut slots_left = MAX_LOST_SLOTS;
+        for (&origin, progress) in &mut self.origins {
+            let heard = sequences.get(origin).map_or(0, Sequence::heard);
+            let missing = heard.saturating_sub(progress.have);
+            let quiet_ms = now.since(progress.at.max(old_message_at));
+            if missing == 0 || snapshot.offers.contains_key(&origin) || quiet_ms < SPREAD_MS {
+                continue;
+            }
+            if missing <= slots_left {
+                slots_left -= missing;
+                while sequences.have(origin) < heard {
+                    sequences.push_lost(origin, None, now);
+                }
+            } else {
+                let any_topic = Trace { topic: None, number: heard, age_ms: 0 };
+                sequences.skip(Serial { origin, number: heard }, &[any_topic], now);
+            }
+            progress.have = sequences.have(origin);
+        }
+    }
+
+    /// Retires the origins that are complete, and of which nothing more can come.
+    pub(super) fn retire_due(&mut self, table: &mut OriginTable, now: Millis) {
+        let due = self.due_for_retirement(table, now);
+        let ended_together = &table.membership.reachability().ended_together;
+        if due.iter().any(|origin| ended_together.contains(origin)) {
+            // Nobody knows what only those two had. The gap takes an own number, so every position has to pass it.
+            let own = table.sequences.own();
+            table.sequences.push_lost(own, None, now);
+            table.sequences.declare_accepted(table.sequences.have(own));
+            self.joint_losses += 1;
+        }
+        for origin in due {
+            let retirement = Retirement {
+                entry: table.sequences.next_serial(),
+                last: Serial { origin, number: table.sequences.have(origin) },
+                version: table.membership.row(origin).map_or(0, |row| row.version),
+                generation: table.retirements.next_generation(),
+                is_settled: false,
+            };
+            table.add_retirement(retirement, now);
+        }
+    }
+
+    fn due_for_retirement(&self, table: &OriginTable, now: Millis) -> Vec<Incarnation> {
+        let reachability = table.membership.reachability();
+        // The daemon with the lowest id goes first. Each of the others steps in only if all before it have failed to.
+        let wait_ms = SPREAD_MS * (1 + reachability.rank);
+        let mut due = Vec::new();
+        for (&origin, progress) in &self.origins {
+            let is_complete = table.sequences.get(origin).is_some_and(|sequence| sequence.logged() >= sequence.heard());
+            let more_may_come =
+                reachability.report_pending.contains(&origin) || reachability.missing_with_node.contains(&origin);
+            if is_complete && !more_may_come && now.since(progress.at) >= wait_ms {
+                due.push(origin);
+            }
+        }
+        due
+    }
+}
+
+/// Whether an origin has ended, and something remains to be done about it.
+fn has_ended(origin: Incarnation, sequence: &Sequence, table: &OriginTable) -> bool {
+    let reachability = table.membership.reachability();
+    let lacks_messages = sequence.have() < sequence.heard();
+    if !table.membership.has_row(origin) {
+        let is_fully_retired =
+            table.retirements.of(origin).any(|retirement| retirement.last.number >= sequence.heard());
+        return lacks_messages || !is_fully_retired;
+    }
+    if reachability.missing_with_node.contains(&origin) {
+        // It may come back, so it is not retired. But its missing messages must not keep the mesh behind until then.
+        return lacks_messages;
+    }
+    reachability.ended.contains(&origin)
+}

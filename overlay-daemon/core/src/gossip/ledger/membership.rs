@@ -1,0 +1,162 @@
+//! To know who is out of reach, a daemon needs a map of the whole mesh. Each origin publishes a *row* with its name and
+//! its sessions. [`Membership`] keeps the latest rows, and caches the [`Reachability`] that follows from them, which is
+//! too expensive to work out for each row that arrives.
+
+use std::collections::BTreeSet;
+
+use super::reachability::{Reachability, Rows};
+use crate::identity::Incarnation;
+use crate::record::{Name, Row, Stage};
+
+/// The bytes that all rows may take. A peer's row that does not fit is ignored.
+const MAX_ROW_BYTES: u64 = 4 << 20;
+
+/// An estimate of the memory that a row takes.
+fn row_bytes(row: &Row) -> u64 {
+    96 + 24 * row.peers.len() as u64
+}
+
+/// The latest row of each origin that is not retired.
+#[derive(Debug)]
+pub(in crate::gossip) struct Membership {
+    own: Incarnation,
+    rows: Rows,
+    bytes: u64,
+    /// The origins whose rows have changed since they were last announced.
+    changed: BTreeSet<Incarnation>,
+    reachability: Reachability,
+    is_reachability_stale: bool,
+}
+
+impl Membership {
+    pub(super) fn new(own: Incarnation, name: Name) -> Self {
+        let mut membership = Self {
+            own,
+            rows: Rows::new(),
+            bytes: 0,
+            changed: BTreeSet::new(),
+            reachability: Reachability::default(),
+            is_reachability_stale: false,
+        };
+        membership.insert(Row::new(own, name));
+        membership
+    }
+
+    pub(super) fn row(&self, origin: Incarnation) -> Option<&Row> {
+        self.rows.get(&origin)
+    }
+
+    pub(super) fn has_row(&self, origin: Incarnation) -> bool {
+        self.rows.contains_key(&origin)
+    }
+
+    pub(super) fn origins(&self) -> impl Iterator<Item = Incarnation> {
+        self.rows.keys().copied()
+    }
+
+    /// How many daemon processes have a row.
+    pub(in crate::gossip) fn daemons(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Whether an origin is running or stopping. None if it has no row.
+    pub(in crate::gossip) fn stage_of(&self, origin: Incarnation) -> Option<Stage> {
+        self.row(origin).map(|row| row.stage)
+    }
+
+    /// Whether this daemon is running or stopping.
+    pub(in crate::gossip) fn own_stage(&self) -> Stage {
+        self.stage_of(self.own).unwrap_or(Stage::Running)
+    }
+
+    /// Whether this daemon has no peers.
+    pub(super) fn is_alone(&self) -> bool {
+        self.row(self.own).is_some_and(|row| row.peers.is_empty())
+    }
+
+    /// The rows of this daemon, and of the reachable daemons that are running.
+    pub(super) fn own_and_running_rows(&self) -> impl Iterator<Item = &Row> {
+        let reachable = self.reachability.reachable.iter().filter_map(|origin| self.row(*origin));
+        reachable.filter(|row| row.stage == Stage::Running || row.origin == self.own)
+    }
+
+    pub(super) fn has_capacity_for(&self, row: &Row) -> bool {
+        self.bytes + row_bytes(row) <= MAX_ROW_BYTES
+    }
+
+    /// Adds a row, or replaces the earlier one of its origin.
+    pub(super) fn insert(&mut self, row: Row) {
+        self.remove(row.origin);
+        self.changed.insert(row.origin);
+        self.bytes += row_bytes(&row);
+        self.rows.insert(row.origin, row);
+    }
+
+    pub(super) fn remove(&mut self, origin: Incarnation) {
+        if let Some(row) = self.rows.remove(&origin) {
+            self.bytes -= row_bytes(&row);
+        }
+        self.is_reachability_stale = true;
+    }
+
+    /// Writes a new version of this daemon's row, unless `change` leaves it as it is.
+    pub(super) fn change_own_row(&mut self, change: impl FnOnce(&mut Row)) {
+        let Some(before) = self.row(self.own) else { return };
+        let mut row = before.clone();
+        change(&mut row);
+        if row != *before {
+            row.version = row.version.saturating_add(1);
+            self.insert(row);
+        }
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    /// Takes the origins whose rows have changed since the last call.
+    pub(super) fn take_changes(&mut self) -> BTreeSet<Incarnation> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// What followed from the rows at the last [`Self::update_reachability`].
+    pub(super) fn reachability(&self) -> &Reachability {
+        &self.reachability
+    }
+
+    /// Whether rows have changed since the last [`Self::update_reachability`].
+    pub(super) fn is_reachability_stale(&self) -> bool {
+        self.is_reachability_stale
+    }
+
+    pub(super) fn update_reachability(&mut self, has_retirement: impl Fn(Incarnation) -> bool) {
+        if self.is_reachability_stale {
+            self.reachability = Reachability::new(&self.rows, self.own, has_retirement);
+            self.is_reachability_stale = false;
+        }
+    }
+
+    /// Whether a chain of live sessions leads to an origin.
+    pub(in crate::gossip) fn reaches(&self, origin: Incarnation) -> bool {
+        self.reachability.reachable.contains(&origin)
+    }
+
+    /// Whether the mesh has a daemon of an older version, which does not count.
+    pub(in crate::gossip) fn has_older(&self) -> bool {
+        self.reachability.has_older
+    }
+
+    /// Whether a peer is running, but is reachable only through other daemons.
+    pub(in crate::gossip) fn lacks_session(&self) -> bool {
+        self.reachability.lacks_session
+    }
+
+    /// Whether this daemon is stopping, and a peer that is stopping too needs it to pass on its last row.
+    pub(in crate::gossip) fn has_dependant(&self) -> bool {
+        self.reachability.has_dependant
+    }
+
+    pub(super) fn memory(&self) -> u64 {
+        self.bytes
+    }
+}

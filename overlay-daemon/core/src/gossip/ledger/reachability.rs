@@ -1,0 +1,319 @@
+//! Counts show only the messages that a daemon has heard of. This module decides whether there may be others, from the
+//! rows in which the origins name their peers.
+//!
+//! An accepted message has two holders: its origin, and a peer that confirmed it. Whoever reaches one of them hears of
+//! it. So a message can be hidden only while two peers of each other are both out of reach, and it can be lost only if
+//! both have ended.
+//!
+//! For example, take the ring A–B–C–D–E–A as A sees it. If only C is out of reach, nothing is hidden, because B or D
+//! has whatever C has accepted. If D is out of reach too, C may be accepting messages that only D confirms. The mesh is
+//! then *split*.
+//!
+//! Two peers that share a node, and say that they don't confirm each other's messages, do not count as such a pair.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::identity::Incarnation;
+use crate::record::{Contact, Name, Row, Stage};
+
+/// The most pairs of peers that are examined. With more, the mesh counts as split.
+const MAX_PAIRS: usize = 65_536;
+
+/// The name that a row gives to a peer that is stopping and is no longer in the peers file. No daemon has this name.
+pub(in crate::gossip) const REMOVED: Name = Name(u64::MAX - 1);
+
+/// The latest row of each origin that is not retired.
+pub(super) type Rows = BTreeMap<Incarnation, Row>;
+
+/// Rows by the name of their daemon. A name has several rows if its daemon has restarted.
+type RowsByName<'a> = BTreeMap<Name, Vec<&'a Row>>;
+
+/// What follows from the rows, as one daemon sees it.
+#[derive(Debug, Default)]
+pub(super) struct Reachability {
+    /// The origins to which a chain of live sessions leads.
+    pub(super) reachable: BTreeSet<Incarnation>,
+    /// Whether a reachable origin has a peer of an older version, which does not count.
+    pub(super) has_older: bool,
+    /// Whether two peers of each other are out of reach, and may be running.
+    pub(super) is_split: bool,
+    /// Whether the mesh has a daemon whose row has never come.
+    pub(super) has_unknown_daemon: bool,
+    /// The unreachable origins whose name another process has taken, or that are nobody's peer any more.
+    pub(super) ended: BTreeSet<Incarnation>,
+    /// The unreachable origins that have not ended, and that may have been lost together with their whole node.
+    pub(super) missing_with_node: BTreeSet<Incarnation>,
+    /// The origins of which a peer may still report confirmed messages.
+    pub(super) report_pending: BTreeSet<Incarnation>,
+    /// The origins that have ended together with a peer, so that messages which only those two had may be lost.
+    pub(super) ended_together: BTreeSet<Incarnation>,
+    /// How many running, reachable origins have a lower id than this daemon.
+    pub(super) rank: u64,
+    /// Whether this daemon is stopping, and a peer that is stopping too needs it to pass on its last row.
+    pub(super) has_dependant: bool,
+    /// Whether a peer is running, but is reachable only through other daemons.
+    pub(super) lacks_session: bool,
+}
+
+impl Reachability {
+    pub(super) fn new(rows: &Rows, own: Incarnation, is_retired: impl Fn(Incarnation) -> bool) -> Self {
+        let reachable: BTreeSet<Incarnation> = distances(rows, &[own]).into_keys().collect();
+        let (reachable_rows, unreachable_rows): (Vec<&Row>, Vec<&Row>) =
+            rows.values().partition(|row| reachable.contains(&row.origin));
+        let running_rows = reachable_rows.iter().filter(|row| row.stage == Stage::Running);
+        let running: Vec<Incarnation> = running_rows.map(|row| row.origin).collect();
+
+        let mut unreachable = RowsByName::new();
+        for row in &unreachable_rows {
+            unreachable.entry(row.name).or_default().push(row);
+        }
+        let absent = AbsentNames::find(&reachable_rows, &unreachable);
+        let unknown_daemons = absent.names.iter().filter(|name| !unreachable.contains_key(name)).count();
+
+        let own_row = rows.get(&own);
+        let mut result = Self {
+            reachable,
+            has_older: reachable_rows.iter().any(|row| has_older_peer(row)),
+            // Two daemons without rows may be peers of each other.
+            is_split: absent.has_confirming_pair || unknown_daemons > 1,
+            has_unknown_daemon: unknown_daemons > 0,
+            rank: running.iter().filter(|origin| **origin < own).count() as u64,
+            has_dependant: own_row.is_some_and(|row| has_dependant(rows, row, &running)),
+            lacks_session: own_row.is_some_and(|row| lacks_session(row, &reachable_rows)),
+            ..Self::default()
+        };
+        for row in &unreachable_rows {
+            if !absent.names.contains(&row.name) {
+                result.ended.insert(row.origin);
+            } else if row.excluded_node.is_some() {
+                result.missing_with_node.insert(row.origin);
+            }
+        }
+        result.judge_pairs(rows, &unreachable);
+        let is_unknown = |origin| !rows.contains_key(&origin) && !is_retired(origin);
+        for row in &unreachable_rows {
+            result.judge_unknown_peers(row, &absent.names, is_unknown);
+        }
+        result
+    }
+
+    /// Judges every pair of peers of which at least one is unreachable.
+    fn judge_pairs(&mut self, rows: &Rows, unreachable: &RowsByName<'_>) {
+        let mut pairs = 0;
+        for row in rows.values() {
+            let unreachable_peers = row.peers.iter().filter_map(|(name, _)| unreachable.get(name)).flatten();
+            for peer in unreachable_peers {
+                if pairs == MAX_PAIRS {
+                    self.is_split = true;
+                    return;
+                }
+                pairs += 1;
+                self.judge_pair(row, peer);
+            }
+        }
+    }
+
+    /// Judges two origins that may have confirmed each other's messages. `peer` is unreachable, and `row` names it.
+    ///
+    /// | The two origins | Result |
+    /// | --- | --- |
+    /// | One has drained, or has outlived the other | The counts include everything that they confirmed |
+    /// | Both have ended without that | `ended_together`: a gap is due |
+    /// | `row` is reachable | `report_pending`: it will report once it meets the successor of `peer` |
+    /// | Neither is reachable, and one may be running | `report_pending`, and the mesh is split |
+    fn judge_pair(&mut self, row: &Row, peer: &Row) {
+        if row.origin == peer.origin || !row.may_confirm(peer) {
+            return;
+        }
+        if self.has_reported(row, peer) || self.has_reported(peer, row) {
+            return;
+        }
+        let both = [row.origin, peer.origin];
+        if self.ended.contains(&row.origin) && self.ended.contains(&peer.origin) {
+            self.ended_together.extend(both);
+        } else {
+            self.report_pending.extend(both);
+            self.is_split |= !self.reachable.contains(&row.origin);
+        }
+    }
+
+    /// Judges the sessions of an unreachable origin with processes whose rows have never come. Such a process has
+    /// reported nothing. So either the two have ended together, or the mesh is split.
+    fn judge_unknown_peers(&mut self, row: &Row, absent: &BTreeSet<Name>, is_unknown: impl Fn(Incarnation) -> bool) {
+        if row.stage == Stage::Done {
+            return;
+        }
+        for (name, contact) in &row.peers {
+            if !process_of(*contact).is_some_and(&is_unknown) {
+                continue;
+            }
+            let has_peer_ended = !absent.contains(name);
+            if has_peer_ended && self.ended.contains(&row.origin) {
+                self.ended_together.insert(row.origin);
+            } else {
+                self.report_pending.insert(row.origin);
+                self.is_split = true;
+            }
+        }
+    }
+
+    /// Whether the author of `row` has announced everything that it and `peer` have confirmed to each other.
+    fn has_reported(&self, row: &Row, peer: &Row) -> bool {
+        row.stage == Stage::Done || self.has_outlived(row, peer)
+    }
+
+    /// Whether `row` was written after `peer` had ended.
+    fn has_outlived(&self, row: &Row, peer: &Row) -> bool {
+        if !names_another_process(row, peer) {
+            return false;
+        }
+        // The other process is either the successor of `peer`, or its predecessor in a row that is too old. Each of the
+        // following rules out the predecessor.
+        let other_is_running = processes_named(row, peer.name).any(|origin| self.reachable.contains(&origin));
+        // `peer` has had the whole table of this origin, and with it a row from the time of their session.
+        let peer_has_synced = peer.peers.contains(&(row.name, Contact::Live(row.origin)));
+        // Two processes of one name never run at once, so the two rows can't both be too old.
+        let both_name_others = names_another_process(peer, row);
+        other_is_running || peer_has_synced || both_name_others
+    }
+}
+
+/// The process with which there is a session, if it counts.
+fn process_of(contact: Contact) -> Option<Incarnation> {
+    match contact {
+        Contact::Open(origin) | Contact::Live(origin) => Some(origin),
+        Contact::None | Contact::Older => None,
+    }
+}
+
+/// The processes of this name with which `row` has a session.
+fn processes_named(row: &Row, name: Name) -> impl Iterator<Item = Incarnation> {
+    row.peers.iter().filter(move |(peer, _)| *peer == name).filter_map(|(_, contact)| process_of(*contact))
+}
+
+/// Whether `row` has a session with a process that has the name of `peer`, but none with `peer` itself.
+fn names_another_process(row: &Row, peer: &Row) -> bool {
+    let has_session = processes_named(row, peer.name).next().is_some();
+    has_session && processes_named(row, peer.name).all(|origin| origin != peer.origin)
+}
+
+fn has_older_peer(row: &Row) -> bool {
+    row.peers.iter().any(|(_, contact)| *contact == Contact::Older)
+}
+
+/// The peers of an origin whose session with it is live at both ends.
+fn live_peers<'a>(rows: &'a Rows, row: &'a Row) -> impl Iterator<Item = &'a Row> {
+    let live_here = row.peers.iter().filter_map(|(_, contact)| match contact {
+        Contact::Live(origin) => rows.get(origin),
+        Contact::None | Contact::Older | Contact::Open(_) => None,
+    });
+    live_here.filter(|peer| peer.peers.iter().any(|(_, contact)| *contact == Contact::Live(row.origin)))
+}
+
+/// The hops from the nearest of `starts` to each origin that can be reached, by a breadth-first search.
+fn distances(rows: &Rows, starts: &[Incarnation]) -> BTreeMap<Incarnation, u32> {
+    let mut distances: BTreeMap<Incarnation, u32> = starts.iter().map(|origin| (*origin, 0)).collect();
+    let mut queue: VecDeque<(&Row, u32)> =
+        starts.iter().filter_map(|origin| rows.get(origin)).map(|row| (row, 0)).collect();
+    while let Some((row, distance)) = queue.pop_front() {
+        for peer in live_peers(rows, row) {
+            if let Entry::Vacant(entry) = distances.entry(peer.origin) {
+                entry.insert(distance + 1);
+                queue.push_back((peer, distance + 1));
+            }
+        }
+    }
+    distances
+}
+
+fn lacks_session(own: &Row, reachable: &[&Row]) -> bool {
+    let is_running = |name: Name| reachable.iter().any(|row| row.name == name && row.stage == Stage::Running);
+    own.peers.iter().any(|&(name, contact)| contact == Contact::None && name != own.name && is_running(name))
+}
+
+/// When many daemons stop at once, those farthest from a running one must go first, or their last rows would reach
+/// nobody. So a daemon waits for every peer that is farther away than itself.
+fn has_dependant(rows: &Rows, own: &Row, running: &[Incarnation]) -> bool {
+    if own.stage == Stage::Running {
+        return false;
+    }
+    let distances = distances(rows, running);
+    live_peers(rows, own).any(|peer| distances.get(&peer.origin) > distances.get(&own.origin))
+}
+
+/// The reachable origins that are not being removed from the mesh: those that are running, and those that are in the
+/// peers file of a member. If none is running, there is no way to tell, and all count.
+fn members(reachable: &[&Row]) -> BTreeSet<Incarnation> {
+    let (mut to_visit, mut stopping): (Vec<&Row>, Vec<&Row>) =
+        reachable.iter().partition(|row| row.stage == Stage::Running);
+    if to_visit.is_empty() {
+        to_visit.append(&mut stopping);
+    }
+    let mut members = BTreeSet::new();
+    while let Some(member) = to_visit.pop() {
+        members.insert(member.origin);
+        for peer in stopping.extract_if(.., |row| member.peers.iter().any(|(name, _)| *name == row.name)) {
+            to_visit.push(peer);
+        }
+    }
+    members
+}
+
+/// The names that belong to the mesh, although no reachable origin has them. A process may be running under such a name
+/// without anybody here having heard of it.
+#[derive(Debug, Default)]
+struct AbsentNames {
+    names: BTreeSet<Name>,
+    /// Whether two of them may confirm each other's messages.
+    has_confirming_pair: bool,
+}
+
+impl AbsentNames {
+    /// Begins with the absent peers of the reachable origins, and follows the last known rows of those peers.
+    fn find(reachable: &[&Row], unreachable: &RowsByName<'_>) -> Self {
+        let present: BTreeSet<Name> = reachable.iter().map(|row| row.name).collect();
+        let members = members(reachable);
+        let mut to_visit = Vec::new();
+        for row in reachable {
+            for name in absent_peers(row, &present) {
+                // A removed daemon has an outdated peers file, which still names those that were removed with it.
+                let is_removed_too = !members.contains(&row.origin) && has_drained(name, unreachable);
+                if name != REMOVED && !is_removed_too {
+                    to_visit.push(name);
+                }
+            }
+        }
+
+        let mut absent = Self::default();
+        while let Some(name) = to_visit.pop() {
+            if absent.names.contains(&name) {
+                continue;
+            }
+            absent.names.insert(name);
+            for row in unreachable.get(&name).into_iter().flatten() {
+                for peer in absent_peers(row, &present) {
+                    absent.has_confirming_pair |= may_confirm_each_other(row, peer, unreachable);
+                    to_visit.push(peer);
+                }
+            }
+        }
+        absent
+    }
+}
+
+/// The counting peers of a row whose names are not `present`.
+fn absent_peers(row: &Row, present: &BTreeSet<Name>) -> impl Iterator<Item = Name> {
+    let counting = row.peers.iter().filter(|(_, contact)| *contact != Contact::Older).map(|(name, _)| *name);
+    counting.filter(|name| *name != row.name && !present.contains(name))
+}
+
+/// Whether every known process of this name has published its last row.
+fn has_drained(name: Name, unreachable: &RowsByName<'_>) -> bool {
+    unreachable.get(&name).is_some_and(|rows| rows.iter().all(|row| row.stage == Stage::Done))
+}
+
+/// Whether an origin and its absent peer may confirm each other's messages. Without a row of the peer, they may.
+fn may_confirm_each_other(row: &Row, peer: Name, unreachable: &RowsByName<'_>) -> bool {
+    unreachable.get(&peer).is_none_or(|peer_rows| peer_rows.iter().any(|peer_row| row.may_confirm(peer_row)))
+}

@@ -1,0 +1,201 @@
+//! A *link* is a session with a peer, as gossip sees it. Sessions end at any time and their ids are used again, so what
+//! a daemon knows about a peer is kept in its [`Link`], and ends with it.
+
+mod id;
+mod version;
+mod round_trip;
+mod quota;
+mod exchange;
+mod missing_ids;
+mod older;
+mod assembly;
+
+use std::collections::BTreeMap;
+
+use super::ledger::Sequence;
+use crate::identity::{Incarnation, TenantId};
+use crate::record::Name;
+use crate::time::Millis;
+
+use assembly::Assemblies;
+use quota::AnswerQuota;
+use round_trip::RoundTrip;
+
+pub(super) use assembly::{Arrival, Route, STALL_MS};
+pub(super) use exchange::{Exchange, SyncState};
+pub use id::LinkId;
+pub(crate) use id::LinkSet;
+pub(super) use missing_ids::{MAX_ASKED, MessageKey, MissingId};
+pub(super) use older::{IdAnnouncements, OlderLink, Pause};
+pub use version::PeerVersion;
+
+/// The most links that one daemon may have: one for each configured peer.
+pub const MAX_LINKS: usize = crate::config::MAX_PEERS;
+
+/// The daemon at the other end of a link.
+#[derive(Clone, Copy, Debug)]
+pub struct Remote {
+    /// Its process.
+    pub daemon: Incarnation,
+    /// Its name.
+    pub name: Name,
+    /// The version of the protocol that it speaks.
+    pub version: PeerVersion,
+    /// Whether it runs on this daemon's own node.
+    pub shares_node: bool,
+    /// After so many milliseconds without a frame, it counts as out of reach.
+    pub silence_timeout_ms: u64,
+}
+
+/// A session with a peer.
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) remote: Remote,
+    /// When its last frame came.
+    pub(super) heard_at: Millis,
+    /// Whether a review has found it silent for longer than its timeout.
+    pub(super) is_silent: bool,
+    pub(super) round_trip: RoundTrip,
+    pub(super) quota: AnswerQuota,
+    pub(super) assemblies: Assemblies,
+    /// One for each tenant if the peer counts, and none if it is of an older version.
+    pub(super) exchanges: BTreeMap<TenantId, Exchange>,
+    /// Set if the peer is of an older version.
+    pub(super) older: Option<OlderLink>,
+}
+
+impl Link {
+    pub(super) fn new(remote: Remote, now: Millis) -> Self {
+        Self {
+            remote,
+            heard_at: now,
+            is_silent: false,
+            round_trip: RoundTrip::default(),
+            quota: AnswerQuota::default(),
+            assemblies: Assemblies::default(),
+            exchanges: BTreeMap::new(),
+            older: None,
+        }
+    }
+
+    /// When it will count as silent. None if it does already.
+    pub(super) fn silent_at(&self) -> Option<Millis> {
+        (!self.is_silent).then(|| self.heard_at.after(self.remote.silence_timeout_ms))
+    }
+
+    /// An estimate of the memory that it takes besides its assemblies.
+    pub(super) fn memory(&self) -> u64 {
+        let exchanges: u64 = self.exchanges.values().map(Exchange::memory).sum();
+        exchanges + self.older.as_ref().map_or(0, |older| older.missing.memory())
+    }
+}
+
+/// A link to a peer that counts, with its exchange for one tenant.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CountingPeer<'a> {
+    pub(super) id: LinkId,
+    pub(super) link: &'a Link,
+    pub(super) exchange: &'a Exchange,
+}
+
+/// The links of a daemon, at most [`MAX_LINKS`].
+#[derive(Debug, Default)]
+pub(super) struct Links(BTreeMap<LinkId, Link>);
+
+impl Links {
+    /// The lowest id that no link has. None if all are taken.
+    pub(super) fn free_id(&self) -> Option<LinkId> {
+        LinkId::all().take(MAX_LINKS).find(|id| !self.0.contains_key(id))
+    }
+
+    pub(super) fn insert(&mut self, id: LinkId, link: Link) {
+        self.0.insert(id, link);
+    }
+
+    pub(super) fn remove(&mut self, id: LinkId) {
+        self.0.remove(&id);
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn get(&self, id: LinkId) -> Option<&Link> {
+        self.0.get(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {
+        self.0.get_mut(&id)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (LinkId, &Link)> {
+        self.0.iter().map(|(id, link)| (*id, link))
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = &Link> {
+        self.0.values()
+    }
+
+    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Link> {
+        self.0.values_mut()
+    }
+
+    /// The ids of all links. The set borrows nothing, so a loop over it may change the links.
+    pub(super) fn ids(&self) -> LinkSet {
+        self.0.keys().copied().collect()
+    }
+
+    /// The ids of the links that match.
+    pub(super) fn ids_where(&self, matches: impl Fn(&Link) -> bool) -> LinkSet {
+        self.iter().filter(|(_, link)| matches(link)).map(|(id, _)| id).collect()
+    }
+
+    pub(super) fn version(&self, id: LinkId) -> Option<PeerVersion> {
+        self.get(id).map(|link| link.remote.version)
+    }
+
+    /// The peers that count, each with its exchange for a tenant.
+    pub(super) fn counting(&self, tenant: TenantId) -> impl Iterator<Item = CountingPeer<'_>> {
+        self.iter()
+            .filter_map(move |(id, link)| Some(CountingPeer { id, link, exchange: link.exchanges.get(&tenant)? }))
+    }
+
+    /// The exchanges of all links for a tenant.
+    pub(super) fn exchanges(&self, tenant: TenantId) -> impl Iterator<Item = &Exchange> {
+        self.counting(tenant).map(|peer| peer.exchange)
+    }
+
+    /// The exchange of one link for a tenant. None if the peer is of an older version.
+    pub(super) fn exchange_mut(&mut self, id: LinkId, tenant: TenantId) -> Option<&mut Exchange> {
+        self.get_mut(id)?.exchanges.get_mut(&tenant)
+    }
+
+    /// The highest count of an origin that any peer can be asked for.
+    pub(super) fn highest_offer(&self, tenant: TenantId, origin: Incarnation) -> u64 {
+        let offers = self.exchanges(tenant).filter_map(|exchange| exchange.offer(origin));
+        offers.map(|count| count.have).max().unwrap_or(0)
+    }
+
+    /// Compares this daemon's checksum of an origin with that of every peer.
+    pub(super) fn compare_checksums(&mut self, tenant: TenantId, origin: Incarnation, own: &Sequence) {
+        for link in self.values_mut() {
+            if let Some(exchange) = link.exchanges.get_mut(&tenant) {
+                exchange.compare_checksums(origin, own);
+            }
+        }
+    }
+
+    /// The links to peers of older versions.
+    pub(super) fn older(&self) -> impl Iterator<Item = &OlderLink> {
+        self.values().filter_map(|link| link.older.as_ref())
+    }
+
+    pub(super) fn older_mut(&mut self, id: LinkId) -> Option<&mut OlderLink> {
+        self.get_mut(id)?.older.as_mut()
+    }
+
+    /// The large messages of which some link has just brought a chunk.
+    pub(super) fn arriving(&self, now: Millis) -> impl Iterator<Item = &Arrival> {
+        self.values().flat_map(move |link| link.assemblies.advancing(now))
+    }
+}

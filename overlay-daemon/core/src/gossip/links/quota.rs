@@ -1,0 +1,43 @@
+//! A small request makes a daemon send its whole log. So that a peer can't use this to exhaust the daemon, each link
+//! may be sent the log only a few times a minute.
+
+use crate::time::Millis;
+
+/// How many times within one window a link may be sent everything that the log holds or gets meanwhile.
+const MAX_READS: u64 = 3;
+const WINDOW_MS: u64 = 60_000;
+
+#[derive(Clone, Copy, Debug)]
+struct Window {
+    began_at: Millis,
+    /// The total of all bytes that had been logged when it began.
+    logged_bytes: u64,
+}
+
+/// The bytes that one link may be sent in answers.
+#[derive(Debug, Default)]
+pub(in crate::gossip) struct AnswerQuota {
+    window: Option<Window>,
+    spent: u64,
+}
+
+impl AnswerQuota {
+    /// Begins a new window if the last one is over, and returns whether the link may get another answer. The log holds
+    /// up to `store_bytes`, and `logged_bytes` is the total of all that was ever added to it.
+    pub(in crate::gossip) fn check(&mut self, store_bytes: u64, logged_bytes: u64, now: Millis) -> bool {
+        let window = match self.window {
+            Some(window) if now.since(window.began_at) < WINDOW_MS => window,
+            _ => {
+                self.spent = 0;
+                Window { began_at: now, logged_bytes }
+            }
+        };
+        self.window = Some(window);
+        let new_bytes = logged_bytes - window.logged_bytes;
+        self.spent < MAX_READS * (store_bytes + new_bytes)
+    }
+
+    pub(in crate::gossip) fn spend(&mut self, bytes: u64) {
+        self.spent += bytes;
+    }
+}

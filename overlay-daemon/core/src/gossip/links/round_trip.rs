@@ -1,0 +1,42 @@
+//! A peer may be on the same machine or behind Tor, so no fixed timeout fits every link. Each link estimates its own,
+//! as TCP does (RFC 6298), but without the lower bound of a second.
+
+/// The timeout before the first answer. It is enough for another region, though not for Tor.
+const INITIAL_TIMEOUT_MS: u64 = 200;
+const MIN_TIMEOUT_MS: u64 = 20;
+const MAX_TIMEOUT_MS: u64 = 5_000;
+const MIN_PAGE_TIMEOUT_MS: u64 = 500;
+
+/// An estimate of how long a link takes to answer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::gossip) struct RoundTrip {
+    smoothed_ms: u64,
+    variation_ms: u64,
+    is_measured: bool,
+}
+
+impl RoundTrip {
+    pub(in crate::gossip) fn update(&mut self, sample_ms: u64) {
+        if self.is_measured {
+            self.variation_ms = (3 * self.variation_ms + self.smoothed_ms.abs_diff(sample_ms)) / 4;
+            self.smoothed_ms = (7 * self.smoothed_ms + sample_ms) / 8;
+        } else {
+            *self = Self { smoothed_ms: sample_ms, variation_ms: sample_ms / 2, is_measured: true };
+        }
+    }
+
+    /// The milliseconds after which a request counts as unanswered.
+    pub(in crate::gossip) fn timeout_ms(&self) -> u64 {
+        if self.is_measured {
+            (self.smoothed_ms + 4 * self.variation_ms).clamp(MIN_TIMEOUT_MS, MAX_TIMEOUT_MS)
+        } else {
+            INITIAL_TIMEOUT_MS
+        }
+    }
+
+    /// The timeout for a page of messages, which may queue behind large ones. A slow or hostile link can delay a
+    /// message that another link has too by this much at most.
+    pub(in crate::gossip) fn page_timeout_ms(&self) -> u64 {
+        self.timeout_ms().max(MIN_PAGE_TIMEOUT_MS)
+    }
+}

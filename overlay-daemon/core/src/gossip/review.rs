@@ -1,0 +1,99 @@
+//! Whether a daemon is current depends on its links as well as on its ledgers, and is too expensive to work out for
+//! every record. So it is decided in a *review*, once a second and soon after anything that may change the result.
+
+use super::announce;
+use super::announce_timer::ANNOUNCE_MS;
+use super::compat::needs_older_history;
+use super::context::Context;
+use super::deliver::Sequencer;
+use super::fetch::Fetcher;
+use super::ledger::{Ledger, PeerSnapshot, REMOVED};
+use super::links::Link;
+use super::liveness::review_contact;
+use super::outboxes::LinkOutboxes;
+use crate::identity::TenantId;
+use crate::record::{Contact, Name, Stage};
+use crate::time::Millis;
+
+/// Lets the ledger of a tenant draw its conclusions, and acts on them.
+pub(super) fn review_tenant(
+    cx: &mut Context,
+    fetcher: &mut Fetcher,
+    sequencer: &mut Sequencer,
+    tenant: TenantId,
+    now: Millis,
+    out: &mut impl LinkOutboxes,
+) {
+    for link in cx.links.ids().iter() {
+        review_contact(cx, fetcher, link, tenant, now, out);
+    }
+    let snapshot = take_snapshot(cx, fetcher, tenant, out);
+    let Some(ledger) = cx.ledgers.get_mut(&tenant) else { return };
+    let was_starting = ledger.is_starting();
+    ledger.review(&snapshot, now);
+
+    // A daemon that is fetching its way out of its start or its doubt must notice soon when it is done.
+    let is_fetching_history = ledger.is_starting() && snapshot.is_connected;
+    let is_catching_up = ledger.doubt().is_some() && !snapshot.offers.is_empty();
+    if is_fetching_history || is_catching_up {
+        cx.next_review.by(now.after(ANNOUNCE_MS));
+    }
+    if was_starting && !ledger.is_starting() {
+        sequencer.release_history(cx, tenant, now);
+        sequencer.release_due(cx, now);
+        cx.next_review.by(now);
+    }
+    sequencer.log_losses(cx, tenant, now);
+    announce::schedule(cx, tenant, now);
+}
+
+/// A peer's record has changed the ledger of a tenant. Subscriptions and other peers must hear of that.
+pub(super) fn handle_ledger_change(cx: &mut Context, sequencer: &mut Sequencer, tenant: TenantId, now: Millis) {
+    sequencer.log_losses(cx, tenant, now);
+    announce::schedule(cx, tenant, now);
+    if cx.ledger(tenant).is_some_and(Ledger::has_changed_members) {
+        cx.next_review.by(now.after(ANNOUNCE_MS));
+    }
+}
+
+fn take_snapshot(cx: &Context, fetcher: &Fetcher, tenant: TenantId, out: &impl LinkOutboxes) -> PeerSnapshot {
+    let Some(ledger) = cx.ledger(tenant) else { return PeerSnapshot::default() };
+    let offers = fetcher.missing_origins(tenant).map(|origin| (origin, cx.links.highest_offer(tenant, origin)));
+    PeerSnapshot {
+        peers: contacts(cx, ledger, tenant),
+        is_connected: cx.links.ids().iter().any(|link| cx.is_working(link, tenant, out)),
+        has_uncounted_peer: cx.peers.has_uncounted(tenant),
+        needs_older_history: needs_older_history(cx),
+        offers: offers.filter(|(origin, offered)| *offered > ledger.have(*origin)).collect(),
+    }
+}
+
+/// Every peer that may carry the tenant, with or without a link, in ascending order.
+fn contacts(cx: &Context, ledger: &Ledger, tenant: TenantId) -> Vec<(Name, Contact)> {
+    let mut contacts = Vec::new();
+    for link in cx.links.values() {
+        let stage = ledger.membership().stage_of(link.remote.daemon);
+        let is_stopping = stage.is_some_and(|stage| stage != Stage::Running);
+        let is_removed = is_stopping && !cx.peers.names().contains(&link.remote.name);
+        let name = if is_removed { REMOVED } else { link.remote.name };
+        contacts.push((name, contact_of(link, tenant)));
+    }
+    for &name in cx.peers.names() {
+        let has_link = cx.links.values().any(|link| link.remote.name == name);
+        if !has_link {
+            let contact = if cx.peers.is_older(tenant, name) { Contact::Older } else { Contact::None };
+            contacts.push((name, contact));
+        }
+    }
+    contacts.retain(|(name, _)| !cx.peers.lacks_tenant(tenant, *name));
+    contacts.sort_unstable();
+    contacts
+}
+
+fn contact_of(link: &Link, tenant: TenantId) -> Contact {
+    match link.exchanges.get(&tenant) {
+        None => Contact::Older,
+        Some(exchange) if exchange.is_live() => Contact::Live(link.remote.daemon),
+        Some(_) => Contact::Open(link.remote.daemon),
+    }
+}

@@ -4276,6 +4276,92 @@ spec:
                     items:
                       description: The pods with a sidecar that run as one ServiceAccount.
                       properties:
+                        files:
+                          description: >-
+                            Folders in these pods that are kept equal to a key, and the rights that this
+                            needs. At most 16, and 128 in all applications. A change applies to new pods, and
+                            does not restart others.
+                          items:
+                            description: A folder in the pods of an application that is kept equal to a key.
+                            properties:
+                              key:
+                                description: >-
+                                  The key, such as conf/prometheus. The pods may read it without an entry in
+                                  values.read. At most 255 bytes.
+                                maxLength: 255
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: >-
+                                    must be one key without '*', such as conf/app. To get all entries of a
+                                    ConfigMap, give it a key in values.configMaps
+                                  rule: "!self.contains('*')"
+                                - message: >-
+                                    must have at most 255 bytes and no control characters, and must not begin with
+                                    .overlay/
+                                  rule: size(bytes(self)) <= 255 && !self.matches('^[.]overlay/|\\p{Cc}')
+                              maxSize:
+                                description: "The most bytes of one version. A larger one is refused. With amnesia, each pod requests memory for three versions. Default: 1Mi. Range: 1Ki to 999Gi."
+                                maxLength: 32
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a size from 1Ki to 999Gi, such as 128Mi, 500M or 2Gi
+                                  rule: >-
+                                    isQuantity(self) && quantity(self).compareTo(quantity('1Ki')) >= 0 &&
+                                    quantity(self).compareTo(quantity('999Gi')) <= 0
+                              mountPath:
+                                description: >-
+                                  The folder in every container of the pods, such as /etc/prometheus. If the
+                                  value is one file, it gets the last part of the key as its name. At most 255
+                                  characters.
+                                maxLength: 255
+                                type: string
+                                x-kubernetes-validations:
+                                - message: >-
+                                    must be the absolute path of a folder, such as /etc/app, without ':', '.', '..'
+                                    and a '/' at its end
+                                  rule: self.matches('^(/[^/:\\p{Cc}]+)+$') && !self.matches('/[.][.]?(/|$)')
+                                - message: "must not hide the pod's tokens or what the container runtime mounts: use a folder of its own, such as /etc/app"
+                                  rule: "!self.matches('^(/etc|/var|(/var)?/run(/secrets(/(overlay[.]rustyonions|kubernetes)[.]io(/.*)?)?)?|/(dev|proc|sys)(/.*)?)$')"
+                              notify:
+                                description: >-
+                                  Where the application gets a POST after each change. Unless it answers with
+                                  2xx, the previous version is put back.
+                                properties:
+                                  path:
+                                    description: "The path, such as /-/reload. Default: /. At most 255 characters."
+                                    maxLength: 255
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: >-
+                                        must be the path of a URL, such as /-/reload, with other characters than
+                                        -._~/?=&:+,@ percent-encoded
+                                      rule: self.matches('^/[-A-Za-z0-9._~/?=&%:+,@]*$')
+                                  port:
+                                    description: "The port, as a number. Range: 1 to 65535."
+                                    format: int32
+                                    maximum: 65535
+                                    minimum: 1
+                                    type: integer
+                                required:
+                                - port
+                                type: object
+                              optional:
+                                description: "Whether the application starts without these files. Default: false."
+                                type: boolean
+                            required:
+                            - key
+                            - mountPath
+                            type: object
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-validations:
+                          - message: "must not have a key twice: every container of the pod gets the one mountPath"
+                            rule: self.all(a, self.exists_one(b, b.key == a.key))
+                          - message: "must not have a mountPath twice, or one within another: give each key its own folder"
+                            rule: >-
+                              self.all(a, self.exists_one(b, (b.mountPath + '/').startsWith(a.mountPath +
+                              '/')))
                         namespace:
                           description: >-
                             The namespace of the pods, if it is not that of the OverlayNode. Their label
@@ -4396,7 +4482,8 @@ spec:
                           (has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) &&
                           size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0) ||
                           (has(self.values) && (has(self.values.read) && size(self.values.read) > 0 ||
-                          has(self.values.write) && size(self.values.write) > 0))
+                          has(self.values.write) && size(self.values.write) > 0)) || (has(self.files) &&
+                          size(self.files) > 0)
                     maxItems: 100
                     type: array
                   metricsPort:
@@ -4817,9 +4904,67 @@ spec:
                 type: object
               values:
                 description: >-
-                  Limits for values, which are set and watched by key. Changes apply without a
-                  restart.
+                  Limits and sources of values, which are set and watched by key. Changes apply
+                  without a restart.
                 properties:
+                  configMaps:
+                    description: "ConfigMaps that the operator writes to the mesh: after each change, after the mesh has forgotten them, and before they expire. One that is missing leaves the last content. At most 32. A change applies without a restart."
+                    items:
+                      description: >-
+                        A ConfigMap in the namespace of the OverlayNode, and where its content is in
+                        the mesh.
+                      properties:
+                        key:
+                          description: >-
+                            The key that has all its entries as one folder, such as conf/prometheus. At
+                            most 255 bytes.
+                          maxLength: 255
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: >-
+                              must be one key without '*', such as conf/app. For a key for each entry, write
+                              keys instead of key
+                            rule: "!self.contains('*')"
+                          - message: >-
+                              must have at most 255 bytes and no control characters, and must not begin with
+                              .overlay/
+                            rule: size(bytes(self)) <= 255 && !self.matches('^[.]overlay/|\\p{Cc}')
+                        keys:
+                          description: >-
+                            A prefix such as flags/*, which has a key for each of its entries and no
+                            others. It needs no entry in sources. At most 255 bytes.
+                          maxLength: 255
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: >-
+                              must be the beginning of keys followed by '*', such as flags/*, in at most 255
+                              bytes, and must not begin with '.'. For one folder, write key instead of keys
+                            rule: size(bytes(self)) <= 255 && self.matches('^[^.*\\p{Cc}][^*\\p{Cc}]*[*]$')
+                        name:
+                          description: The name of the ConfigMap. At most 253 characters.
+                          maxLength: 253
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "must be the name of a ConfigMap in the namespace of the OverlayNode: lowercase letters, digits, '-' and '.'"
+                            rule: self.matches('^[a-z0-9]+((-+|[.])[a-z0-9]+)*$')
+                      required:
+                      - name
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "must have either key, such as key: conf/app for one folder, or keys, such as keys: \"flags/*\" for a key for each entry"
+                        rule: has(self.key) != has(self.keys)
+                    maxItems: 32
+                    type: array
+                    x-kubernetes-validations:
+                    - message: "must not have a key twice, since a key has only one source: give each ConfigMap its own key"
+                      rule: self.all(a, !has(a.key) || self.exists_one(b, has(b.key) && b.key == a.key))
+                    - message: "must not have a key or prefix within the prefix of another entry, since a key has only one source: use separate ones, such as conf/app and flags/*"
+                      rule: >-
+                        self.all(a, !has(a.keys) || self.exists_one(b, has(b.keys) && (b.keys +
+                        '*').startsWith(a.keys.substring(0, size(a.keys) - 1))) && !self.exists(b, has(b.key) &&
+                        (b.key + '*').startsWith(a.keys.substring(0, size(a.keys) - 1))))
                   maxKeys:
                     description: "The most keys, including those that were deleted within tombstoneLifetime. Default: 100000. Range: 1 to 10000000. A change applies without a restart."
                     format: int32
@@ -4876,6 +5021,13 @@ spec:
                         self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
                         duration('10s') && duration(self) <= duration('720h')
                 type: object
+                x-kubernetes-validations:
+                - fieldPath: .configMaps
+                  message: "must not overlap with a prefix of sources, since a key has only one source: use another key, or remove that prefix from sources"
+                  rule: "!has(self.configMaps) || !has(self.sources) || !self.configMaps.exists(c, self.sources.exists(s, has(c.key) && (c.key + '*').startsWith(s.substring(0, size(s) - 1)) || has(c.keys) && c.keys != s && ((c.keys + '*').startsWith(s.substring(0, size(s) - 1)) || (s + '*').startsWith(c.keys.substring(0, size(c.keys) - 1)))))"
+                - fieldPath: .configMaps
+                  message: must have at most 64 entries together with sources
+                  rule: "!has(self.configMaps) || !has(self.sources) || size(self.configMaps) + size(self.sources) <= 64"
             type: object
             x-kubernetes-validations:
             - fieldPath: .amnesia
@@ -4997,6 +5149,32 @@ spec:
               configHash:
                 description: Hash of the configuration that the operator last wrote for the daemons.
                 type: string
+              configMaps:
+                description: Whether the mesh has each ConfigMap of spec.values.configMaps.
+                items:
+                  description: An entry of spec.values.configMaps that is in force.
+                  properties:
+                    message:
+                      description: Why it is not written.
+                      type: string
+                    name:
+                      description: The name of the ConfigMap.
+                      type: string
+                    resourceVersion:
+                      description: The version of the ConfigMap that was last written.
+                      type: string
+                    state:
+                      description: Written, Pending or Failed.
+                      type: string
+                    target:
+                      description: The key or the prefix to which it is written.
+                      type: string
+                  required:
+                  - name
+                  - state
+                  - target
+                  type: object
+                type: array
               effective:
                 description: >-
                   The settings in use, including defaults that depend on the profile or the
@@ -5088,6 +5266,63 @@ spec:
                 items:
                   type: string
                 type: array
+              files:
+                description: Which pods have the present content of each key in the files of applications.
+                items:
+                  description: >-
+                    A key that applications have in their files, and the pods that have its present
+                    content.
+                  properties:
+                    applied:
+                      description: How many of them have applied it.
+                      format: int32
+                      type: integer
+                    behind:
+                      description: >-
+                        Up to three pods that have not applied it. Those that have refused it come
+                        first.
+                      items:
+                        description: A pod that has not applied the present content.
+                        properties:
+                          pod:
+                            description: Its name, or NAMESPACE/NAME if it is in another namespace.
+                            type: string
+                          reason:
+                            description: The rest of a sentence about the pod. It may quote the application.
+                            type: string
+                        required:
+                        - pod
+                        - reason
+                        type: object
+                      type: array
+                    content:
+                      description: The BLAKE3 hash of its present content, if it has one.
+                      type: string
+                    key:
+                      description: The key.
+                      type: string
+                    message:
+                      description: Why the operator can't tell who has it, or why there is nothing to have.
+                      type: string
+                    pods:
+                      description: The running pods that should have it.
+                      format: int32
+                      type: integer
+                    refused:
+                      description: How many of them have refused it.
+                      format: int32
+                      type: integer
+                    state:
+                      description: "Applied: every pod has applied it. Refused: at least one has refused it. Otherwise Pending."
+                      type: string
+                  required:
+                  - applied
+                  - key
+                  - pods
+                  - refused
+                  - state
+                  type: object
+                type: array
               observedGeneration:
                 description: The generation of the spec that this status describes.
                 format: int64
@@ -5123,8 +5358,58 @@ spec:
                     items:
                       description: An application, and how its sidecar differs from that of others.
                       properties:
+                        files:
+                          description: Present if its pods get files.
+                          properties:
+                            container:
+                              description: The follower, which becomes the second of the pod's init containers.
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                            entries:
+                              description: The entries of its files.
+                              items:
+                                description: An entry of an application's files that new pods get.
+                                properties:
+                                  hash:
+                                    description: Identifies what a running pod does with the key.
+                                    type: string
+                                  key:
+                                    description: The key.
+                                    type: string
+                                  optional:
+                                    description: Whether the application starts without it.
+                                    type: boolean
+                                required:
+                                - hash
+                                - key
+                                type: object
+                              type: array
+                            hash:
+                              description: >-
+                                Identifies the version of the sidecar with these files. It ends with the hash
+                                of each entry, so a pod's annotation tells which entries it has.
+                              type: string
+                            volumeMounts:
+                              description: Added to the volumeMounts of the pod's own containers.
+                              items:
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              type: array
+                            volumes:
+                              description: Added to the volumes of its pods.
+                              items:
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              type: array
+                          required:
+                          - container
+                          - entries
+                          - hash
+                          - volumeMounts
+                          - volumes
+                          type: object
                         hash:
-                          description: Identifies that version, unless the application has a `sidecar` of its own.
+                          description: Identifies that version, unless the application has `sidecar` or `files`.
                           type: string
                         name:
                           description: Its name in messages and metrics.

@@ -4317,6 +4317,92 @@ spec:
                     items:
                       description: The pods with a sidecar that run as one ServiceAccount.
                       properties:
+                        files:
+                          description: >-
+                            Folders in these pods that are kept equal to a key, and the rights that this
+                            needs. At most 16, and 128 in all applications. A change applies to new pods, and
+                            does not restart others.
+                          items:
+                            description: A folder in the pods of an application that is kept equal to a key.
+                            properties:
+                              key:
+                                description: >-
+                                  The key, such as conf/prometheus. The pods may read it without an entry in
+                                  values.read. At most 255 bytes.
+                                maxLength: 255
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: >-
+                                    must be one key without '*', such as conf/app. To get all entries of a
+                                    ConfigMap, give it a key in values.configMaps
+                                  rule: "!self.contains('*')"
+                                - message: >-
+                                    must have at most 255 bytes and no control characters, and must not begin with
+                                    .overlay/
+                                  rule: size(bytes(self)) <= 255 && !self.matches('^[.]overlay/|\\p{Cc}')
+                              maxSize:
+                                description: "The most bytes of one version. A larger one is refused. With amnesia, each pod requests memory for three versions. Default: 1Mi. Range: 1Ki to 999Gi."
+                                maxLength: 32
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a size from 1Ki to 999Gi, such as 128Mi, 500M or 2Gi
+                                  rule: >-
+                                    isQuantity(self) && quantity(self).compareTo(quantity('1Ki')) >= 0 &&
+                                    quantity(self).compareTo(quantity('999Gi')) <= 0
+                              mountPath:
+                                description: >-
+                                  The folder in every container of the pods, such as /etc/prometheus. If the
+                                  value is one file, it gets the last part of the key as its name. At most 255
+                                  characters.
+                                maxLength: 255
+                                type: string
+                                x-kubernetes-validations:
+                                - message: >-
+                                    must be the absolute path of a folder, such as /etc/app, without ':', '.', '..'
+                                    and a '/' at its end
+                                  rule: self.matches('^(/[^/:\\p{Cc}]+)+$') && !self.matches('/[.][.]?(/|$)')
+                                - message: "must not hide the pod's tokens or what the container runtime mounts: use a folder of its own, such as /etc/app"
+                                  rule: "!self.matches('^(/etc|/var|(/var)?/run(/secrets(/(overlay[.]rustyonions|kubernetes)[.]io(/.*)?)?)?|/(dev|proc|sys)(/.*)?)$')"
+                              notify:
+                                description: >-
+                                  Where the application gets a POST after each change. Unless it answers with
+                                  2xx, the previous version is put back.
+                                properties:
+                                  path:
+                                    description: "The path, such as /-/reload. Default: /. At most 255 characters."
+                                    maxLength: 255
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: >-
+                                        must be the path of a URL, such as /-/reload, with other characters than
+                                        -._~/?=&:+,@ percent-encoded
+                                      rule: self.matches('^/[-A-Za-z0-9._~/?=&%:+,@]*$')
+                                  port:
+                                    description: "The port, as a number. Range: 1 to 65535."
+                                    format: int32
+                                    maximum: 65535
+                                    minimum: 1
+                                    type: integer
+                                required:
+                                - port
+                                type: object
+                              optional:
+                                description: "Whether the application starts without these files. Default: false."
+                                type: boolean
+                            required:
+                            - key
+                            - mountPath
+                            type: object
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-validations:
+                          - message: "must not have a key twice: every container of the pod gets the one mountPath"
+                            rule: self.all(a, self.exists_one(b, b.key == a.key))
+                          - message: "must not have a mountPath twice, or one within another: give each key its own folder"
+                            rule: >-
+                              self.all(a, self.exists_one(b, (b.mountPath + '/').startsWith(a.mountPath +
+                              '/')))
                         namespace:
                           description: >-
                             The namespace of the pods, if it is not that of the OverlayNode. Their label
@@ -4437,7 +4523,8 @@ spec:
                           (has(self.publish) && size(self.publish) > 0) || (has(self.subscribe) &&
                           size(self.subscribe) > 0) || (has(self.objects) && size(self.objects) > 0) ||
                           (has(self.values) && (has(self.values.read) && size(self.values.read) > 0 ||
-                          has(self.values.write) && size(self.values.write) > 0))
+                          has(self.values.write) && size(self.values.write) > 0)) || (has(self.files) &&
+                          size(self.files) > 0)
                     maxItems: 100
                     type: array
                   metricsPort:
@@ -4858,9 +4945,67 @@ spec:
                 type: object
               values:
                 description: >-
-                  Limits for values, which are set and watched by key. Changes apply without a
-                  restart.
+                  Limits and sources of values, which are set and watched by key. Changes apply
+                  without a restart.
                 properties:
+                  configMaps:
+                    description: "ConfigMaps that the operator writes to the mesh: after each change, after the mesh has forgotten them, and before they expire. One that is missing leaves the last content. At most 32. A change applies without a restart."
+                    items:
+                      description: >-
+                        A ConfigMap in the namespace of the OverlayNode, and where its content is in
+                        the mesh.
+                      properties:
+                        key:
+                          description: >-
+                            The key that has all its entries as one folder, such as conf/prometheus. At
+                            most 255 bytes.
+                          maxLength: 255
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: >-
+                              must be one key without '*', such as conf/app. For a key for each entry, write
+                              keys instead of key
+                            rule: "!self.contains('*')"
+                          - message: >-
+                              must have at most 255 bytes and no control characters, and must not begin with
+                              .overlay/
+                            rule: size(bytes(self)) <= 255 && !self.matches('^[.]overlay/|\\p{Cc}')
+                        keys:
+                          description: >-
+                            A prefix such as flags/*, which has a key for each of its entries and no
+                            others. It needs no entry in sources. At most 255 bytes.
+                          maxLength: 255
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: >-
+                              must be the beginning of keys followed by '*', such as flags/*, in at most 255
+                              bytes, and must not begin with '.'. For one folder, write key instead of keys
+                            rule: size(bytes(self)) <= 255 && self.matches('^[^.*\\p{Cc}][^*\\p{Cc}]*[*]$')
+                        name:
+                          description: The name of the ConfigMap. At most 253 characters.
+                          maxLength: 253
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "must be the name of a ConfigMap in the namespace of the OverlayNode: lowercase letters, digits, '-' and '.'"
+                            rule: self.matches('^[a-z0-9]+((-+|[.])[a-z0-9]+)*$')
+                      required:
+                      - name
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "must have either key, such as key: conf/app for one folder, or keys, such as keys: \"flags/*\" for a key for each entry"
+                        rule: has(self.key) != has(self.keys)
+                    maxItems: 32
+                    type: array
+                    x-kubernetes-validations:
+                    - message: "must not have a key twice, since a key has only one source: give each ConfigMap its own key"
+                      rule: self.all(a, !has(a.key) || self.exists_one(b, has(b.key) && b.key == a.key))
+                    - message: "must not have a key or prefix within the prefix of another entry, since a key has only one source: use separate ones, such as conf/app and flags/*"
+                      rule: >-
+                        self.all(a, !has(a.keys) || self.exists_one(b, has(b.keys) && (b.keys +
+                        '*').startsWith(a.keys.substring(0, size(a.keys) - 1))) && !self.exists(b, has(b.key) &&
+                        (b.key + '*').startsWith(a.keys.substring(0, size(a.keys) - 1))))
                   maxKeys:
                     description: "The most keys, including those that were deleted within tombstoneLifetime. Default: 100000. Range: 1 to 10000000. A change applies without a restart."
                     format: int32
@@ -4917,6 +5062,13 @@ spec:
                         self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$') && duration(self) >=
                         duration('10s') && duration(self) <= duration('720h')
                 type: object
+                x-kubernetes-validations:
+                - fieldPath: .configMaps
+                  message: "must not overlap with a prefix of sources, since a key has only one source: use another key, or remove that prefix from sources"
+                  rule: "!has(self.configMaps) || !has(self.sources) || !self.configMaps.exists(c, self.sources.exists(s, has(c.key) && (c.key + '*').startsWith(s.substring(0, size(s) - 1)) || has(c.keys) && c.keys != s && ((c.keys + '*').startsWith(s.substring(0, size(s) - 1)) || (s + '*').startsWith(c.keys.substring(0, size(c.keys) - 1)))))"
+                - fieldPath: .configMaps
+                  message: must have at most 64 entries together with sources
+                  rule: "!has(self.configMaps) || !has(self.sources) || size(self.configMaps) + size(self.sources) <= 64"
             type: object
             x-kubernetes-validations:
             - fieldPath: .amnesia
@@ -5038,6 +5190,32 @@ spec:
               configHash:
                 description: Hash of the configuration that the operator last wrote for the daemons.
                 type: string
+              configMaps:
+                description: Whether the mesh has each ConfigMap of spec.values.configMaps.
+                items:
+                  description: An entry of spec.values.configMaps that is in force.
+                  properties:
+                    message:
+                      description: Why it is not written.
+                      type: string
+                    name:
+                      description: The name of the ConfigMap.
+                      type: string
+                    resourceVersion:
+                      description: The version of the ConfigMap that was last written.
+                      type: string
+                    state:
+                      description: Written, Pending or Failed.
+                      type: string
+                    target:
+                      description: The key or the prefix to which it is written.
+                      type: string
+                  required:
+                  - name
+                  - state
+                  - target
+                  type: object
+                type: array
               effective:
                 description: >-
                   The settings in use, including defaults that depend on the profile or the
@@ -5129,6 +5307,63 @@ spec:
                 items:
                   type: string
                 type: array
+              files:
+                description: Which pods have the present content of each key in the files of applications.
+                items:
+                  description: >-
+                    A key that applications have in their files, and the pods that have its present
+                    content.
+                  properties:
+                    applied:
+                      description: How many of them have applied it.
+                      format: int32
+                      type: integer
+                    behind:
+                      description: >-
+                        Up to three pods that have not applied it. Those that have refused it come
+                        first.
+                      items:
+                        description: A pod that has not applied the present content.
+                        properties:
+                          pod:
+                            description: Its name, or NAMESPACE/NAME if it is in another namespace.
+                            type: string
+                          reason:
+                            description: The rest of a sentence about the pod. It may quote the application.
+                            type: string
+                        required:
+                        - pod
+                        - reason
+                        type: object
+                      type: array
+                    content:
+                      description: The BLAKE3 hash of its present content, if it has one.
+                      type: string
+                    key:
+                      description: The key.
+                      type: string
+                    message:
+                      description: Why the operator can't tell who has it, or why there is nothing to have.
+                      type: string
+                    pods:
+                      description: The running pods that should have it.
+                      format: int32
+                      type: integer
+                    refused:
+                      description: How many of them have refused it.
+                      format: int32
+                      type: integer
+                    state:
+                      description: "Applied: every pod has applied it. Refused: at least one has refused it. Otherwise Pending."
+                      type: string
+                  required:
+                  - applied
+                  - key
+                  - pods
+                  - refused
+                  - state
+                  type: object
+                type: array
               observedGeneration:
                 description: The generation of the spec that this status describes.
                 format: int64
@@ -5164,8 +5399,58 @@ spec:
                     items:
                       description: An application, and how its sidecar differs from that of others.
                       properties:
+                        files:
+                          description: Present if its pods get files.
+                          properties:
+                            container:
+                              description: The follower, which becomes the second of the pod's init containers.
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                            entries:
+                              description: The entries of its files.
+                              items:
+                                description: An entry of an application's files that new pods get.
+                                properties:
+                                  hash:
+                                    description: Identifies what a running pod does with the key.
+                                    type: string
+                                  key:
+                                    description: The key.
+                                    type: string
+                                  optional:
+                                    description: Whether the application starts without it.
+                                    type: boolean
+                                required:
+                                - hash
+                                - key
+                                type: object
+                              type: array
+                            hash:
+                              description: >-
+                                Identifies the version of the sidecar with these files. It ends with the hash
+                                of each entry, so a pod's annotation tells which entries it has.
+                              type: string
+                            volumeMounts:
+                              description: Added to the volumeMounts of the pod's own containers.
+                              items:
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              type: array
+                            volumes:
+                              description: Added to the volumes of its pods.
+                              items:
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              type: array
+                          required:
+                          - container
+                          - entries
+                          - hash
+                          - volumeMounts
+                          - volumes
+                          type: object
                         hash:
-                          description: Identifies that version, unless the application has a `sidecar` of its own.
+                          description: Identifies that version, unless the application has `sidecar` or `files`.
                           type: string
                         name:
                           description: Its name in messages and metrics.
@@ -5458,7 +5743,8 @@ rules:
   - apiGroups: [overlay.rustyonions.io]
     resources: [overlaynodes/status]
     verbs: [patch]
-  # The objects of each OverlayNode. Kubernetes deletes them together with it, not the operator.
+  # The objects of each OverlayNode. Kubernetes deletes them together with it, not the operator. It also reads the
+  # ConfigMaps in spec.values.configMaps.
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [get, list, watch, create, patch]
@@ -5746,8 +6032,8 @@ spec:
                     app.kubernetes.io/name: "overlay-operator"
                     app.kubernetes.io/instance: "overlay-operator"
 ---
-# Adds the sidecar to new pods with the label overlay.rustyonions.io/sidecar: NAME. The operator keeps what to add in
-# the status of the OverlayNode NAME, so pods get it also while no operator runs.
+# Adds the sidecar and the files to new pods with the label overlay.rustyonions.io/sidecar: NAME. The operator keeps what
+# to add in the status of the OverlayNode NAME, so pods get it also while no operator runs.
 # operator/src/inject does the same: change both.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
@@ -5805,10 +6091,32 @@ spec:
     # Those of the pod's application, or else the shared ones.
     - name: credentials
       expression: "size(variables.applications) > 0 ? variables.applications[0] : variables.sidecar"
+    # The files of the pod's application, or nothing.
+    - name: files
+      expression: variables.applications.filter(a, has(a.files)).map(a, a.files)
+    # The containers to add. The same rules choose the resources of each.
+    - name: injected
+      expression: "[variables.sidecar.container] + variables.files.map(f, f.container)"
+    - name: mounts
+      expression: variables.sidecar.volumeMounts + variables.files.map(f, f.volumeMounts).flatten()
+    - name: volumes
+      expression: variables.credentials.volumes + variables.files.map(f, f.volumes).flatten()
     - name: hostNetwork
       expression: has(object.spec.hostNetwork) && object.spec.hostNetwork
     - name: containers
       expression: object.spec.containers + object.spec.?initContainers.orValue([])
+    # A message for each mount at or below the files. These are read-only, so nothing can be mounted in them. Each
+    # mutation evaluates this again, and the later ones find the files' own mounts.
+    - name: usedMountPaths
+      expression: >-
+        variables.files.map(f, variables.containers.map(c, c.?volumeMounts.orValue([])
+          .filter(used, f.volumeMounts.exists(own,
+            used.name != own.name && (used.mountPath + '/').startsWith(own.mountPath + '/')))
+          .map(used, 'container ' + c.name + ' mounts ' + used.mountPath +
+            ', where the OverlayNode puts files: remove that mount, or change mountPath in spec.sidecar.applications')
+        ).flatten()).flatten()
+    - name: getsNothing
+      expression: variables.hostNetwork || size(variables.usedMountPaths) > 0
     - name: pullSecrets
       expression: >-
         variables.sidecar.?imagePullSecrets.orValue([])
@@ -5832,18 +6140,17 @@ spec:
     # missing amount, a zero gets no default from a LimitRange, and keeps the pod-level defaults. '' is no amount.
     - name: limits
       expression: >-
-        variables.defaultLimits.transformMap(r, fallback,
-          !variables.isNeutral && variables.sidecar.container.?resources.?limits[?r].hasValue()
-          ? string(variables.sidecar.container.resources.limits[r])
+        variables.injected.map(own, variables.defaultLimits.transformMap(r, fallback,
+          !variables.isNeutral && own.?resources.?limits[?r].hasValue() ? string(own.resources.limits[r])
           : !variables.containers.all(c, c.?resources.?limits[?r].hasValue()) ? ''
           : variables.isNeutral ? '0'
-          : quantity(variables.sidecar.container.?resources.?requests[?r].orValue('0')).isGreaterThan(quantity(fallback))
-          ? string(variables.sidecar.container.resources.requests[r]) : fallback)
+          : quantity(own.?resources.?requests[?r].orValue('0')).isGreaterThan(quantity(fallback))
+          ? string(own.resources.requests[r]) : fallback))
     - name: requests
       expression: >-
-        variables.limits.transformMap(r, limit,
+        variables.injected.transformList(i, own, variables.limits[i].transformMap(r, limit,
           variables.isNeutral ? (variables.containers.all(c, c.?resources.?requests[?r].hasValue()) ? '0' : '')
-          : variables.isGuaranteed ? limit : string(variables.sidecar.container.?resources.?requests[?r].orValue('')))
+          : variables.isGuaranteed ? limit : string(own.?resources.?requests[?r].orValue(''))))
   # An ApplyConfiguration could neither put variables first, nor change atomic lists.
   mutations:
     - patchType: JSONPatch
@@ -5854,13 +6161,15 @@ spec:
           ]) + [JSONPatch{
             op: 'add', path: '/metadata/annotations/overlay.rustyonions.io~1sidecar-status',
             value: variables.hostNetwork ? 'none, because the pod uses hostNetwork'
+              : variables.getsNothing ? 'refused: ' + string(variables.usedMountPaths[0])
+              : size(variables.files) > 0 ? string(variables.files[0].hash)
               : string(variables.credentials.?sidecar.orValue(variables.credentials).hash)
           }]
     # Kubernetes expands $(OVERLAY_URL) only in later variables.
     - patchType: JSONPatch
       jsonPatch:
         expression: >-
-          variables.hostNetwork ? [] : ['containers', 'initContainers'].map(kind,
+          variables.getsNothing ? [] : ['containers', 'initContainers'].map(kind,
             object.spec[?kind].orValue([]).transformList(i, c,
               (size(c.?env.orValue([])) > 0 ? [] : [JSONPatch{op: 'add', path: '/spec/' + kind + '/' + string(i) + '/env', value: []}]) +
               c.?env.orValue([]).transformList(n, old, variables.sidecar.env.exists(item, item.name == old.?name.orValue('')),
@@ -5868,20 +6177,20 @@ spec:
               variables.sidecar.env.transformList(n, item,
                 JSONPatch{op: 'add', path: '/spec/' + kind + '/' + string(i) + '/env/' + string(n), value: item}) +
               (size(c.?volumeMounts.orValue([])) > 0 ? [] : [JSONPatch{op: 'add', path: '/spec/' + kind + '/' + string(i) + '/volumeMounts', value: []}]) +
-              c.?volumeMounts.orValue([]).transformList(n, old, variables.sidecar.volumeMounts.exists(item, item.mountPath == old.?mountPath.orValue('')),
+              c.?volumeMounts.orValue([]).transformList(n, old, variables.mounts.exists(item, item.mountPath == old.?mountPath.orValue('')),
                 JSONPatch{op: 'remove', path: '/spec/' + kind + '/' + string(i) + '/volumeMounts/' + string(n)}).reverse() +
-              variables.sidecar.volumeMounts.transformList(n, item,
+              variables.mounts.transformList(n, item,
                 JSONPatch{op: 'add', path: '/spec/' + kind + '/' + string(i) + '/volumeMounts/' + '-', value: item})
             ).flatten()
           ).flatten()
     - patchType: JSONPatch
       jsonPatch:
         expression: >-
-          variables.hostNetwork ? [] :
+          variables.getsNothing ? [] :
           (size(object.spec.?volumes.orValue([])) > 0 ? [] : [JSONPatch{op: 'add', path: '/spec' + '/volumes', value: []}]) +
-          object.spec.?volumes.orValue([]).transformList(n, old, variables.credentials.volumes.exists(item, item.name == old.?name.orValue('')),
+          object.spec.?volumes.orValue([]).transformList(n, old, variables.volumes.exists(item, item.name == old.?name.orValue('')),
             JSONPatch{op: 'remove', path: '/spec' + '/volumes/' + string(n)}).reverse() +
-          variables.credentials.volumes.transformList(n, item,
+          variables.volumes.transformList(n, item,
             JSONPatch{op: 'add', path: '/spec' + '/volumes/' + '-', value: item}) +
           (size(object.spec.?imagePullSecrets.orValue([])) > 0 ? [] : [JSONPatch{op: 'add', path: '/spec' + '/imagePullSecrets', value: []}]) +
           object.spec.?imagePullSecrets.orValue([]).transformList(n, old, variables.pullSecrets.exists(item, item.name == old.?name.orValue('')),
@@ -5889,22 +6198,21 @@ spec:
           variables.pullSecrets.transformList(n, item,
             JSONPatch{op: 'add', path: '/spec' + '/imagePullSecrets/' + '-', value: item}) +
           (size(object.spec.?initContainers.orValue([])) > 0 ? [] : [JSONPatch{op: 'add', path: '/spec' + '/initContainers', value: []}]) +
-          object.spec.?initContainers.orValue([]).transformList(n, old, [variables.sidecar.container].exists(item, item.name == old.?name.orValue('')),
+          object.spec.?initContainers.orValue([]).transformList(n, old, variables.injected.exists(item, item.name == old.?name.orValue('')),
             JSONPatch{op: 'remove', path: '/spec' + '/initContainers/' + string(n)}).reverse() +
-          [variables.sidecar.container].transformList(n, item,
-            JSONPatch{op: 'add', path: '/spec' + '/initContainers/' + '0', value: item}) +
+          variables.injected.transformList(n, item,
+            JSONPatch{op: 'add', path: '/spec' + '/initContainers/' + string(n), value: item}) +
           variables.applications.filter(a, has(a.sidecar)).map(a,
             JSONPatch{op: 'add', path: '/spec/initContainers/0/env', value: a.sidecar.env}) +
-          ['requests', 'limits'].map(kind,
+          variables.injected.transformList(i, own, ['requests', 'limits'].map(kind,
             [JSONPatch{
-              op: 'add', path: '/spec/initContainers/0/resources/' + kind,
-              value: variables.sidecar.container.?resources[?kind].orValue({})
-                .transformMap(r, amount, !(r in variables.defaultLimits), amount)
-            }] + (kind == 'limits' ? variables.limits : variables.requests).transformList(r, amount, amount != '',
-              JSONPatch{op: 'add', path: '/spec/initContainers/0/resources/' + kind + '/' + r, value: amount})
-          ).flatten()
+              op: 'add', path: '/spec/initContainers/' + string(i) + '/resources/' + kind,
+              value: own.?resources[?kind].orValue({}).transformMap(r, amount, !(r in variables.defaultLimits), amount)
+            }] + (kind == 'limits' ? variables.limits[i] : variables.requests[i]).transformList(r, amount, amount != '',
+              JSONPatch{op: 'add', path: '/spec/initContainers/' + string(i) + '/resources/' + kind + '/' + r, value: amount})
+          ).flatten()).flatten()
 ---
-# Moves the cpu and memory of an injected sidecar to the nearest amounts that a LimitRange allows. A policy has one kind
+# Moves the cpu and memory of the injected containers to the nearest amounts that a LimitRange allows. A policy has one kind
 # of parameter, so this is a second one. operator/src/inject/resources.rs does the same: change both.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
@@ -5938,78 +6246,76 @@ spec:
         resources: [pods]
         scope: "*"
   variables:
-    # The index of the sidecar, or nothing.
+    # The indexes of the injected containers. The lists below have an item for each.
     - name: at
       expression: >-
         !object.metadata.?annotations[?'overlay.rustyonions.io/sidecar-status'].hasValue() ? [] :
-        object.spec.?initContainers.orValue([]).transformList(i, c, c.name == 'overlay-sidecar', i)
-    - name: sidecar
-      expression: object.spec.initContainers[variables.at[0]]
+        object.spec.?initContainers.orValue([]).transformList(i, c, c.name in ['overlay-sidecar', 'overlay-files'], i)
+    - name: injected
+      expression: variables.at.map(i, object.spec.initContainers[i])
     # A LimitRange has at most one of each type.
     - name: ranges
       expression: params.spec.?limits.orValue([]).filter(range, range.type == 'Container')
     - name: range
       expression: variables.ranges[0]
-    # The resources whose default limit a Burstable sidecar gives up, since the sum of all limits is too much for a pod.
+    # The resources whose default limit a Burstable container gives up, since the sum of all limits is too much for a pod.
     - name: unlimited
       expression: >-
-        {'cpu': '200m', 'memory': '128Mi'}.transformList(r, fallback,
-          variables.sidecar.?resources.?limits[?r].orValue('') == fallback &&
-          variables.sidecar.?resources.?requests[?r].orValue('') != fallback &&
+        variables.injected.map(own, {'cpu': '200m', 'memory': '128Mi'}.transformList(r, fallback,
+          own.?resources.?limits[?r].orValue('') == fallback &&
+          own.?resources.?requests[?r].orValue('') != fallback &&
           params.spec.?limits.orValue([]).exists(range, range.type == 'Pod' && range.?max[?r].hasValue() &&
             (object.spec.containers + object.spec.initContainers)
               .map(c, quantity(c.?resources.?limits[?r].orValue('0')).asApproximateFloat()).sum() >
             quantity(range.max[r]).asApproximateFloat()),
-          r)
+          r))
     # A zero means no amount, which a minimum or a ratio doesn't allow.
     - name: needsAmounts
       expression: >-
         {'cpu': '200m', 'memory': '128Mi'}.filter(r, ['min', 'maxLimitRequestRatio'].exists(rule, variables.range[?rule][?r].hasValue()))
     - name: stated
       expression: >-
-        {
+        variables.injected.transformList(n, own, {
           'requests': {'cpu': '10m', 'memory': '32Mi'}.transformMap(r, fallback,
-            variables.sidecar.?resources.?requests[?r].hasValue(),
-            r in variables.needsAmounts && !quantity(variables.sidecar.resources.requests[r]).isGreaterThan(quantity('0'))
-            ? string(variables.range.?min[?r].orValue(fallback)) : string(variables.sidecar.resources.requests[r])),
+            own.?resources.?requests[?r].hasValue(),
+            r in variables.needsAmounts && !quantity(own.resources.requests[r]).isGreaterThan(quantity('0'))
+            ? string(variables.range.?min[?r].orValue(fallback)) : string(own.resources.requests[r])),
           'limits': {'cpu': '200m', 'memory': '128Mi'}.transformMap(r, fallback,
-            variables.sidecar.?resources.?limits[?r].hasValue() && !(r in variables.unlimited),
-            r in variables.needsAmounts && !quantity(variables.sidecar.resources.limits[r]).isGreaterThan(quantity('0'))
-            ? string(variables.range[?'default'][?r].orValue(fallback)) : string(variables.sidecar.resources.limits[r]))
-        }
+            own.?resources.?limits[?r].hasValue() && !(r in variables.unlimited[n]),
+            r in variables.needsAmounts && !quantity(own.resources.limits[r]).isGreaterThan(quantity('0'))
+            ? string(variables.range[?'default'][?r].orValue(fallback)) : string(own.resources.limits[r]))
+        })
     - name: clamped
       expression: >-
-        variables.stated.transformMap(kind, amounts, amounts.transformMap(r, amount,
+        variables.stated.map(own, own.transformMap(kind, amounts, amounts.transformMap(r, amount,
           quantity(amount).isLessThan(quantity(variables.range.?min[?r].orValue(amount))) ? string(variables.range.min[r])
           : quantity(amount).isGreaterThan(quantity(variables.range.?max[?r].orValue(amount))) ? string(variables.range.max[r])
-          : amount))
+          : amount)))
     # The least requests that the ratios allow, rounded up to thousandths of a cpu or to bytes.
     - name: least
       expression: >-
-        variables.clamped['limits'].transformMap(r, limit, variables.range.?maxLimitRequestRatio[?r].hasValue(),
+        variables.clamped.map(own, own['limits'].transformMap(r, limit, variables.range.?maxLimitRequestRatio[?r].hasValue(),
           string(int(quantity(limit).asApproximateFloat() * (r == 'cpu' ? 1000.0 : 1.0) /
-            quantity(variables.range.maxLimitRequestRatio[r]).asApproximateFloat() + 0.999999)) + (r == 'cpu' ? 'm' : ''))
+            quantity(variables.range.maxLimitRequestRatio[r]).asApproximateFloat() + 0.999999)) + (r == 'cpu' ? 'm' : '')))
     - name: fitted
       expression: >-
-        {
-          'limits': variables.clamped['limits'],
-          'requests': variables.clamped['requests'].transformMap(r, request,
-            quantity(request).isLessThan(quantity(variables.least[?r].orValue(request))) ? variables.least[r]
-            : quantity(request).isGreaterThan(quantity(variables.clamped['limits'][?r].orValue(request)))
-            ? variables.clamped['limits'][r] : request)
-        }
+        variables.clamped.transformList(n, own, {
+          'limits': own['limits'],
+          'requests': own['requests'].transformMap(r, request,
+            quantity(request).isLessThan(quantity(variables.least[n][?r].orValue(request))) ? variables.least[n][r]
+            : quantity(request).isGreaterThan(quantity(own['limits'][?r].orValue(request))) ? own['limits'][r] : request)
+        })
   mutations:
     - patchType: JSONPatch
       jsonPatch:
         expression: >-
-          size(variables.at) == 0 ? [] : variables.unlimited.map(r,
-            JSONPatch{op: 'remove', path: '/spec/initContainers/' + string(variables.at[0]) + '/resources/limits/' + r}
+          variables.at.transformList(n, i, variables.unlimited[n].map(r,
+            JSONPatch{op: 'remove', path: '/spec/initContainers/' + string(i) + '/resources/limits/' + r}
           ) + (size(variables.ranges) == 0 ? [] : ['requests', 'limits'].map(kind,
-            variables.fitted[kind].transformList(r, amount, JSONPatch{
-              op: 'add', path: '/spec/initContainers/' + string(variables.at[0]) + '/resources/' + kind + '/' + r,
-              value: amount
+            variables.fitted[n][kind].transformList(r, amount, JSONPatch{
+              op: 'add', path: '/spec/initContainers/' + string(i) + '/resources/' + kind + '/' + r, value: amount
             })
-          ).flatten())
+          ).flatten())).flatten()
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicyBinding
@@ -6044,6 +6350,41 @@ spec:
   paramRef:
     selector: {}
     parameterNotFoundAction: Allow
+---
+# A policy that mutates can't refuse a pod. So the one above leaves its reason in an annotation, and this one passes it on.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: "overlay-system-overlay-operator-injection"
+  labels:
+    app.kubernetes.io/name: "overlay-operator"
+    app.kubernetes.io/instance: "overlay-operator"
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/part-of: overlay
+    app.kubernetes.io/version: "0.4.0"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    matchPolicy: Equivalent
+    objectSelector:
+      matchExpressions:
+        - { key: overlay.rustyonions.io/sidecar, operator: Exists }
+    namespaceSelector:
+      matchExpressions:
+        - { key: overlay.rustyonions.io/injection, operator: NotIn, values: [disabled] }
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [pods]
+        scope: "*"
+  variables:
+    - name: status
+      expression: object.metadata.?annotations[?'overlay.rustyonions.io/sidecar-status'].orValue('')
+  validations:
+    - expression: "!variables.status.startsWith('refused: ')"
+      reason: Forbidden
+      messageExpression: "variables.status.substring(size('refused: '))"
 ---
 # RBAC cannot select objects by their owner. This policy lets the operator write only its own, and concerns nobody else.
 apiVersion: admissionregistration.k8s.io/v1
@@ -6112,6 +6453,7 @@ spec:
       message: a NetworkPolicy of the operator may only select daemons
 ---
 # Refuses a new pod that asks for a sidecar and got none: it would run without one for good. Its controller tries again.
+# A pod that the injection has refused gets the message of that policy instead.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -6141,6 +6483,7 @@ spec:
   validations:
     - expression: >-
         has(object.spec.hostNetwork) && object.spec.hostNetwork ||
+        object.metadata.?annotations[?'overlay.rustyonions.io/sidecar-status'].orValue('').startsWith('refused: ') ||
         (object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'overlay-sidecar')
       reason: Forbidden
       messageExpression: >-
@@ -6151,6 +6494,20 @@ spec:
         ', has no spec.sidecar for ServiceAccount ' + object.spec.serviceAccountName + ', or is not ready yet. ' +
         'Compare serviceAccountName with spec.sidecar.applications, try again when the mesh is ready, ' +
         'or remove the label overlay.rustyonions.io/sidecar. Its value is the name of an OverlayNode'
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: "overlay-system-overlay-operator-injection"
+  labels:
+    app.kubernetes.io/name: "overlay-operator"
+    app.kubernetes.io/instance: "overlay-operator"
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/part-of: overlay
+    app.kubernetes.io/version: "0.4.0"
+spec:
+  policyName: "overlay-system-overlay-operator-injection"
+  validationActions: [Deny]
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -312,6 +312,43 @@ tests:
         exp_samples: [] # well
       - { expr: *ValuesLost, eval_time: 35m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *ValuesLost, eval_time: 85m, exp_samples: [] } # over an hour ago
+  - name: OverlayConfigMapNotWritten
+    interval: 1m
+    input_series:
+      - series: overlay_operator_overlaynode_config_maps_unwritten{namespace="shop",name="mesh"}
+        values: 0+0x20 1+0x19 stale
+    promql_expr_test:
+      - expr: &ConfigMapNotWritten count(ALERTS{alertname="OverlayConfigMapNotWritten",alertstate="firing",namespace!=""})
+        eval_time: 19m
+        exp_samples: [] # well
+      - { expr: *ConfigMapNotWritten, eval_time: 39m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *ConfigMapNotWritten, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayFilesRefused
+    interval: 1m
+    input_series:
+      - series: overlay_operator_overlaynode_files_refused{namespace="shop",name="mesh"}
+        values: 0+0x20 2+0x19 stale
+    promql_expr_test:
+      - expr: &FilesRefused count(ALERTS{alertname="OverlayFilesRefused",alertstate="firing",namespace!=""})
+        eval_time: 19m
+        exp_samples: [] # well
+      - { expr: *FilesRefused, eval_time: 39m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *FilesRefused, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayFilesBehind
+    interval: 1m
+    input_series:
+      - series: overlay_operator_overlaynode_files_expected{namespace="shop",name="mesh"}
+        values: 12+0x40 stale
+      - series: overlay_operator_overlaynode_files_applied{namespace="shop",name="mesh"}
+        values: 10+0x20 11+0x19 stale
+      - series: overlay_operator_overlaynode_files_refused{namespace="shop",name="mesh"}
+        values: 2+0x20 0+0x19 stale
+    promql_expr_test:
+      - expr: &FilesBehind count(ALERTS{alertname="OverlayFilesBehind",alertstate="firing",namespace!=""})
+        eval_time: 19m
+        exp_samples: [] # well
+      - { expr: *FilesBehind, eval_time: 39m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *FilesBehind, eval_time: 60m, exp_samples: [] } # gone
   - name: OverlayObjectsAtRisk
     interval: 1m
     input_series:

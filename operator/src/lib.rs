@@ -15,6 +15,7 @@
 //! | [`rotate`] | `overlay-operator trust`: replaces the CA and the token root |
 //! | [`inject`] | `overlay-operator inject`: adds sidecars to manifests |
 //! | [`check`] | `overlay-operator check`: finds problems of an installation |
+//! | [`wait`] | `overlay-operator wait`: waits until all pods have applied a ConfigMap |
 
 pub mod api;
 pub mod manifest;
@@ -23,6 +24,7 @@ pub mod build;
 mod admin_client;
 mod daemon_metrics;
 mod values;
+mod config_map;
 mod cluster;
 mod key_secrets;
 mod namespace;
@@ -32,3 +34,4 @@ pub mod token;
 pub mod rotate;
 pub mod inject;
 pub mod check;
+pub mod wait;

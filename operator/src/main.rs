@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use overlay_operator::{api, check, inject, local, reconcile, rotate, token};
+use overlay_operator::{api, check, inject, local, reconcile, rotate, token, wait};
 use overlay_service::stderr::print_line;
 use overlay_service::stdout::write_text;
 use overlay_service::{completion, terminal};
@@ -21,6 +21,7 @@ enum Command {
     /// Run the operator of a cluster
     Run(reconcile::Args),
     Check(check::Args),
+    Wait(wait::Args),
     Local(local::Args),
     Token(token::Args),
     Trust(rotate::Args),
@@ -41,6 +42,7 @@ async fn main() -> ExitCode {
             Err(error) => fail(&error),
         },
         Command::Check(args) => check::run(args).await,
+        Command::Wait(args) => wait::run(args).await,
         Command::Local(args) => local::run(args).await,
         Command::Token(args) => token::run(args).await,
         Command::Trust(args) => rotate::run(args).await,

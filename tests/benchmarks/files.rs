@@ -6,6 +6,7 @@ mod pods;
 mod consul;
 mod rsync;
 mod crowd;
+mod cluster;
 
 use std::fs;
 use std::path::Path;
@@ -43,9 +44,15 @@ pub(crate) struct Options {
     /// Followers whose cost is measured
     #[arg(long, default_value_t = 1_000, value_name = "N", value_parser = value_parser!(u32).range(1..=2_000))]
     crowd: u32,
+    /// Measure from `kubectl apply` to the pods of a real node instead, beside ConfigMap volumes. It needs root
+    #[arg(long)]
+    cluster: bool,
 }
 
 pub(crate) fn rows(options: Options, scale: Scale) -> Result<()> {
+    if options.cluster {
+        return cluster::rows(scale);
+    }
     let followers = usize::from(options.followers);
     let pods = Pods::start(followers)?;
     println!();

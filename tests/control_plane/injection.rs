@@ -10,12 +10,12 @@ use crate::world::World;
 
 const SPEC: &str = "{replicas: 0, sidecar: {publish: [a]}}";
 
-fn yaml(text: &str) -> Result<Value> {
+pub(crate) fn yaml(text: &str) -> Result<Value> {
     Ok(serde_yaml::from_str(text)?)
 }
 
 /// A pod for `mesh` whose containers all have these resources.
-fn pod_with(mesh: &str, resources: &str) -> Result<Value> {
+pub(crate) fn pod_with(mesh: &str, resources: &str) -> Result<Value> {
     let mut pod = pod("app", mesh);
     for container in ["/spec/containers/0", "/spec/containers/1", "/spec/initContainers/0"] {
         pod.pointer_mut(container).context(container)?["resources"] = yaml(resources)?;
@@ -24,21 +24,21 @@ fn pod_with(mesh: &str, resources: &str) -> Result<Value> {
 }
 
 /// The pod as the API server would store it without the label, and so without the help of any policy.
-fn unlabelled(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
+pub(crate) fn unlabelled(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
     let mut pod = pod.clone();
     pod["metadata"]["labels"] = Value::Null;
     admitted(world, namespace, &pod)
 }
 
 /// The output of `inject`, and its warnings.
-fn by_command(world: &World, namespace: &str, pod: &Value) -> Result<(Value, String)> {
+pub(crate) fn by_command(world: &World, namespace: &str, pod: &Value) -> Result<(Value, String)> {
     let output = inject(world, namespace, &pod.to_string())?;
     ensure!(output.status.success(), "{output:?}");
     Ok((serde_yaml::from_slice(&output.stdout)?, String::from_utf8(output.stderr)?))
 }
 
 /// The pod with its sidecar, which must be the same from the policies and from `inject`.
-fn agreed(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
+pub(crate) fn agreed(world: &World, namespace: &str, pod: &Value) -> Result<Value> {
     let by_policy = injected(world, namespace, pod)?;
     let by_command = unlabelled(world, namespace, &by_command(world, namespace, pod)?.0)?;
     assert_eq!(by_policy["spec"], by_command["spec"]);
@@ -269,7 +269,7 @@ pub(crate) fn policies_are_applied_unchanged(world: &World) -> Result<()> {
         helm_template(&world.plane, &[&templates[..], &["--set-string=injection.meshNamespaces={20260304}"]].concat())?;
     world.admin().apply("default", &chart)?;
     let second = world.admin().run_with(&["apply", "-f", "-"], Some(&chart))?;
-    ensure!(second.lines().count() == 7 && second.lines().all(|line| line.ends_with(" unchanged")), "{second}");
+    ensure!(second.lines().count() == 9 && second.lines().all(|line| line.ends_with(" unchanged")), "{second}");
     let binding =
         second.lines().find_map(|line| line.strip_suffix(" unchanged").filter(|name| name.ends_with(".20260304")));
     world.admin().run(&["delete", binding.context("no binding for the namespace")?]).map(drop)

@@ -6,6 +6,7 @@ mod chart;
 mod chart_values;
 mod check;
 mod faults;
+mod files;
 mod injection;
 mod installation;
 mod leader;
@@ -66,6 +67,14 @@ const CASES: &[Case<World>] = &[
     ("sidecars_pods_may_have_what_the_sidecar_brings", injection::pods_may_have_what_the_sidecar_brings),
     ("sidecars_pods_get_the_chosen_form_of_octet_streams", injection::pods_get_the_chosen_form_of_octet_streams),
     ("sidecars_edited_output_is_injected_again", injection::inject_follows_changes_of_its_output),
+    ("files_pods_get_a_follower_and_stay_restricted", files::pods_get_a_follower_and_stay_restricted),
+    (
+        "files_pods_with_files_stay_in_their_class_and_limit_ranges",
+        files::pods_with_files_stay_in_their_class_and_limit_ranges,
+    ),
+    ("files_a_mount_path_in_use_is_refused", files::a_mount_path_in_use_is_refused),
+    ("files_inject_follows_changes_of_files", files::inject_follows_changes_of_files),
+    ("files_only_meshes_with_files_admit_the_operator", files::only_meshes_with_files_admit_the_operator),
     ("sidecars_pods_policies_are_applied_unchanged", injection::policies_are_applied_unchanged),
     ("sidecars_pods_without_one_are_reported", sidecars::pods_without_one_are_reported),
     ("sidecars_credentials_come_and_go_with_the_field", sidecars::credentials_come_and_go_with_the_field),

@@ -59,6 +59,10 @@ pub(crate) fn rules_have_their_own_messages(world: &World) -> Result<()> {
         ("sidecar-without-topics", "must list topics in publish, subscribe or both"),
         ("sidecar-wildcard", "write orders.* for all topics"),
         ("sidecar-star-inside", "'*' only at its end"),
+        ("config-map-key-with-star", "write keys instead of key"),
+        ("config-map-key-in-prefix", "a key has only one source"),
+        ("config-map-in-source", "remove that prefix from sources"),
+        ("files-nested-paths", "give each key its own folder"),
         ("pod-overrides-host-network", "restricted Pod Security Standard"),
     ] {
         let file = programs::repository().join(format!("tests/manifests/bad/{name}.yaml"));

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use overlay_tests::wait::{self, Poll};
 use serde_json::{Value, json};
 
-use crate::world::{APPS, SYSTEM, World};
+use crate::world::{APPS, World};
 
 const IMAGE: &str = "localhost/application:1";
 pub(crate) const CURL: &str =
@@ -57,15 +57,7 @@ pub(crate) fn a_job_publishes_and_completes(world: &World) -> Result<()> {
 
 /// Without an operator, a new pod gets its sidecar too, and receives messages.
 pub(crate) fn a_pod_subscribes_while_no_operator_runs(world: &World) -> Result<()> {
-    let scale = |replicas: u32| {
-        world.kubectl(&format!("scale deployment overlay-operator -n {SYSTEM} --replicas={replicas}"))?;
-        world.until("the operator to be scaled", || {
-            let deployment = world.admin().must_get(SYSTEM, "deployment", "overlay-operator")?;
-            let ready = deployment["status"]["readyReplicas"].as_u64().unwrap_or(0);
-            Ok(if ready == u64::from(replicas) { Poll::Ready(()) } else { Poll::Pending(format!("{ready} are ready")) })
-        })
-    };
-    scale(0)?;
+    world.scale_operator(0)?;
     // `exec`: the application ends with curl, and ignores no signal.
     let script = format!("{} -N \"$OVERLAY_URL/messages?topic=orders.*\"", CURL.replacen("curl", "exec curl", 1));
     let mut pod = template(&script);
@@ -84,7 +76,7 @@ pub(crate) fn a_pod_subscribes_while_no_operator_runs(world: &World) -> Result<(
     })
     .with_context(|| world.state(APPS))?;
     check_addresses(world, "subscriber")?;
-    scale(2)?;
+    world.scale_operator(2)?;
     world.until("the sidecar to be counted", || {
         let node = world.admin().must_get(APPS, "overlaynode", "mesh")?;
         let sidecar = &node["status"]["sidecar"];

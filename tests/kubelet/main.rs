@@ -11,6 +11,7 @@ mod rejected_pods;
 mod restarts;
 mod objects;
 mod values;
+mod files;
 mod prometheus;
 mod named_applications;
 mod network_policy;
@@ -42,6 +43,20 @@ const CASES: &[Case<World>] = &[
     ),
     ("values_outlast_a_rolling_restart_and_scaling", values::outlast_a_rolling_restart_and_scaling_from_seven_to_two),
     ("values_hold_a_single_daemon", values::hold_a_single_daemon_until_it_is_stopped_regardless),
+    (
+        "files_a_change_is_in_effect_everywhere_without_a_restart",
+        files::a_change_is_in_effect_everywhere_without_a_restart,
+    ),
+    ("files_a_broken_change_is_refused_with_the_reason", files::a_broken_change_is_refused_with_the_reason),
+    (
+        "files_a_deleted_config_map_leaves_its_content_and_a_paused_mesh_gets_changes",
+        files::a_deleted_config_map_leaves_its_content_and_a_paused_mesh_gets_changes,
+    ),
+    (
+        "files_pods_outlast_the_loss_of_all_daemons_and_of_the_operator",
+        files::pods_outlast_the_loss_of_all_daemons_and_of_the_operator,
+    ),
+    ("files_pods_that_are_older_than_their_entry_are_named", files::pods_that_are_older_than_their_entry_are_named),
     ("a_gossip_setting_changes_in_running_daemons", path::a_gossip_setting_changes_in_running_daemons),
     ("a_deleted_pod_rejoins_under_traffic", path::a_deleted_pod_rejoins_under_traffic),
     ("another_operator_takes_over", path::another_operator_takes_over),

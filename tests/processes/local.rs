@@ -1,6 +1,7 @@
 //! `overlay-operator local`: a mesh starts, carries messages, survives the death of a daemon, and leaves
 //! nothing behind.
 
+mod config_maps;
 mod development;
 mod rejections;
 

@@ -175,6 +175,31 @@ groups:
         annotations:
           summary: Mesh {{ or $labels.exported_namespace $labels.namespace }}/{{ $labels.name }} has lost values within the last hour.
           description: Keys without a source may be absent or out of date. Set them again.
+      - alert: OverlayConfigMapNotWritten
+        expr: max by (namespace, exported_namespace, name) (max_over_time(overlay_operator_overlaynode_config_maps_unwritten[2m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A ConfigMap does not reach mesh {{ or $labels.exported_namespace $labels.namespace }}/{{ $labels.name }}.
+          description: Pods keep what they have, and new ones may not start. overlay-operator check says why.
+      - alert: OverlayFilesRefused
+        expr: max by (namespace, exported_namespace, name) (max_over_time(overlay_operator_overlaynode_files_refused[2m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Pods of mesh {{ or $labels.exported_namespace $labels.namespace }}/{{ $labels.name }} refuse the present version of their files.
+          description: They keep the previous one, but new pods start with the refused one. overlay-operator check has their reason.
+      - alert: OverlayFilesBehind
+        expr: |
+          max by (namespace, exported_namespace, name) (
+            overlay_operator_overlaynode_files_expected
+            - overlay_operator_overlaynode_files_applied - overlay_operator_overlaynode_files_refused
+          ) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Pods of mesh {{ or $labels.exported_namespace $labels.namespace }}/{{ $labels.name }} may not have the present version of their files.
+          description: overlay-operator check names one, and says why.
       - alert: OverlayValueContentLost
         expr: max by (namespace, overlay_rustyonions_io_name) (overlay_values_lost_contents) > 0
         for: 5m

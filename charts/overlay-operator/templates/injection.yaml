@@ -19,8 +19,8 @@ others expressions.
 {{- $name := printf "%s-injection" (include "overlay-operator.clusterName" .) }}
 {{- $defaultRequests := "{'cpu': '10m', 'memory': '32Mi'}" }}
 {{- $defaultLimits := "{'cpu': '200m', 'memory': '128Mi'}" }}
-# Adds the sidecar to new pods with the label overlay.rustyonions.io/sidecar: NAME. The operator keeps what to add in
-# the status of the OverlayNode NAME, so pods get it also while no operator runs.
+# Adds the sidecar and the files to new pods with the label overlay.rustyonions.io/sidecar: NAME. The operator keeps what
+# to add in the status of the OverlayNode NAME, so pods get it also while no operator runs.
 # operator/src/inject does the same: change both.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
@@ -62,10 +62,32 @@ spec:
     # Those of the pod's application, or else the shared ones.
     - name: credentials
       expression: "size(variables.applications) > 0 ? variables.applications[0] : variables.sidecar"
+    # The files of the pod's application, or nothing.
+    - name: files
+      expression: variables.applications.filter(a, has(a.files)).map(a, a.files)
+    # The containers to add. The same rules choose the resources of each.
+    - name: injected
+      expression: "[variables.sidecar.container] + variables.files.map(f, f.container)"
+    - name: mounts
+      expression: variables.sidecar.volumeMounts + variables.files.map(f, f.volumeMounts).flatten()
+    - name: volumes
+      expression: variables.credentials.volumes + variables.files.map(f, f.volumes).flatten()
     - name: hostNetwork
       expression: has(object.spec.hostNetwork) && object.spec.hostNetwork
     - name: containers
       expression: object.spec.containers + object.spec.?initContainers.orValue([])
+    # A message for each mount at or below the files. These are read-only, so nothing can be mounted in them. Each
+    # mutation evaluates this again, and the later ones find the files' own mounts.
+    - name: usedMountPaths
+      expression: >-
+        variables.files.map(f, variables.containers.map(c, c.?volumeMounts.orValue([])
+          .filter(used, f.volumeMounts.exists(own,
+            used.name != own.name && (used.mountPath + '/').startsWith(own.mountPath + '/')))
+          .map(used, 'container ' + c.name + ' mounts ' + used.mountPath +
+            ', where the OverlayNode puts files: remove that mount, or change mountPath in spec.sidecar.applications')
+        ).flatten()).flatten()
+    - name: getsNothing
+      expression: variables.hostNetwork || size(variables.usedMountPaths) > 0
     - name: pullSecrets
       expression: >-
         variables.sidecar.?imagePullSecrets.orValue([])
@@ -89,18 +111,17 @@ spec:
     # missing amount, a zero gets no default from a LimitRange, and keeps the pod-level defaults. '' is no amount.
     - name: limits
       expression: >-
-        variables.defaultLimits.transformMap(r, fallback,
-          !variables.isNeutral && variables.sidecar.container.?resources.?limits[?r].hasValue()
-          ? string(variables.sidecar.container.resources.limits[r])
+        variables.injected.map(own, variables.defaultLimits.transformMap(r, fallback,
+          !variables.isNeutral && own.?resources.?limits[?r].hasValue() ? string(own.resources.limits[r])
           : !variables.containers.all(c, c.?resources.?limits[?r].hasValue()) ? ''
           : variables.isNeutral ? '0'
-          : quantity(variables.sidecar.container.?resources.?requests[?r].orValue('0')).isGreaterThan(quantity(fallback))
-          ? string(variables.sidecar.container.resources.requests[r]) : fallback)
+          : quantity(own.?resources.?requests[?r].orValue('0')).isGreaterThan(quantity(fallback))
+          ? string(own.resources.requests[r]) : fallback))
     - name: requests
       expression: >-
-        variables.limits.transformMap(r, limit,
+        variables.injected.transformList(i, own, variables.limits[i].transformMap(r, limit,
           variables.isNeutral ? (variables.containers.all(c, c.?resources.?requests[?r].hasValue()) ? '0' : '')
-          : variables.isGuaranteed ? limit : string(variables.sidecar.container.?resources.?requests[?r].orValue('')))
+          : variables.isGuaranteed ? limit : string(own.?resources.?requests[?r].orValue(''))))
   # An ApplyConfiguration could neither put variables first, nor change atomic lists.
   mutations:
     - patchType: JSONPatch
@@ -111,36 +132,37 @@ spec:
           ]) + [JSONPatch{
             op: 'add', path: '/metadata/annotations/overlay.rustyonions.io~1sidecar-status',
             value: variables.hostNetwork ? 'none, because the pod uses hostNetwork'
+              : variables.getsNothing ? 'refused: ' + string(variables.usedMountPaths[0])
+              : size(variables.files) > 0 ? string(variables.files[0].hash)
               : string(variables.credentials.?sidecar.orValue(variables.credentials).hash)
           }]
     # Kubernetes expands $(OVERLAY_URL) only in later variables.
     - patchType: JSONPatch
       jsonPatch:
         expression: >-
-          variables.hostNetwork ? [] : ['containers', 'initContainers'].map(kind,
+          variables.getsNothing ? [] : ['containers', 'initContainers'].map(kind,
             object.spec[?kind].orValue([]).transformList(i, c,
               {{- $path := "'/spec/' + kind + '/' + string(i)" }}
               {{- include "overlay-operator.put" (list "c" $path "env" "name" "variables.sidecar.env" "string(n)") | nindent 14 }} +
-              {{- include "overlay-operator.put" (list "c" $path "volumeMounts" "mountPath" "variables.sidecar.volumeMounts" "'-'") | nindent 14 }}
+              {{- include "overlay-operator.put" (list "c" $path "volumeMounts" "mountPath" "variables.mounts" "'-'") | nindent 14 }}
             ).flatten()
           ).flatten()
     - patchType: JSONPatch
       jsonPatch:
         expression: >-
-          variables.hostNetwork ? [] :
-          {{- include "overlay-operator.put" (list "object.spec" "'/spec'" "volumes" "name" "variables.credentials.volumes" "'-'") | nindent 10 }} +
+          variables.getsNothing ? [] :
+          {{- include "overlay-operator.put" (list "object.spec" "'/spec'" "volumes" "name" "variables.volumes" "'-'") | nindent 10 }} +
           {{- include "overlay-operator.put" (list "object.spec" "'/spec'" "imagePullSecrets" "name" "variables.pullSecrets" "'-'") | nindent 10 }} +
-          {{- include "overlay-operator.put" (list "object.spec" "'/spec'" "initContainers" "name" "[variables.sidecar.container]" "'0'") | nindent 10 }} +
+          {{- include "overlay-operator.put" (list "object.spec" "'/spec'" "initContainers" "name" "variables.injected" "string(n)") | nindent 10 }} +
           variables.applications.filter(a, has(a.sidecar)).map(a,
             JSONPatch{op: 'add', path: '/spec/initContainers/0/env', value: a.sidecar.env}) +
-          ['requests', 'limits'].map(kind,
+          variables.injected.transformList(i, own, ['requests', 'limits'].map(kind,
             [JSONPatch{
-              op: 'add', path: '/spec/initContainers/0/resources/' + kind,
-              value: variables.sidecar.container.?resources[?kind].orValue({})
-                .transformMap(r, amount, !(r in variables.defaultLimits), amount)
-            }] + (kind == 'limits' ? variables.limits : variables.requests).transformList(r, amount, amount != '',
-              JSONPatch{op: 'add', path: '/spec/initContainers/0/resources/' + kind + '/' + r, value: amount})
-          ).flatten()
+              op: 'add', path: '/spec/initContainers/' + string(i) + '/resources/' + kind,
+              value: own.?resources[?kind].orValue({}).transformMap(r, amount, !(r in variables.defaultLimits), amount)
+            }] + (kind == 'limits' ? variables.limits[i] : variables.requests[i]).transformList(r, amount, amount != '',
+              JSONPatch{op: 'add', path: '/spec/initContainers/' + string(i) + '/resources/' + kind + '/' + r, value: amount})
+          ).flatten()).flatten()
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicyBinding
@@ -178,7 +200,36 @@ spec:
     parameterNotFoundAction: Allow
 {{- end }}
 ---
-# Moves the cpu and memory of an injected sidecar to the nearest amounts that a LimitRange allows. A policy has one kind
+# A policy that mutates can't refuse a pod. So the one above leaves its reason in an annotation, and this one passes it on.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ quote $name }}
+  labels:
+    {{- include "overlay-operator.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    {{- include "overlay-operator.podsWithSidecar" . | nindent 4 }}
+  variables:
+    - name: status
+      expression: object.metadata.?annotations[?'overlay.rustyonions.io/sidecar-status'].orValue('')
+  validations:
+    - expression: "!variables.status.startsWith('refused: ')"
+      reason: Forbidden
+      messageExpression: "variables.status.substring(size('refused: '))"
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ quote $name }}
+  labels:
+    {{- include "overlay-operator.labels" . | nindent 4 }}
+spec:
+  policyName: {{ quote $name }}
+  validationActions: [Deny]
+---
+# Moves the cpu and memory of the injected containers to the nearest amounts that a LimitRange allows. A policy has one kind
 # of parameter, so this is a second one. operator/src/inject/resources.rs does the same: change both.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
@@ -196,78 +247,79 @@ spec:
   matchConstraints:
     {{- include "overlay-operator.podsWithSidecar" . | nindent 4 }}
   variables:
-    # The index of the sidecar, or nothing.
+    # The indexes of the injected containers. The lists below have an item for each.
     - name: at
       expression: >-
         !object.metadata.?annotations[?'overlay.rustyonions.io/sidecar-status'].hasValue() ? [] :
-        object.spec.?initContainers.orValue([]).transformList(i, c, c.name == 'overlay-sidecar', i)
-    - name: sidecar
-      expression: object.spec.initContainers[variables.at[0]]
+        object.spec.?initContainers.orValue([]).transformList(i, c, c.name in ['overlay-sidecar', 'overlay-files'], i)
+    - name: injected
+      expression: variables.at.map(i, object.spec.initContainers[i])
+    # The API server stores an empty list as null.
+    - name: allRanges
+      expression: "has(params.spec.limits) && params.spec.limits != null ? params.spec.limits : []"
     # A LimitRange has at most one of each type.
     - name: ranges
-      expression: params.spec.?limits.orValue([]).filter(range, range.type == 'Container')
+      expression: variables.allRanges.filter(range, range.type == 'Container')
     - name: range
       expression: variables.ranges[0]
-    # The resources whose default limit a Burstable sidecar gives up, since the sum of all limits is too much for a pod.
+    # The resources whose default limit a Burstable container gives up, since the sum of all limits is too much for a pod.
     - name: unlimited
       expression: >-
-        {{ $defaultLimits }}.transformList(r, fallback,
-          variables.sidecar.?resources.?limits[?r].orValue('') == fallback &&
-          variables.sidecar.?resources.?requests[?r].orValue('') != fallback &&
-          params.spec.?limits.orValue([]).exists(range, range.type == 'Pod' && range.?max[?r].hasValue() &&
+        variables.injected.map(own, {{ $defaultLimits }}.transformList(r, fallback,
+          own.?resources.?limits[?r].orValue('') == fallback &&
+          own.?resources.?requests[?r].orValue('') != fallback &&
+          variables.allRanges.exists(range, range.type == 'Pod' && range.?max[?r].hasValue() &&
             (object.spec.containers + object.spec.initContainers)
               .map(c, quantity(c.?resources.?limits[?r].orValue('0')).asApproximateFloat()).sum() >
             quantity(range.max[r]).asApproximateFloat()),
-          r)
+          r))
     # A zero means no amount, which a minimum or a ratio doesn't allow.
     - name: needsAmounts
       expression: >-
         {{ $defaultLimits }}.filter(r, ['min', 'maxLimitRequestRatio'].exists(rule, variables.range[?rule][?r].hasValue()))
     - name: stated
       expression: >-
-        {
+        variables.injected.transformList(n, own, {
           'requests': {{ $defaultRequests }}.transformMap(r, fallback,
-            variables.sidecar.?resources.?requests[?r].hasValue(),
-            r in variables.needsAmounts && !quantity(variables.sidecar.resources.requests[r]).isGreaterThan(quantity('0'))
-            ? string(variables.range.?min[?r].orValue(fallback)) : string(variables.sidecar.resources.requests[r])),
+            own.?resources.?requests[?r].hasValue(),
+            r in variables.needsAmounts && !quantity(own.resources.requests[r]).isGreaterThan(quantity('0'))
+            ? string(variables.range.?min[?r].orValue(fallback)) : string(own.resources.requests[r])),
           'limits': {{ $defaultLimits }}.transformMap(r, fallback,
-            variables.sidecar.?resources.?limits[?r].hasValue() && !(r in variables.unlimited),
-            r in variables.needsAmounts && !quantity(variables.sidecar.resources.limits[r]).isGreaterThan(quantity('0'))
-            ? string(variables.range[?'default'][?r].orValue(fallback)) : string(variables.sidecar.resources.limits[r]))
-        }
+            own.?resources.?limits[?r].hasValue() && !(r in variables.unlimited[n]),
+            r in variables.needsAmounts && !quantity(own.resources.limits[r]).isGreaterThan(quantity('0'))
+            ? string(variables.range[?'default'][?r].orValue(fallback)) : string(own.resources.limits[r]))
+        })
     - name: clamped
       expression: >-
-        variables.stated.transformMap(kind, amounts, amounts.transformMap(r, amount,
+        variables.stated.map(own, own.transformMap(kind, amounts, amounts.transformMap(r, amount,
           quantity(amount).isLessThan(quantity(variables.range.?min[?r].orValue(amount))) ? string(variables.range.min[r])
           : quantity(amount).isGreaterThan(quantity(variables.range.?max[?r].orValue(amount))) ? string(variables.range.max[r])
-          : amount))
+          : amount)))
     # The least requests that the ratios allow, rounded up to thousandths of a cpu or to bytes.
     - name: least
       expression: >-
-        variables.clamped['limits'].transformMap(r, limit, variables.range.?maxLimitRequestRatio[?r].hasValue(),
+        variables.clamped.map(own, own['limits'].transformMap(r, limit, variables.range.?maxLimitRequestRatio[?r].hasValue(),
           string(int(quantity(limit).asApproximateFloat() * (r == 'cpu' ? 1000.0 : 1.0) /
-            quantity(variables.range.maxLimitRequestRatio[r]).asApproximateFloat() + 0.999999)) + (r == 'cpu' ? 'm' : ''))
+            quantity(variables.range.maxLimitRequestRatio[r]).asApproximateFloat() + 0.999999)) + (r == 'cpu' ? 'm' : '')))
     - name: fitted
       expression: >-
-        {
-          'limits': variables.clamped['limits'],
-          'requests': variables.clamped['requests'].transformMap(r, request,
-            quantity(request).isLessThan(quantity(variables.least[?r].orValue(request))) ? variables.least[r]
-            : quantity(request).isGreaterThan(quantity(variables.clamped['limits'][?r].orValue(request)))
-            ? variables.clamped['limits'][r] : request)
-        }
+        variables.clamped.transformList(n, own, {
+          'limits': own['limits'],
+          'requests': own['requests'].transformMap(r, request,
+            quantity(request).isLessThan(quantity(variables.least[n][?r].orValue(request))) ? variables.least[n][r]
+            : quantity(request).isGreaterThan(quantity(own['limits'][?r].orValue(request))) ? own['limits'][r] : request)
+        })
   mutations:
     - patchType: JSONPatch
       jsonPatch:
         expression: >-
-          size(variables.at) == 0 ? [] : variables.unlimited.map(r,
-            JSONPatch{op: 'remove', path: '/spec/initContainers/' + string(variables.at[0]) + '/resources/limits/' + r}
+          variables.at.transformList(n, i, variables.unlimited[n].map(r,
+            JSONPatch{op: 'remove', path: '/spec/initContainers/' + string(i) + '/resources/limits/' + r}
           ) + (size(variables.ranges) == 0 ? [] : ['requests', 'limits'].map(kind,
-            variables.fitted[kind].transformList(r, amount, JSONPatch{
-              op: 'add', path: '/spec/initContainers/' + string(variables.at[0]) + '/resources/' + kind + '/' + r,
-              value: amount
+            variables.fitted[n][kind].transformList(r, amount, JSONPatch{
+              op: 'add', path: '/spec/initContainers/' + string(i) + '/resources/' + kind + '/' + r, value: amount
             })
-          ).flatten())
+          ).flatten())).flatten()
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicyBinding

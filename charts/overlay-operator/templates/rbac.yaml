@@ -8,7 +8,8 @@
   - apiGroups: [overlay.rustyonions.io]
     resources: [overlaynodes/status]
     verbs: [patch]
-  # The objects of each OverlayNode. Kubernetes deletes them together with it, not the operator.
+  # The objects of each OverlayNode. Kubernetes deletes them together with it, not the operator. It also reads the
+  # ConfigMaps in spec.values.configMaps.
   {{- $verbs := "get, list, watch, create, patch" }}
   {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
   {{- $verbs = printf "%s, delete" $verbs }}

@@ -1,6 +1,7 @@
 {{- if include "overlay-operator.requiresSidecars" . }}
 {{- $name := printf "%s-sidecar-required" (include "overlay-operator.clusterName" .) }}
 # Refuses a new pod that asks for a sidecar and got none: it would run without one for good. Its controller tries again.
+# A pod that the injection has refused gets the message of that policy instead.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -14,6 +15,7 @@ spec:
   validations:
     - expression: >-
         has(object.spec.hostNetwork) && object.spec.hostNetwork ||
+        object.metadata.?annotations[?'overlay.rustyonions.io/sidecar-status'].orValue('').startsWith('refused: ') ||
         (object.spec.containers + object.spec.?initContainers.orValue([])).exists(c, c.name == 'overlay-sidecar')
       reason: Forbidden
       messageExpression: >-

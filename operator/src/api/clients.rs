@@ -7,6 +7,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::files::{FileMount, files};
 use super::pod::Resources;
 
 /// The sidecar that gives applications access to the mesh.
@@ -64,7 +65,7 @@ pub struct Client {
 /// The pods with a sidecar that run as one ServiceAccount.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(transform = require_topics)]
+#[schemars(transform = require_topics_or_files)]
 pub struct Application {
     /// The ServiceAccount of the pods. It is the application's name in messages and metrics. At most 63 characters.
     /// It must not contain `-sidecar.`.
@@ -87,6 +88,11 @@ pub struct Application {
     /// sidecar.octetStream applies. A change applies to new pods, and does not restart others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub octet_stream: Option<OctetStream>,
+    /// Folders in these pods that are kept equal to a key, and the rights that this needs. At most 16, and 128 in all
+    /// applications. A change applies to new pods, and does not restart others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "files")]
+    pub files: Vec<FileMount>,
 }
 
 /// How subscribers get text that was published as `application/octet-stream`.
@@ -275,6 +281,10 @@ fn keys(_: &mut SchemaGenerator) -> Schema {
 
 fn require_topics(schema: &mut Schema) {
     require(schema, Permissions::ANY);
+}
+
+fn require_topics_or_files(schema: &mut Schema) {
+    require(schema, &format!("{} || (has(self.files) && size(self.files) > 0)", Permissions::ANY));
 }
 
 fn require_topics_or_applications(schema: &mut Schema) {

@@ -13,6 +13,7 @@ mod pod;
 mod transports;
 mod service;
 mod security;
+mod files;
 mod clients;
 mod network_policy;
 mod peers;
@@ -27,12 +28,15 @@ mod duration;
 mod size;
 mod quantity;
 mod trust;
+mod file_status;
 mod status;
 mod crd;
 
-pub use clients::{Application, Client, ObjectAction, OctetStream, Permissions, Sidecar};
+pub use clients::{Application, Client, ObjectAction, OctetStream, Permissions, Sidecar, ValuePermissions};
 pub use crd::{CrdError, crd, crd_json, crd_yaml};
 pub use duration::{Duration, DurationError};
+pub use file_status::{ConfigMapState, ConfigMapStatus, FileEntry, FileState, FileStatus, PodBehind};
+pub use files::{ConfigMapSource, FileMount, Notify};
 pub use gossip::{Dedupe, Gossip};
 pub use limits::{Limits, Timeouts};
 pub use logging::{LogFormat, LogLevel, Logging};
@@ -47,8 +51,8 @@ pub use service::{ClientService, ServiceType};
 pub use size::Size;
 pub use spec::{MAX_SMALL_MESH, OverlayNode, OverlayNodeSpec, Profile};
 pub use status::{
-    ApplicationSidecar, ApplicationStatus, Effective, EffectiveLimits, OverlayNodeStatus, Release, SidecarStatus,
-    TlsSource, TlsStatus, Upgrade, UpgradePhase, ValuesStatus, Versions,
+    ApplicationFiles, ApplicationSidecar, ApplicationStatus, Effective, EffectiveLimits, OverlayNodeStatus, Release,
+    SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase, ValuesStatus, Versions,
 };
 pub use transports::{Quic, Tcp, Tor, TorTimeouts, Transports};
 pub use trust::{KeyStatus, RotationPhase, TrustStatus};

@@ -43,6 +43,11 @@ pub(super) fn from_one_mebibyte(_: &mut SchemaGenerator) -> Schema {
     schema("1Mi")
 }
 
+/// The schema of a [`Size`] of files.
+pub(super) fn from_one_kibibyte(_: &mut SchemaGenerator) -> Schema {
+    schema("1Ki")
+}
+
 fn schema(min: &str) -> Schema {
     json_schema!({
         "type": "string", "maxLength": 32,

@@ -209,7 +209,7 @@ pub struct OverlayNodeSpec {
     /// Room for objects on a disk. Needs profile Macronode and amnesia: false. A change restarts the pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
-    /// Limits for values, which are set and watched by key. Changes apply without a restart.
+    /// Limits and sources of values, which are set and watched by key. Changes apply without a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub values: Option<Values>,
     /// When a daemon is ready, and when it rejects publishing. Percentages are utilization: how full the

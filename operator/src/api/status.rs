@@ -5,6 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
+use super::file_status::{ConfigMapStatus, FileEntry, FileStatus};
 use super::security::KeyExchange;
 use super::trust::TrustStatus;
 
@@ -69,6 +70,12 @@ pub struct OverlayNodeStatus {
     /// What the daemons last said about their values. The condition ValuesReady says what is wrong with them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub values: Option<ValuesStatus>,
+    /// Whether the mesh has each ConfigMap of spec.values.configMaps.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub config_maps: Vec<ConfigMapStatus>,
+    /// Which pods have the present content of each key in the files of applications.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<FileStatus>,
 }
 
 /// The values of a mesh.
@@ -281,7 +288,7 @@ pub struct ApplicationStatus {
     pub name: String,
     /// Running pods with the latest version of its sidecar.
     pub pods: i32,
-    /// Identifies that version, unless the application has a `sidecar` of its own.
+    /// Identifies that version, unless the application has `sidecar` or `files`.
     pub hash: String,
     /// Added to the volumes of its pods.
     #[schemars(schema_with = "kubernetes_objects")]
@@ -289,6 +296,29 @@ pub struct ApplicationStatus {
     /// Present if its sidecar has other settings than that of other pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sidecar: Option<ApplicationSidecar>,
+    /// Present if its pods get files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<ApplicationFiles>,
+}
+
+/// What is added to the pods of an application with files. It has its own hash, as the settings of a sidecar do.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ApplicationFiles {
+    /// Identifies the version of the sidecar with these files. It ends with the hash of each entry, so a pod's annotation
+    /// tells which entries it has.
+    pub hash: String,
+    /// The entries of its files.
+    pub entries: Vec<FileEntry>,
+    /// The follower, which becomes the second of the pod's init containers.
+    #[schemars(schema_with = "kubernetes_object")]
+    pub container: Container,
+    /// Added to the volumes of its pods.
+    #[schemars(schema_with = "kubernetes_objects")]
+    pub volumes: Vec<Volume>,
+    /// Added to the volumeMounts of the pod's own containers.
+    #[schemars(schema_with = "kubernetes_objects")]
+    pub volume_mounts: Vec<VolumeMount>,
 }
 
 /// The settings of an application's sidecar. They have their own hash, so that a pod counts as outdated if a policy or
@@ -306,7 +336,11 @@ impl ApplicationStatus {
     /// The annotation of pods that have the latest version of its sidecar.
     #[must_use]
     pub fn latest_hash(&self) -> &str {
-        self.sidecar.as_ref().map_or(&self.hash, |own| &own.hash)
+        match (&self.files, &self.sidecar) {
+            (Some(files), _) => &files.hash,
+            (None, Some(sidecar)) => &sidecar.hash,
+            (None, None) => &self.hash,
+        }
     }
 }
 

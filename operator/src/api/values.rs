@@ -4,13 +4,16 @@ use overlay_core::config::{MAX_SOURCES, bounds};
 use overlay_core::identity::TopicFilter;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::duration::{Duration, within};
+use super::files::{ConfigMapSource, config_maps, is_within};
 use super::size::{Size, from_one_mebibyte};
 
-/// Limits for values. Every daemon has all of them.
+/// Limits and sources of values. Every daemon has all values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(transform = require_one_source_per_key)]
 pub struct Values {
     /// The part of limits.memory that values may take, at most a quarter. Without it, a sixteenth. A key takes 139 bytes
     /// besides its name, content type and content. Range: 1Mi to 999Gi. A change applies without a restart.
@@ -38,6 +41,45 @@ pub struct Values {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "sources")]
     pub sources: Vec<TopicFilter>,
+    /// ConfigMaps that the operator writes to the mesh: after each change, after the mesh has forgotten them, and before they
+    /// expire. One that is missing leaves the last content. At most 32. A change applies without a restart.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "config_maps")]
+    pub config_maps: Vec<ConfigMapSource>,
+}
+
+impl Values {
+    /// All prefixes that have a source: those of `sources`, and those of ConfigMaps.
+    #[must_use]
+    pub fn all_sources(&self) -> Vec<TopicFilter> {
+        let of_config_maps = self.config_maps.iter().filter_map(|config_map| config_map.keys.as_ref());
+        let unlisted = of_config_maps.filter(|prefix| !self.sources.contains(prefix));
+        self.sources.iter().chain(unlisted).cloned().collect()
+    }
+}
+
+fn require_one_source_per_key(schema: &mut Schema) {
+    let overlap = format!(
+        "has(c.key) && {} || has(c.keys) && c.keys != s && ({} || {})",
+        is_within("c.key", "s"),
+        is_within("c.keys", "s"),
+        is_within("s", "c.keys"),
+    );
+    let has_one = "!has(self.configMaps) || !has(self.sources)";
+    let rules = json!([
+        {
+            "rule": format!("{has_one} || !self.configMaps.exists(c, self.sources.exists(s, {overlap}))"),
+            "message": "must not overlap with a prefix of sources, since a key has only one source: use another key, or \
+                        remove that prefix from sources",
+            "fieldPath": ".configMaps",
+        },
+        {
+            "rule": format!("{has_one} || size(self.configMaps) + size(self.sources) <= {MAX_SOURCES}"),
+            "message": format!("must have at most {MAX_SOURCES} entries together with sources"),
+            "fieldPath": ".configMaps",
+        },
+    ]);
+    schema.insert("x-kubernetes-validations".to_owned(), rules);
 }
 
 fn sources(_: &mut SchemaGenerator) -> Schema {

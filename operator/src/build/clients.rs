@@ -1,14 +1,20 @@
 //! The clients of a mesh in other pods, and the Secrets with their credentials.
 
+use std::borrow::Cow;
+
 use k8s_openapi::api::core::v1::Secret;
 use overlay_core::config;
-use overlay_core::identity::{NameError, SpiffeId};
+use overlay_core::identity::{NameError, SpiffeId, TopicFilter};
 
+use super::files::{file_mounts, has_files};
 use super::inputs::{ClientCredentials, Credentials};
 use super::secret::secret;
 use super::{layout, names};
-use crate::api::{Application, OctetStream, OverlayNode, Permissions};
+use crate::api::{Application, FileMount, OctetStream, OverlayNode, Permissions};
 use crate::trust::Client;
+
+/// The most entries in `files` of all applications together. The status repeats each of them, and its size is limited.
+const MAX_FILE_MOUNTS: usize = 128;
 
 /// A client, and the name of its Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +54,25 @@ impl<'a> SidecarUser<'a> {
         self.application.and_then(|entry| entry.octet_stream).or(self.node.spec.sidecar.as_ref()?.octet_stream)
     }
 
+    /// The files that these pods get.
+    #[must_use]
+    pub fn files(self) -> &'a [FileMount] {
+        self.application.map_or(&[], |entry| &entry.files)
+    }
+
+    /// What the spec allows, and what the follower of [`Self::files`] needs.
+    fn permissions(self) -> Result<Cow<'a, Permissions>, NameError> {
+        let Some(name) = self.name().filter(|_| !self.files().is_empty()) else {
+            return Ok(Cow::Borrowed(self.permissions));
+        };
+        let mut permissions = self.permissions.clone();
+        for file in self.files() {
+            allow(&mut permissions.values.read, file.key.clone());
+        }
+        allow(&mut permissions.values.write, overlay_files::report_right(&name).parse()?);
+        Ok(Cow::Owned(permissions))
+    }
+
     /// The name of the Secret. Its dot keeps it apart from those of every other mesh.
     #[must_use]
     pub fn secret(self) -> String {
@@ -67,7 +92,13 @@ impl<'a> SidecarUser<'a> {
         // Names of clients and namespaces have no dots, so this is unambiguous.
         let suffix = self.application.map(|entry| format!(".{}.{}", self.namespace(), entry.service_account));
         let id = names::client_identity(mesh, &format!("{}{}", names::SIDECAR_CLIENT, suffix.unwrap_or_default()))?;
-        Ok(MeshClient { secret: self.secret(), client: Client { id, permissions: self.permissions } })
+        Ok(MeshClient { secret: self.secret(), client: Client { id, permissions: self.permissions()? } })
+    }
+}
+
+fn allow(allowed: &mut Vec<TopicFilter>, keys: TopicFilter) {
+    if !allowed.contains(&keys) {
+        allowed.push(keys);
     }
 }
 
@@ -92,7 +123,7 @@ pub struct InvalidApplications(String);
 /// The applications, for the daemons' configuration. `identity` is the OverlayNode's.
 ///
 /// # Errors
-/// One is listed twice or has an ambiguous name, or they reserve more than a daemon has.
+/// One is listed twice or has an ambiguous name, or they have too many files, or reserve more than a daemon has.
 pub fn applications(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<config::Application>, InvalidApplications> {
     let mut list: Vec<config::Application> = Vec::new();
     for (user, name) in sidecar_users(node).filter_map(|user| Some((user, user.name()?))) {
@@ -108,6 +139,12 @@ pub fn applications(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<confi
             identity: user.client(identity).map_err(|error| invalid(&error))?.client.id,
             rps: user.application.and_then(|entry| entry.requests_per_second),
         });
+    }
+    let files = file_mounts(node).count();
+    if files > MAX_FILE_MOUNTS {
+        return Err(InvalidApplications(format!(
+            "their files have {files} entries, must have at most {MAX_FILE_MOUNTS}: put several files into one key"
+        )));
     }
     let reserved = list.iter().filter_map(|application| application.rps).fold(0, u32::saturating_add);
     let total = node.spec.limits.requests_per_second;
@@ -128,7 +165,7 @@ pub fn clients<'a>(node: &'a OverlayNode, identity: &SpiffeId) -> Result<Vec<Mes
     let clients = node.spec.auth.clients.iter().map(|client| {
         let id = names::client_identity(identity, &client.name)?;
         let secret = names::client_secret(node, &client.name);
-        Ok(MeshClient { secret, client: Client { id, permissions: &client.permissions } })
+        Ok(MeshClient { secret, client: Client { id, permissions: Cow::Borrowed(&client.permissions) } })
     });
     sidecars.map(|user| user.client(identity)).chain(clients).collect()
 }
@@ -142,7 +179,7 @@ pub fn client_secret_names(node: &OverlayNode) -> Vec<String> {
 }
 
 /// The identities that the daemons let in: those of sidecars and clients, and `…/client/NAME` for each entry of
-/// `auth.clients`. Certificates that people sign themselves have that one.
+/// `auth.clients`. Certificates that people sign themselves have that one. The operator is let in only if it has work there.
 ///
 /// # Errors
 /// As [`names::client_identity`].
@@ -150,7 +187,8 @@ pub fn accepted_clients(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<S
     let sidecars = sidecar_users(node).map(|user| Ok(user.client(identity)?.client.id));
     let issued = node.spec.auth.clients.iter().map(|client| names::client_identity(identity, &client.name));
     let own = node.spec.auth.clients.iter().map(|client| names::namespace_client_identity(identity, &client.name));
-    sidecars.chain(issued).chain(own).collect()
+    let operator = has_files(node).then(|| names::client_identity(identity, names::OPERATOR_CLIENT));
+    sidecars.chain(issued).chain(own).chain(operator).collect()
 }
 
 /// The Secret of a client that trusts the certificates in `ca`.

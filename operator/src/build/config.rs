@@ -107,7 +107,7 @@ fn values(values: &api::Values) -> config::Values {
         max_keys: values.max_keys.map(u64::from),
         max_lifetime_ms: values.max_lifetime.map(api::Duration::as_millis),
         tombstone_lifetime_ms: values.tombstone_lifetime.map(api::Duration::as_millis),
-        sources: values.sources.clone(),
+        sources: values.all_sources(),
     }
 }
 

@@ -17,6 +17,7 @@ mod overrides;
 mod storage;
 mod spread;
 mod stateful_set;
+mod files;
 mod sidecar;
 mod network_policy;
 mod objects;
@@ -26,6 +27,7 @@ pub use clients::{
     clients, sidecar_users,
 };
 pub use config::{daemon_config, effective, min_peers, peers_configs};
+pub use files::{FILES_VOLUME_PREFIX, config_maps, file_mounts, files_tenant, has_files};
 pub use image::{image, pull_policy};
 pub use inputs::{ClientCredentials, Credentials, Inputs, TlsSecret};
 pub use layout::*;

@@ -21,6 +21,10 @@ pub const SIGNER: &str = "overlay.rustyonions.io/mesh";
 pub const CONTAINER: &str = "overlay-daemon";
 /// The name of the sidecar's container in the pods of applications.
 pub const SIDECAR_CONTAINER: &str = "overlay-sidecar";
+/// The name of the container that keeps the files of an application's pod.
+pub const FILES_CONTAINER: &str = "overlay-files";
+/// The name of the operator as a client of a mesh. Those of `auth.clients` have no dots.
+pub const OPERATOR_CLIENT: &str = "operator.files";
 /// The name that all sidecars of a mesh have as its client.
 pub const SIDECAR_CLIENT: &str = "sidecar";
 /// Name of the port for sessions over TCP.

@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::inputs::Inputs;
-use super::{clients, labels, names, stateful_set};
+use super::{clients, files, labels, names, stateful_set};
 use crate::api::{NetworkPeer, OverlayNode};
 
 /// Labels that the operator's pods have in every release of the chart.
@@ -24,7 +24,8 @@ pub(super) fn network_policy(inputs: &Inputs<'_>) -> Option<NetworkPolicy> {
     let spec = node.spec.network_policy.as_ref()?;
     let prometheus = || vec![pods(Some("monitoring"), [("app.kubernetes.io/name", "prometheus")])];
     let mut observers = spec.monitoring.clone().unwrap_or_else(prometheus);
-    observers.push(pods(Some(inputs.operator_namespace), OPERATOR));
+    let operator = pods(Some(inputs.operator_namespace), OPERATOR);
+    observers.push(operator.clone());
     let rule = |from: &[NetworkPeer], allowed: &[&str]| {
         let ports = stateful_set::ports(inputs.config).into_iter().filter(|(name, ..)| allowed.contains(name));
         // By number: some network plugins don't resolve names.
@@ -43,6 +44,7 @@ pub(super) fn network_policy(inputs: &Inputs<'_>) -> Option<NetworkPolicy> {
         rule(&members(node), &[names::SESSION_PORT, names::QUIC_PORT]),
         rule(&spec.clients, &[names::SESSION_PORT, names::QUIC_PORT, names::TOR_PORT]),
         rule(&observers, &[names::ADMIN_PORT]),
+        rule(&[operator], &[names::SESSION_PORT]).filter(|_| files::has_files(node)),
     ];
     Some(NetworkPolicy {
         metadata: labels::metadata(node, name.to_owned()),

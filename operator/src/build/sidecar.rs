@@ -12,12 +12,13 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use overlay_core::identity::SpiffeId;
 
 use super::clients::{SidecarUser, sidecar_users};
-use super::image::is_tagged_before_0_3;
+use super::files::application_files;
+use super::image::is_tagged_before;
 use super::stateful_set::{UID, mount, security_context};
 use super::{layout, names};
 use crate::api::{
-    ApplicationSidecar, ApplicationStatus, KeyExchange, OctetStream, OverlayNode, PullPolicy, Resources, Sidecar,
-    SidecarStatus,
+    ApplicationSidecar, ApplicationStatus, FileEntry, KeyExchange, OctetStream, OverlayNode, PullPolicy, Resources,
+    Sidecar, SidecarStatus,
 };
 
 /// The name by which the chart's PodMonitor finds the port.
@@ -121,7 +122,13 @@ fn for_users(
         let env = settings(user.octet_stream());
         own.container.env = Some(env.clone());
         let sidecar = (env != shared).then_some(ApplicationSidecar { hash: hash(&(&name, &own))?, env });
-        applications.push(ApplicationStatus { name, pods: 0, hash: with_shared, volumes: own.volumes, sidecar });
+        let mut files = (!user.files().is_empty()).then(|| application_files(node, user.files(), &own));
+        if let Some(files) = &mut files {
+            let mut hashes = vec![hash(&(&name, &own, &files))?];
+            hashes.extend(files.entries.iter().map(|entry| entry.hash.clone()));
+            files.hash = hashes.join(FileEntry::SEPARATOR);
+        }
+        applications.push(ApplicationStatus { name, pods: 0, hash: with_shared, volumes: own.volumes, sidecar, files });
     }
     Ok(SidecarStatus { hash: hash(&status)?, applications, ..status })
 }
@@ -181,7 +188,7 @@ pub fn sidecar_arguments(
 /// caches the addresses of replaced pods, and it favours no daemon.
 fn addresses(node: &OverlayNode, image: &str) -> Vec<String> {
     // These sidecars stay with a daemon that has no peers, so they must reach only ready ones.
-    if is_tagged_before_0_3(image) {
+    if is_tagged_before(image, 3) {
         return vec![names::client_address(node)];
     }
     vec![names::client_address(node), names::daemons_address(node)]

@@ -6,6 +6,8 @@ use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::config::{daemon_config, effective};
+use super::files::has_files;
+use super::image::{image, is_tagged_before};
 use super::layout::Layout;
 use super::objects::pod_template;
 use super::storage::{DISK, volume_size};
@@ -23,7 +25,16 @@ pub fn warnings(node: &OverlayNode) -> Vec<String> {
     let regardless =
         "spec.stopRegardless lets restarts and scaling lose objects and values: remove it once they are done";
     let regardless = node.spec.stop_regardless.then(|| regardless.to_owned());
-    max_hops.into_iter().chain(regardless).chain(memory(node)).chain(disk(node)).chain(shut_out(node)).collect()
+    let found = [max_hops, regardless, memory(node), disk(node), shut_out(node), image_without_files(node)];
+    found.into_iter().flatten().collect()
+}
+
+fn image_without_files(node: &OverlayNode) -> Option<String> {
+    let is_too_old = has_files(node) && is_tagged_before(&image(node, ""), 4);
+    is_too_old.then(|| {
+        "spec.values.configMaps and files need daemons of version 0.4, and pods with files won't start: change spec.image"
+            .to_owned()
+    })
 }
 
 /// The spec opens a way into the mesh that its NetworkPolicy closes.

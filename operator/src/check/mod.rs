@@ -1,6 +1,6 @@
 //! `overlay-operator check`: looks at an installation and its meshes, and says what to do about each problem.
 //!
-//! `gather` reads the cluster into `facts`. `installation`, `meshes` and `sidecars` judge these without I/O.
+//! `gather` reads the cluster into `facts`. `installation`, `meshes`, `sidecars` and `files` judge these without I/O.
 
 mod request;
 mod permissions;
@@ -11,6 +11,7 @@ mod facts;
 mod installation;
 mod meshes;
 mod sidecars;
+mod files;
 mod report;
 
 use std::process::ExitCode;
@@ -22,7 +23,7 @@ use serde_json::json;
 use self::facts::Facts;
 use self::gather::Target;
 use self::report::Report;
-use crate::cluster;
+use crate::{cluster, namespace};
 
 /// Check the installation and the meshes of a cluster, and say what to do about each problem
 ///
@@ -31,13 +32,13 @@ use crate::cluster;
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     /// Check only the meshes of this namespace [default: all, or that of your kubeconfig if you may not list all]
-    #[arg(long, short, value_name = "NAMESPACE", value_parser = namespace)]
+    #[arg(long, short, value_name = "NAMESPACE", value_parser = namespace::parse)]
     namespace: Option<String>,
     /// The operator's namespace [default: where its Deployment is, or overlay-system]
-    #[arg(long, value_name = "NAMESPACE", value_parser = namespace)]
+    #[arg(long, value_name = "NAMESPACE", value_parser = namespace::parse)]
     operator_namespace: Option<String>,
     /// Check no meshes, and take your own permissions in these namespaces, or in all, for the operator's. For helm test
-    #[arg(long, value_name = "NAMESPACES", num_args = 0.., value_delimiter = ',', value_parser = namespace, conflicts_with = "namespace")]
+    #[arg(long, value_name = "NAMESPACES", num_args = 0.., value_delimiter = ',', value_parser = namespace::parse, conflicts_with = "namespace")]
     as_operator: Option<Vec<String>>,
     /// The output format
     #[arg(long, short, value_enum, default_value_t = Format::Text)]
@@ -50,11 +51,6 @@ enum Format {
     Text,
     /// One JSON object
     Json,
-}
-
-fn namespace(text: &str) -> Result<String, &'static str> {
-    let is_valid = (1..=63).contains(&text.len()) && text.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-'));
-    is_valid.then(|| text.to_owned()).ok_or("must be 1 to 63 lowercase letters, digits and '-'")
 }
 
 /// Runs the command to its end, and prints the report to standard output.
@@ -96,6 +92,7 @@ fn judge(facts: &Facts, report: &mut Report) {
         meshes::meshes(facts, workloads, report.section("meshes"));
         sidecars::pods(workloads, report.section("sidecars"));
         sidecars::templates(workloads, report);
+        files::files(workloads, report.section("files"));
     }
 }
 

@@ -5,6 +5,7 @@ mod workload;
 mod resources;
 mod lookup;
 mod pod;
+mod files;
 mod conflicts;
 
 use std::io;
@@ -16,13 +17,14 @@ use overlay_service::stdout::write_text;
 use serde_json::Value;
 
 use self::lookup::{Lookup, LookupError};
+use self::resources::Injected;
 use self::workload::{Contents, Owner, Pod};
 use crate::build::{labels, names};
 use crate::manifest;
 
 /// Add sidecars to manifests of applications
 ///
-/// Prints the manifests with the sidecar in every pod and pod template that has the label
+/// Prints the manifests with the sidecar and the application's files in every pod and pod template that has the label
 /// overlay.rustyonions.io/sidecar with the name of an OverlayNode. A sidecar that this command added before is
 /// replaced if it is outdated, and removed if the label is gone. Warnings on standard error name what is probably a mistake. Use it where
 /// the cluster does not add sidecars itself, which needs Kubernetes 1.36.
@@ -59,6 +61,8 @@ enum InjectError {
     NotApplied { namespace: String, mesh: String },
     #[error("OverlayNode {mesh} does not list ServiceAccount {application}: add it to spec.sidecar.applications")]
     NotListed { mesh: String, application: String },
+    #[error("{title}: {conflict}")]
+    MountPath { title: String, conflict: String },
     #[error("cannot write a manifest: {0}")]
     Json(#[from] serde_json::Error),
     #[error("cannot write to standard output: {0}")]
@@ -110,6 +114,8 @@ struct Request<'a> {
     label: String,
     /// The container that was injected before, and is taken out now.
     earlier: Option<Value>,
+    /// The same for the container that keeps its files.
+    earlier_follower: Option<Value>,
     /// The hash of what was injected before.
     earlier_hash: Value,
 }
@@ -118,6 +124,7 @@ struct Request<'a> {
 fn prepare(pod: Pod<'_>) -> Option<Request<'_>> {
     let earlier_hash = pod.value["metadata"]["annotations"][labels::SIDECAR_STATUS].clone();
     let earlier = pod::take_sidecar(pod.value);
+    let earlier_follower = if earlier.is_some() { files::take(pod.value) } else { None };
     let title = &pod.owner.title;
     match workload::mesh(pod.value).map(str::to_owned) {
         Some(_) if pod::containers(pod.value).any(pod::is_sidecar) => {
@@ -136,7 +143,7 @@ fn prepare(pod: Pod<'_>) -> Option<Request<'_>> {
             ));
             pod::annotate(pod.value, labels::NO_SIDECAR_ON_HOST_NETWORK);
         }
-        Some(label) => return Some(Request { pod, label, earlier, earlier_hash }),
+        Some(label) => return Some(Request { pod, label, earlier, earlier_follower, earlier_hash }),
         None if earlier.is_some() => {
             print_line(format_args!(
                 "note: {title}: its sidecar is removed, because it has no label {}",
@@ -153,7 +160,7 @@ fn prepare(pod: Pod<'_>) -> Option<Request<'_>> {
 
 /// Adds the sidecar that the cluster would add.
 async fn serve(request: Request<'_>, lookup: &mut Lookup, default_namespace: &str) -> Result<(), InjectError> {
-    let Request { pod: Pod { owner, value: pod }, label, earlier, earlier_hash } = request;
+    let Request { pod: Pod { owner, value: pod }, label, earlier, earlier_follower, earlier_hash } = request;
     let namespace = owner.namespace.as_deref().unwrap_or(default_namespace);
     let (mesh, mesh_namespace) = names::resolve(&label, namespace);
     let account = pod::service_account(pod);
@@ -167,9 +174,20 @@ async fn serve(request: Request<'_>, lookup: &mut Lookup, default_namespace: &st
         warnings.extend(conflicts::missed_application(pod, &owner.name, &sidecar));
     }
 
-    let resources = sidecar.container.resources.get_or_insert_default();
-    resources::fit(resources, offer.has_chosen_resources, &pod["spec"], lookup.limit_ranges(namespace).await);
-    let fitted = serde_json::to_value(resources)?;
+    let entry = offer.sidecar.applications.iter().find(|entry| entry.name == application);
+    let mut files = entry.and_then(|entry| entry.files.clone());
+    if let Some(conflict) = files.as_ref().and_then(|files| files::used_mount_path(pod, files)) {
+        return Err(InjectError::MountPath { title: owner.title, conflict });
+    }
+
+    let follower = files.as_mut().map(|files| &mut files.container);
+    let containers = [&mut sidecar.container].into_iter().chain(follower);
+    let injected = Injected {
+        resources: containers.map(|container| container.resources.get_or_insert_default()).collect(),
+        is_chosen: offer.has_chosen_resources,
+    };
+    resources::fit(injected, &pod["spec"], lookup.limit_ranges(namespace).await);
+    let fitted = serde_json::to_value(&sidecar.container.resources)?;
     if earlier.as_ref().is_some_and(|earlier| earlier["resources"] != fitted) {
         warnings.push(format!("the sidecar's resources change to {fitted}: set spec.sidecar.resources to choose them"));
     }
@@ -185,14 +203,24 @@ async fn serve(request: Request<'_>, lookup: &mut Lookup, default_namespace: &st
     }
     warnings.iter().for_each(|warning| warn(&owner, warning));
     pod::add(pod, &sidecar)?;
-    // While the sidecar is the latest, what somebody has edited in its container stays.
-    if let Some(mut earlier) = earlier.filter(|_| earlier_hash == sidecar.hash)
-        && let Some(container) = pod.pointer_mut("/spec/initContainers/0")
-    {
-        earlier["resources"] = fitted;
-        *container = earlier;
+    if let Some(files) = &files {
+        files::add(pod, files)?;
+    }
+    if earlier_hash == sidecar.hash {
+        keep_edits(pod, earlier);
+        keep_edits(pod, earlier_follower);
     }
     Ok(())
+}
+
+/// While an injected container is the latest, what somebody has edited in it stays, except for its resources.
+fn keep_edits(pod: &mut Value, earlier: Option<Value>) {
+    let Some(mut earlier) = earlier else { return };
+    let mut containers = pod["spec"]["initContainers"].as_array_mut().into_iter().flatten();
+    if let Some(container) = containers.find(|container| container["name"] == earlier["name"]) {
+        earlier["resources"] = container["resources"].take();
+        *container = earlier;
+    }
 }
 
 fn warn(owner: &Owner, text: &str) {

@@ -94,7 +94,7 @@ pub(super) fn annotate(pod: &mut Value, text: &str) {
     annotations[labels::SIDECAR_STATUS] = text.into();
 }
 
-fn for_each_container(pod: &mut Value, mut change: impl FnMut(&mut Value)) {
+pub(super) fn for_each_container(pod: &mut Value, mut change: impl FnMut(&mut Value)) {
     for kind in ["containers", "initContainers"] {
         pod["spec"].get_mut(kind).and_then(Value::as_array_mut).into_iter().flatten().for_each(&mut change);
     }
@@ -102,20 +102,25 @@ fn for_each_container(pod: &mut Value, mut change: impl FnMut(&mut Value)) {
 
 /// Where in a list new items go.
 #[derive(Clone, Copy)]
-enum Position {
+pub(super) enum Position {
     First,
+    Second,
     Last,
 }
 
 /// Adds `items` to the list `field`, and removes the earlier items with the same `key`. What is no list stays, for the
 /// API server to refuse.
-fn put(object: &mut Value, field: &str, key: &str, items: &[Value], position: Position) {
+pub(super) fn put(object: &mut Value, field: &str, key: &str, items: &[Value], position: Position) {
     let Some(object) = object.as_object_mut().filter(|_| !items.is_empty()) else { return };
     match object.entry(field).or_insert(Value::Null) {
         missing @ Value::Null => *missing = items.into(),
         Value::Array(list) => {
             list.retain(|old| items.iter().all(|item| old[key] != item[key]));
-            let at = if matches!(position, Position::First) { 0 } else { list.len() };
+            let at = match position {
+                Position::First => 0,
+                Position::Second => list.len().min(1),
+                Position::Last => list.len(),
+            };
             list.splice(at..at, items.iter().cloned());
         }
         _ => {}
@@ -123,7 +128,7 @@ fn put(object: &mut Value, field: &str, key: &str, items: &[Value], position: Po
 }
 
 /// Removes items from the list `field`, and the list with its last item.
-fn remove(object: &mut Value, field: &str, is_unwanted: impl Fn(&Value) -> bool) {
+pub(super) fn remove(object: &mut Value, field: &str, is_unwanted: impl Fn(&Value) -> bool) {
     let Some(object) = object.as_object_mut() else { return };
     let Some(Value::Array(list)) = object.get_mut(field) else { return };
     let before = list.len();

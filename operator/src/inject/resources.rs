@@ -1,4 +1,4 @@
-//! Chooses the sidecar's cpu and memory, so that its pod stays valid and in its QoS class.
+//! Chooses the cpu and memory of the sidecar and of the follower of files, so that their pod stays valid and in its QoS class.
 //! `charts/overlay-operator/templates/injection.yaml` does the same: change both.
 
 use std::collections::BTreeMap;
@@ -46,9 +46,18 @@ pub(super) fn is_chosen(resources: &Resources) -> bool {
         .any(|Resource { name, .. }| resources.requests.contains_key(*name) || resources.limits.contains_key(*name))
 }
 
-/// Adapts the sidecar's `resources` to the pod `spec`, which has no sidecar yet. `ranges` are what the LimitRanges of its
+/// The containers that a pod is about to get.
+pub(super) struct Injected<'a> {
+    /// The resources of each of them. The same rules apply to all.
+    pub(super) resources: Vec<&'a mut ResourceRequirements>,
+    /// See [`is_chosen`].
+    pub(super) is_chosen: bool,
+}
+
+/// Adapts the `injected` containers to the pod `spec`, which does not have them yet. `ranges` are what the LimitRanges of its
 /// namespace say.
-pub(super) fn fit(resources: &mut ResourceRequirements, is_chosen: bool, spec: &Value, ranges: &[LimitRangeItem]) {
+pub(super) fn fit(injected: Injected<'_>, spec: &Value, ranges: &[LimitRangeItem]) {
+    let Injected { mut resources, is_chosen } = injected;
     let containers = || ["containers", "initContainers"].into_iter().filter_map(|kind| spec[kind].as_array()).flatten();
     let of_type = |kind| ranges.iter().filter(|range| range.type_ == kind).collect::<Vec<_>>();
     let pod_ranges = of_type("Pod");
@@ -67,12 +76,23 @@ pub(super) fn fit(resources: &mut ResourceRequirements, is_chosen: bool, spec: &
     };
     for (resource, others) in RESOURCES.into_iter().zip(others) {
         let name = resource.name;
-        let own = Amounts { request: get(&resources.requests, name), limit: get(&resources.limits, name) };
-        let own = own.beside(&others, shape, resource.limit);
-        let own = pod_ranges.iter().fold(own, |own, range| own.within_pod(range, &others, resource));
-        let Amounts { request, limit } = ranges.iter().fold(own, |own, range| own.within(range, resource));
-        set(&mut resources.requests, name, request);
-        set(&mut resources.limits, name, limit);
+        let wanted = |own: &ResourceRequirements| {
+            let stated = Amounts { request: get(&own.requests, name), limit: get(&own.limits, name) };
+            stated.beside(&others, shape, resource.limit)
+        };
+        let added: Vec<Amounts> = resources.iter().map(|own| wanted(own)).collect();
+        let limits = others.iter().chain(&added).filter_map(|amounts| amounts.limit.as_deref());
+        let pod_limit = limits.map(nanos).fold(0, i128::saturating_add);
+        for (own, mut amounts) in resources.iter_mut().zip(added) {
+            for range in &pod_ranges {
+                amounts = amounts.within_pod(range, pod_limit, resource);
+            }
+            for range in &ranges {
+                amounts = amounts.within(range, resource);
+            }
+            set(&mut own.requests, name, amounts.request);
+            set(&mut own.limits, name, amounts.limit);
+        }
     }
 }
 
@@ -114,10 +134,8 @@ impl Amounts {
         Self { request: if shape == Shape::Guaranteed { limit.clone() } else { self.request }, limit }
     }
 
-    /// Gives up the default limit of a Burstable sidecar if the sum of all limits exceeds what `range` allows a pod.
-    fn within_pod(self, range: &LimitRangeItem, others: &[Self], resource: Resource) -> Self {
-        let limits = others.iter().chain([&self]).filter_map(|amounts| amounts.limit.as_deref());
-        let sum = limits.map(nanos).fold(0, i128::saturating_add);
+    /// Gives up the default limit of a Burstable sidecar if the `sum` of all limits exceeds what `range` allows a pod.
+    fn within_pod(self, range: &LimitRangeItem, sum: i128, resource: Resource) -> Self {
         let is_default = self.limit.as_deref() == Some(resource.limit) && self.request != self.limit;
         let is_above = get(&range.max, resource.name).is_some_and(|max| sum > nanos(&max));
         Self { limit: self.limit.filter(|_| !(is_default && is_above)), ..self }

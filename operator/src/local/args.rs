@@ -18,6 +18,9 @@ Examples:
 /// The manifests are the same as for kubectl apply, and are validated by the same schema and rules. Edits of
 /// them apply while it runs. Without a manifest, it runs three daemons and a sidecar that may do everything.
 ///
+/// ConfigMaps among the manifests are written to the meshes that name them. An application's files are in a folder that the
+/// output names, and that COMMAND gets as OVERLAY_FILES.
+///
 /// Each program listens on free ports of 127.0.0.1: the same ones in each run, if they are still free. Sockets,
 /// keys and tokens are in a directory in memory, which is removed at the end.
 ///

@@ -21,11 +21,14 @@ pub(super) struct UserCommand {
 }
 
 impl UserCommand {
-    /// Starts it with the two variables of `sidecar`.
+    /// Starts it with the variables that lead to `sidecar` and to its files.
     pub(super) fn start(words: &[OsString], sidecar: &Sidecar) -> io::Result<Self> {
         let (program, arguments) = tether::wrap(words.iter().cloned());
         let mut command = Command::new(program);
         command.args(arguments).env("OVERLAY_URL", sidecar.url()).env("OVERLAY_TOKEN_FILE", &sidecar.token);
+        if let Some(files) = sidecar.files_if_any() {
+            command.env("OVERLAY_FILES", files);
+        }
         Ok(Self { child: command.kill_on_drop(true).spawn()?, was_signalled: false })
     }
 

@@ -3,6 +3,7 @@
 //! Each run has its own CA, whose private key is never written. The token root's private key is, because
 //! `token create` needs it.
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -137,7 +138,7 @@ impl Credentials {
 }
 
 fn sidecar_token(root: &TokenRoot, sidecar: &Sidecar, now: SystemTime) -> Result<Zeroizing<String>, TrustError> {
-    let client = Client { id: sidecar.identity.clone(), permissions: &sidecar.permissions };
+    let client = Client { id: sidecar.identity.clone(), permissions: Cow::Borrowed(&sidecar.permissions) };
     ClientToken::mint(root, &sidecar.mesh, &sidecar.tenants, &client, now).map(|token| token.token)
 }
 

@@ -1,7 +1,7 @@
 //! The events that `--output json` prints, one JSON object per line.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Serialize, Serializer};
@@ -51,6 +51,9 @@ pub(super) struct ReadySidecar<'a> {
     pub(super) name: &'a str,
     pub(super) url: String,
     pub(super) token_file: &'a Path,
+    /// The folder with its application's files, if that has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) files: Option<PathBuf>,
 }
 
 /// An event with the version of the output. New members don't change it.
@@ -93,6 +96,7 @@ mod tests {
             name: "mesh-sidecar",
             url: "http://127.0.0.1:1".to_owned(),
             token_file: Path::new("/t"),
+            files: None,
         };
         let table = [
             (

@@ -1,12 +1,14 @@
 //! The manifests of a run, and whether somebody has edited them.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use overlay_service::stderr::print_line;
 
+use super::config_maps::{self, Entries};
 use crate::api::{CertificateSource, OverlayNode};
 use crate::build::{self, names};
-use crate::manifest::{self, ManifestError, Stamp};
+use crate::manifest::{self, Loaded, ManifestError, Stamp};
 
 /// What runs without a file.
 const DEFAULT_MESH: &str = r#"
@@ -23,6 +25,21 @@ spec:
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
 pub(super) struct Invalid(Vec<ManifestError>);
+
+/// What the manifests of a run say.
+#[derive(Debug)]
+pub(super) struct Manifests {
+    pub(super) nodes: Vec<OverlayNode>,
+    /// Those that an OverlayNode names, by namespace and name.
+    config_maps: BTreeMap<(String, String), Entries>,
+}
+
+impl Manifests {
+    /// The entries of the ConfigMap `name` beside `node`.
+    pub(super) fn config_map(&self, node: &OverlayNode, name: &str) -> Option<&Entries> {
+        self.config_maps.get(&(names::namespace(node).to_owned(), name.to_owned()))
+    }
+}
 
 pub(super) struct Inputs {
     paths: Vec<PathBuf>,
@@ -44,17 +61,34 @@ impl Inputs {
     }
 
     /// Loads the manifests, and rejects what only a cluster can run. Prints warnings to standard error.
-    pub(super) fn load(&self) -> Result<Vec<OverlayNode>, Invalid> {
-        let manifests = match self.paths.as_slice() {
-            [] => manifest::parse(DEFAULT_MESH, "the default mesh"),
+    pub(super) fn load(&self) -> Result<Manifests, Invalid> {
+        let loaded = match self.paths.as_slice() {
+            [] => manifest::parse(DEFAULT_MESH, "the default mesh")
+                .map(|manifests| Loaded { manifests, ..Loaded::default() }),
             paths => manifest::load(paths),
         };
-        let nodes: Vec<_> = manifests.map_err(Invalid)?.into_iter().map(|manifest| manifest.node).collect();
+        let loaded = loaded.map_err(Invalid)?;
+        let nodes: Vec<_> = loaded.manifests.into_iter().map(|manifest| manifest.node).collect();
+        let mut errors: Vec<_> = nodes.iter().filter_map(needs_cluster).collect();
+        let mut config_maps = BTreeMap::new();
         for node in &nodes {
-            build::warnings(node).iter().for_each(|text| print_line(format_args!("warning: {}: {text}", label(node))));
+            let namespace = names::namespace(node);
+            let mut warnings = build::warnings(node);
+            for name in build::config_maps(node).iter().map(|source| &source.name) {
+                match config_maps::find(&loaded.config_maps, namespace, name) {
+                    Ok(Some(entries)) => drop(config_maps.insert((namespace.to_owned(), name.clone()), entries)),
+                    Ok(None) => warnings.push(format!(
+                        "the manifests have no ConfigMap {name} in namespace {namespace}, so the mesh keeps what it has: \
+                         add its file to the command"
+                    )),
+                    Err(error) => errors.push(error),
+                }
+            }
+            for warning in warnings {
+                print_line(format_args!("warning: {}: {warning}", label(node)));
+            }
         }
-        let errors: Vec<_> = nodes.iter().filter_map(needs_cluster).collect();
-        if errors.is_empty() { Ok(nodes) } else { Err(Invalid(errors)) }
+        if errors.is_empty() { Ok(Manifests { nodes, config_maps }) } else { Err(Invalid(errors)) }
     }
 }
 

@@ -8,6 +8,7 @@
 //! `inputs` loads the manifests, `setup` gives their programs ports and files, and `supervisor` runs these.
 
 mod args;
+mod config_maps;
 mod inputs;
 mod daemon_program;
 mod ports;
@@ -16,6 +17,8 @@ pub mod tether;
 mod program;
 mod runtime_dir;
 mod credentials;
+mod file_jobs;
+mod files;
 mod setup;
 mod token_root;
 mod log;
@@ -70,9 +73,9 @@ pub async fn run(args: Args) -> ExitCode {
 
 async fn try_run(args: Args) -> Result<ExitCode, LocalError> {
     let inputs = Inputs::new(args.inputs.clone());
-    let nodes = inputs.load().map_err(SetupError::from)?;
+    let manifests = inputs.load().map_err(SetupError::from)?;
     if args.dry_run {
-        return print_valid(&nodes).map(|()| ExitCode::SUCCESS).map_err(LocalError::Output);
+        return print_valid(&manifests.nodes).map(|()| ExitCode::SUCCESS).map_err(LocalError::Output);
     }
     let program = daemon_program::find()?;
     // From here on a signal stops the run in order.
@@ -84,9 +87,9 @@ async fn try_run(args: Args) -> Result<ExitCode, LocalError> {
         [] => StopCondition::Signal,
         words => StopCondition::Command(timeout, words.to_vec()),
     };
-    let mut setup = Setup::new(args, inputs, &nodes)?;
-    let programs = setup.apply(&nodes)?;
-    let code = Supervisor::run(&mut setup, programs, program, stop, &mut output, signals).await;
+    let mut setup = Setup::new(args, inputs, &manifests.nodes)?;
+    let work = setup.apply(&manifests)?;
+    let code = Supervisor::run(&mut setup, work, program, stop, &mut output, signals).await;
     setup.dir.remove().map_err(SetupError::from)?;
     output.report("stopped", Some(&Event::Stopped));
     Ok(ExitCode::from(code))

@@ -10,7 +10,7 @@ use overlay_core::config::PeersConfig;
 use overlay_core::identity::{SpiffeId, TenantId};
 
 use super::runtime_dir::daemon_dir;
-use crate::api::{OverlayNode, Permissions};
+use crate::api::{FileMount, OverlayNode, Permissions};
 use crate::build::{self, InvalidApplications, Layout, SOCKET_TOKEN, SidecarUser, names};
 use crate::trust::Client;
 
@@ -55,6 +55,7 @@ pub(super) struct Sidecar {
     pub(super) mesh: SpiffeId,
     pub(super) tenants: Vec<TenantId>,
     pub(super) permissions: Permissions,
+    pub(super) files: Vec<FileMount>,
     pub(super) directory: PathBuf,
     /// The token for applications.
     pub(super) token: PathBuf,
@@ -69,6 +70,16 @@ pub(super) struct Sidecar {
 impl Sidecar {
     pub(super) fn url(&self) -> String {
         format!("http://{}", self.listen)
+    }
+
+    /// The folder that stands for `/` in the `mountPath` of its application's files.
+    pub(super) fn files_root(&self) -> PathBuf {
+        self.directory.join("files")
+    }
+
+    /// That folder, if the application has files.
+    pub(super) fn files_if_any(&self) -> Option<PathBuf> {
+        (!self.files.is_empty()).then(|| self.files_root())
     }
 
     pub(super) fn listen_on(&mut self, address: SocketAddr) {
@@ -183,7 +194,8 @@ pub(super) fn sidecars(
             identity,
             mesh,
             tenants: node.spec.auth.tenants.clone(),
-            permissions: permissions.clone(),
+            permissions: permissions.into_owned(),
+            files: user.files().to_vec(),
             token: directory.join(SOCKET_TOKEN),
             shared_token: None,
             directory,

@@ -11,7 +11,8 @@ use rustix::process::{Resource, getrlimit};
 
 use super::args::Args;
 use super::credentials::{Credentials, CredentialsError};
-use super::inputs::{Inputs, Invalid};
+use super::file_jobs::{self, Job};
+use super::inputs::{Inputs, Invalid, Manifests};
 use super::plan::{self, PlanError, Sidecar};
 use super::ports::Ports;
 use super::program::Program;
@@ -44,6 +45,12 @@ pub(super) enum SetupError {
     TokenFile(PathBuf),
 }
 
+/// What runs for some manifests.
+pub(super) struct Work {
+    pub(super) programs: Vec<Program>,
+    pub(super) jobs: Vec<Job>,
+}
+
 pub(super) struct Setup {
     pub(super) inputs: Inputs,
     pub(super) dir: RuntimeDir,
@@ -70,8 +77,9 @@ impl Setup {
         Ok(Self { inputs, dir, credentials, chosen: None, args, root, ports: Ports::new() })
     }
 
-    /// Writes the files of `nodes`, and returns their programs. Those that run already keep their ports and keys.
-    pub(super) fn apply(&mut self, nodes: &[OverlayNode]) -> Result<Vec<Program>, SetupError> {
+    /// Writes the files of the programs, and returns what is to run. Programs that run already keep their ports and keys.
+    pub(super) fn apply(&mut self, manifests: &Manifests) -> Result<Work, SetupError> {
+        let nodes = &manifests.nodes;
         let Self { args, root, ports, .. } = self;
         let needed = plan::program_count(nodes) * FILES_PER_PROGRAM;
         if getrlimit(Resource::Nofile).current.is_some_and(|limit| limit < needed as u64) {
@@ -90,7 +98,9 @@ impl Setup {
         self.dir.lock(nodes)?;
         self.credentials.write(&mut self.dir, nodes, &daemons, &sidecars, SystemTime::now())?;
         self.chosen = chosen;
-        Ok(daemons.into_iter().map(Program::Daemon).chain(sidecars.into_iter().map(Program::Sidecar)).collect())
+        let jobs = file_jobs::plan(manifests, &daemons, &sidecars);
+        let programs = daemons.into_iter().map(Program::Daemon).chain(sidecars.into_iter().map(Program::Sidecar));
+        Ok(Work { programs: programs.collect(), jobs })
     }
 }
 

@@ -28,8 +28,12 @@ pub(super) fn next_steps(members: &[Member], daemon_program: &Path) -> Vec<Strin
     for Member { program, label, .. } in members {
         let Some(sidecar) = program.sidecar() else { continue };
         lines.push(format!("Or over HTTP, like an application with {label}:"));
-        let commands = table::application_commands(sidecar.listen, &sidecar.token);
+        let files = sidecar.files_if_any();
+        let commands = table::application_commands(sidecar.listen, &sidecar.token, files.as_deref());
         lines.extend(commands.iter().map(|command| format!("  {command}")));
+        if let (Some(application), Some(files)) = (&sidecar.application, files) {
+            lines.push(format!("{application} has its files in {}", files.display()));
+        }
     }
     lines.push("Ctrl-C stops everything.".to_owned());
     lines
@@ -46,7 +50,13 @@ fn ready_daemon(daemon: &Daemon) -> ReadyDaemon<'_> {
 }
 
 fn ready_sidecar(sidecar: &Sidecar) -> ReadySidecar<'_> {
-    ReadySidecar { namespace: &sidecar.namespace, name: &sidecar.name, url: sidecar.url(), token_file: &sidecar.token }
+    ReadySidecar {
+        namespace: &sidecar.namespace,
+        name: &sidecar.name,
+        url: sidecar.url(),
+        token_file: &sidecar.token,
+        files: sidecar.files_if_any(),
+    }
 }
 
 pub(super) fn rows(members: &[Member]) -> Vec<Row<'_>> {

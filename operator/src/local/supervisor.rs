@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use futures::future::OptionFuture;
+use overlay_files::Notice;
 use overlay_service::signals::Signals;
 use rustix::process::Signal;
 use tokio::signal::unix::SignalKind;
@@ -18,11 +19,12 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use super::child::{self, Exit, LogLine};
 use super::command::UserCommand;
 use super::events::Event;
+use super::file_jobs::JobNotice;
+use super::files::Files;
 use super::lifecycle::ProbeResult;
 use super::members::{Member, Members};
 use super::output::{self, Output, OutputFormat};
-use super::program::Program;
-use super::setup::{Setup, SetupError};
+use super::setup::{Setup, SetupError, Work};
 use super::{probe, summary, table};
 
 /// Log lines that wait to be printed. Further ones are dropped.
@@ -60,6 +62,7 @@ impl StopSignals {
 pub(super) struct Supervisor<'a, O, E> {
     setup: &'a mut Setup,
     members: Members,
+    files: Files,
     /// The path of `overlay-daemon`.
     program: PathBuf,
     stop_condition: StopCondition,
@@ -80,10 +83,10 @@ pub(super) struct Supervisor<'a, O, E> {
 }
 
 impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
-    /// Runs `programs` until all have stopped, and returns the exit code. The reason for a failure has been reported.
+    /// Runs `work` until all its programs have stopped, and returns the exit code. The reason for a failure has been reported.
     pub(super) async fn run(
         setup: &'a mut Setup,
-        programs: Vec<Program>,
+        work: Work,
         program: PathBuf,
         stop_condition: StopCondition,
         output: &'a mut Output<O, E>,
@@ -91,9 +94,11 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
     ) -> u8 {
         let (lines, mut received_lines) = mpsc::channel(MAX_QUEUED_LINES);
         let (results, mut received_results) = mpsc::channel(MAX_QUEUED_RESULTS);
+        let (notices, mut received_notices) = mpsc::channel(MAX_QUEUED_LINES);
         let mut this = Self {
             setup,
             members: Members::default(),
+            files: Files::new(notices),
             program,
             stop_condition,
             command: None,
@@ -109,7 +114,7 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
             probes: JoinSet::new(),
             calm: watch::Sender::new(false),
         };
-        this.handle_programs(programs);
+        this.handle_work(work);
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while this.advance() {
@@ -122,6 +127,7 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
                 Some(_) = this.probes.join_next() => {}
                 Some((id, result)) = received_results.recv() => this.handle_probe(id, result),
                 Some(line) = received_lines.recv() => this.print_log(&line),
+                Some(notice) = received_notices.recv() => this.print_notice(notice),
                 Some(code) = OptionFuture::from(this.command.as_mut().map(UserCommand::wait)) => {
                     (this.command, this.exit_code) = (None, code);
                     this.stop("stopping");
@@ -153,7 +159,10 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
         }
         self.start_due();
         let is_settled = self.members.are_settled();
-        if is_settled && (!self.was_ready || self.is_edited) {
+        if is_settled {
+            self.files.start_due();
+        }
+        if is_settled && (!self.was_ready || self.is_edited) && self.files.awaited().is_none() {
             self.handle_settled();
         }
         self.draw_table();
@@ -200,17 +209,18 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
             return;
         }
         self.output.clear_table();
-        match self.setup.inputs.load().map_err(SetupError::from).and_then(|nodes| self.setup.apply(&nodes)) {
-            Ok(programs) => {
+        match self.setup.inputs.load().map_err(SetupError::from).and_then(|manifests| self.setup.apply(&manifests)) {
+            Ok(work) => {
                 self.output.report("applying the edited manifests", None);
                 self.is_edited = true;
-                self.handle_programs(programs);
+                self.handle_work(work);
             }
             Err(error) => self.output.warn(&format!("the edit is not applied: {error}")),
         }
     }
 
-    fn handle_programs(&mut self, programs: Vec<Program>) {
+    fn handle_work(&mut self, Work { programs, jobs }: Work) {
+        self.files.handle_jobs(jobs);
         let new = self.members.handle_programs(programs);
         let count = self.members.all.len();
         for member in self.members.all.iter().filter(|member| new.contains(&member.id)) {
@@ -246,6 +256,14 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
     fn print_log(&mut self, line: &LogLine) {
         if let Some(member) = self.members.get(line.daemon) {
             self.output.print_log(&member.label, &line.text);
+        }
+    }
+
+    fn print_notice(&mut self, JobNotice { job, notice }: JobNotice) {
+        match notice {
+            Notice::Info(text) => self.output.report(&format!("{job}: {text}"), None),
+            Notice::Warning(text) => self.output.warn(&format!("warning: {job}: {text}")),
+            Notice::Doubt(_) | Notice::Progress { .. } => {}
         }
     }
 
@@ -307,7 +325,8 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
     fn handle_timeout(&mut self) {
         if let Some(timeout) = self.ready_timeout().filter(|timeout| self.now() >= *timeout) {
             let reason = |member: &Member| Some(format!("  {}: {}", member.label, member.lifecycle.why_not_ready()?));
-            let reasons: Vec<_> = self.members.all.iter().filter_map(reason).collect();
+            let mut reasons: Vec<_> = self.members.all.iter().filter_map(reason).collect();
+            reasons.extend(self.files.awaited().map(|awaited| format!("  {awaited}")));
             self.fail(&format!("not ready within {} s:\n{}", timeout.as_secs(), reasons.join("\n")));
         }
     }
@@ -333,6 +352,7 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
     fn stop(&mut self, text: &str) {
         if !std::mem::replace(&mut self.stopping, true) {
             self.output.report(text, None);
+            self.files.stop();
             self.members.stop();
         }
     }

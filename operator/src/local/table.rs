@@ -81,11 +81,12 @@ pub(super) fn example_commands(program: &Path, subscribe_at: &Path, publish_at: 
 }
 
 /// Returns commands for an application on this machine: its environment, subscribe, and publish.
-pub(super) fn application_commands(listen: SocketAddr, token: &Path) -> [String; 3] {
+pub(super) fn application_commands(listen: SocketAddr, token: &Path, files: Option<&Path>) -> [String; 3] {
     // With http_proxy set, curl would send the token there.
     let curl = "curl --noproxy '*' -H \"Authorization: Bearer $(cat $OVERLAY_TOKEN_FILE)\"";
+    let files = files.map(|files| format!(" OVERLAY_FILES={}", shell_quote(files))).unwrap_or_default();
     [
-        format!("export OVERLAY_URL=http://{listen} OVERLAY_TOKEN_FILE={}", shell_quote(token)),
+        format!("export OVERLAY_URL=http://{listen} OVERLAY_TOKEN_FILE={}{files}", shell_quote(token)),
         format!("{curl} -N \"$OVERLAY_URL/messages?topic=news\""),
         format!("{curl} -d hello $OVERLAY_URL/topics/news"),
     ]

@@ -46,6 +46,7 @@ pub(super) struct Reader {
     parser: Parser,
     warnings: Vec<ManifestError>,
     passed_over: Vec<ManifestError>,
+    config_maps: Vec<Object>,
 }
 
 impl Reader {
@@ -54,9 +55,13 @@ impl Reader {
         let mut manifests = Vec::new();
         let mut errors = Vec::new();
         let mut passed_over = Vec::new();
+        let mut config_maps = Vec::new();
         self.for_each_document(bytes, source, |number, document| match document {
             Ok(root) => {
                 for item in items(&root) {
+                    if is_config_map(item) {
+                        config_maps.push(object(item, source));
+                    }
                     match validate(item, source, number) {
                         Ok(manifest) => manifests.push(manifest),
                         Err(more) if is_foreign(item) => passed_over = more,
@@ -66,6 +71,7 @@ impl Reader {
             }
             Err(error) => errors.push(error),
         });
+        self.config_maps.extend(config_maps);
         if !passed_over.is_empty() {
             self.passed_over = passed_over;
         } else if manifests.is_empty() && errors.is_empty() {
@@ -77,16 +83,19 @@ impl Reader {
 
     /// Each document of a file as an object of any kind.
     pub(super) fn objects(&mut self, bytes: &[u8], source: &str) -> Vec<Result<Object, ManifestError>> {
-        let object =
-            |root: Child| Object { location: format!("{source}, line {}", root.line), value: root.node.to_value() };
         let mut objects = Vec::new();
-        self.for_each_document(bytes, source, |_, document| objects.push(document.map(object)));
+        self.for_each_document(bytes, source, |_, document| objects.push(document.map(|root| object(&root, source))));
         objects
     }
 
     /// Why the last object of another API group is no OverlayNode.
     pub(super) fn take_passed_over(&mut self) -> Vec<ManifestError> {
         std::mem::take(&mut self.passed_over)
+    }
+
+    /// The ConfigMaps among the objects that were passed over.
+    pub(super) fn take_config_maps(&mut self) -> Vec<Object> {
+        std::mem::take(&mut self.config_maps)
     }
 
     pub(super) fn warnings(&self) -> &[ManifestError] {
@@ -123,13 +132,26 @@ fn items(root: &Child) -> &[Child] {
     }
 }
 
-/// Whether it is an object such as a Deployment. One with only our group or only our kind is a mistake.
-fn is_foreign(root: &Child) -> bool {
+fn object(root: &Child, source: &str) -> Object {
+    Object { location: format!("{source}, line {}", root.line), value: root.node.to_value() }
+}
+
+/// The `apiVersion` and `kind` of an object.
+fn type_of(root: &Child) -> Option<(&str, &str)> {
     let text = |key| match root.node.field(key)?.node.content() {
-        Content::Leaf(Value::String(text)) => Some(text),
+        Content::Leaf(Value::String(text)) => Some(text.as_str()),
         _ => None,
     };
-    text("apiVersion").zip(text("kind")).is_some_and(|(version, kind)| !version.starts_with(GROUP) && kind != KIND)
+    text("apiVersion").zip(text("kind"))
+}
+
+/// Whether it is an object such as a Deployment. One with only our group or only our kind is a mistake.
+fn is_foreign(root: &Child) -> bool {
+    type_of(root).is_some_and(|(version, kind)| !version.starts_with(GROUP) && kind != KIND)
+}
+
+fn is_config_map(root: &Child) -> bool {
+    type_of(root) == Some(("v1", "ConfigMap"))
 }
 
 /// Errors are in the order of their lines.

@@ -28,6 +28,15 @@ struct Source {
     bytes: Vec<u8>,
 }
 
+/// What some manifest files contain.
+#[derive(Debug, Default)]
+pub struct Loaded {
+    /// The OverlayNodes.
+    pub manifests: Vec<Manifest>,
+    /// The ConfigMaps, which are not validated.
+    pub config_maps: Vec<Object>,
+}
+
 /// Reads and validates the manifests in `inputs`: files, directories, or `-` for standard input.
 ///
 /// Of a directory it reads the `.yaml`, `.yml` and `.json` files, in the order of their names, but no
@@ -35,7 +44,7 @@ struct Source {
 ///
 /// # Errors
 /// Returns all errors of all manifests. If a file cannot be read, returns the errors of reading only.
-pub fn load(inputs: &[PathBuf]) -> Result<Vec<Manifest>, Vec<ManifestError>> {
+pub fn load(inputs: &[PathBuf]) -> Result<Loaded, Vec<ManifestError>> {
     let sources = read_all(inputs, io::stdin().lock())?;
     let mut manifests = Vec::new();
     let mut errors = Vec::new();
@@ -58,7 +67,7 @@ pub fn load(inputs: &[PathBuf]) -> Result<Vec<Manifest>, Vec<ManifestError>> {
     if manifests.is_empty() && errors.is_empty() {
         errors.extend(reader.take_passed_over());
     }
-    if errors.is_empty() { Ok(manifests) } else { Err(errors) }
+    if errors.is_empty() { Ok(Loaded { manifests, config_maps: reader.take_config_maps() }) } else { Err(errors) }
 }
 
 /// What changes whenever a manifest file does.

@@ -19,7 +19,7 @@ mod write;
 
 pub use document::{Manifest, Object, parse};
 pub use error::ManifestError;
-pub use files::{Stamp, load, load_objects, stamp};
+pub use files::{Loaded, Stamp, load, load_objects, stamp};
 pub use write::to_yaml;
 
 #[cfg(test)]

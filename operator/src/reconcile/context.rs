@@ -6,6 +6,7 @@ use super::apply::Writer;
 use super::capabilities::CapabilityCache;
 use super::dereference::Reader;
 use super::diagnose::Diagnoses;
+use super::files::Links;
 use super::rolling::rollout::RolloutChecks;
 use super::server::metrics::Metrics;
 use super::trust::installation::Installation;
@@ -38,6 +39,8 @@ pub(super) struct Context {
     pub rollouts: RolloutChecks,
     /// What daemons say about their values.
     pub values: ValuePolls,
+    /// The operator's sessions with the meshes that have ConfigMaps or files.
+    pub links: Arc<Links>,
     /// The operator's metrics.
     pub metrics: Arc<Metrics>,
 }

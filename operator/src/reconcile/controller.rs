@@ -20,6 +20,7 @@ use super::context::Context;
 use super::dereference::Reader;
 use super::diagnose::Diagnoses;
 use super::events::Events;
+use super::files::Links;
 use super::problem::describe;
 use super::rolling::rollout::RolloutChecks;
 use super::scope::{self, Scope};
@@ -72,6 +73,8 @@ pub(super) async fn run(
         installation: installation.clone(),
         metrics: metrics.clone(),
     };
+    let (census_changed, census_changes) = mpsc::channel(0);
+    let links = Arc::new(Links::new(client.clone(), args.trust_domain.clone(), census_changed));
     let context = Context {
         namespace,
         trust_domain: args.trust_domain,
@@ -85,19 +88,26 @@ pub(super) async fn run(
         diagnoses: Diagnoses::default(),
         rollouts: RolloutChecks::new(),
         values: ValuePolls::default(),
+        links,
         metrics,
     };
-    futures::join!(reconcile_all(watches, context, stop.clone()), signer.run(stop));
+    futures::join!(reconcile_all(watches, census_changes, context, stop.clone()), signer.run(stop));
 }
 
-async fn reconcile_all(watches: Watches, context: Context, stop: CancellationToken) {
+async fn reconcile_all(
+    watches: Watches,
+    census_changes: mpsc::Receiver<ObjectRef<OverlayNode>>,
+    context: Context,
+    stop: CancellationToken,
+) {
     let nodes = context.reader.caches.nodes.clone();
     let stopped_early = stopped_before_sync(nodes.clone(), stop.clone());
     let installation = context.installation.clone();
+    let links = context.links.clone();
     let (keys_changed, key_changes) = mpsc::channel(0);
     let metrics = context.metrics.clone();
     let reconciler = Arc::new(Reconciler { context, retries: Backoff::new(LONGEST_RETRY) });
-    let controller = Controller::for_stream(watches.nodes, nodes)
+    let controller = Controller::for_stream(watches.nodes, nodes.clone())
         .with_config(controller::Config::default().concurrency(CONCURRENCY).debounce(DEBOUNCE))
         .watches_stream(watches.stateful_sets, overlay_nodes_of)
         .watches_stream(watches.config_maps, overlay_nodes_of)
@@ -110,6 +120,7 @@ async fn reconcile_all(watches: Watches, context: Context, stop: CancellationTok
             Some(((), listed))
         }))
         .reconcile_all_on(key_changes)
+        .reconcile_on(census_changes)
         .graceful_shutdown_on(stop.cancelled_owned())
         .run(reconcile, handle_error, reconciler)
         .for_each(|result| async move {
@@ -125,6 +136,7 @@ async fn reconcile_all(watches: Watches, context: Context, stop: CancellationTok
         () = controller => {}
         () = stopped_early => {}
         never = installation.follow(keys_changed, &metrics) => match never {},
+        never = links.sweep(&nodes) => match never {},
     }
 }
 

@@ -18,6 +18,7 @@ mod capabilities;
 mod validate;
 mod rolling;
 mod values;
+mod files;
 mod diff;
 mod foreign_fields;
 mod apply;

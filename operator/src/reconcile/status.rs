@@ -8,11 +8,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
 use super::dereference::PodCounts;
+use super::files::Census;
 use super::problem::{Problem, Reason, truncate};
 use super::rolling::rollout::Rollout;
 use super::trust::distributed::Distributed;
 use super::values::ValueState;
-use crate::api::{Effective, OverlayNodeStatus, SidecarStatus, TlsSource, TlsStatus, Upgrade, UpgradePhase, Versions};
+use crate::api::{
+    ConfigMapState, Effective, FileState, OverlayNodeStatus, SidecarStatus, TlsSource, TlsStatus, Upgrade,
+    UpgradePhase, Versions,
+};
 use crate::values::{self, Trouble};
 
 /// Longest message of a condition, in bytes. Errors of the API server can be much longer.
@@ -82,6 +86,8 @@ pub(super) struct Facts<'a> {
     pub rollout: Option<Rollout>,
     /// None if no daemon can tell, so that the status goes on saying the same about values.
     pub values: Option<ValueState>,
+    /// Which ConfigMaps the mesh has, and which pods have their files.
+    pub census: Census,
     /// The current time.
     pub now: Timestamp,
 }
@@ -102,6 +108,8 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     if let Some(values) = &facts.values {
         status.values = Some(values.status.clone());
     }
+    status.config_maps.clone_from(&facts.census.config_maps);
+    status.files.clone_from(&facts.census.files);
     status.observed_generation = facts.generation;
     status.oldest_daemon = facts.rollout.as_ref().and_then(|rollout| rollout.oldest).or(status.oldest_daemon);
     status.warnings.clone_from(&facts.warnings);
@@ -210,7 +218,10 @@ fn ready(facts: &Facts<'_>) -> Assessment {
         match pending_rollout(facts) {
             _ if facts.replicas == 0 => Assessment::yes(Reason::ScaledToZero, "spec.replicas is 0"),
             Some((reason, message)) => Assessment::no(reason, message),
-            None => Assessment::yes(Reason::AllReady, ready_count(facts) + &values_note(facts) + &upgrade_note(facts)),
+            None => {
+                let parts = [ready_count(facts), values_note(facts), files_note(facts), upgrade_note(facts)];
+                Assessment::yes(Reason::AllReady, parts.concat())
+            }
         }
     } else if has_lost_daemons(facts) {
         let (reason, message) = with_cause(facts, Reason::DaemonsNotReady, ready_count(facts));
@@ -303,6 +314,16 @@ fn values_ready(facts: &Facts<'_>) -> Option<Condition> {
 fn values_note(facts: &Facts<'_>) -> String {
     let failed = values_ready(facts).filter(|condition| condition.status != "True");
     failed.map(|failed| format!(", but {} is false ({})", failed.type_, failed.reason)).unwrap_or_default()
+}
+
+fn files_note(Facts { census, .. }: &Facts<'_>) -> String {
+    let failed = census.config_maps.iter().find(|config_map| config_map.state == ConfigMapState::Failed);
+    let refused = census.files.iter().find(|file| file.state == FileState::Refused);
+    match (failed, refused) {
+        (Some(config_map), _) => format!("; ConfigMap {} is not written", config_map.name),
+        (None, Some(file)) => format!("; pods refuse {}", file.key),
+        (None, None) => String::new(),
+    }
 }
 
 /// Whether exactly the desired pods exist, up to date and ready.

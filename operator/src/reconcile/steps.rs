@@ -16,6 +16,7 @@ use super::context::Context;
 use super::dereference::{Existing, PodCounts};
 use super::diff::{DesiredObject, is_subset};
 use super::events::Notice;
+use super::files::{Census, Plan};
 use super::kind::ObjectKind;
 use super::problem::{Problem, Reason, describe};
 use super::rolling::rollout::TargetConfig;
@@ -30,7 +31,7 @@ use super::trust::renewal::{credentials_for, renew};
 use super::trust::tls_source::{self, CertificateMode, uses_pod_identities};
 use super::validate::validate;
 use super::values::{self, Answers};
-use crate::api::{OverlayNode, SidecarStatus, TlsSource, TlsStatus, Upgrade};
+use crate::api::{ConfigMapStatus, OverlayNode, SidecarStatus, TlsSource, TlsStatus, Upgrade};
 use crate::build::{self, BuildError, Inputs, Layout, Objects, labels, names};
 
 /// The result of a reconciliation.
@@ -107,12 +108,15 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
     .into_iter()
     .flatten()
     .min();
+    let applied = progress.built.as_ref().filter(|_| problem.is_none());
+    let census = update_link(context, node, applied, progress.pods).await;
     let now = Timestamp::now();
     if let Some(upgrade) = &mut progress.upgrade {
         upgrade.held_since = upgrade::held_since(node, &progress.gate, progress.pods, whole_seconds(now));
     }
     let facts = Facts {
         values: None,
+        census,
         previous: node.status.as_ref(),
         generation: node.metadata.generation,
         replicas,
@@ -203,6 +207,25 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     progress.distributed = Some(distribute(context, node, &keys, subject, true).await?);
     progress.built = Some(Built { sidecar: sidecar(context, &inputs, &valid.identity, progress.pods)?, ..built });
     Ok(())
+}
+
+/// Keeps the link for ConfigMaps and files running. While the spec is paused or can't be applied, the link goes on with what
+/// was applied last.
+async fn update_link(context: &Context, node: &OverlayNode, applied: Option<&Built>, daemons: PodCounts) -> Census {
+    let plan = match (applied, &node.status) {
+        (Some(built), _) => Plan::new(node, build::config_maps(node), built.sidecar.as_ref()),
+        (None, Some(status)) => {
+            let config_maps: Vec<_> = status.config_maps.iter().map(ConfigMapStatus::source).collect();
+            Plan::new(node, &config_maps, status.sidecar.as_ref())
+        }
+        (None, None) => None,
+    };
+    let Some(plan) = plan else {
+        context.links.remove(node);
+        return Census::default();
+    };
+    let keys = context.installation.keys().await.ok();
+    context.links.update(node, &plan, daemons, keys.as_deref())
 }
 
 /// Notes what the status says about a mesh whose objects stay as they are.
@@ -365,8 +388,8 @@ fn build_problem(error: &BuildError) -> Problem {
     Problem { reason, message: error.to_string() }
 }
 
-/// Writes the status if it differs from the stored one, and publishes events for new warnings, for new troubles of values,
-/// and if the condition `Ready` has changed.
+/// Writes the status if it differs from the stored one, and publishes events for new warnings, for new troubles of values
+/// and files, and if the condition `Ready` has changed.
 async fn update_status(
     context: &Context,
     node: &OverlayNode,
@@ -403,6 +426,11 @@ async fn update_status(
     for trouble in new_troubles(&facts) {
         let note = &trouble.to_string();
         let notice = Notice { type_: EventType::Warning, action: "Reconcile", reason: trouble.reason(), note };
+        context.writer.events.publish(&node.object_ref(&()), notice).await;
+    }
+    for failure in facts.census.new_failures(&Census::of(facts.previous)) {
+        let notice =
+            Notice { type_: EventType::Warning, action: "Reconcile", reason: failure.reason, note: &failure.note };
         context.writer.events.publish(&node.object_ref(&()), notice).await;
     }
     if let Some((reason, message)) = transition(&facts) {

@@ -129,7 +129,7 @@ async fn overlay_node_token_root(args: &CreateArgs, file: &Path) -> Result<(Toke
 
 /// Loads the OverlayNode from the manifest.
 fn load(args: &CreateArgs, file: &Path) -> Result<OverlayNode, TokenError> {
-    let manifests = manifest::load(&[file.to_owned()]).map_err(|errors| {
+    let manifest::Loaded { manifests, .. } = manifest::load(&[file.to_owned()]).map_err(|errors| {
         TokenError::Manifest(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
     })?;
     choose(manifests, args.name.as_deref())

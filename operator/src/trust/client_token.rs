@@ -1,5 +1,6 @@
 //! The token of a client in another pod.
 
+use std::borrow::Cow;
 use std::time::SystemTime;
 
 use overlay_core::frame::MAX_TOKEN_BYTES;
@@ -17,7 +18,7 @@ pub struct Client<'a> {
     /// The identity in its certificate. Only the client can use the token.
     pub id: SpiffeId,
     /// What it may do.
-    pub permissions: &'a Permissions,
+    pub permissions: Cow<'a, Permissions>,
 }
 
 /// The token of a client. No `Debug`: whoever has it and the client's key can use it.

@@ -2,6 +2,7 @@
 
 use overlay_core::values::MAX_CONTENT_BYTES;
 
+use crate::api::{ConfigMapState, OverlayNode};
 use crate::daemon_metrics::DaemonMetrics;
 
 /// The room that the largest value takes which is not an object, with its key and content type.
@@ -58,6 +59,15 @@ impl ValueReport {
     /// Whether it has values that no source brings back. Any value of a daemon of version 0.3 may be one.
     pub(crate) fn has_values_without_source(&self) -> bool {
         self.without_source.unwrap_or(self.values) > 0
+    }
+
+    /// The same report, in which the keys that the operator writes from ConfigMaps have a source. Daemons know only of the
+    /// sources of prefixes.
+    pub(crate) fn with_config_maps_of(self, node: &OverlayNode) -> Self {
+        let config_maps = node.status.iter().flat_map(|status| &status.config_maps);
+        let written = config_maps.filter(|it| it.state == ConfigMapState::Written && it.target.prefix().is_none());
+        let restored = written.count() as u64;
+        Self { without_source: self.without_source.map(|count| count.saturating_sub(restored)), ..self }
     }
 
     /// Keys with a value or a tombstone.

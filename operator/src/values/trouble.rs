@@ -34,7 +34,7 @@ pub(crate) fn troubles(
     lost_at: Option<Timestamp>,
     now: Timestamp,
 ) -> Vec<Trouble> {
-    let sources = node.spec.values.as_ref().map_or(0, |values| values.sources.len()) as u64;
+    let sources = node.spec.values.as_ref().map_or(0, |values| values.all_sources().len()) as u64;
     let loaded = || reports.iter().filter(|report| report.has_loaded());
     let recent_loss = lost_at.filter(|at| now.duration_since(*at) < LOSS_REPORTED_FOR);
     let found = [
@@ -64,7 +64,9 @@ impl Trouble {
         match self {
             Self::Full => "the room for values is full, so writes are refused".to_owned(),
             Self::WrongClock => "a daemon refuses values, because its clock is far from its peers' clocks".to_owned(),
-            Self::SourceUnknown => "a prefix of spec.values.sources is unknown, so its readers get 503".to_owned(),
+            Self::SourceUnknown => {
+                "a prefix of spec.values.sources or configMaps is unknown, so its readers get 503".to_owned()
+            }
             Self::ContentLost => "the content of a large value is lost, so its readers get 503".to_owned(),
             Self::Lost(at) => format!("values that were written before {at} may be lost"),
         }

@@ -24,7 +24,7 @@ pub mod status;
 
 pub use content::{FOLDER_TYPE, short_name};
 pub use log::{Log, Notice};
-pub use report::{DEFAULT_REPORT_TTL, report_keys, report_right};
+pub use report::{DEFAULT_REPORT_TTL, follower_name, report_keys, report_right};
 
 #[cfg(test)]
 mod tests {

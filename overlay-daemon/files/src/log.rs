@@ -10,6 +10,8 @@ pub enum Notice {
     Info(String),
     /// Something has failed, and the work goes on.
     Warning(String),
+    /// Why the mesh may lack what a source has written, or None if there is no reason to think so. A warning says it too.
+    Doubt(Option<String>),
     /// An upload has advanced.
     Progress {
         /// The bytes that the mesh has.
@@ -35,6 +37,10 @@ impl Log {
 
     pub(crate) fn warn(&self, text: String) {
         self.0(Notice::Warning(text));
+    }
+
+    pub(crate) fn doubt(&self, reason: Option<String>) {
+        self.0(Notice::Doubt(reason));
     }
 
     pub(crate) fn progress(&self, done: u64, total: u64) {

@@ -17,6 +17,8 @@ pub const DEFAULT_REPORT_TTL: Duration = Duration::from_secs(60);
 pub(crate) const FORMAT: u32 = 1;
 /// The application of a follower whose token names none.
 const DEFAULT_APPLICATION: &str = "default";
+/// The longest name of a follower in a report. That of a host is never longer.
+const MAX_NAME_BYTES: usize = 63;
 /// Even with the longest key, and with every character escaped, a report then stays within the daemon's 2 KiB.
 const MAX_REASON_BYTES: usize = 400;
 /// So much of a long reason's beginning is kept. The rest is its end, where programs sum up.
@@ -101,6 +103,17 @@ pub fn report_keys() -> String {
 #[must_use]
 pub fn report_right(application: &str) -> String {
     format!("{REPORT_PREFIX}{application}/*")
+}
+
+/// The name under which a follower reports. A pod's name may be too long for a key, so a long one ends with its hash.
+#[must_use]
+pub fn follower_name(name: &str) -> String {
+    if name.len() <= MAX_NAME_BYTES {
+        return name.to_owned();
+    }
+    let hash = short_name(ObjectName::of(name.as_bytes()));
+    let head = (0..MAX_NAME_BYTES - hash.len()).rev().find_map(|end| name.get(..end)).unwrap_or_default();
+    format!("{head}-{hash}")
 }
 
 /// The application for which a token may report. Only the daemon verifies the token.

@@ -11,7 +11,7 @@ use overlay_tests::local_mesh::{Mesh, is_alive, one_mesh, runtime_folder};
 use overlay_tests::{http, objects, programs, wait};
 use rustix::process::{Pid, Signal, kill_process};
 
-fn local(folder: &Path, arguments: &[&str]) -> Result<Command> {
+pub(super) fn local(folder: &Path, arguments: &[&str]) -> Result<Command> {
     let mut command = Command::new(programs::built("overlay-operator")?);
     command.arg("local").args(arguments).current_dir(folder).env("XDG_RUNTIME_DIR", folder).stdin(Stdio::null());
     command.env("CLIENT", programs::built("overlay-daemon")?).env_remove("OVERLAY_SOCKET");

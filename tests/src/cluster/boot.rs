@@ -115,13 +115,15 @@ fn write_configuration(cluster: &Path, cgroup: &str, node: Node) -> Result<()> {
     let folder = node.folder(cluster);
     // In a container the folder is on an overlay file system, which cannot hold another one.
     let snapshotter = if rustix::fs::statfs(&folder)?.f_type == OVERLAYFS { "native" } else { "overlayfs" };
+    let sync_period = std::env::var("OVERLAY_KUBELET_SYNC").unwrap_or_else(|_| "10s".to_owned());
     fs::create_dir_all(folder.join("cni"))?;
     for (file, text) in [
         ("containerd.toml", include_str!("containerd.toml")),
         ("kubelet.yaml", include_str!("kubelet.yaml")),
         ("cni/network.conflist", include_str!("network.conflist")),
     ] {
-        let text = text.replace("CGROUP", cgroup).replace("SNAPSHOTTER", snapshotter);
+        let text =
+            text.replace("CGROUP", cgroup).replace("SNAPSHOTTER", snapshotter).replace("SYNC_PERIOD", &sync_period);
         let text = text.replace("POD_RANGE", &node.pod_range()).replace("CLUSTER", &cluster.to_string_lossy());
         let text = text.replace("FOLDER", &folder.to_string_lossy());
         fs::write(folder.join(file), text).with_context(|| format!("writing {file}"))?;

@@ -17,7 +17,7 @@ failCgroupV1: false
 failSwapOn: false
 oomScoreAdj: 0
 # Pods that are deleted and images that are not there are seen at once.
-syncFrequency: 10s
+syncFrequency: SYNC_PERIOD
 serializeImagePulls: false
 imageGCHighThresholdPercent: 100
 evictionHard: { nodefs.available: "0%", imagefs.available: "0%", memory.available: "50Mi" }

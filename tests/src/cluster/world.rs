@@ -1,7 +1,7 @@
 //! The cluster that the cases share, and helpers to inspect it and its pods.
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
@@ -161,6 +161,25 @@ impl World {
         self.until("the pod to be admitted", || {
             let created = self.admin().apply(namespace, &pod.to_string());
             Ok(created.map_or_else(|error| Poll::Pending(error.to_string()), |_| Poll::Ready(())))
+        })
+    }
+
+    /// Runs `overlay-operator` as a cluster administrator, with arguments separated by spaces.
+    pub fn operator(&self, words: &str) -> Result<Output> {
+        let mut command = self.cluster.in_network(&programs::built("overlay-operator")?);
+        Ok(command.args(words.split_whitespace()).env("KUBECONFIG", self.admin().kubeconfig()).output()?)
+    }
+
+    /// Scales the operator, and waits until it has exactly so many pods, which are ready.
+    pub fn scale_operator(&self, replicas: usize) -> Result<()> {
+        self.kubectl(&format!("scale deployment overlay-operator -n {SYSTEM} --replicas={replicas}"))?;
+        self.until("the operator to be scaled", || {
+            let deployment = self.admin().must_get(SYSTEM, "deployment", "overlay-operator")?;
+            let ready = deployment["status"]["readyReplicas"].as_u64().unwrap_or(0);
+            let pods =
+                self.kubectl(&format!("get pods -n {SYSTEM} -l app.kubernetes.io/component=operator -o name"))?;
+            let is_scaled = ready == replicas as u64 && pods.lines().count() == replicas;
+            Ok(if is_scaled { Poll::Ready(()) } else { Poll::Pending(format!("{ready} are ready of {pods}")) })
         })
     }
 

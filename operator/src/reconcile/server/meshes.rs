@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use prometheus::{IntGaugeVec, Opts, Registry};
 
-use crate::api::{OverlayNode, OverlayNodeStatus, UpgradePhase};
+use crate::api::{ConfigMapState, OverlayNode, OverlayNodeStatus, UpgradePhase};
 use crate::build::names;
 
 /// The end of a metric's name, its help, and its value. A mesh without a value has no series.
 type Gauge = (&'static str, &'static str, fn(&OverlayNodeStatus) -> Option<i64>);
 
-const GAUGES: [Gauge; 11] = [
+const GAUGES: [Gauge; 15] = [
     ("ready", "1 if the condition Ready of an OverlayNode is true, else 0.", |status| Some(status.is("Ready").into())),
     ("trust_ready", "1 if the condition TrustReady of an OverlayNode is true, else 0.", |status| {
         Some(status.is("TrustReady").into())
@@ -32,6 +32,24 @@ const GAUGES: [Gauge; 11] = [
     ("values_lost_timestamp_seconds", "When it last lost values without a source; 0 if it never has.", |status| {
         let lost_at = status.values.as_ref().and_then(|values| values.lost_at.as_ref());
         Some(lost_at.map_or(0, |time| time.0.as_second()))
+    }),
+    (
+        "config_maps_unwritten",
+        "Entries of spec.values.configMaps that the operator can't write to the mesh.",
+        |status| {
+            let unwritten = status.config_maps.iter().filter(|config_map| config_map.state != ConfigMapState::Written);
+            // A mesh that is scaled to zero is not meant to have anything.
+            if status.replicas == 0 { Some(0) } else { i64::try_from(unwritten.count()).ok() }
+        },
+    ),
+    ("files_expected", "Running pods that should have a key as files, summed over the keys.", |status| {
+        Some(status.files.iter().map(|file| i64::from(file.pods)).sum())
+    }),
+    ("files_applied", "Those of them that have applied the key's present content.", |status| {
+        Some(status.files.iter().map(|file| i64::from(file.applied)).sum())
+    }),
+    ("files_refused", "Those of them that have refused it.", |status| {
+        Some(status.files.iter().map(|file| i64::from(file.refused)).sum())
     }),
 ];
 

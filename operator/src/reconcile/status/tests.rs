@@ -46,6 +46,7 @@ fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) ->
         waiting: None,
         rollout: None,
         values: None,
+        census: Census::default(),
         now: at(seconds),
     }
 }

@@ -31,6 +31,11 @@ pub(in crate::reconcile) struct Answers {
 }
 
 impl Answers {
+    /// The status of the ConfigMaps may be later than the poll.
+    fn with_config_maps_of(self, node: &OverlayNode) -> Self {
+        Self { reports: self.reports.iter().map(|report| report.with_config_maps_of(node)).collect(), ..self }
+    }
+
     /// Whether a daemon has said that it has values which no source brings back.
     pub(in crate::reconcile) fn has_values_without_source(&self) -> bool {
         self.reports.iter().any(ValueReport::has_values_without_source)
@@ -79,7 +84,7 @@ impl ValuePolls {
             is_none_ready: pods.ready == 0,
         };
         if let Some(answers) = self.recent(&key, &occasion) {
-            return Ok(answers);
+            return Ok(answers.with_config_maps_of(node));
         }
         let interval = INTERVAL * pods.existing.unsigned_abs().div_ceil(PODS_PER_INTERVAL);
         let answers = poll(reader, node, interval).await?;
@@ -88,7 +93,7 @@ impl ValuePolls {
             polls.retain(|node, _| reader.caches.nodes.get(node).is_some());
         }
         polls.insert(key, LastPoll { occasion, due: Instant::now() + interval, answers: answers.clone() });
-        Ok(answers)
+        Ok(answers.with_config_maps_of(node))
     }
 
     fn recent(&self, key: &ObjectRef<OverlayNode>, occasion: &Occasion) -> Option<Answers> {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use overlay_client::ObjectName;
 use tokio::time::{Instant, sleep};
 
 use super::error::SyncError;
@@ -20,12 +21,19 @@ const MAX_UNQUIET_SCANS: usize = 100;
 
 /// The original of some keys.
 pub trait Original: Send {
+    /// Whether a source of one key writes it again when it has other content. The write of one key has no version that
+    /// was taken beforehand, so a late write of an earlier source can overtake it. Two such sources of one key would fight.
+    const OWNS_ITS_KEY: bool = false;
+
     /// Its present files. For a prefix, this is called after the version of the replace was taken, so it must not answer from
     /// a cache that may be behind.
     fn read(&mut self) -> impl Future<Output = Result<Snapshot, SyncError>> + Send;
 
     /// Waits until it may differ from what was last read. It must be cancel safe.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
+
+    /// A source that keeps running calls this after each sync. If one key was written, it gets the name of that content.
+    fn handle_result(&mut self, _result: Result<Option<ObjectName>, &SyncError>) {}
 }
 
 /// What a folder without files means, or one that is missing.

@@ -4,19 +4,22 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
-use overlay_client::{Change, REPORT_PREFIX, TopicFilter, Unknown, Value, ValueState};
+use overlay_client::{Change, ObjectName, REPORT_PREFIX, TopicFilter, Unknown, Value, ValueState};
 use tokio::time::Instant;
 
 use super::error::SyncError;
 use super::original::Original;
 use super::publish::Source;
 use crate::changes::{Changes, Event, is_mistake};
+use crate::content::content_name;
 use crate::log::LastWarning;
 use crate::retry::{Backoff, wait_until};
 
 const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 /// If the keys are still unknown this long after a sync, they have become unknown again.
 const UNKNOWN_RETRY: Duration = Duration::from_secs(10);
+/// A source that owns its key lets other content stand for this long. The watch may only be behind.
+const RESTORE_DELAY: Duration = Duration::from_secs(5);
 /// Values with a tiny lifetime are not renewed more often than this.
 const SHORTEST_RENEWAL: Duration = Duration::from_millis(250);
 
@@ -27,11 +30,34 @@ struct Schedule {
     /// When to sync again, for as long as the keys are unknown.
     unknown_due: Option<Instant>,
     remembers_since: Option<SystemTime>,
+    drift: Drift,
+}
+
+/// Notices that the key of a source which owns it has other content than was written.
+#[derive(Debug, Default)]
+struct Drift {
+    written: Option<ObjectName>,
+    watched: Option<ObjectName>,
+    restore_at: Option<Instant>,
+}
+
+impl Drift {
+    fn handle_written(&mut self, content: Option<ObjectName>, now: Instant) {
+        self.written = content;
+        self.restore_at = None;
+        self.handle_watched(self.watched, now);
+    }
+
+    fn handle_watched(&mut self, content: Option<ObjectName>, now: Instant) {
+        self.watched = content;
+        let has_drifted = self.written.is_some() && self.written != self.watched;
+        self.restore_at = has_drifted.then(|| self.restore_at.unwrap_or(now + RESTORE_DELAY));
+    }
 }
 
 impl Schedule {
     fn next(&self) -> Option<Instant> {
-        self.due.into_iter().chain(self.unknown_due).min()
+        [self.due, self.unknown_due, self.drift.restore_at].into_iter().flatten().min()
     }
 
     fn sync_by(&mut self, time: Instant) {
@@ -45,6 +71,7 @@ impl Schedule {
 
     /// Renews a value at half its lifetime. Both ends of that are times of the mesh, so this machine's clock may be wrong.
     fn handle_value(&mut self, value: &Value, now: Instant) {
+        self.drift.handle_watched(Some(content_name(value)), now);
         let written = SystemTime::UNIX_EPOCH + Duration::from_millis(value.version().unix_ms());
         let lifetime = value.expires().and_then(|expires| expires.duration_since(written).ok());
         if let Some(time) = lifetime.and_then(|lifetime| now.checked_add(SHORTEST_RENEWAL.max(lifetime / 2))) {
@@ -69,11 +96,12 @@ impl Schedule {
 impl Source {
     /// Keeps the keys equal to the original until the future is dropped. The token must also allow to read them.
     ///
-    /// What somebody else writes or deletes stays until the next sync, so that two sources never fight.
+    /// What somebody else writes or deletes stays until the next sync, so that two sources never fight. But see
+    /// [`Original::OWNS_ITS_KEY`].
     ///
     /// # Errors
     /// The mesh refuses the token or the request before any sync has worked. Every other failure is logged and retried.
-    pub async fn keep_synced(&self, original: &mut impl Original) -> Result<Infallible, SyncError> {
+    pub async fn keep_synced<O: Original>(&self, original: &mut O) -> Result<Infallible, SyncError> {
         let mut changes = Changes::new(self.values.clone(), vec![self.keys.clone()]);
         let mut schedule = Schedule::default();
         let mut backoff = Backoff::up_to(LONGEST_PAUSE);
@@ -82,6 +110,9 @@ impl Source {
         loop {
             self.wait_until_due(original, &mut changes, &mut schedule).await?;
             let synced = self.sync(original).await;
+            let content = synced.as_ref().map(|synced| synced.content);
+            original.handle_result(content);
+            schedule.drift.handle_written(content.ok().flatten().filter(|_| O::OWNS_ITS_KEY), Instant::now());
             schedule.handle_attempt(Instant::now());
             match synced {
                 Ok(synced) => {
@@ -121,12 +152,17 @@ impl Source {
                 }
                 Event::Change(Change::State(state)) => {
                     schedule.handle_state(&state, &self.keys, Instant::now());
+                    self.log.doubt(state.doubt().map(|doubt| doubt.to_string()));
                     if let Some(doubt) = state.doubt() {
                         warning.raise(&self.log, format!("{} may be missing in the mesh: {doubt}", self.keys));
                     }
                 }
+                Event::Change(Change::Removed(_)) => schedule.drift.handle_watched(None, Instant::now()),
                 Event::Change(_) => {}
-                Event::Interrupted(error) => warning.raise(&self.log, format!("cannot watch {}: {error}", self.keys)),
+                Event::Interrupted(error) => {
+                    self.log.doubt(Some(error.to_string()));
+                    warning.raise(&self.log, format!("cannot watch {}: {error}", self.keys));
+                }
             }
         }
     }

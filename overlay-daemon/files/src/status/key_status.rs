@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use overlay_client::ObjectName;
+use overlay_client::{ObjectName, Version};
 use serde::Serialize;
 
 use crate::content::short_name;
@@ -18,6 +18,9 @@ pub struct KeyStatus {
     pub key: String,
     /// Its present content. None if it is absent or unknown.
     pub content: Option<ObjectName>,
+    /// The version of that value. Setting the same content again gives a new one.
+    #[serde(skip)]
+    pub version: Option<Version>,
     /// Why the value may be old, or followers may be missing. None if neither is to be expected.
     pub doubt: Option<String>,
     /// Those that have a report, in the order of their applications and names.
@@ -186,7 +189,7 @@ mod tests {
             reason: (*state == Refused).then(|| "the check failed".to_owned()),
         };
         let followers = states.iter().enumerate().map(follower).collect();
-        KeyStatus { key: "conf".to_owned(), content: Some(NEW), doubt: None, followers }
+        KeyStatus { key: "conf".to_owned(), content: Some(NEW), version: None, doubt: None, followers }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use futures::FutureExt;
-use overlay_client::{Change, ObjectName, Topic, TopicFilter, Unknown, Value, ValueError, ValueState, Values};
+use overlay_client::{Change, ObjectName, Topic, TopicFilter, Unknown, Value, ValueError, ValueState, Values, Version};
 use tokio::time::Instant;
 
 use super::key_status::{FollowerState, FollowerStatus, KeyStatus};
@@ -43,7 +43,7 @@ struct MeshCopy {
 
 struct Content {
     name: ObjectName,
-    version: String,
+    version: Version,
 }
 
 impl Survey {
@@ -123,7 +123,7 @@ impl Survey {
         let written_ms = value.version().unix_ms();
         self.copy.settling.handle_time(Duration::from_millis(written_ms), Instant::now());
         if self.is_surveyed(value.key()) {
-            let content = Content { name: content_name(value), version: value.version().to_string() };
+            let content = Content { name: content_name(value), version: value.version() };
             self.copy.contents.insert(value.key().to_owned(), content);
             return;
         }
@@ -146,7 +146,13 @@ impl Survey {
         let reports = self.copy.reports.iter().filter(|(_, report)| self.has_answer() && report.key == key.as_str());
         let followers = reports.filter_map(|(key, report)| Some(judge(Author::of_report_key(key)?, report, content)));
         let doubt = self.doubt(content);
-        KeyStatus { key: key.to_string(), content: content.map(|it| it.name), doubt, followers: followers.collect() }
+        KeyStatus {
+            key: key.to_string(),
+            content: content.map(|it| it.name),
+            version: content.map(|it| it.version),
+            doubt,
+            followers: followers.collect(),
+        }
     }
 
     fn doubt(&self, content: Option<&Content>) -> Option<String> {
@@ -169,7 +175,8 @@ impl Survey {
 /// A follower counts only for the content that it names, and a problem only for the version that it names.
 fn judge(author: Author<'_>, report: &Report, content: Option<&Content>) -> FollowerStatus {
     let applied = report.outcome.applied;
-    let problem = report.outcome.problem.as_ref().filter(|it| content.is_some_and(|now| now.version == it.version));
+    let problem =
+        report.outcome.problem.as_ref().filter(|it| content.is_some_and(|now| now.version.to_string() == it.version));
     let state = match problem {
         Some(problem) if problem.kind == ProblemKind::Refused => FollowerState::Refused,
         // With a problem for another version, that one may be in place.

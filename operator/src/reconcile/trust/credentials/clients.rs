@@ -1,5 +1,6 @@
 //! The certificates and tokens of a mesh's clients.
 
+use std::borrow::Cow;
 use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
@@ -30,11 +31,11 @@ pub(in crate::reconcile) fn reuse_or_issue(
     MeshClient { secret, client }: &MeshClient<'_>,
     now: SystemTime,
 ) -> Result<ValidClient, TrustError> {
-    let mut permissions = client.permissions.clone();
+    let mut permissions = client.permissions.clone().into_owned();
     if !subject.allows_objects_and_values() {
         (permissions.objects, permissions.values) = Default::default();
     }
-    let client = &crate::trust::Client { id: client.id.clone(), permissions: &permissions };
+    let client = &crate::trust::Client { id: client.id.clone(), permissions: Cow::Owned(permissions) };
     let certificate = existing.and_then(|secret| reusable_certificate(secret, keys, &client.id, now));
     let token = existing.and_then(|secret| {
         let token = ClientToken::parse(&keys.tokens, subject.id, subject.tenants, client, text(secret, SOCKET_TOKEN)?);

@@ -1,3 +1,4 @@
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -214,7 +215,10 @@ fn credentials_of_clients_are_renewed_in_time() {
     let issue = |existing: &ExistingSecrets, publish: &[TopicFilter], now: SystemTime| {
         let id = "spiffe://example.org/ns/a/client/mesh.sidecar".parse().unwrap();
         let permissions = &Permissions { publish: publish.to_vec(), ..Permissions::default() };
-        let clients = [MeshClient { secret: "mesh-sidecar".into(), client: Client { id, permissions } }];
+        let clients = [MeshClient {
+            secret: "mesh-sidecar".into(),
+            client: Client { id, permissions: Cow::Borrowed(permissions) },
+        }];
         let subject = Subject { clients: &clients, ..fixture.subject() };
         let valid = reuse_or_issue(existing, &fixture.keys, subject, now).unwrap();
         let client = valid.credentials.clients[0].clone();
@@ -245,7 +249,7 @@ fn a_client_with_too_many_topics_is_named() {
     let fixture = Fixture::new();
     let topics: Vec<TopicFilter> = (0..60).map(|n| format!("{n:0>60}").parse().unwrap()).collect();
     let id = "spiffe://example.org/ns/a/client/mesh.sidecar".parse().unwrap();
-    let client = Client { id, permissions: &Permissions { publish: topics, ..Permissions::default() } };
+    let client = Client { id, permissions: Cow::Owned(Permissions { publish: topics, ..Permissions::default() }) };
     let clients = [MeshClient { secret: "mesh-sidecar".into(), client }];
     let subject = Subject { clients: &clients, ..fixture.subject() };
     let error = reuse_or_issue(&ExistingSecrets::default(), &fixture.keys, subject, fixture.now).err().unwrap();
@@ -258,7 +262,10 @@ fn tokens_allow_objects_and_values_only_once_all_daemons_know_them() {
     let fixture = Fixture::new();
     let permissions: &Permissions =
         &serde_json::from_str(r#"{"objects": ["get"], "values": {"read": ["*"]}}"#).unwrap();
-    let clients = [MeshClient { secret: "app".to_owned(), client: Client { id: fixture.id.clone(), permissions } }];
+    let clients = [MeshClient {
+        secret: "app".to_owned(),
+        client: Client { id: fixture.id.clone(), permissions: Cow::Borrowed(permissions) },
+    }];
     for token_version in [Some(1), Some(2), None] {
         let subject = Subject { clients: &clients, token_version, ..fixture.subject() };
         let issued = reuse_or_issue(&fixture.secrets(), &fixture.keys, subject, fixture.now).unwrap().credentials;

@@ -66,7 +66,7 @@ pub(super) fn log(is_quiet: bool) -> Log {
             Notice::Progress { done, total } if !is_quiet && done < total => {
                 upload.get_or_insert_with(Upload::new).show(done, total);
             }
-            Notice::Info(_) | Notice::Progress { .. } => {}
+            Notice::Info(_) | Notice::Doubt(_) | Notice::Progress { .. } => {}
         }
     })
 }

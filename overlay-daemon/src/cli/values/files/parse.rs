@@ -23,8 +23,10 @@ pub(super) fn script(text: &str) -> Result<String, &'static str> {
 }
 
 pub(super) fn follower_name(text: &str) -> Result<String, &'static str> {
-    let is_valid = (1..=128).contains(&text.len()) && !text.contains(|it: char| it.is_control() || "/*".contains(it));
-    is_valid.then(|| text.to_owned()).ok_or("must have 1 to 128 bytes, without '/', '*' and control characters")
+    let is_valid = (1..=253).contains(&text.len()) && !text.contains(|it: char| it.is_control() || "/*".contains(it));
+    is_valid
+        .then(|| overlay_files::follower_name(text))
+        .ok_or("must have 1 to 253 bytes, without '/', '*' and control characters")
 }
 
 pub(super) fn report_ttl(text: &str) -> Result<Duration, &'static str> {

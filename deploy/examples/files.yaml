@@ -1,0 +1,57 @@
+# A ConfigMap that reaches the pods of an unchanged program at once. See operator/docs/config-maps.md.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: settings
+data:
+  greeting.txt: |
+    hello
+---
+apiVersion: overlay.rustyonions.io/v1alpha1
+kind: OverlayNode
+metadata:
+  name: mesh
+spec:
+  replicas: 3
+  values:
+    configMaps:
+      - {name: settings, key: conf/settings}
+  sidecar:
+    applications:
+      - serviceAccount: app
+        files:
+          - {key: conf/settings, mountPath: /etc/settings}
+        # The files need none of these rights. They are for the other steps of the tutorial.
+        values: {read: ["flags/*"], write: ["flags/*"]}
+        publish: [news]
+        subscribe: [news]
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: app
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: app
+spec:
+  replicas: 2
+  selector:
+    matchLabels: {app: app}
+  template:
+    metadata:
+      labels: {app: app, overlay.rustyonions.io/sidecar: mesh}
+    spec:
+      serviceAccountName: app
+      terminationGracePeriodSeconds: 2
+      containers:
+        - name: app
+          image: busybox:1.37
+          command: [sh, -c, "while cat /etc/settings/greeting.txt; do sleep 2; done"]
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 1000
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}

@@ -1,0 +1,143 @@
+//! `status.configMaps` and `status.files`: whether the mesh has each ConfigMap, and which pods have their files.
+
+use overlay_core::identity::TopicFilter;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::files::ConfigMapSource;
+
+/// An entry of spec.values.configMaps that is in force.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ConfigMapStatus {
+    /// The name of the ConfigMap.
+    pub name: String,
+    /// The key or the prefix to which it is written.
+    #[schemars(with = "String")]
+    pub target: TopicFilter,
+    /// Written, Pending or Failed.
+    #[schemars(with = "String")]
+    pub state: ConfigMapState,
+    /// The version of the ConfigMap that was last written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resource_version: Option<String>,
+    /// Why it is not written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+}
+
+impl ConfigMapStatus {
+    /// The entry of the spec that it describes.
+    #[must_use]
+    pub fn source(&self) -> ConfigMapSource {
+        let name = self.name.clone();
+        match self.target.prefix() {
+            Some(_) => ConfigMapSource { name, key: None, keys: Some(self.target.clone()) },
+            None => ConfigMapSource { name, key: Some(self.target.clone()), keys: None },
+        }
+    }
+
+    /// Says in one sentence why the mesh lacks the ConfigMap.
+    #[must_use]
+    pub fn problem(&self) -> String {
+        let reason = self.message.as_deref().unwrap_or("the operator has not read this version yet");
+        format!("ConfigMap {} is not written to {}: {reason}", self.name, self.target)
+    }
+}
+
+/// How the last attempt to write a ConfigMap has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ConfigMapState {
+    /// The mesh has accepted it.
+    Written,
+    /// It has failed, and the operator tries again.
+    Failed,
+    /// There has been none.
+    #[serde(other)]
+    Pending,
+}
+
+/// An entry of an application's files that new pods get.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FileEntry {
+    /// The key.
+    #[schemars(with = "String")]
+    pub key: TopicFilter,
+    /// Whether the application starts without it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub optional: bool,
+    /// Identifies what a running pod does with the key.
+    pub hash: String,
+}
+
+impl FileEntry {
+    /// What stands before each entry's hash in the annotation of a pod.
+    pub const SEPARATOR: &str = "+";
+
+    /// Whether a pod with this annotation was created with this entry.
+    #[must_use]
+    pub fn is_in(&self, annotation: &str) -> bool {
+        annotation.split(Self::SEPARATOR).skip(1).any(|hash| hash == self.hash)
+    }
+}
+
+/// A key that applications have in their files, and the pods that have its present content.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FileStatus {
+    /// The key.
+    #[schemars(with = "String")]
+    pub key: TopicFilter,
+    /// The BLAKE3 hash of its present content, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content: Option<String>,
+    /// Applied: every pod has applied it. Refused: at least one has refused it. Otherwise Pending.
+    #[schemars(with = "String")]
+    pub state: FileState,
+    /// The running pods that should have it.
+    pub pods: i32,
+    /// How many of them have applied it.
+    pub applied: i32,
+    /// How many of them have refused it.
+    pub refused: i32,
+    /// Why the operator can't tell who has it, or why there is nothing to have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// Up to three pods that have not applied it. Those that have refused it come first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub behind: Vec<PodBehind>,
+}
+
+impl FileStatus {
+    /// Says in one line who has the content, and why the first of the others has not.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let count = format!("{} of {} pods have applied {}", self.applied, self.pods, self.key);
+        match (&self.message, self.behind.first()) {
+            (Some(message), _) => format!("{count}: {message}"),
+            (None, Some(PodBehind { pod, reason })) => format!("{count}. {pod} {reason}"),
+            (None, None) => count,
+        }
+    }
+}
+
+/// What the pods make of the present content of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileState {
+    /// Every running pod has applied it. That includes the case that none runs.
+    Applied,
+    /// At least one pod has refused it.
+    Refused,
+    /// It is too early to say.
+    #[serde(other)]
+    Pending,
+}
+
+/// A pod that has not applied the present content.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PodBehind {
+    /// Its name, or NAMESPACE/NAME if it is in another namespace.
+    pub pod: String,
+    /// The rest of a sentence about the pod. It may quote the application.
+    pub reason: String,
+}

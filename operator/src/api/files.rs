@@ -1,0 +1,218 @@
+//! `spec.values.configMaps` and `spec.sidecar.applications[].files`: where files come from, and which pods get them.
+
+use overlay_core::identity::TopicFilter;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::size::{Size, from_one_kibibyte};
+
+/// The default of `maxSize`, which is the most that a ConfigMap holds.
+const DEFAULT_MAX_BYTES: u64 = 1 << 20;
+
+/// A ConfigMap in the namespace of the OverlayNode, and where its content is in the mesh.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = require_key_or_keys)]
+pub struct ConfigMapSource {
+    /// The name of the ConfigMap. At most 253 characters.
+    #[schemars(schema_with = "config_map_name")]
+    pub name: String,
+    /// The key that has all its entries as one folder, such as conf/prometheus. At most 255 bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "source_key")]
+    pub key: Option<TopicFilter>,
+    /// A prefix such as flags/*, which has a key for each of its entries and no others. It needs no entry in sources. At
+    /// most 255 bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "prefix")]
+    pub keys: Option<TopicFilter>,
+}
+
+impl ConfigMapSource {
+    /// The key or the prefix. The schema makes sure that there is one.
+    #[must_use]
+    pub fn target(&self) -> Option<&TopicFilter> {
+        self.key.as_ref().or(self.keys.as_ref())
+    }
+
+    /// Whether it writes `key`, or would if the ConfigMap had such an entry.
+    #[must_use]
+    pub fn covers(&self, key: &TopicFilter) -> bool {
+        self.target().is_some_and(|target| target.covers(key))
+    }
+}
+
+/// A folder in the pods of an application that is kept equal to a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FileMount {
+    /// The key, such as conf/prometheus. The pods may read it without an entry in values.read. At most 255 bytes.
+    #[schemars(schema_with = "followed_key")]
+    pub key: TopicFilter,
+    /// The folder in every container of the pods, such as /etc/prometheus. If the value is one file, it gets the last part of
+    /// the key as its name. At most 255 characters.
+    #[schemars(schema_with = "mount_path")]
+    pub mount_path: String,
+    /// Whether the application starts without these files. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub optional: bool,
+    /// Where the application gets a POST after each change. Unless it answers with 2xx, the previous version is put back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notify: Option<Notify>,
+    /// The most bytes of one version. A larger one is refused. With amnesia, each pod requests memory for three versions.
+    /// Default: 1Mi. Range: 1Ki to 999Gi.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "from_one_kibibyte")]
+    pub max_size: Option<Size>,
+}
+
+impl FileMount {
+    /// The most bytes of one version.
+    #[must_use]
+    pub fn max_bytes(&self) -> u64 {
+        self.max_size.as_ref().map_or(DEFAULT_MAX_BYTES, Size::bytes)
+    }
+}
+
+/// An HTTP endpoint of the application, on 127.0.0.1.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Notify {
+    /// The port, as a number. Range: 1 to 65535.
+    #[schemars(range(min = 1, max = 65_535))]
+    pub port: i32,
+    /// The path, such as /-/reload. Default: /. At most 255 characters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "url_path")]
+    pub path: Option<String>,
+}
+
+impl Notify {
+    /// The URL that gets the POST.
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("http://localhost:{}{}", self.port, self.path.as_deref().unwrap_or("/"))
+    }
+}
+
+/// The schema of `spec.values.configMaps`. The rules that also involve `sources` are in `values.rs`.
+pub(super) fn config_maps(generator: &mut SchemaGenerator) -> Schema {
+    json_schema!({
+        "type": "array", "maxItems": 32, "items": generator.subschema_for::<ConfigMapSource>(),
+        "x-kubernetes-validations": [
+            {
+                "rule": "self.all(a, !has(a.key) || self.exists_one(b, has(b.key) && b.key == a.key))",
+                "message": "must not have a key twice, since a key has only one source: give each ConfigMap its own key",
+            },
+            {
+                "rule": format!(
+                    "self.all(a, !has(a.keys) || self.exists_one(b, has(b.keys) && {}) && !self.exists(b, has(b.key) && {}))",
+                    is_within("b.keys", "a.keys"),
+                    is_within("b.key", "a.keys"),
+                ),
+                "message": "must not have a key or prefix within the prefix of another entry, since a key has only one \
+                            source: use separate ones, such as conf/app and flags/*",
+            },
+        ],
+    })
+}
+
+/// A CEL expression that is true if `keys` begins with what `prefix` has before its `*`.
+pub(super) fn is_within(keys: &str, prefix: &str) -> String {
+    format!("({keys} + '*').startsWith({prefix}.substring(0, size({prefix}) - 1))")
+}
+
+/// The schema of `files` in an entry of `spec.sidecar.applications`.
+pub(super) fn files(generator: &mut SchemaGenerator) -> Schema {
+    json_schema!({
+        "type": "array", "maxItems": 16, "items": generator.subschema_for::<FileMount>(),
+        "x-kubernetes-validations": [
+            {
+                "rule": "self.all(a, self.exists_one(b, b.key == a.key))",
+                "message": "must not have a key twice: every container of the pod gets the one mountPath",
+            },
+            {
+                "rule": "self.all(a, self.exists_one(b, (b.mountPath + '/').startsWith(a.mountPath + '/')))",
+                "message": "must not have a mountPath twice, or one within another: give each key its own folder",
+            },
+        ],
+    })
+}
+
+fn require_key_or_keys(schema: &mut Schema) {
+    let rule = json!([{
+        "rule": "has(self.key) != has(self.keys)",
+        "message": "must have either key, such as key: conf/app for one folder, or keys, such as keys: \"flags/*\" for a key \
+                    for each entry",
+    }]);
+    schema.insert("x-kubernetes-validations".to_owned(), rule);
+}
+
+fn config_map_name(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({
+        "type": "string", "maxLength": 253,
+        "x-kubernetes-validations": [{
+            "rule": "self.matches('^[a-z0-9]+((-+|[.])[a-z0-9]+)*$')",
+            "message": "must be the name of a ConfigMap in the namespace of the OverlayNode: lowercase letters, digits, '-' and '.'",
+        }],
+    })
+}
+
+fn source_key(_: &mut SchemaGenerator) -> Schema {
+    key("must be one key without '*', such as conf/app. For a key for each entry, write keys instead of key")
+}
+
+fn followed_key(_: &mut SchemaGenerator) -> Schema {
+    key(
+        "must be one key without '*', such as conf/app. To get all entries of a ConfigMap, give it a key in values.configMaps",
+    )
+}
+
+fn key(wildcard_message: &str) -> Schema {
+    json_schema!({
+        "type": "string", "minLength": 1, "maxLength": 255,
+        "x-kubernetes-validations": [
+            { "rule": "!self.contains('*')", "message": wildcard_message },
+            {
+                "rule": r"size(bytes(self)) <= 255 && !self.matches('^[.]overlay/|\\p{Cc}')",
+                "message": "must have at most 255 bytes and no control characters, and must not begin with .overlay/",
+            },
+        ],
+    })
+}
+
+fn prefix(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({
+        "type": "string", "minLength": 1, "maxLength": 255,
+        "x-kubernetes-validations": [{
+            "rule": r"size(bytes(self)) <= 255 && self.matches('^[^.*\\p{Cc}][^*\\p{Cc}]*[*]$')",
+            "message": "must be the beginning of keys followed by '*', such as flags/*, in at most 255 bytes, and must not \
+                        begin with '.'. For one folder, write key instead of keys",
+        }],
+    })
+}
+
+fn mount_path(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({
+        "type": "string", "maxLength": 255,
+        "x-kubernetes-validations": [
+            {
+                "rule": r"self.matches('^(/[^/:\\p{Cc}]+)+$') && !self.matches('/[.][.]?(/|$)')",
+                "message": "must be the absolute path of a folder, such as /etc/app, without ':', '.', '..' and a '/' at its end",
+            },
+            {
+                "rule": "!self.matches('^(/etc|/var|(/var)?/run(/secrets(/(overlay[.]rustyonions|kubernetes)[.]io(/.*)?)?)?|/(dev|proc|sys)(/.*)?)$')",
+                "message": "must not hide the pod's tokens or what the container runtime mounts: use a folder of its own, such as /etc/app",
+            },
+        ],
+    })
+}
+
+fn url_path(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({
+        "type": "string", "maxLength": 255,
+        "x-kubernetes-validations": [{
+            "rule": "self.matches('^/[-A-Za-z0-9._~/?=&%:+,@]*$')",
+            "message": "must be the path of a URL, such as /-/reload, with other characters than -._~/?=&:+,@ percent-encoded",
+        }],
+    })
+}

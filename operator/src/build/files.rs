@@ -1,0 +1,180 @@
+//! What `files` adds to the pods of an application: a volume for each entry, and one container that runs
+//! `overlay-daemon value follow` for all of them.
+//!
+//! The follower is not a part of the sidecar, so that the sidecar needs no token, and the files don't count as its memory.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    Container, EmptyDirVolumeSource, EnvVar, EnvVarSource, ExecAction, ObjectFieldSelector, Probe,
+    ResourceRequirements, Volume,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use overlay_core::identity::TenantId;
+use serde_json::{Value, json};
+
+use super::names;
+use super::stateful_set::mount;
+use crate::api::{ApplicationFiles, ConfigMapSource, FileEntry, FileMount, Notify, OverlayNode, SidecarStatus};
+
+/// The names of the volumes begin with this.
+pub const FILES_VOLUME_PREFIX: &str = "overlay-files-";
+/// The follower's variable with the name of its pod. The host's name may be another one.
+const POD_NAME: &str = "OVERLAY_POD_NAME";
+/// A volume holds the previous version, the present one and the next.
+const VERSIONS: u64 = 3;
+/// What the follower requests beside the memory of its volumes.
+const OWN_MEMORY_MIB: u64 = 32;
+/// The application waits for its files for this long, and then the kubelet restarts the follower, and it waits again.
+const STARTUP_SECONDS: i32 = 24 * 3_600;
+
+/// The entries of `spec.values.configMaps`.
+#[must_use]
+pub fn config_maps(node: &OverlayNode) -> &[ConfigMapSource] {
+    node.spec.values.as_ref().map_or(&[], |values| &values.config_maps)
+}
+
+/// The entries of `files` of all applications.
+pub fn file_mounts(node: &OverlayNode) -> impl Iterator<Item = &FileMount> {
+    let applications = node.spec.sidecar.iter().flat_map(|sidecar| &sidecar.applications);
+    applications.flat_map(|application| &application.files)
+}
+
+/// Whether the operator is a client of the mesh: it writes ConfigMaps, or reads who has which files.
+#[must_use]
+pub fn has_files(node: &OverlayNode) -> bool {
+    !config_maps(node).is_empty() || file_mounts(node).next().is_some()
+}
+
+/// The tenant of ConfigMaps and files: 0, or the first one of a mesh that does not have it.
+#[must_use]
+pub fn files_tenant(node: &OverlayNode) -> TenantId {
+    let tenants = &node.spec.auth.tenants;
+    let default = TenantId(0);
+    if tenants.contains(&default) { default } else { tenants.first().copied().unwrap_or(default) }
+}
+
+/// What a pod with `sidecar` gets for `files`. The caller sets its hash.
+pub(super) fn application_files(node: &OverlayNode, files: &[FileMount], sidecar: &SidecarStatus) -> ApplicationFiles {
+    let mut container = follower(node, files, sidecar);
+    let mut volumes = Vec::new();
+    let mut volume_mounts = Vec::new();
+    for (index, file) in files.iter().enumerate() {
+        let name = format!("{FILES_VOLUME_PREFIX}{index}");
+        container.volume_mounts.get_or_insert_default().push(mount(&name, &follower_path(index), false));
+        volume_mounts.push(mount(&name, &file.mount_path, true));
+        volumes.push(Volume { name, empty_dir: Some(empty_dir(node, file)), ..Volume::default() });
+    }
+    let entries = files.iter().map(file_entry).collect();
+    ApplicationFiles { hash: String::new(), entries, container, volumes, volume_mounts }
+}
+
+fn file_entry(file: &FileMount) -> FileEntry {
+    let effects = json!([file.key, file.mount_path, file.notify.as_ref().map(Notify::url), file.max_bytes()]);
+    let hash = blake3::hash(effects.to_string().as_bytes()).to_hex()[..8].to_owned();
+    FileEntry { key: file.key.clone(), optional: file.optional, hash }
+}
+
+/// Where the follower has the volume of an entry. Its `mountPath` might hide the follower's own program.
+fn follower_path(index: usize) -> String {
+    format!("/files/{index}")
+}
+
+/// A volume on a disk has no limit: the kubelet would evict the pod for exceeding it, whereas one in memory refuses the write.
+fn empty_dir(node: &OverlayNode, file: &FileMount) -> EmptyDirVolumeSource {
+    if !node.spec.amnesia {
+        return EmptyDirVolumeSource::default();
+    }
+    EmptyDirVolumeSource { medium: Some("Memory".to_owned()), size_limit: Some(mebibytes(volume_mib(file))) }
+}
+
+/// The size of a volume in memory. Each file takes whole pages, so there is one mebibyte more than the versions have.
+fn volume_mib(file: &FileMount) -> u64 {
+    (VERSIONS * file.max_bytes()).div_ceil(1 << 20) + 1
+}
+
+fn mebibytes(amount: u64) -> Quantity {
+    Quantity(format!("{amount}Mi"))
+}
+
+/// The follower has the image and the security context of the sidecar, and the token of the application.
+fn follower(node: &OverlayNode, files: &[FileMount], sidecar: &SidecarStatus) -> Container {
+    let follow = [names::CONTAINER, "value", "follow", "--entries", &entries(files)].map(str::to_owned);
+    let mut command = follow.to_vec();
+    command.extend(["--name".to_owned(), format!("$({POD_NAME})")]);
+    command.extend(["--tenant".to_owned(), files_tenant(node).to_string()]);
+    let mut probe = follow.to_vec();
+    probe.push("--present".to_owned());
+    let is_awaited = files.iter().any(|file| !file.optional);
+
+    let mut env = sidecar.env.clone();
+    env.push(pod_name());
+    Container {
+        name: names::FILES_CONTAINER.to_owned(),
+        image: sidecar.container.image.clone(),
+        image_pull_policy: sidecar.container.image_pull_policy.clone(),
+        security_context: sidecar.container.security_context.clone(),
+        command: Some(command),
+        env: Some(env),
+        restart_policy: Some("Always".to_owned()),
+        startup_probe: is_awaited.then(|| startup_probe(probe)),
+        resources: Some(resources(node, files)),
+        volume_mounts: Some(sidecar.volume_mounts.clone()),
+        ..Container::default()
+    }
+}
+
+/// The argument of `--entries`. Kubernetes expands `$(NAME)` in commands, so a `$` of a key is written as an escape of JSON.
+fn entries(files: &[FileMount]) -> String {
+    let mut entries = Vec::new();
+    for (index, file) in files.iter().enumerate() {
+        let path = format!("{}/", follower_path(index));
+        let mut entry =
+            json!({ "key": file.key, "path": path, "maxSize": file.max_bytes(), "optional": file.optional });
+        if let Some(notify) = &file.notify {
+            entry["notify"] = notify.url().into();
+        }
+        entries.push(entry);
+    }
+    Value::Array(entries).to_string().replace('$', r"\u0024")
+}
+
+fn pod_name() -> EnvVar {
+    let field = ObjectFieldSelector { field_path: "metadata.name".to_owned(), api_version: None };
+    let source = EnvVarSource { field_ref: Some(field), ..EnvVarSource::default() };
+    EnvVar { name: POD_NAME.to_owned(), value: None, value_from: Some(source) }
+}
+
+/// It asks only whether the files exist, since the application can't be notified before it has started.
+fn startup_probe(command: Vec<String>) -> Probe {
+    Probe {
+        exec: Some(ExecAction { command: Some(command) }),
+        period_seconds: Some(1),
+        timeout_seconds: Some(5),
+        failure_threshold: Some(STARTUP_SECONDS),
+        ..Probe::default()
+    }
+}
+
+/// The kernel charges the files of a volume in memory to the container that has written them.
+fn resources(node: &OverlayNode, files: &[FileMount]) -> ResourceRequirements {
+    let volumes_mib: u64 = if node.spec.amnesia { files.iter().map(volume_mib).sum() } else { 0 };
+    let requests = BTreeMap::from([
+        ("cpu".to_owned(), Quantity("10m".to_owned())),
+        ("memory".to_owned(), mebibytes(OWN_MEMORY_MIB + volumes_mib)),
+    ]);
+    ResourceRequirements { requests: Some(requests), ..ResourceRequirements::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kubernetes_expands_nothing_in_a_key() {
+        let file: FileMount = serde_json::from_value(json!({ "key": "$(OVERLAY_URL)$$", "mountPath": "/a" })).unwrap();
+        let argument = entries(&[file]);
+        assert!(!argument.contains('$'), "{argument}");
+        assert_eq!(serde_json::from_str::<Value>(&argument).unwrap()[0]["key"], "$(OVERLAY_URL)$$");
+    }
+}

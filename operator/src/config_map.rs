@@ -1,0 +1,13 @@
+//! The entries of a ConfigMap as files, for the operator in a cluster and for `local`.
+
+use std::collections::BTreeMap;
+
+use hyper::body::Bytes;
+use k8s_openapi::api::core::v1::ConfigMap;
+
+/// The entries of `data` and `binaryData`, by their names.
+pub(crate) fn files(config_map: ConfigMap) -> BTreeMap<String, Bytes> {
+    let texts = config_map.data.into_iter().flatten().map(|(name, text)| (name, Bytes::from(text)));
+    let binaries = config_map.binary_data.into_iter().flatten().map(|(name, bytes)| (name, Bytes::from(bytes.0)));
+    texts.chain(binaries).collect()
+}

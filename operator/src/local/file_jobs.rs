@@ -1,0 +1,186 @@
+//! The sources and followers of a run. They are the library code of `value sync` and `value follow`, and run in this process.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use overlay_client::{Client, ObjectName, TenantId, TokenFile, TopicFilter};
+use overlay_files::follower::{FollowOptions, Follower, Reload, ReportOptions};
+use overlay_files::source::{Original, Snapshot, Source, SyncError};
+use overlay_files::{DEFAULT_REPORT_TTL, Log, Notice};
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
+
+use super::config_maps::Entries;
+use super::inputs::Manifests;
+use super::plan::{Daemon, Sidecar};
+use crate::api::FileMount;
+use crate::build;
+
+/// The pause after a job has failed. A program may not have read its new configuration yet.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The follower's name in `value status`.
+const FOLLOWER_NAME: &str = "local";
+
+/// Something to keep doing. An edit of the manifests replaces the jobs that differ.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Job {
+    Source(SourceJob),
+    Follower(FollowerJob),
+}
+
+/// Keeps a key or a prefix equal to one version of a ConfigMap.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SourceJob {
+    name: String,
+    entries: Entries,
+    target: TopicFilter,
+    /// The socket of a daemon.
+    socket: PathBuf,
+    tenant: TenantId,
+}
+
+/// Keeps a folder equal to a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct FollowerJob {
+    pub(super) application: String,
+    pub(super) file: FileMount,
+    pub(super) folder: PathBuf,
+    /// The URL of the application's sidecar.
+    url: String,
+    token: PathBuf,
+    tenant: TenantId,
+}
+
+/// What a job has to tell the user.
+#[derive(Debug)]
+pub(super) struct JobNotice {
+    pub(super) job: String,
+    pub(super) notice: Notice,
+}
+
+/// The jobs of all meshes that have a daemon.
+pub(super) fn plan(manifests: &Manifests, daemons: &[Daemon], sidecars: &[Sidecar]) -> Vec<Job> {
+    let mut jobs = Vec::new();
+    for (index, node) in manifests.nodes.iter().enumerate() {
+        let Some(daemon) = daemons.iter().find(|daemon| daemon.node == index) else { continue };
+        let tenant = build::files_tenant(node);
+        for source in build::config_maps(node) {
+            let (Some(entries), Some(target)) = (manifests.config_map(node, &source.name), source.target()) else {
+                continue;
+            };
+            jobs.push(Job::Source(SourceJob {
+                name: source.name.clone(),
+                entries: entries.clone(),
+                target: target.clone(),
+                socket: daemon.socket.clone(),
+                tenant,
+            }));
+        }
+        for sidecar in sidecars.iter().filter(|sidecar| sidecar.mesh == daemon.identity) {
+            jobs.extend(sidecar.files.iter().map(|file| Job::Follower(FollowerJob::new(sidecar, file, tenant))));
+        }
+    }
+    jobs
+}
+
+impl Job {
+    /// Runs until the future is dropped. A source sets `has_tried` after its first attempt.
+    pub(super) async fn run(self, notices: mpsc::Sender<JobNotice>, has_tried: watch::Sender<bool>) -> Infallible {
+        let job = match &self {
+            Self::Source(source) => format!("ConfigMap {}", source.name),
+            Self::Follower(follower) => follower.application.clone(),
+        };
+        // Notices are dropped while the queue is full, so that a slow terminal never holds up a job.
+        let tell = move |notice| drop(notices.try_send(JobNotice { job: job.clone(), notice }));
+        let log = Log::new(tell.clone());
+        let mut last_error = String::new();
+        let mut last_told = String::new();
+        loop {
+            let error = match &self {
+                Self::Source(source) => source.run(&log, &has_tried).await,
+                Self::Follower(follower) => follower.run(&log).await,
+            };
+            // The first failure may only mean that the job has begun before its program has read an edit.
+            if error == last_error && error != last_told {
+                last_told.clone_from(&error);
+                has_tried.send_replace(true);
+                tell(Notice::Warning(error.clone()));
+            }
+            last_error = error;
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+impl SourceJob {
+    /// Whether it gives the mesh the key that `follower` waits for.
+    pub(super) fn supplies(&self, follower: &FollowerJob) -> bool {
+        let key = &follower.file.key;
+        match self.target.prefix() {
+            Some(prefix) => key.as_str().strip_prefix(prefix).is_some_and(|entry| self.entries.contains_key(entry)),
+            None => self.target == *key,
+        }
+    }
+
+    /// Returns why it has ended.
+    async fn run(&self, log: &Log, has_tried: &watch::Sender<bool>) -> String {
+        let values = Client::local(&self.socket).with_tenant(self.tenant).values();
+        let source = Source { values, keys: self.target.clone(), ttl: None, log: log.clone() };
+        let Err(error) = source.keep_synced(&mut FixedOriginal { entries: &self.entries, has_tried }).await;
+        error.to_string()
+    }
+}
+
+/// The entries of a ConfigMap, which never change: an edit gives a new job.
+struct FixedOriginal<'a> {
+    entries: &'a Entries,
+    has_tried: &'a watch::Sender<bool>,
+}
+
+impl Original for FixedOriginal<'_> {
+    const OWNS_ITS_KEY: bool = true;
+
+    async fn read(&mut self) -> Result<Snapshot, SyncError> {
+        Snapshot::of_files(self.entries.clone())
+    }
+
+    async fn changed(&mut self) {
+        pending().await
+    }
+
+    fn handle_result(&mut self, _: Result<Option<ObjectName>, &SyncError>) {
+        self.has_tried.send_replace(true);
+    }
+}
+
+impl FollowerJob {
+    fn new(sidecar: &Sidecar, file: &FileMount, tenant: TenantId) -> Self {
+        Self {
+            application: sidecar.application.clone().unwrap_or_default(),
+            file: file.clone(),
+            // The `/` at its end makes it a folder, even if the value is one file.
+            folder: sidecar.files_root().join(file.mount_path.trim_start_matches('/')).join(""),
+            url: sidecar.url(),
+            token: sidecar.token.clone(),
+            tenant,
+        }
+    }
+
+    /// Returns why it has ended.
+    async fn run(&self, log: &Log) -> String {
+        let Some(key) = self.file.key.topic() else { return format!("{} is no key", self.file.key) };
+        let mut options = FollowOptions::new(key, self.folder.clone());
+        options.limits.bytes = self.file.max_bytes();
+        match self.file.notify.as_ref().map(|notify| notify.url().parse()).transpose() {
+            Ok(url) => options.reload = url.map(Reload::Notify),
+            Err(error) => return format!("notify {error}"),
+        }
+        let token = TokenFile { label: "token", path: self.token.clone() };
+        let values = Client::sidecar(&self.url, token.clone()).with_tenant(self.tenant).values();
+        let report = ReportOptions { name: FOLLOWER_NAME.to_owned(), token: token.into(), ttl: DEFAULT_REPORT_TTL };
+        let ended = Follower { values, options, log: log.clone() }.run(&report, pending()).await;
+        ended.err().map(|error| error.to_string()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,125 @@
+//! The certificate and the tokens with which the operator is a client of one mesh.
+//!
+//! They are files in memory, since a client reads its files again whenever it needs them. So they are renewed without
+//! interrupting the link. Each source and each survey has a token for its own keys only.
+
+use std::borrow::Cow;
+use std::fs;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use overlay_client::{Client, Endpoint, KeyExchange, MeshEndpoint, Tls, TokenFile};
+use overlay_core::identity::{NameError, SpiffeId, TenantId};
+use tempfile::{NamedTempFile, TempDir};
+use zeroize::Zeroizing;
+
+use super::plan::Plan;
+use crate::api::{Permissions, TrustStatus, ValuePermissions};
+use crate::build::{TLS_CA, names};
+use crate::key_secrets::InstallationKeys;
+use crate::trust::{self, ClientToken, LEAF_LIFETIME, TrustError, renew_at};
+
+/// A tmpfs that every pod has, also with a read-only root file system.
+const SHARED_MEMORY: &str = "/dev/shm";
+/// The certificate and its key are in one file, so that one rename replaces both.
+const BUNDLE: &str = "tls.pem";
+
+/// The operator can't get credentials for a mesh.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CredentialsError {
+    #[error("cannot name the operator as a client: {0}")]
+    Name(#[from] NameError),
+    #[error("cannot issue the operator's credentials: {0}")]
+    Trust(#[from] TrustError),
+    #[error("cannot keep the operator's credentials in {SHARED_MEMORY}: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// The folders of this process begin with this. In a container, each run has the same process id.
+fn folder_prefix() -> String {
+    format!("overlay-operator-{}-", std::process::id())
+}
+
+/// Removes the keys that an earlier run of this container has left when it was killed.
+pub(super) fn remove_leftovers() {
+    for entry in fs::read_dir(SHARED_MEMORY).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(&folder_prefix()) {
+            // One of another user is not ours to remove.
+            fs::remove_dir_all(entry.path()).ok();
+        }
+    }
+}
+
+/// The files of one link. Dropping it removes them.
+pub(super) struct Credentials {
+    folder: TempDir,
+    mesh: SpiffeId,
+    tenant: TenantId,
+    /// What each token allows.
+    tokens: Vec<ValuePermissions>,
+    issued: Option<Issued>,
+}
+
+struct Issued {
+    keys: TrustStatus,
+    renew_at: SystemTime,
+}
+
+impl Credentials {
+    /// Credentials for the mesh with the identity `mesh`. There are no files before [`Self::renew_if_due`].
+    pub(super) fn new(mesh: SpiffeId, tenant: TenantId) -> Result<Self, CredentialsError> {
+        let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+        let folder =
+            tempfile::Builder::new().prefix(&folder_prefix()).permissions(private).tempdir_in(SHARED_MEMORY)?;
+        Ok(Self { folder, mesh, tenant, tokens: Vec::new(), issued: None })
+    }
+
+    /// A client of the mesh of `plan` that has a token of its own, with these rights.
+    pub(super) fn add_client(&mut self, plan: &Plan, rights: ValuePermissions) -> Client {
+        let token = TokenFile { label: "the operator's token", path: self.token_path(self.tokens.len()) };
+        self.tokens.push(rights);
+        self.issued = None;
+        let tls = Tls {
+            certificate: self.folder.path().join(BUNDLE),
+            key: self.folder.path().join(BUNDLE),
+            ca: self.folder.path().join(TLS_CA),
+            // The daemons decide what they accept, and a paused mesh may have another policy than its spec.
+            key_exchange: KeyExchange::PreferHybrid,
+        };
+        let endpoint =
+            MeshEndpoint { addresses: plan.addresses.clone(), tls, identity: self.mesh.clone(), quic: false };
+        Client::new(Endpoint::Mesh(endpoint), token).with_tenant(self.tenant)
+    }
+
+    /// Replaces all files after a third of their lifetime, and when the keys of the installation have changed.
+    pub(super) fn renew_if_due(&mut self, keys: &InstallationKeys, now: SystemTime) -> Result<(), CredentialsError> {
+        if self.issued.as_ref().is_some_and(|issued| issued.keys == keys.status && now < issued.renew_at) {
+            return Ok(());
+        }
+        let id = names::client_identity(&self.mesh, names::OPERATOR_CLIENT)?;
+        let leaf = keys.ca.issue_leaf(&id, now, LEAF_LIFETIME)?;
+        let bundle = Zeroizing::new([leaf.key_pem.as_str(), &leaf.cert_pem].concat());
+        self.replace(self.folder.path().join(TLS_CA), &keys.ca_bundle)?;
+        self.replace(self.folder.path().join(BUNDLE), &bundle)?;
+        for (index, rights) in self.tokens.iter().enumerate() {
+            let permissions = Permissions { values: rights.clone(), ..Permissions::default() };
+            let client = trust::Client { id: id.clone(), permissions: Cow::Owned(permissions) };
+            let minted = ClientToken::mint(&keys.tokens, &self.mesh, &[self.tenant], &client, now)?;
+            self.replace(self.token_path(index), &minted.token)?;
+        }
+        self.issued = Some(Issued { keys: keys.status.clone(), renew_at: renew_at(now, leaf.not_after) });
+        Ok(())
+    }
+
+    fn token_path(&self, index: usize) -> PathBuf {
+        self.folder.path().join(format!("token-{index}"))
+    }
+
+    fn replace(&self, path: PathBuf, text: &str) -> io::Result<()> {
+        let mut file = NamedTempFile::new_in(self.folder.path())?;
+        file.write_all(text.as_bytes())?;
+        file.persist(path)?;
+        Ok(())
+    }
+}

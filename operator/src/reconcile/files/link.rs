@@ -1,0 +1,153 @@
+//! One link: its sources, surveys and lists of pods run side by side in one task, and their census is published.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures::channel::mpsc;
+use futures::future::select_all;
+use futures::{FutureExt, SinkExt};
+use kube::runtime::reflector::ObjectRef;
+use overlay_client::{Topic, TopicFilter, Values};
+use overlay_files::status::Survey;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::census::Census;
+use super::credentials::{Credentials, CredentialsError};
+use super::observed::Observed;
+use super::pacing::Pacing;
+use super::plan::Plan;
+use super::{pods, source};
+use crate::api::{OverlayNode, ValuePermissions};
+
+/// Each census and each look at a survey goes through all pods. Changes within this time are handled together.
+const BATCH_TIME: Duration = Duration::from_millis(100);
+/// A new link publishes nothing until all its parts have heard something, but at most for this long. So a new leader
+/// confirms the status of the old one instead of clearing it.
+const WARM_UP: Duration = Duration::from_secs(5);
+/// The pause after the mesh has refused a survey.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
+/// A link that is ready to run.
+pub(super) struct Link {
+    plan: Plan,
+    cluster: kube::Client,
+    /// The client for each ConfigMap of the plan, in their order.
+    sources: Vec<Values>,
+    surveys: Vec<SurveyedKeys>,
+}
+
+struct SurveyedKeys {
+    keys: Vec<Topic>,
+    values: Values,
+}
+
+/// Where a link's census goes.
+pub(super) struct Outlet {
+    /// Reconciliations read this.
+    pub(super) census: watch::Sender<Option<Census>>,
+    /// Asks for a reconciliation.
+    pub(super) reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
+}
+
+impl Link {
+    /// Prepares the clients, and adds their tokens to `credentials`.
+    pub(super) fn new(
+        plan: Plan,
+        cluster: kube::Client,
+        credentials: &mut Credentials,
+    ) -> Result<Self, CredentialsError> {
+        let mut sources = Vec::new();
+        for config_map in &plan.config_maps {
+            let own = vec![config_map.target.clone()];
+            sources.push(credentials.add_client(&plan, ValuePermissions { read: own.clone(), write: own }).values());
+        }
+        let mut surveys = Vec::new();
+        for mut read in plan.surveys() {
+            let keys = read.iter().filter_map(TopicFilter::topic).collect();
+            read.push(overlay_files::report_keys().parse()?);
+            let values = credentials.add_client(&plan, ValuePermissions { read, write: Vec::new() }).values();
+            surveys.push(SurveyedKeys { keys, values });
+        }
+        Ok(Self { plan, cluster, sources, surveys })
+    }
+
+    /// Runs until the future is dropped.
+    pub(super) async fn run(self, outlet: Outlet) -> Infallible {
+        let Self { plan, cluster, sources, surveys } = self;
+        let observed = watch::Sender::new(Observed::default());
+        let mut parts = vec![publish(&plan, observed.subscribe(), outlet).boxed()];
+        for (config_map, values) in plan.config_maps.iter().zip(sources) {
+            parts.push(source::keep_written(&cluster, &plan, config_map, values, &observed).boxed());
+        }
+        for survey in surveys {
+            parts.push(keep_surveyed(&plan, survey, &observed).boxed());
+        }
+        for application in &plan.applications {
+            parts.push(pods::keep_listed(&cluster, &plan, application, &observed).boxed());
+        }
+        select_all(parts).await.0
+    }
+}
+
+async fn keep_surveyed(plan: &Plan, surveyed: SurveyedKeys, observed: &watch::Sender<Observed>) -> Infallible {
+    let mut has_warned = false;
+    loop {
+        let Err(error) = survey(&surveyed, observed).await;
+        if !has_warned {
+            tracing::info!(namespace = plan.namespace(), name = plan.node.name, "cannot read the reports yet: {error}");
+            has_warned = true;
+        }
+        sleep(REFUSED_PAUSE).await;
+    }
+}
+
+/// Notes the reports in `observed`. It ends only if the mesh refuses the first request.
+async fn survey(
+    SurveyedKeys { keys, values }: &SurveyedKeys,
+    observed: &watch::Sender<Observed>,
+) -> Result<Infallible, overlay_client::ValueError> {
+    let mut survey = Survey::new(values.clone(), keys)?;
+    loop {
+        survey.changed().await?;
+        let statuses = keys.iter().map(|key| (TopicFilter::from(key), survey.status(key)));
+        observed.send_modify(|observed| observed.keys.extend(statuses));
+        sleep(BATCH_TIME).await;
+    }
+}
+
+async fn publish(plan: &Plan, mut observed: watch::Receiver<Observed>, mut outlet: Outlet) -> Infallible {
+    let warm = observed.wait_for(|observed| has_heard_of_everything(plan, observed)).map(drop);
+    timeout(WARM_UP, warm).await.ok();
+    let first = Census::take(plan, &observed.borrow_and_update());
+    let mut pacing = Pacing::new(first.clone(), Instant::now());
+    outlet.send(plan, first).await;
+    loop {
+        // The sender lives as long as this future does.
+        let changed = observed.changed().map(drop);
+        match pacing.due() {
+            Some(due) => timeout_at(due, changed).await.unwrap_or_default(),
+            None => changed.await,
+        }
+        sleep(BATCH_TIME).await;
+        let census = Census::take(plan, &observed.borrow_and_update());
+        if pacing.should_publish(&census, Instant::now()) {
+            outlet.send(plan, census).await;
+        }
+    }
+}
+
+fn has_heard_of_everything(plan: &Plan, observed: &Observed) -> bool {
+    let tried = observed.sources.values().filter(|source| source.written.is_some() || source.failure.is_some());
+    tried.count() == plan.config_maps.len()
+        && observed.keys.len() == plan.followed_keys().len()
+        && observed.pods.len() == plan.applications.len()
+}
+
+impl Outlet {
+    async fn send(&mut self, plan: &Plan, census: Census) {
+        self.census.send_replace(Some(census));
+        // It fails only while the operator stops.
+        self.reconcile.send(plan.node.clone()).await.ok();
+    }
+}

@@ -1,0 +1,127 @@
+//! The links of all meshes. Reconciliations start, renew and replace them.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::convert::Infallible;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use futures::channel::mpsc;
+use kube::runtime::reflector::{ObjectRef, Store};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::census::Census;
+use super::credentials::{self, Credentials, CredentialsError};
+use super::link::{Link, Outlet};
+use super::plan::Plan;
+use crate::api::OverlayNode;
+use crate::build::names;
+use crate::key_secrets::InstallationKeys;
+use crate::reconcile::dereference::PodCounts;
+
+/// The link of a deleted OverlayNode ends within this time. No reconciliation tells of a deletion.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A link for each OverlayNode that needs one.
+pub(in crate::reconcile) struct Links {
+    cluster: kube::Client,
+    trust_domain: String,
+    reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
+    running: Mutex<HashMap<ObjectRef<OverlayNode>, RunningLink>>,
+}
+
+/// Dropping it ends the link.
+struct RunningLink {
+    plan: Plan,
+    /// None until the link has published its first one.
+    census: watch::Receiver<Option<Census>>,
+    task: JoinSet<Infallible>,
+    credentials: Credentials,
+}
+
+impl Links {
+    /// Links that ask for a reconciliation through `reconcile` when their census changes.
+    pub(in crate::reconcile) fn new(
+        cluster: kube::Client,
+        trust_domain: String,
+        reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
+    ) -> Self {
+        credentials::remove_leftovers();
+        Self { cluster, trust_domain, reconcile, running: Mutex::default() }
+    }
+
+    /// Ends the link of a mesh that no longer needs one.
+    pub(in crate::reconcile) fn remove(&self, node: &OverlayNode) {
+        self.lock().remove(&ObjectRef::from_obj(node));
+    }
+
+    /// Makes the link of `node` follow `plan`, and returns what the status says now. A link starts once a daemon is ready.
+    /// Without `keys`, a running one goes on with the credentials that it has.
+    pub(in crate::reconcile) fn update(
+        &self,
+        node: &OverlayNode,
+        plan: &Plan,
+        daemons: PodCounts,
+        keys: Option<&InstallationKeys>,
+    ) -> Census {
+        let mut running = self.lock();
+        if let Some(link) = running.get_mut(&plan.node) {
+            let has_crashed = link.task.try_join_next().is_some();
+            if has_crashed || link.plan != *plan || daemons.existing == 0 {
+                running.remove(&plan.node);
+            }
+        }
+        let link = match (running.entry(plan.node.clone()), keys) {
+            (Entry::Occupied(entry), _) => entry.into_mut(),
+            (Entry::Vacant(_), _) if daemons.ready == 0 => return Census::unknown(plan, "no daemon is ready"),
+            (Entry::Vacant(_), None) => return Census::unknown(plan, "the operator cannot read its keys"),
+            (Entry::Vacant(entry), Some(keys)) => match self.start(node, plan, keys) {
+                Ok(link) => entry.insert(link),
+                Err(error) => return Census::unknown(plan, &error.to_string()),
+            },
+        };
+        if let Some(keys) = keys
+            && let Err(error) = link.credentials.renew_if_due(keys, SystemTime::now())
+        {
+            tracing::warn!(namespace = plan.namespace(), name = plan.node.name, "{error}");
+        }
+        let published = link.census.borrow().clone();
+        published.unwrap_or_else(|| before_first_census(node, plan))
+    }
+
+    fn start(&self, node: &OverlayNode, plan: &Plan, keys: &InstallationKeys) -> Result<RunningLink, CredentialsError> {
+        let mut credentials = Credentials::new(names::identity(node, &self.trust_domain)?, plan.tenant)?;
+        let link = Link::new(plan.clone(), self.cluster.clone(), &mut credentials)?;
+        credentials.renew_if_due(keys, SystemTime::now())?;
+        let (sender, census) = watch::channel(None);
+        let mut task = JoinSet::new();
+        task.spawn(link.run(Outlet { census: sender, reconcile: self.reconcile.clone() }));
+        Ok(RunningLink { plan: plan.clone(), census, task, credentials })
+    }
+
+    /// Ends the links of the OverlayNodes that leave `nodes`.
+    pub(in crate::reconcile) async fn sweep(&self, nodes: &Store<OverlayNode>) -> Infallible {
+        loop {
+            sleep(SWEEP_INTERVAL).await;
+            self.lock()
+                .retain(|node, _| nodes.get(node).is_some_and(|node| node.metadata.deletion_timestamp.is_none()));
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<ObjectRef<OverlayNode>, RunningLink>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A new leader leaves the status as it is until its link knows better. The status of an earlier spec is not kept, since
+/// that spec may have had other applications.
+fn before_first_census(node: &OverlayNode, plan: &Plan) -> Census {
+    let status = node.status.as_ref().filter(|status| status.applied_generation == node.metadata.generation);
+    let previous = Census::of(status);
+    let unknown = Census::unknown(plan, "the operator is connecting to the mesh");
+    let is_complete =
+        previous.config_maps.len() == unknown.config_maps.len() && previous.files.len() == unknown.files.len();
+    if is_complete { previous } else { unknown }
+}

@@ -1,0 +1,33 @@
+//! Brings ConfigMaps into a mesh, and finds out which pods have their files.
+//!
+//! Both need a session with the daemons that outlasts a reconciliation. So each mesh with `configMaps` or `files` has a
+//! *link*: one task in which the operator is an ordinary client of that mesh. A mesh that is away holds up only its own link.
+//!
+//! ```text
+//! ConfigMap ── source ──▶ mesh ──▶ followers in pods ──▶ reports ── survey ──┐
+//!                                                        running pods ───────┴─ census ──▶ status
+//! ```
+//!
+//! | Module | Does |
+//! | --- | --- |
+//! | `plan` | says what a link is to do |
+//! | `observed` | holds what the link has seen |
+//! | `credentials` | issues its certificate and tokens |
+//! | `source`, `pods` | write one ConfigMap, and list the pods of one application |
+//! | `census` | turns what was seen into the status |
+//! | `pacing` | decides when the status is written |
+//! | `link`, `links` | run one link, and start and stop them all |
+
+mod plan;
+mod observed;
+mod credentials;
+mod source;
+mod pods;
+mod census;
+mod pacing;
+mod link;
+mod links;
+
+pub(super) use census::Census;
+pub(super) use links::Links;
+pub(super) use plan::Plan;

@@ -1,0 +1,140 @@
+//! Decides when a new census goes into the status. Performs no I/O.
+//!
+//! A thousand pods report one change within seconds, and each report changes a count. Pipelines wait only for the *verdict*:
+//! a ConfigMap is written or has failed, and all pods have applied it or one has refused it. So a verdict is published at
+//! once, and mere counts after a delay that doubles while they keep changing.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::census::Census;
+use crate::api::{ConfigMapState, ConfigMapStatus, FileState};
+
+const FIRST_DELAY: Duration = Duration::from_secs(2);
+const LONGEST_DELAY: Duration = Duration::from_secs(30);
+
+/// The census that was published last, and how long the next one waits.
+pub(super) struct Pacing {
+    published: Census,
+    published_at: Instant,
+    delay: Duration,
+    /// When the changes that are not published yet are due.
+    due: Option<Instant>,
+}
+
+impl Pacing {
+    pub(super) fn new(published: Census, now: Instant) -> Self {
+        Self { published, published_at: now, delay: FIRST_DELAY, due: None }
+    }
+
+    /// When to call [`Self::should_publish`] again, even if nothing changes.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Whether to publish `census` now. If so, it counts as published.
+    pub(super) fn should_publish(&mut self, census: &Census, now: Instant) -> bool {
+        if *census == self.published {
+            self.due = None;
+            return false;
+        }
+        if now >= self.published_at + 2 * self.delay {
+            self.delay = FIRST_DELAY;
+        }
+        let due = *self.due.get_or_insert(now + self.delay);
+        if now < due && !self.has_new_verdict(census) {
+            return false;
+        }
+        self.delay = if self.has_new_content(census) { FIRST_DELAY } else { LONGEST_DELAY.min(2 * self.delay) };
+        self.published = census.clone();
+        self.published_at = now;
+        self.due = None;
+        true
+    }
+
+    /// A refusal that is withdrawn counts too, since it would fail the next pipeline.
+    fn has_new_verdict(&self, census: &Census) -> bool {
+        let mut decided = census.files.iter().filter(|file| file.state != FileState::Pending);
+        let mut refused_before = self.published.files.iter().filter(|file| file.state == FileState::Refused);
+        self.has_new_config_map(census)
+            || decided.any(|file| !self.published.has_same_verdict(file))
+            || refused_before.any(|file| !census.has_same_verdict(file))
+    }
+
+    fn has_new_content(&self, census: &Census) -> bool {
+        let mut files = census.files.iter().zip(&self.published.files);
+        self.has_new_config_map(census) || files.any(|(now, before)| now.content != before.content)
+    }
+
+    fn has_new_config_map(&self, census: &Census) -> bool {
+        let differ = |(now, before): (&ConfigMapStatus, &ConfigMapStatus)| {
+            let is_decided = now.state != ConfigMapState::Pending;
+            is_decided && (now.state != before.state || now.resource_version != before.resource_version)
+        };
+        census.config_maps.iter().zip(&self.published.config_maps).any(differ)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::FileStatus;
+
+    fn census(content: &str, applied: i32, pods: i32) -> Census {
+        let file = FileStatus {
+            key: "conf".parse().unwrap(),
+            content: Some(content.to_owned()),
+            state: if applied == pods { FileState::Applied } else { FileState::Pending },
+            pods,
+            applied,
+            refused: 0,
+            message: None,
+            behind: Vec::new(),
+        };
+        Census { config_maps: Vec::new(), files: vec![file] }
+    }
+
+    /// The censuses that are published, if one is taken after each `interval`.
+    fn published(censuses: impl Iterator<Item = Census>, interval: Duration) -> Vec<Census> {
+        let mut now = Instant::now();
+        let mut pacing = Pacing::new(census("old", 1_000, 1_000), now);
+        let mut published = Vec::new();
+        for census in censuses {
+            now += interval;
+            if pacing.should_publish(&census, now) {
+                published.push(census);
+            }
+        }
+        published
+    }
+
+    #[test]
+    fn a_thousand_pods_cause_a_few_writes_and_the_last_one_at_once() {
+        let reports = (0..=1_000).map(|applied| census("new", applied, 1_000));
+        let written = published(reports, Duration::from_millis(20));
+        assert!(written.len() <= 5, "{written:?}");
+        assert_eq!(written.last(), Some(&census("new", 1_000, 1_000)));
+    }
+
+    #[test]
+    fn nothing_is_written_while_nothing_changes() {
+        let unchanged = std::iter::repeat_n(census("old", 1_000, 1_000), 100);
+        assert_eq!(published(unchanged, Duration::from_secs(20)), []);
+    }
+
+    #[test]
+    fn a_withdrawn_refusal_and_a_first_pod_are_written_at_once() {
+        let mut refused = census("old", 0, 1);
+        refused.files[0].state = FileState::Refused;
+        let changes = [refused, census("old", 0, 1), census("old", 0, 0), census("old", 1, 1)];
+        assert_eq!(published(changes.clone().into_iter(), Duration::ZERO), changes);
+    }
+
+    #[test]
+    fn pods_that_come_and_go_cause_few_writes() {
+        let restarts = (0..1_000).flat_map(|_| [census("old", 1_000, 1_001), census("old", 1_001, 1_001)]);
+        let written = published(restarts, Duration::from_millis(50));
+        assert!((1..=12).contains(&written.len()), "{}", written.len());
+    }
+}

@@ -1,0 +1,115 @@
+//! What a link is to do. A link is replaced when its plan changes.
+
+use std::collections::BTreeSet;
+
+use kube::ResourceExt;
+use kube::runtime::reflector::ObjectRef;
+use overlay_core::identity::{TenantId, TopicFilter};
+
+use crate::api::{ApplicationStatus, ConfigMapSource, FileEntry, OverlayNode, SidecarStatus};
+use crate::build::{self, names};
+
+/// The most keys of one survey.
+const MAX_SURVEYED_KEYS: usize = 32;
+/// The most bytes that these keys take in its token, whose size is limited.
+const MAX_SURVEYED_BYTES: usize = 600;
+
+/// The mesh of a link, and its work there.
+#[derive(Clone, Debug, PartialEq)]
+pub(in crate::reconcile) struct Plan {
+    pub(super) node: ObjectRef<OverlayNode>,
+    pub(super) uid: String,
+    pub(super) addresses: Vec<String>,
+    pub(super) tenant: TenantId,
+    pub(super) config_maps: Vec<PlannedConfigMap>,
+    pub(super) applications: Vec<PlannedApplication>,
+}
+
+/// A ConfigMap to write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct PlannedConfigMap {
+    pub(super) name: String,
+    /// The key or the prefix.
+    pub(super) target: TopicFilter,
+}
+
+/// An application whose pods have files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct PlannedApplication {
+    /// The name under which its followers report.
+    pub(super) name: String,
+    pub(super) namespace: String,
+    pub(super) service_account: String,
+    pub(super) entries: Vec<FileEntry>,
+}
+
+impl Plan {
+    /// The plan for these ConfigMaps, and for the files that `sidecar` gives to new pods. None if there are neither.
+    pub(in crate::reconcile) fn new(
+        node: &OverlayNode,
+        config_maps: &[ConfigMapSource],
+        sidecar: Option<&SidecarStatus>,
+    ) -> Option<Self> {
+        let config_maps: Vec<_> = config_maps.iter().filter_map(PlannedConfigMap::of).collect();
+        let applications = sidecar.into_iter().flat_map(|sidecar| &sidecar.applications);
+        let applications: Vec<_> = applications.filter_map(|it| PlannedApplication::of(node, it)).collect();
+        if config_maps.is_empty() && applications.is_empty() {
+            return None;
+        }
+        Some(Self {
+            node: ObjectRef::new(names::name(node)).within(names::namespace(node)),
+            uid: node.uid().unwrap_or_default(),
+            addresses: vec![names::client_address(node), names::daemons_address(node)],
+            tenant: build::files_tenant(node),
+            config_maps,
+            applications,
+        })
+    }
+
+    pub(super) fn namespace(&self) -> &str {
+        self.node.namespace.as_deref().unwrap_or_default()
+    }
+
+    /// The keys that any application follows.
+    pub(super) fn followed_keys(&self) -> BTreeSet<&TopicFilter> {
+        self.applications.iter().flat_map(|application| &application.entries).map(|entry| &entry.key).collect()
+    }
+
+    /// The followed keys in groups, each of which one token can name. Most meshes have one.
+    pub(super) fn surveys(&self) -> Vec<Vec<TopicFilter>> {
+        let mut surveys: Vec<Vec<TopicFilter>> = Vec::new();
+        for key in self.followed_keys() {
+            match surveys.last_mut().filter(|survey| has_room(survey, key)) {
+                Some(survey) => survey.push(key.clone()),
+                None => surveys.push(vec![key.clone()]),
+            }
+        }
+        surveys
+    }
+}
+
+fn has_room(survey: &[TopicFilter], next: &TopicFilter) -> bool {
+    let json_bytes = |key: &TopicFilter| serde_json::json!(key).to_string().len() + 1;
+    let bytes: usize = survey.iter().chain([next]).map(json_bytes).sum();
+    survey.len() < MAX_SURVEYED_KEYS && bytes <= MAX_SURVEYED_BYTES
+}
+
+impl PlannedConfigMap {
+    fn of(source: &ConfigMapSource) -> Option<Self> {
+        Some(Self { name: source.name.clone(), target: source.target()?.clone() })
+    }
+}
+
+impl PlannedApplication {
+    fn of(node: &OverlayNode, application: &ApplicationStatus) -> Option<Self> {
+        let files = application.files.as_ref()?;
+        let name = &application.name;
+        let (namespace, service_account) = name.split_once('/').unwrap_or((names::namespace(node), name));
+        Some(Self {
+            name: name.clone(),
+            namespace: namespace.to_owned(),
+            service_account: service_account.to_owned(),
+            entries: files.entries.clone(),
+        })
+    }
+}

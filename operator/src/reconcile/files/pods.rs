@@ -1,0 +1,72 @@
+//! Keeps the list of the pods of one application.
+//!
+//! The operator's cache of pods has only their metadata, which has neither the ServiceAccount nor the phase.
+
+use std::convert::Infallible;
+
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::Pod;
+use kube::runtime::watcher::{self, Event};
+use kube::{Api, ResourceExt};
+use tokio::sync::watch;
+
+use super::observed::{ListedPod, Observed, Pods};
+use super::plan::{Plan, PlannedApplication};
+use crate::build::labels;
+use crate::reconcile::retry;
+
+/// So many whole pods are in memory at a time while they are listed.
+const PODS_PER_PAGE: u32 = 50;
+/// A selector with a longer value of a label is refused.
+const MAX_LABEL_VALUE: usize = 63;
+
+/// Notes each change of the pods in `observed`.
+pub(super) async fn keep_listed(
+    cluster: &kube::Client,
+    plan: &Plan,
+    application: &PlannedApplication,
+    observed: &watch::Sender<Observed>,
+) -> Infallible {
+    let api = Api::namespaced(cluster.clone(), &application.namespace);
+    let mut events = retry::watch(api, selection(plan, application)).boxed();
+    let change = |apply: &mut dyn FnMut(&mut Pods)| {
+        observed.send_modify(|observed| apply(observed.pods.entry(application.name.clone()).or_default()));
+    };
+    let mut listed = Pods::new();
+    while let Some(event) = events.next().await {
+        match event {
+            Ok(Event::Init) => listed.clear(),
+            Ok(Event::InitApply(pod)) => update(&mut listed, &pod),
+            Ok(Event::InitDone) => change(&mut |pods| *pods = std::mem::take(&mut listed)),
+            Ok(Event::Apply(pod)) => change(&mut |pods| update(pods, &pod)),
+            Ok(Event::Delete(pod)) => change(&mut |pods| drop(pods.remove(&pod.name_any()))),
+            Err(error) => tracing::warn!(application = application.name, %error, "watch of pods failed, retrying"),
+        }
+    }
+    std::future::pending().await
+}
+
+fn selection(plan: &Plan, application: &PlannedApplication) -> watcher::Config {
+    let mut references = vec![format!("{}.{}", plan.node.name, plan.namespace())];
+    // Pods in the namespace of the mesh may name it with or without that namespace.
+    if application.namespace == plan.namespace() {
+        references.retain(|reference| reference.len() <= MAX_LABEL_VALUE);
+        references.push(plan.node.name.clone());
+    }
+    let account = &application.service_account;
+    watcher::Config::default()
+        .labels(&format!("{} in ({})", labels::SIDECAR, references.join(",")))
+        .fields(&format!("spec.serviceAccountName={account},status.phase!=Succeeded,status.phase!=Failed"))
+        .page_size(PODS_PER_PAGE)
+}
+
+/// A pod that is being deleted no longer counts. Its program may refuse anything while it stops.
+fn update(pods: &mut Pods, pod: &Pod) {
+    if pod.metadata.deletion_timestamp.is_some() {
+        pods.remove(&pod.name_any());
+        return;
+    }
+    let annotation = pod.annotations().get(labels::SIDECAR_STATUS).cloned().unwrap_or_default();
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    pods.insert(pod.name_any(), ListedPod { annotation, is_running: phase == Some("Running") });
+}

@@ -1,0 +1,168 @@
+//! `overlay-operator wait`: waits until all pods have applied a ConfigMap, for pipelines.
+//!
+//! It reads only the ConfigMap and the status of OverlayNodes, so it needs no way into the mesh. `verdict` judges these.
+
+mod verdict;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use hyper::body::Bytes;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::ListParams;
+use kube::core::DeserializeGuard;
+use kube::{Api, ResourceExt};
+use overlay_service::stderr::print_line;
+use overlay_service::stdout::write_text;
+use overlay_service::terminal::escape;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::verdict::{Goal, Verdict};
+use crate::api::OverlayNode;
+use crate::{cluster, config_map, namespace};
+
+/// The pause between two looks at the status, at first and after [`EAGER_TIME`].
+const SHORT_PAUSE: Duration = Duration::from_millis(200);
+const LONG_PAUSE: Duration = Duration::from_secs(1);
+/// Most changes are applied within this time. Afterwards the command says what it waits for.
+const EAGER_TIME: Duration = Duration::from_secs(3);
+
+const EXAMPLES: &str = "\
+Example:
+  kubectl apply -f prometheus-configmap.yaml
+  overlay-operator wait configmap/prometheus
+
+Exit code: 0 all pods have applied it; 1 a pod has refused it, it has changed meanwhile, or the time is over; 2 wrong usage.";
+
+/// Wait until all pods have applied a ConfigMap as it is now
+///
+/// An OverlayNode must name the ConfigMap in spec.values.configMaps. The pods are the running ones whose application has one
+/// of its keys in files. If there is no such application, the command waits only until the mesh has the ConfigMap.
+///
+/// Your kubeconfig must allow you to get the ConfigMap, and to list the OverlayNodes of its namespace.
+#[derive(Clone, Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// The ConfigMap, such as configmap/prometheus
+    #[arg(value_name = "configmap/NAME", value_parser = config_map_name)]
+    config_map: String,
+    /// Its namespace [default: that of your kubeconfig]
+    #[arg(long, short, value_name = "NAMESPACE", value_parser = namespace::parse)]
+    namespace: Option<String>,
+    /// Wait until at least so many pods have each key. Use 0 if an application may be scaled to zero
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    expect: u32,
+    /// When to give up, such as 60s or 1m30s
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = overlay_service::duration::parse_any)]
+    timeout: Duration,
+}
+
+fn config_map_name(text: &str) -> Result<String, &'static str> {
+    let (kind, name) = text.split_once('/').unwrap_or_default();
+    let is_config_map = ["configmap", "configmaps", "cm"].iter().any(|known| kind.eq_ignore_ascii_case(known));
+    let is_name = !name.is_empty() && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '.'));
+    (is_config_map && is_name).then(|| name.to_owned()).ok_or("must be configmap/NAME, such as configmap/prometheus")
+}
+
+/// Why the command fails.
+#[derive(Debug, thiserror::Error)]
+enum WaitError {
+    #[error("cannot connect to a cluster: {0}")]
+    Client(#[source] kube::Error),
+    #[error("cannot read ConfigMap {name} and the OverlayNodes in namespace {namespace}: {reason}")]
+    Request { namespace: String, name: String, reason: String },
+    #[error("ConfigMap {name} does not exist in namespace {namespace}: apply it first, or use --namespace")]
+    Missing { namespace: String, name: String },
+    #[error("no OverlayNode in namespace {namespace} has ConfigMap {name}: add it to spec.values.configMaps")]
+    Unused { namespace: String, name: String },
+    #[error("somebody has changed ConfigMap {0} meanwhile: run the command again to wait for the new content")]
+    Changed(String),
+    #[error("{0}")]
+    Refused(String),
+    #[error("gave up after {0:?}: {1}")]
+    TimedOut(Duration, String),
+    #[error("cannot write to standard output: {0}")]
+    Output(#[source] io::Error),
+}
+
+/// Runs the command to its end. Prints errors to standard error.
+pub async fn run(args: Args) -> ExitCode {
+    let print =
+        |text: String| write_text(&mut io::stdout(), &format!("{}\n", escape(&text))).map_err(WaitError::Output);
+    let Err(error) = wait(&args).await.and_then(print) else { return ExitCode::SUCCESS };
+    for line in error.to_string().lines() {
+        print_line(format_args!("error: {line}"));
+    }
+    ExitCode::FAILURE
+}
+
+async fn wait(args: &Args) -> Result<String, WaitError> {
+    let client = cluster::client().await.map_err(WaitError::Client)?;
+    let namespace = args.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
+    let reason = "the API server has not answered".to_owned();
+    let mut waiter = Waiter { args, client, namespace, content: None, reason };
+    match timeout(args.timeout, waiter.until_decided()).await {
+        Ok(decided) => decided,
+        Err(_) => Err(WaitError::TimedOut(args.timeout, waiter.reason)),
+    }
+}
+
+struct Waiter<'a> {
+    args: &'a Args,
+    client: kube::Client,
+    namespace: String,
+    /// The entries that the ConfigMap had at the first look.
+    content: Option<BTreeMap<String, Bytes>>,
+    /// What the command is waiting for.
+    reason: String,
+}
+
+impl Waiter<'_> {
+    async fn until_decided(&mut self) -> Result<String, WaitError> {
+        let began = Instant::now();
+        let mut said = String::new();
+        loop {
+            self.reason = match self.look().await {
+                Ok(Verdict::Applied(summary)) => return Ok(summary),
+                Ok(Verdict::Refused(summary)) => return Err(WaitError::Refused(summary)),
+                Ok(Verdict::Pending(reason)) => reason,
+                // The API server has answered before, so this may pass.
+                Err(error @ WaitError::Request { .. }) if self.content.is_some() => error.to_string(),
+                Err(error) => return Err(error),
+            };
+            let is_eager = began.elapsed() < EAGER_TIME;
+            if !is_eager && said != self.reason {
+                print_line(format_args!("waiting: {}", self.reason));
+                said.clone_from(&self.reason);
+            }
+            sleep(if is_eager { SHORT_PAUSE } else { LONG_PAUSE }).await;
+        }
+    }
+
+    async fn look(&mut self) -> Result<Verdict, WaitError> {
+        let namespace = self.namespace.clone();
+        let name = self.args.config_map.clone();
+        let config_maps = Api::<ConfigMap>::namespaced(self.client.clone(), &namespace);
+        let nodes = Api::<DeserializeGuard<OverlayNode>>::namespaced(self.client.clone(), &namespace);
+        let all = ListParams::default();
+        let (found, nodes) = match tokio::try_join!(config_maps.get_opt(&name), nodes.list(&all)) {
+            Ok((Some(found), nodes)) => (found, nodes),
+            Ok((None, _)) => return Err(WaitError::Missing { namespace, name }),
+            Err(kube::Error::Api(status)) => {
+                return Err(WaitError::Request { namespace, name, reason: status.message });
+            }
+            Err(error) => return Err(WaitError::Request { namespace, name, reason: error.to_string() }),
+        };
+        let resource_version = found.resource_version().unwrap_or_default();
+        let content = config_map::files(found);
+        if *self.content.get_or_insert_with(|| content.clone()) != content {
+            return Err(WaitError::Changed(name));
+        }
+        let nodes: Vec<OverlayNode> = nodes.items.into_iter().filter_map(|DeserializeGuard(node)| node.ok()).collect();
+        let entries: Vec<&str> = content.keys().map(String::as_str).collect();
+        let goal = Goal { name: &name, resource_version: &resource_version, entries: &entries, pods: self.args.expect };
+        goal.judge(&nodes).ok_or(WaitError::Unused { namespace, name })
+    }
+}

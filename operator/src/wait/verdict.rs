@@ -1,0 +1,184 @@
+//! Judges by the status of OverlayNodes whether all pods have applied one version of a ConfigMap. Performs no I/O.
+
+use std::collections::BTreeSet;
+
+use overlay_core::identity::TopicFilter;
+
+use crate::api::{ConfigMapState, ConfigMapStatus, FileEntry, FileState, FileStatus, OverlayNode, OverlayNodeStatus};
+use crate::build::{self, names};
+
+/// What the command waits for.
+pub(super) struct Goal<'a> {
+    /// The name of the ConfigMap.
+    pub(super) name: &'a str,
+    pub(super) resource_version: &'a str,
+    /// The names of its entries.
+    pub(super) entries: &'a [&'a str],
+    /// The least number of pods that must have each key.
+    pub(super) pods: u32,
+}
+
+/// Whether the goal is reached, in words for the user. The variants are in the order in which they win over each other.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verdict {
+    Refused(String),
+    Pending(String),
+    Applied(String),
+}
+
+impl Goal<'_> {
+    /// The verdict on every mesh that has the ConfigMap. None if there is no such mesh.
+    pub(super) fn judge(&self, nodes: &[OverlayNode]) -> Option<Verdict> {
+        let verdicts = nodes.iter().flat_map(|node| self.judge_mesh(node));
+        verdicts.reduce(|first, second| match (first, second) {
+            (Verdict::Applied(first), Verdict::Applied(second)) => Verdict::Applied(format!("{first}\n{second}")),
+            (first, second) => first.min(second),
+        })
+    }
+
+    /// The status decides which keys there are, since a paused mesh goes on with the spec that was applied last.
+    fn judge_mesh(&self, node: &OverlayNode) -> Vec<Verdict> {
+        let mesh = names::name(node);
+        let status = node.status.clone().unwrap_or_default();
+        let in_force: Vec<_> = status.config_maps.iter().filter(|config_map| config_map.name == self.name).collect();
+        let is_in_spec = build::config_maps(node).iter().any(|source| source.name == self.name);
+        if !is_in_spec && in_force.is_empty() {
+            return Vec::new();
+        }
+        if status.observed_generation != node.metadata.generation {
+            return vec![Verdict::Pending(format!("no operator has seen the latest spec of OverlayNode {mesh}"))];
+        }
+        let gives_files = status.sidecar.is_some() || build::file_mounts(node).next().is_none();
+        let is_applied = status.applied_generation == node.metadata.generation && gives_files;
+        if in_force.is_empty() || !is_applied && !node.spec.paused {
+            let reason =
+                format!("the spec of OverlayNode {mesh} is not in force yet: `kubectl get overlaynode` says why");
+            return vec![Verdict::Pending(reason)];
+        }
+        in_force.into_iter().flat_map(|config_map| self.judge_config_map(mesh, &status, config_map)).collect()
+    }
+
+    /// A verdict for each followed key of one entry of `configMaps`, or one for the entry as a whole.
+    fn judge_config_map(&self, mesh: &str, status: &OverlayNodeStatus, config_map: &ConfigMapStatus) -> Vec<Verdict> {
+        let name = self.name;
+        // Otherwise the counts may be about the previous version.
+        let is_this_version = config_map.resource_version.as_deref() == Some(self.resource_version);
+        if config_map.state != ConfigMapState::Written || !is_this_version {
+            return vec![Verdict::Pending(config_map.problem())];
+        }
+        let applications = status.sidecar.iter().flat_map(|sidecar| &sidecar.applications);
+        let entries = applications.flat_map(|application| &application.files).flat_map(|files| &files.entries);
+        let mut keys = BTreeSet::new();
+        for FileEntry { key, optional, .. } in entries.filter(|entry| config_map.target.covers(&entry.key)) {
+            if self.has_key(&config_map.target, key) {
+                keys.insert(key);
+            } else if !optional {
+                return vec![Verdict::Refused(format!(
+                    "pods need {key} as a file, and ConfigMap {name} has no entry for it"
+                ))];
+            }
+        }
+        if keys.is_empty() {
+            return vec![Verdict::Applied(format!(
+                "OverlayNode {mesh} has ConfigMap {name}, and no pod gets it as files"
+            ))];
+        }
+        let judge_key = |key: &TopicFilter| match status.files.iter().find(|file| file.key == *key) {
+            Some(file) => self.judge_file(file),
+            None => Verdict::Pending(format!("the operator has not counted the pods with {key} yet")),
+        };
+        keys.into_iter().map(judge_key).collect()
+    }
+
+    /// Whether the ConfigMap gives a value to `key`, which `target` covers.
+    fn has_key(&self, target: &TopicFilter, key: &TopicFilter) -> bool {
+        match target.prefix() {
+            Some(prefix) => key.as_str().strip_prefix(prefix).is_some_and(|entry| self.entries.contains(&entry)),
+            None => true,
+        }
+    }
+
+    fn judge_file(&self, file: &FileStatus) -> Verdict {
+        match file.state {
+            FileState::Refused => Verdict::Refused(file.summary()),
+            FileState::Pending => Verdict::Pending(file.summary()),
+            FileState::Applied if file.pods.unsigned_abs() < self.pods => {
+                Verdict::Pending(format!("{} running pods have {}, and --expect is {}", file.pods, file.key, self.pods))
+            }
+            FileState::Applied => Verdict::Applied(file.summary()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const GOAL: Goal<'_> = Goal { name: "settings", resource_version: "7", entries: &["a"], pods: 1 };
+
+    /// A mesh whose two pods have applied version 7, with some fields replaced.
+    fn judge_with(changes: &[(&str, Value)]) -> Option<Verdict> {
+        let entries = json!([{ "key": "conf/a", "hash": "" }, { "key": "conf/b", "hash": "", "optional": true }]);
+        let files = json!({ "hash": "", "entries": entries, "container": {}, "volumes": [], "volumeMounts": [] });
+        let sidecar = json!({
+            "pods": 2, "outdatedPods": 0, "missingPods": 0, "hash": "", "container": {}, "volumes": [], "env": [],
+            "volumeMounts": [], "applications": [{ "name": "app", "pods": 2, "hash": "", "volumes": [], "files": files }],
+        });
+        let mut node = json!({
+            "metadata": { "name": "mesh", "generation": 2 },
+            "spec": {
+                "paused": false,
+                "values": { "configMaps": [{ "name": "settings", "keys": "conf/*" }] },
+                "sidecar": { "applications": [{ "serviceAccount": "app", "files": [{ "key": "conf/a", "mountPath": "/a" }] }] },
+            },
+            "status": {
+                "observedGeneration": 2, "appliedGeneration": 2, "sidecar": sidecar,
+                "configMaps": [{ "name": "settings", "target": "conf/*", "state": "Written", "resourceVersion": "7" }],
+                "files": [{ "key": "conf/a", "state": "Applied", "pods": 2, "applied": 2, "refused": 0 }],
+            },
+        });
+        for (pointer, value) in changes {
+            *node.pointer_mut(pointer).unwrap() = value.clone();
+        }
+        GOAL.judge(&[serde_json::from_value(node).unwrap()])
+    }
+
+    fn applied() -> Option<Verdict> {
+        Some(Verdict::Applied("2 of 2 pods have applied conf/a".to_owned()))
+    }
+
+    #[test]
+    fn it_succeeds_only_for_this_version_and_with_pods() {
+        assert_eq!(judge_with(&[]), applied());
+        for change in [
+            ("/status/configMaps/0/resourceVersion", json!("6")),
+            ("/status/configMaps/0/state", json!("Failed")),
+            ("/status/configMaps", json!([])),
+            ("/status/observedGeneration", json!(1)),
+            ("/status/appliedGeneration", json!(1)),
+            ("/status/sidecar", Value::Null),
+            ("/status/files/0/state", json!("Pending")),
+            ("/status/files/0/pods", json!(0)),
+            ("/status/files", json!([])),
+        ] {
+            assert!(matches!(judge_with(std::slice::from_ref(&change)), Some(Verdict::Pending(_))), "{change:?}");
+        }
+    }
+
+    #[test]
+    fn it_fails_for_a_refusal_and_for_a_missing_entry() {
+        let optional = "/status/sidecar/applications/0/files/entries/1/optional";
+        for change in [("/status/files/0/state", json!("Refused")), (optional, json!(false))] {
+            assert!(matches!(judge_with(&[change]), Some(Verdict::Refused(_))));
+        }
+    }
+
+    #[test]
+    fn a_paused_mesh_is_judged_by_what_was_applied_last() {
+        let spec = ("/spec", json!({ "paused": true }));
+        assert_eq!(judge_with(&[spec.clone(), ("/status/appliedGeneration", json!(1))]), applied());
+        assert_eq!(judge_with(&[spec, ("/status/configMaps", json!([]))]), None);
+    }
+}

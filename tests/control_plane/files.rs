@@ -1,0 +1,143 @@
+//! ConfigMaps and files, as far as they go without a kubelet: what pods get, and what the operator may do.
+
+use anyhow::{Context, Result, ensure};
+use overlay_tests::wait;
+use serde_json::{Value, json};
+
+use crate::injection::{agreed, by_command, pod_with, unlabelled, yaml};
+use crate::sidecars::{admitted, inject};
+use crate::world::World;
+
+const FILES: &str =
+    "[{key: conf/app, mountPath: /etc/app}, {key: model, mountPath: /model, maxSize: 100Mi, optional: true}]";
+
+fn spec(more: &str, files: &str) -> String {
+    format!(
+        "{{replicas: 0, {more} sidecar: {{applications: [{{serviceAccount: default, publish: [a], files: {files}}}]}}}}"
+    )
+}
+
+fn names(list: &Value) -> Vec<&str> {
+    list.as_array().into_iter().flatten().filter_map(|item| item["name"].as_str()).collect()
+}
+
+pub(crate) fn pods_get_a_follower_and_stay_restricted(world: &World) -> Result<()> {
+    let namespace = "followers";
+    world.apply_node(namespace, "mesh", &spec("", FILES))?;
+    world.apply_node(namespace, "disk", &spec("profile: Macronode, amnesia: false,", FILES))?;
+    world.admin().run(&["label", "namespace", namespace, "pod-security.kubernetes.io/enforce=restricted"])?;
+
+    let pod = agreed(world, namespace, &pod_with("mesh", "{requests: {cpu: 1}}")?)?;
+    let spec = &pod["spec"];
+    assert_eq!(names(&spec["initContainers"]), ["overlay-sidecar", "overlay-files", "prepare"]);
+    assert_eq!(names(&spec["initContainers"][0]["volumeMounts"]), ["overlay-sidecar-tls"]);
+    for container in [&spec["initContainers"][2], &spec["containers"][0], &spec["containers"][1]] {
+        assert_eq!(container["volumeMounts"][1], yaml("{name: overlay-files-0, mountPath: /etc/app, readOnly: true}")?);
+    }
+    assert_eq!(spec["volumes"][3], yaml("{name: overlay-files-1, emptyDir: {medium: Memory, sizeLimit: 301Mi}}")?);
+
+    let on_disk = agreed(world, namespace, &pod_with("disk", "{requests: {cpu: 1}}")?)?;
+    assert_eq!(on_disk["spec"]["volumes"][3]["emptyDir"], json!({}));
+    assert_eq!(on_disk["spec"]["initContainers"][1]["resources"], yaml("{requests: {cpu: 10m, memory: 32Mi}}")?);
+    Ok(())
+}
+
+pub(crate) fn pods_with_files_stay_in_their_class_and_limit_ranges(world: &World) -> Result<()> {
+    let small = "[{key: conf/app, mountPath: /etc/app}]";
+    let burstable = "{requests: {cpu: 100m, memory: 50Mi}, limits: {cpu: 500m, memory: 100Mi}}";
+    let guaranteed = "{limits: {cpu: 1, memory: 1Gi}}";
+    let bounded =
+        "[{type: Container, min: {cpu: 50m}, max: {cpu: 1, memory: 100Mi}, maxLimitRequestRatio: {memory: 2}}]";
+    // The containers' limits leave room for one default limit, but not for two.
+    let whole_pods = "[{type: Pod, max: {cpu: 9, memory: 450Mi}}]";
+    let cases = [
+        (FILES, "[]", "{}", "BestEffort", "{}"),
+        (FILES, "[]", "{requests: {cpu: 1}}", "Burstable", "{requests: {cpu: 10m, memory: 337Mi}}"),
+        (
+            FILES,
+            "[]",
+            guaranteed,
+            "Guaranteed",
+            "{requests: {cpu: 200m, memory: 337Mi}, limits: {cpu: 200m, memory: 337Mi}}",
+        ),
+        (
+            small,
+            bounded,
+            burstable,
+            "Burstable",
+            "{requests: {cpu: 50m, memory: '52428800'}, limits: {cpu: 200m, memory: 100Mi}}",
+        ),
+        (small, whole_pods, burstable, "Burstable", "{requests: {cpu: 10m, memory: 36Mi}, limits: {cpu: 200m}}"),
+    ];
+    for (index, (files, ranges, containers, class, follower)) in cases.into_iter().enumerate() {
+        let namespace = &format!("file-classes-{index}");
+        world.namespace(namespace)?;
+        let range = format!("{{apiVersion: v1, kind: LimitRange, metadata: {{name: a}}, spec: {{limits: {ranges}}}}}");
+        world.admin().apply(namespace, &range)?;
+        world.apply_node(namespace, "mesh", &spec("", files))?;
+        let pod = pod_with("mesh", containers)?;
+        let with_files = agreed(world, namespace, &pod)?;
+        assert_eq!(unlabelled(world, namespace, &pod)?["status"]["qosClass"], class, "{index}");
+        assert_eq!(with_files["status"]["qosClass"], class, "{index}");
+        assert_eq!(with_files["spec"]["initContainers"][1]["resources"], yaml(follower)?, "{index}");
+    }
+    Ok(())
+}
+
+pub(crate) fn a_mount_path_in_use_is_refused(world: &World) -> Result<()> {
+    let namespace = "mounted";
+    world.apply_node(namespace, "mesh", &spec("", FILES))?;
+    let mounting = |path: &str| -> Result<Value> {
+        let mut pod = pod_with("mesh", "{}")?;
+        pod["spec"]["volumes"] = yaml("[{name: own, emptyDir: {}}]")?;
+        pod["spec"]["containers"][1]["volumeMounts"] = json!([{ "name": "own", "mountPath": path }]);
+        Ok(pod)
+    };
+    agreed(world, namespace, &mounting("/etc/application")?)?;
+    for path in ["/etc/app", "/etc/app/", "/etc/app/rules"] {
+        let pod = mounting(path)?;
+        let reason = format!("container helper mounts {path}, where the OverlayNode puts files: remove that mount");
+        let by_policy = admitted(world, namespace, &pod).err().context("the pod is admitted")?.to_string();
+        ensure!(by_policy.contains(&reason), "{by_policy}");
+        let by_command = inject(world, namespace, &pod.to_string())?;
+        ensure!(!by_command.status.success() && String::from_utf8(by_command.stderr)?.contains(&reason), "{path}");
+    }
+    Ok(())
+}
+
+pub(crate) fn inject_follows_changes_of_files(world: &World) -> Result<()> {
+    let namespace = "reinjected";
+    world.apply_node(namespace, "mesh", &spec("", FILES))?;
+    let pod = pod_with("mesh", "{}")?;
+    let (mut injected, _) = by_command(world, namespace, &pod)?;
+    injected["spec"]["initContainers"][1]["image"] = "mirror".into();
+    assert_eq!(by_command(world, namespace, &injected)?, (injected.clone(), String::new()));
+
+    for files in ["[{key: other, mountPath: /other}]", "[]"] {
+        world.apply_node(namespace, "mesh", &spec("", files))?;
+        assert_eq!(by_command(world, namespace, &injected)?.0, by_command(world, namespace, &pod)?.0, "{files}");
+    }
+    Ok(())
+}
+
+/// A mesh without these fields lets in neither the operator's identity nor its pods.
+pub(crate) fn only_meshes_with_files_admit_the_operator(world: &World) -> Result<()> {
+    let namespace = "admitted";
+    for (values, is_admitted) in
+        [("{}", false), ("{configMaps: [{name: flags, keys: 'flags/*'}]}", true), ("{}", false)]
+    {
+        let node =
+            world.apply_node(namespace, "mesh", &format!("{{replicas: 0, networkPolicy: {{}}, values: {values}}}"))?;
+        let config = world.admin().must_get(namespace, "configmap", "mesh-config")?["data"].to_string();
+        assert_eq!(config.contains("client/mesh.operator.files"), is_admitted, "{config}");
+        assert_eq!(config.contains("flags/*"), is_admitted, "the prefix has a source: {config}");
+        assert_eq!(node["status"]["configMaps"][0]["message"] == "no daemon is ready", is_admitted, "{node}");
+        wait::until_true("the NetworkPolicy", || {
+            let policy = world.admin().must_get(namespace, "networkpolicy", "mesh")?;
+            let is_for_operator = |rule: &&Value| rule["from"].to_string().contains(r#""operator""#);
+            let mut rules = policy["spec"]["ingress"].as_array().into_iter().flatten().filter(is_for_operator);
+            Ok(rules.any(|rule| rule["ports"][0]["port"] == 9500) == is_admitted)
+        })?;
+    }
+    Ok(())
+}

@@ -58,6 +58,11 @@ impl Changes {
         Self { results: results.boxed(), was_accepted: false }
     }
 
+    /// Treats a refusal of the very first watch like a later one.
+    pub(crate) fn retry_refusals(&mut self) {
+        self.was_accepted = true;
+    }
+
     /// Waits for the next event. Cancel safe.
     ///
     /// # Errors

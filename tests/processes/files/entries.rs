@@ -149,3 +149,15 @@ fn a_program_never_refuses_one_entry_because_of_another() -> Result<()> {
     ensure!(!follower.log().contains("edge/b is refused"), "{}", follower.log());
     Ok(())
 }
+
+#[test]
+fn a_key_without_a_right_does_not_stop_the_others() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    let entries = json!([{"key": "forbidden", "path": "a"}, {"key": "edge/b", "path": "b"}]).to_string();
+    let follower = Process::start("follower", &built("overlay-daemon")?, &site.path("follower.log"), |command| {
+        site.in_pod(command).args(["value", "follow", "--entries", &entries]);
+    })?;
+    wait_for_log(&follower, "a is left as it is")?;
+    site.run("set edge/b 1")?;
+    site.wait_for_file("b", "1")
+}

@@ -83,3 +83,21 @@ fn the_right_to_report_allows_nothing_else_and_takes_no_room_from_values() -> Re
     }
     site.run("sync full full/*").map(drop)
 }
+
+#[test]
+fn a_revert_is_not_applied_while_the_reverted_version_is_in_place() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    site.run("set edge/conf good")?;
+    let _follower = site.follow("pod", "edge/conf", &["--exec", "grep -q good live || cat verdict"])?;
+    objects::output(Command::new("mkfifo").arg(site.path("pod/verdict")))?;
+    site.wait_for_followers("edge/conf", "applied", 1)?;
+
+    site.run("set edge/conf slow")?;
+    wait::until_true("the report", || Ok(site.status("edge/conf")?["followers"][0]["reason"].is_string()))?;
+    site.run("set edge/conf good")?;
+    ensure!(site.read("pod/live")? == "slow" && site.status("edge/conf")?["pending"] == 1);
+    site.write("pod/verdict", "yes")?;
+    site.wait_for_followers("edge/conf", "applied", 1)?;
+    ensure!(site.read("pod/live")? == "good");
+    Ok(())
+}

@@ -1,11 +1,12 @@
 //! Decides what a follower does next: install the wanted value, tell the program, go back, or wait.
 
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use overlay_client::{ObjectName, Value, Values, Version};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::failure::{Failure, FollowError};
 use super::journal::Journal;
@@ -25,6 +26,8 @@ const LONGEST_RELOAD_PAUSE: Duration = Duration::from_secs(5);
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
 /// The daemon of a download may be a moment behind that of the watch, or ahead. For this long, a failure is no news.
 const SPREADING_TIME: Duration = Duration::from_secs(1);
+/// A program that takes longer than this to answer is reported as pending. Until then, the report names the previous content.
+const SLOW_RELOAD: Duration = Duration::from_millis(100);
 
 /// When [`Applier::run`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,7 +162,7 @@ impl<'a> Applier<'a> {
                 self.wanted_since = Instant::now();
                 self.install_retry.reset();
             }
-            self.step(value.as_ref()).await?;
+            self.step(value.as_ref(), &wanted).await?;
             if until != Until::Stopped
                 && let Some(ended) = self.first_version(value.as_ref(), knowledge, until)
             {
@@ -172,14 +175,17 @@ impl<'a> Applier<'a> {
         }
     }
 
-    async fn step(&mut self, value: Option<&Value>) -> Result<(), FollowError> {
+    async fn step(&mut self, value: Option<&Value>, wanted: &watch::Receiver<Wanted>) -> Result<(), FollowError> {
         let is_due = self.install_retry.take_due();
         let candidate = match value {
             Some(value) if is_due => self.pursue(value).await?,
             _ => None,
         };
         let turn = self.turns.acquire().await;
-        if let Some((value, candidate)) = value.zip(candidate) {
+        // A change that was taken back during its download must not come into place: the report says that the revert is applied.
+        let latest_content = wanted.borrow().value.as_ref().map(content_name);
+        let is_reverted = self.installed.is_some_and(|installed| Some(installed.content) == latest_content);
+        if !is_reverted && let Some((value, candidate)) = value.zip(candidate) {
             self.install(value, candidate).await;
         }
         if self.reload_retry.take_due() {
@@ -283,7 +289,7 @@ impl<'a> Applier<'a> {
         let Some(volume) = self.volume.clone() else { return };
         let Some(Installed { content, unconfirmed_since: Some(since) }) = self.installed else { return };
         let version = wanted.filter(|value| content_name(value) == content).map(Value::version);
-        let failure = match volume.reload(content).await {
+        let failure = match self.reload_and_report(&volume, content, version).await {
             Ok(()) => return self.confirm(&volume, content, version).await,
             Err(failure) => failure,
         };
@@ -312,6 +318,23 @@ impl<'a> Applier<'a> {
                 self.reload_retry.postpone();
             }
         }
+    }
+
+    /// While a slow program judges a version, the report must not go on saying that the previous one is applied.
+    async fn reload_and_report(
+        &mut self,
+        volume: &Volume<'_>,
+        content: ObjectName,
+        version: Option<Version>,
+    ) -> Result<(), Failure> {
+        let mut reload = pin!(volume.reload(content));
+        if let Ok(answer) = timeout(SLOW_RELOAD, &mut reload).await {
+            return answer;
+        }
+        if let Some(version) = version {
+            self.journal.note_waiting(version);
+        }
+        reload.await
     }
 
     /// The program may have taken a part of the refused version, or have stopped because of it.

@@ -57,6 +57,16 @@ impl<'a> Journal<'a> {
         }
     }
 
+    /// Reports that the program has not answered yet, unless something is reported for this version. That is no warning.
+    pub(super) fn note_waiting(&self, version: Version) {
+        let version = version.to_string();
+        let outcome = self.outcome();
+        if outcome.problem.as_ref().is_none_or(|known| known.version != version) {
+            let reason = "the program has not answered yet".to_owned();
+            self.update(Outcome { problem: Some(Problem { version, kind: ProblemKind::Pending, reason }), ..outcome });
+        }
+    }
+
     pub(super) fn clear_problem(&mut self) {
         self.warning.clear();
         self.update(Outcome { problem: None, ..self.outcome() });

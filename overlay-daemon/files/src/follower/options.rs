@@ -23,6 +23,8 @@ pub struct FollowOptions {
     pub reload_timeout: Duration,
     /// What a version may take.
     pub limits: Limits,
+    /// Whether to warn and go on if the token doesn't allow to read the key at the start. Otherwise that is an error.
+    pub retries_refusals: bool,
 }
 
 impl FollowOptions {
@@ -30,7 +32,15 @@ impl FollowOptions {
     #[must_use]
     pub fn new(key: Topic, path: PathBuf) -> Self {
         let limits = Limits { bytes: 1 << 30, files: 100_000 };
-        Self { key, path, check: None, reload: None, reload_timeout: Duration::from_secs(60), limits }
+        Self {
+            key,
+            path,
+            check: None,
+            reload: None,
+            reload_timeout: Duration::from_secs(60),
+            limits,
+            retries_refusals: false,
+        }
     }
 }
 

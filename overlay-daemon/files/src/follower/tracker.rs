@@ -60,6 +60,9 @@ pub(super) async fn track(
     let key = &options.key;
     let path = options.path.display();
     let mut changes = Changes::new(values.clone(), vec![key.into()]);
+    if options.retries_refusals {
+        changes.retry_refusals();
+    }
     let mut wanted = Wanted::default();
     // None until the present watch has sent a state.
     let mut state: Option<ValueState> = None;

@@ -126,7 +126,7 @@ pub struct FollowArgs {
     /// Follow several keys, in place of KEY and PATH: an array of objects with "key" and "path", and optionally "notify",
     /// "maxSize" and "optional"
     #[arg(long, value_name = "JSON", value_parser = entries, conflicts_with_all = ["followed", "path"])]
-    entries: Option<Entries>,
+    pub(super) entries: Option<Entries>,
     /// Only look at the disk, as a startup probe: succeed if each path that is not optional has a whole version
     #[arg(long, conflicts_with = "once")]
     pub(super) present: bool,

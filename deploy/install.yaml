@@ -6253,9 +6253,12 @@ spec:
         object.spec.?initContainers.orValue([]).transformList(i, c, c.name in ['overlay-sidecar', 'overlay-files'], i)
     - name: injected
       expression: variables.at.map(i, object.spec.initContainers[i])
+    # The API server stores an empty list as null.
+    - name: allRanges
+      expression: "has(params.spec.limits) && params.spec.limits != null ? params.spec.limits : []"
     # A LimitRange has at most one of each type.
     - name: ranges
-      expression: params.spec.?limits.orValue([]).filter(range, range.type == 'Container')
+      expression: variables.allRanges.filter(range, range.type == 'Container')
     - name: range
       expression: variables.ranges[0]
     # The resources whose default limit a Burstable container gives up, since the sum of all limits is too much for a pod.
@@ -6264,7 +6267,7 @@ spec:
         variables.injected.map(own, {'cpu': '200m', 'memory': '128Mi'}.transformList(r, fallback,
           own.?resources.?limits[?r].orValue('') == fallback &&
           own.?resources.?requests[?r].orValue('') != fallback &&
-          params.spec.?limits.orValue([]).exists(range, range.type == 'Pod' && range.?max[?r].hasValue() &&
+          variables.allRanges.exists(range, range.type == 'Pod' && range.?max[?r].hasValue() &&
             (object.spec.containers + object.spec.initContainers)
               .map(c, quantity(c.?resources.?limits[?r].orValue('0')).asApproximateFloat()).sum() >
             quantity(range.max[r]).asApproximateFloat()),

@@ -41,16 +41,22 @@ pub(super) struct SourceJob {
     tenant: TenantId,
 }
 
-/// Keeps a folder equal to a key.
+/// Keeps the folders of one application equal to their keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FollowerJob {
     pub(super) application: String,
-    pub(super) file: FileMount,
-    pub(super) folder: PathBuf,
+    pub(super) folders: Vec<Folder>,
     /// The URL of the application's sidecar.
     url: String,
     token: PathBuf,
     tenant: TenantId,
+}
+
+/// An entry of `files`, and where it is on this machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Folder {
+    pub(super) file: FileMount,
+    pub(super) path: PathBuf,
 }
 
 /// What a job has to tell the user.
@@ -78,14 +84,28 @@ pub(super) fn plan(manifests: &Manifests, daemons: &[Daemon], sidecars: &[Sideca
                 tenant,
             }));
         }
-        for sidecar in sidecars.iter().filter(|sidecar| sidecar.mesh == daemon.identity) {
-            jobs.extend(sidecar.files.iter().map(|file| Job::Follower(FollowerJob::new(sidecar, file, tenant))));
+        for sidecar in sidecars.iter().filter(|sidecar| sidecar.mesh == daemon.identity && !sidecar.files.is_empty()) {
+            jobs.push(Job::Follower(FollowerJob::new(sidecar, tenant)));
         }
     }
     jobs
 }
 
 impl Job {
+    pub(super) fn source(&self) -> Option<&SourceJob> {
+        match self {
+            Self::Source(source) => Some(source),
+            Self::Follower(_) => None,
+        }
+    }
+
+    pub(super) fn follower(&self) -> Option<&FollowerJob> {
+        match self {
+            Self::Source(_) => None,
+            Self::Follower(follower) => Some(follower),
+        }
+    }
+
     /// Runs until the future is dropped. A source sets `has_tried` after its first attempt.
     pub(super) async fn run(self, notices: mpsc::Sender<JobNotice>, has_tried: watch::Sender<bool>) -> Infallible {
         let job = match &self {
@@ -115,9 +135,8 @@ impl Job {
 }
 
 impl SourceJob {
-    /// Whether it gives the mesh the key that `follower` waits for.
-    pub(super) fn supplies(&self, follower: &FollowerJob) -> bool {
-        let key = &follower.file.key;
+    /// Whether it gives a value to `key`.
+    pub(super) fn supplies(&self, key: &TopicFilter) -> bool {
         match self.target.prefix() {
             Some(prefix) => key.as_str().strip_prefix(prefix).is_some_and(|entry| self.entries.contains_key(entry)),
             None => self.target == *key,
@@ -156,12 +175,15 @@ impl Original for FixedOriginal<'_> {
 }
 
 impl FollowerJob {
-    fn new(sidecar: &Sidecar, file: &FileMount, tenant: TenantId) -> Self {
-        Self {
-            application: sidecar.application.clone().unwrap_or_default(),
+    fn new(sidecar: &Sidecar, tenant: TenantId) -> Self {
+        let folder = |file: &FileMount| Folder {
             file: file.clone(),
             // The `/` at its end makes it a folder, even if the value is one file.
-            folder: sidecar.files_root().join(file.mount_path.trim_start_matches('/')).join(""),
+            path: sidecar.files_root().join(file.mount_path.trim_start_matches('/')).join(""),
+        };
+        Self {
+            application: sidecar.application.clone().unwrap_or_default(),
+            folders: sidecar.files.iter().map(folder).collect(),
             url: sidecar.url(),
             token: sidecar.token.clone(),
             tenant,
@@ -170,17 +192,30 @@ impl FollowerJob {
 
     /// Returns why it has ended.
     async fn run(&self, log: &Log) -> String {
-        let Some(key) = self.file.key.topic() else { return format!("{} is no key", self.file.key) };
-        let mut options = FollowOptions::new(key, self.folder.clone());
-        options.limits.bytes = self.file.max_bytes();
-        match self.file.notify.as_ref().map(|notify| notify.url().parse()).transpose() {
-            Ok(url) => options.reload = url.map(Reload::Notify),
-            Err(error) => return format!("notify {error}"),
-        }
         let token = TokenFile { label: "token", path: self.token.clone() };
         let values = Client::sidecar(&self.url, token.clone()).with_tenant(self.tenant).values();
+        let mut followers = Vec::new();
+        for folder in &self.folders {
+            match folder.options() {
+                Ok(options) => followers.push(Follower { values: values.clone(), options, log: log.clone() }),
+                Err(problem) => return problem,
+            }
+        }
         let report = ReportOptions { name: FOLLOWER_NAME.to_owned(), token: token.into(), ttl: DEFAULT_REPORT_TTL };
-        let ended = Follower { values, options, log: log.clone() }.run(&report, pending()).await;
+        let ended = Follower::run_all(&followers, &report, pending()).await;
         ended.err().map(|error| error.to_string()).unwrap_or_default()
+    }
+}
+
+impl Folder {
+    fn options(&self) -> Result<FollowOptions, String> {
+        let key = self.file.key.topic().ok_or_else(|| format!("{} is no key", self.file.key))?;
+        let mut options = FollowOptions::new(key, self.path.clone());
+        options.limits.bytes = self.file.max_bytes();
+        if let Some(notify) = &self.file.notify {
+            let url = notify.url().parse().map_err(|error| format!("notify {error}"))?;
+            options.reload = Some(Reload::Notify(url));
+        }
+        Ok(options)
     }
 }

@@ -7,7 +7,7 @@ use overlay_files::follower::has_version;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::file_jobs::{FollowerJob, Job, JobNotice};
+use super::file_jobs::{Folder, FollowerJob, Job, JobNotice};
 
 /// The jobs of a run. Dropping it ends them.
 pub(super) struct Files {
@@ -37,25 +37,21 @@ impl Files {
             };
             self.slots.push(slot);
         }
-        for Slot { job, task, .. } in earlier {
-            drop(task);
-            if let Job::Follower(ended) = job
-                && !self
-                    .followers()
-                    .any(|follower| follower.folder == ended.folder && follower.file.key == ended.file.key)
-            {
+        let ended: Vec<Job> = earlier.into_iter().map(|slot| slot.job).collect();
+        for folder in ended.iter().filter_map(Job::follower).flat_map(|follower| &follower.folders) {
+            let mut followed = self.followers().flat_map(|follower| &follower.folders);
+            if !followed.any(|other| other.path == folder.path && other.file.key == folder.file.key) {
                 // Nobody keeps these files current any more. If they can't be removed now, they go at the end of the run.
-                fs::remove_dir_all(&ended.folder).ok();
+                fs::remove_dir_all(&folder.path).ok();
             }
         }
     }
 
     /// Starts the jobs that wait. Followers come after the sources, so that they don't warn of keys that are about to be set.
     pub(super) fn start_due(&mut self) {
-        let is_writing = |slot: &Slot| matches!(slot.job, Job::Source(_)) && !*slot.has_tried.borrow();
-        let may_follow = !self.slots.iter().any(is_writing);
+        let may_follow = !self.is_writing();
         for slot in self.slots.iter_mut().filter(|slot| slot.task.is_empty()) {
-            if may_follow || matches!(slot.job, Job::Source(_)) {
+            if may_follow || slot.job.source().is_some() {
                 slot.task.spawn(slot.job.clone().run(self.notices.clone(), slot.has_tried.clone()));
             }
         }
@@ -63,26 +59,27 @@ impl Files {
 
     /// What an application would have to wait for. A key that no ConfigMap has is not awaited: the user may be about to set it.
     pub(super) fn awaited(&self) -> Option<String> {
-        let sources = || {
-            self.slots.iter().filter_map(|slot| match &slot.job {
-                Job::Source(source) => Some((source, *slot.has_tried.borrow())),
-                Job::Follower(_) => None,
-            })
-        };
-        if sources().any(|(_, has_tried)| !has_tried) {
+        if self.is_writing() {
             return Some("the ConfigMaps are not written yet".to_owned());
         }
-        let is_supplied = |follower: &FollowerJob| sources().any(|(source, _)| source.supplies(follower));
-        let mut needed = self.followers().filter(|follower| !follower.file.optional && is_supplied(follower));
-        let missing = needed.find(|follower| !has_version(&follower.folder).unwrap_or(false))?;
-        Some(format!("{} does not have the files of {} yet", missing.application, missing.file.key))
+        for follower in self.followers() {
+            for Folder { file, path } in &follower.folders {
+                let mut sources = self.slots.iter().filter_map(|slot| slot.job.source());
+                let is_needed = !file.optional && sources.any(|source| source.supplies(&file.key));
+                if is_needed && !has_version(path).unwrap_or(false) {
+                    return Some(format!("{} does not have the files of {} yet", follower.application, file.key));
+                }
+            }
+        }
+        None
+    }
+
+    fn is_writing(&self) -> bool {
+        self.slots.iter().any(|slot| slot.job.source().is_some() && !*slot.has_tried.borrow())
     }
 
     fn followers(&self) -> impl Iterator<Item = &FollowerJob> {
-        self.slots.iter().filter_map(|slot| match &slot.job {
-            Job::Follower(follower) => Some(follower),
-            Job::Source(_) => None,
-        })
+        self.slots.iter().filter_map(|slot| slot.job.follower())
     }
 
     /// Ends all jobs, and leaves their files.

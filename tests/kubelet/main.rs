@@ -15,6 +15,7 @@ mod files;
 mod prometheus;
 mod named_applications;
 mod network_policy;
+mod tutorial;
 mod rotation;
 
 use std::process::ExitCode;
@@ -84,6 +85,7 @@ const CASES: &[Case<World>] = &[
         "network_policy_it_admits_every_connection_and_nothing_else",
         network_policy::it_admits_every_connection_and_nothing_else,
     ),
+    ("tutorial_changes_a_file_in_a_pod", tutorial::changes_a_file_in_a_pod),
     ("rotation_no_message_is_lost", rotation::no_message_is_lost),
     ("rotation_leaked_keys_are_useless_at_once", rotation::leaked_keys_are_useless_at_once),
     ("helm_uninstall_keeps_crd_meshes_and_keys", path::helm_uninstall_keeps_crd_meshes_and_keys),

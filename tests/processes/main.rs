@@ -19,6 +19,7 @@ mod objects;
 mod files;
 mod completion;
 mod examples;
+mod tutorial;
 mod by_hand;
 mod closed_output;
 mod terminal;

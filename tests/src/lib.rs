@@ -27,6 +27,7 @@ pub mod kubectl;
 pub mod control_plane;
 pub mod operator;
 pub mod cluster;
+pub mod manual;
 pub mod cases;
 #[cfg(test)]
 mod tables;

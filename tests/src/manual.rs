@@ -1,0 +1,170 @@
+//! Runs the commands of a page of the manual as a reader would, and compares their output with the page.
+//!
+//! In a `console` block, a command begins with `$ `, and goes on after a line that ends with `\`. The lines below it are
+//! what the reader sees then. In them, `…` stands for any text.
+
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use tempfile::TempDir;
+
+use crate::process::Process;
+use crate::programs;
+use crate::wait::{self, Poll};
+
+/// The manifest that the README and the tutorial use and edit.
+const EXAMPLE: &str = "deploy/examples/files.yaml";
+
+/// A command of a page.
+#[derive(Debug)]
+pub struct Step {
+    /// What the reader types.
+    pub command: String,
+    /// The lines of output that the page shows.
+    pub shown: Vec<String>,
+}
+
+/// The commands between a heading of a page, such as `## Start a mesh`, and the next heading of the second level.
+///
+/// # Errors
+/// The page lacks the heading, or has no commands there.
+pub fn steps(page: &str, heading: &str) -> Result<Vec<Step>> {
+    let text = fs::read_to_string(programs::repository().join(page))?;
+    let (_, rest) = text.split_once(&format!("{heading}\n")).with_context(|| format!("{page} lacks {heading}"))?;
+    let section = rest.split("\n## ").next().unwrap_or_default();
+
+    let mut steps: Vec<Step> = Vec::new();
+    for block in section.split("```console\n").skip(1) {
+        for line in block.lines().take_while(|line| *line != "```") {
+            if let Some(command) = line.strip_prefix("$ ") {
+                steps.push(Step { command: command.to_owned(), shown: Vec::new() });
+                continue;
+            }
+            let step = steps.last_mut().with_context(|| format!("{page} has output without a command: {line}"))?;
+            if step.command.ends_with('\\') {
+                step.command.push('\n');
+                step.command.push_str(line);
+            } else {
+                step.shown.push(line.to_owned());
+            }
+        }
+    }
+    ensure!(!steps.is_empty(), "{page} has no commands under {heading}");
+    Ok(steps)
+}
+
+/// A reader's shell, in a folder that has the example and the built programs where a clone has them.
+#[derive(Debug)]
+pub struct Shell {
+    // Fields drop in this order: the jobs end before their files are removed.
+    jobs: Vec<Process>,
+    folder: TempDir,
+    /// The program and the arguments that start bash.
+    bash: Vec<OsString>,
+    /// The `export` commands and functions so far. They run again before each command.
+    definitions: String,
+}
+
+impl Shell {
+    /// `bash` is a command that starts bash, for example in the network of a cluster. Its environment is not used.
+    ///
+    /// # Errors
+    /// The programs are not built.
+    pub fn new(bash: &Command) -> Result<Self> {
+        let folder = tempfile::tempdir()?;
+        fs::create_dir_all(folder.path().join("deploy/examples"))?;
+        fs::copy(programs::repository().join(EXAMPLE), folder.path().join(EXAMPLE))?;
+        fs::create_dir_all(folder.path().join("target/debug"))?;
+        for name in ["overlay-operator", "overlay-daemon"] {
+            symlink(programs::built(name)?, folder.path().join("target/debug").join(name))?;
+        }
+
+        let mut words = vec![bash.get_program().to_owned()];
+        words.extend(bash.get_args().map(OsString::from));
+        Ok(Self { jobs: Vec::new(), folder, bash: words, definitions: String::new() })
+    }
+
+    /// Keeps an `export` command or a function for all later commands.
+    pub fn define(&mut self, command: &str) {
+        self.definitions.push_str(command);
+        self.definitions.push('\n');
+    }
+
+    /// Starts a command, and leaves it running. Its output goes to a file of its own.
+    ///
+    /// # Errors
+    /// bash cannot be started.
+    pub fn start(&self, command: &str) -> Result<Process> {
+        let log = tempfile::NamedTempFile::new_in(self.folder.path())?.into_temp_path().keep()?;
+        let script = format!("{}{command}", self.definitions);
+        let (program, arguments) = self.bash.split_first().context("no command for bash")?;
+        Process::start(command, Path::new(program), &log, |bash| {
+            bash.args(arguments).args(["-e", "-o", "pipefail", "-c", &script]);
+            bash.current_dir(self.folder.path());
+            bash.env_remove("OVERLAY_DAEMON").env_remove("OVERLAY_SOCKET");
+        })
+    }
+
+    /// Runs a step. A test types faster than a reader, so a command whose output the page shows is repeated until that
+    /// output appears. Any other command must succeed at once.
+    ///
+    /// # Errors
+    /// The command fails, or its output stays different.
+    pub fn run(&mut self, step: &Step) -> Result<()> {
+        let command = step.command.as_str();
+        if command.starts_with("export ") || command.contains("() {") {
+            self.define(command);
+            return Ok(());
+        }
+        if let Some(job) = command.strip_suffix(" &") {
+            let job = self.start(job)?;
+            wait::until(command, || Ok(compare(&step.shown, &job.log())))?;
+            self.jobs.push(job);
+            return Ok(());
+        }
+
+        let earlier_lines: Vec<usize> = self.jobs.iter().map(|job| job.log().lines().count()).collect();
+        wait::until(command, || {
+            let mut process = self.start(command)?;
+            let status = process.wait()?;
+            let mut seen = process.log();
+            if !status.success() {
+                ensure!(!step.shown.is_empty(), "{command}: {status}:\n{seen}");
+                return Ok(Poll::Pending(format!("{status}:\n{seen}")));
+            }
+            // The reader also sees what the jobs in the background print meanwhile.
+            for (job, earlier) in self.jobs.iter().zip(&earlier_lines) {
+                for line in job.log().lines().skip(*earlier) {
+                    seen.push('\n');
+                    seen.push_str(line);
+                }
+            }
+            Ok(compare(&step.shown, &seen))
+        })
+    }
+}
+
+/// Ready if `seen` has every line that the page shows.
+fn compare(shown: &[String], seen: &str) -> Poll<()> {
+    for pattern in shown {
+        if !seen.lines().any(|line| is_match(pattern, line)) {
+            return Poll::Pending(format!("no line {pattern:?} in:\n{seen}"));
+        }
+    }
+    Poll::Ready(())
+}
+
+/// Whether a line of output is the one that the page shows, in which each `…` stands for any text.
+fn is_match(pattern: &str, line: &str) -> bool {
+    let Some((start, later)) = pattern.split_once('…') else {
+        return pattern == line;
+    };
+    let Some(rest) = line.strip_prefix(start) else {
+        return false;
+    };
+    (0..=rest.len()).filter_map(|skipped| rest.get(skipped..)).any(|end| is_match(later, end))
+}

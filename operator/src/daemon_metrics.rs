@@ -1,4 +1,6 @@
-//! Reads the text that a daemon serves at `/metrics`.
+//! Parses the text that a daemon serves at `/metrics`. The controller, `check` and `local` all read metrics through this.
+//!
+//! The text has Prometheus's format, with one series on each line, such as `overlay_objects{role="kept"} 5`.
 
 /// The metrics of one daemon. A pod may run any image, so the text may be anything.
 #[derive(Clone, Copy)]
@@ -6,10 +8,23 @@ pub(crate) struct DaemonMetrics<'a>(pub &'a str);
 
 /// One line of the text.
 struct Sample<'a> {
-    /// With their braces. Empty if there are none.
+    /// The labels with their braces, or an empty string.
     labels: &'a str,
-    /// None unless it is a number that is not negative.
+    /// None if the value is negative or not a number.
     value: Option<u64>,
+}
+
+impl<'a> Sample<'a> {
+    /// None unless `line` is a series of the metric `name`.
+    fn parse(line: &'a str, name: &str) -> Option<Self> {
+        let (labels, number) = line.strip_prefix(name)?.rsplit_once(' ')?;
+        let has_longer_name = !labels.is_empty() && !labels.starts_with('{');
+        if has_longer_name {
+            return None;
+        }
+        let number = number.parse::<f64>().ok().filter(|number| *number >= 0.0);
+        Some(Self { labels, value: number.map(|number| number as u64) })
+    }
 }
 
 impl<'a> DaemonMetrics<'a> {
@@ -37,16 +52,12 @@ impl<'a> DaemonMetrics<'a> {
     /// The daemon's version.
     pub(crate) fn version(self) -> Option<&'a str> {
         let labels = self.samples("overlay_build_info").next()?.labels;
-        labels.split_once("version=\"")?.1.split('"').next()
+        let (_, rest) = labels.split_once("version=\"")?;
+        rest.split('"').next()
     }
 
     fn samples(self, name: &str) -> impl Iterator<Item = Sample<'a>> {
-        self.0.lines().filter_map(move |line| {
-            let (labels, number) = line.strip_prefix(name)?.rsplit_once(' ')?;
-            let has_longer_name = !labels.is_empty() && !labels.starts_with('{');
-            let number = number.parse::<f64>().ok().filter(|number| *number >= 0.0);
-            (!has_longer_name).then_some(Sample { labels, value: number.map(|number| number as u64) })
-        })
+        self.0.lines().filter_map(move |line| Sample::parse(line, name))
     }
 }
 

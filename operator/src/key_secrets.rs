@@ -134,10 +134,19 @@ pub(crate) struct InstallationKeys {
     pub(crate) rejection: Option<String>,
 }
 
+/// A rotation of the CA that needs pods to be replaced, because they may have a certificate of an older CA.
+#[derive(Clone, Copy)]
+pub(crate) struct CaRenewal<'a> {
+    /// The CA that signs now.
+    pub(crate) signing_ca: &'a str,
+    /// Pods that were created before this time are to be replaced.
+    pub(crate) renew_before: Timestamp,
+}
+
 impl InstallationKeys {
-    /// The CA that signs, and [`Self::renew_before`].
-    pub(crate) fn renewal(&self) -> Option<(&str, Timestamp)> {
-        Some((&self.status.ca.signing, self.renew_before?))
+    /// None unless pods are to be replaced.
+    pub(crate) fn renewal(&self) -> Option<CaRenewal<'_>> {
+        Some(CaRenewal { signing_ca: &self.status.ca.signing, renew_before: self.renew_before? })
     }
 }
 

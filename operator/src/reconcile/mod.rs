@@ -16,6 +16,7 @@ mod dereference;
 mod trust;
 mod capabilities;
 mod validate;
+mod daemons;
 mod rolling;
 mod values;
 mod files;

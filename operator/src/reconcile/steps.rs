@@ -33,6 +33,7 @@ use super::validate::validate;
 use super::values::{self, Answers};
 use crate::api::{ConfigMapStatus, OverlayNode, SidecarStatus, TlsSource, TlsStatus, Upgrade};
 use crate::build::{self, BuildError, Inputs, Layout, Objects, labels, names};
+use crate::key_secrets::CaRenewal;
 
 /// The result of a reconciliation.
 pub(super) struct Outcome {
@@ -264,7 +265,7 @@ async fn apply_objects(
     context @ Context { reader, writer, .. }: &Context,
     node: &OverlayNode,
     existing: &Existing,
-    (mut objects, renewal): (Objects, Option<(&str, Timestamp)>),
+    (mut objects, renewal): (Objects, Option<CaRenewal<'_>>),
     progress: &mut Progress,
 ) -> Result<(), Problem> {
     let step =

@@ -1,31 +1,41 @@
-//! Names the daemons that scaling adds as newcomers, until they have been ready. A newcomer accepts nothing before the
-//! running mesh has met it, so the others stay current however long its pod is pending.
+//! Scales a mesh up without making its readers doubt that they are current.
 //!
-//! The StatefulSet has the lowest ordinal of a newcomer in an annotation, which changes together with its replicas.
+//! A running daemon can't tell a peer whose pod is still pending from one that accepts writes behind a partition. So the
+//! peers files name the added daemons as *newcomers*. A newcomer accepts nothing before the running mesh has met it, and
+//! the others therefore stay current however long its pod is pending.
+//!
+//! An annotation of the StatefulSet holds the lowest ordinal of a newcomer, and is written together with the replicas.
+//! When a mesh grows from three daemons to five, it is 3. It becomes 4 when the pod with ordinal 3 is ready, and is
+//! removed when the last pod is ready too.
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use overlay_core::config::PeersConfig;
 
-use super::restart::replicas;
-use super::survey;
-use super::upgrade::image_of;
+use super::{stateful_set, survey};
 use crate::api::OverlayNode;
 use crate::build::names;
+use crate::reconcile::daemons;
 use crate::reconcile::dereference::Reader;
 use crate::reconcile::problem::Problem;
 
+/// The annotation of a StatefulSet with the lowest ordinal of a newcomer.
 const FIRST_NEWCOMER: &str = "overlay.rustyonions.io/first-newcomer";
-/// Earlier daemons reject a peers file that names newcomers.
-const FIRST_VERSION: (u32, u32) = (0, 4);
+/// Daemons before this version reject a peers file that names newcomers.
+const NEWCOMERS_SINCE: Version = Version { major: 0, minor: 4 };
 /// In a larger mesh, the names of the newcomers might not fit into the ConfigMap with all peers files.
 const MAX_REPLICAS: usize = 256;
-/// Bytes of a response that are read, ten times what a daemon sends.
-const MAX_RESPONSE: usize = 16 * 1024;
 
-/// The lowest ordinal of a newcomer, if the mesh has any. Its pods are about to run `image`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Version {
+    major: u32,
+    minor: u32,
+}
+
+/// The lowest ordinal of a newcomer, if the mesh has any. `image` is the image that is about to be applied.
 ///
 /// # Errors
 /// The pods cannot be listed.
@@ -35,50 +45,68 @@ pub(in crate::reconcile) async fn first_newcomer(
     set: Option<&StatefulSet>,
     image: &str,
 ) -> Result<Option<usize>, Problem> {
-    // Nothing is known of the version in another image.
-    let Some(set) = set.filter(|set| image_of(set).is_some_and(|running| running == image)) else { return Ok(None) };
-    let namespace = names::namespace(node);
-    let name = names::name(node);
-    let target = names::replicas(node) as usize;
-    let stored = set.annotations().get(FIRST_NEWCOMER).and_then(|text| text.parse().ok());
-    if target > MAX_REPLICAS || stored.is_none() && replicas(set) >= target {
+    let Some(set) = set else { return Ok(None) };
+    // The daemons in another image may be too old to know newcomers, and none of them can be asked yet.
+    if stateful_set::image(set) != Some(image) {
         return Ok(None);
     }
-    let pods = reader.pods(namespace, name).await.map_err(|e| Problem::request_failed("StatefulSet", name, &e))?;
-    let Some(first) = stored else {
-        let asked: Vec<_> = pods.iter().collect();
-        let answers = survey::query(&asked, "/readyz", MAX_RESPONSE, |_, _, body| Some(knows_newcomers(body))).await;
-        let answers: Vec<bool> = answers.into_values().flatten().collect();
-        let is_rolled_out = set.status.as_ref().is_some_and(|it| it.current_revision == it.update_revision);
-        // Without a daemon that runs, there is no reader to spare, and nobody to meet the newcomers.
-        let may_name = is_rolled_out && !answers.is_empty() && answers.iter().all(|knows| *knows);
-        return Ok(may_name.then(|| replicas(set)));
-    };
-    let ready: BTreeSet<String> = pods.iter().filter(|pod| survey::is_ready(pod)).map(ResourceExt::name_any).collect();
-    Ok((first..target).find(|ordinal| !ready.contains(&format!("{name}-{ordinal}"))))
+    let current = stateful_set::replicas(set);
+    let target = names::replicas(node) as usize;
+    let annotated: Option<usize> = set.annotations().get(FIRST_NEWCOMER).and_then(|text| text.parse().ok());
+    let is_growing = annotated.is_some() || current < target;
+    if !is_growing || target > MAX_REPLICAS {
+        return Ok(None);
+    }
+
+    let name = names::name(node);
+    let pods = survey::list_pods(reader, names::namespace(node), name).await?;
+    if let Some(first) = annotated {
+        let ready: BTreeSet<String> = pods.iter().filter(|pod| survey::is_ready(pod)).map(Pod::name_any).collect();
+        return Ok((first..target).find(|ordinal| !ready.contains(&format!("{name}-{ordinal}"))));
+    }
+    let may_name_newcomers = may_name_newcomers(set, &pods).await;
+    Ok(may_name_newcomers.then_some(current))
 }
 
-/// Whether the daemon that gave this answer to `/readyz` reads the field `newcomers`.
+/// Whether all pods have the same template, and their daemons accept a peers file that names newcomers.
+async fn may_name_newcomers(set: &StatefulSet, pods: &[Pod]) -> bool {
+    let pods: Vec<&Pod> = pods.iter().collect();
+    let responses = daemons::readyz(&pods, |_, body| Some(knows_newcomers(body))).await;
+    let answers: Vec<bool> = responses.into_values().flatten().collect();
+    // If no daemon runs, there are no readers to keep current, and nobody could meet the newcomers.
+    if answers.is_empty() {
+        return false;
+    }
+    let is_rolled_out = set.status.as_ref().is_some_and(|status| status.current_revision == status.update_revision);
+    is_rolled_out && answers.iter().all(|knows_newcomers| *knows_newcomers)
+}
+
+/// Whether the daemon that gave this response to `/readyz` reads the field `newcomers`.
 fn knows_newcomers(readyz: &str) -> bool {
-    let version = || {
-        let answer: serde_json::Value = serde_json::from_str(readyz).ok()?;
-        let mut numbers = answer.get("version")?.as_str()?.split('.');
-        Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
-    };
-    version() >= Some(FIRST_VERSION)
+    version_in(readyz).is_some_and(|version| version >= NEWCOMERS_SINCE)
 }
 
-/// Names the daemons from the ordinal `first` on as newcomers. `files` are those of all daemons, by ordinal.
+fn version_in(readyz: &str) -> Option<Version> {
+    let response: serde_json::Value = serde_json::from_str(readyz).ok()?;
+    let mut numbers = response.get("version")?.as_str()?.split('.');
+    let major = numbers.next()?.parse().ok()?;
+    let minor = numbers.next()?.parse().ok()?;
+    Some(Version { major, minor })
+}
+
+/// Names the daemons from the ordinal `first` on as newcomers. `files` are the peers files of all daemons, by ordinal.
+/// Each file names only the newcomers among its own daemon and that daemon's peers.
 pub(in crate::reconcile) fn name_newcomers(files: &mut [PeersConfig], first: Option<usize>) {
     let added = first.and_then(|first| files.get(first..)).unwrap_or_default();
     let newcomers: BTreeSet<String> = added.iter().map(|file| file.name.clone()).collect();
     for file in files {
-        let names = std::iter::once(&file.name).chain(file.peers.iter().map(|peer| &peer.name));
+        let peer_names = file.peers.iter().map(|peer| &peer.name);
+        let names = std::iter::once(&file.name).chain(peer_names);
         file.newcomers = names.filter(|name| newcomers.contains(*name)).cloned().collect();
     }
 }
 
-/// Keeps `first` for the next reconciliation.
+/// Stores the lowest ordinal of a newcomer for the next reconciliation.
 pub(in crate::reconcile) fn annotate(set: &mut StatefulSet, first: Option<usize>) {
     if let Some(first) = first {
         set.annotations_mut().insert(FIRST_NEWCOMER.to_owned(), first.to_string());
@@ -94,7 +122,8 @@ mod tests {
         for (version, knows) in [("0.3.0", false), ("0.4.0-rc.1", true), ("0.10.2", true), ("1.0.0", true)] {
             assert_eq!(knows_newcomers(&format!(r#"{{"version": "{version}"}}"#)), knows, "{version}");
         }
-        assert!(!knows_newcomers(r#"{"ready": true}"#) && !knows_newcomers("ok"));
+        assert!(!knows_newcomers(r#"{"ready": true}"#));
+        assert!(!knows_newcomers("ok"));
     }
 
     #[test]

@@ -1,10 +1,25 @@
-//! Changes to running daemons: which pod is stopped when, and whether the daemons run what was written for them.
+//! Changes a running mesh without losing what its daemons hold.
 //!
-//! Restarts, upgrades, rotations and scaling all ask `gate` before they stop a daemon.
+//! Daemons keep messages, objects and values in memory, so stopping the wrong pod at the wrong time loses data or splits
+//! the mesh. Kubernetes can't tell, because it sees only readiness. Before the operator stops a daemon, it therefore
+//! surveys the mesh and asks the *gate* whether that is safe.
+//!
+//! | Module | Question |
+//! | --- | --- |
+//! | `stateful_set`, `survey` | What state is the mesh in? |
+//! | `value_gate`, `gate` | May these daemons be stopped now? |
+//! | `notes`, `loss` | What is the user told about a wait or a loss? |
+//! | `scale`, `growth` | How does the mesh shrink and grow? |
+//! | `restart` | Which pod is replaced next? |
+//! | `upgrade` | Which mesh gets a new default image next? |
+//! | `earlier_daemons` | What do daemons of version 0.1 need? |
+//! | `rollout` | Do the daemons run the configuration that was written for them? |
 
-pub(super) mod survey;
-mod keepers;
+mod stateful_set;
+mod survey;
+mod value_gate;
 mod gate;
+mod notes;
 pub(super) mod loss;
 pub(super) mod scale;
 pub(super) mod growth;
@@ -13,4 +28,7 @@ pub(super) mod upgrade;
 pub(super) mod earlier_daemons;
 pub(super) mod rollout;
 
-pub(super) use gate::Notes;
+#[cfg(test)]
+mod testing;
+
+pub(super) use notes::Notes;

@@ -1,29 +1,37 @@
 //! Replaces the pods of a mesh one at a time, each when the gate allows it.
 //!
-//! A StatefulSet with `Parallel` doesn't do that by itself. Kubernetes 1.37 replaces all unready pods at once, although
-//! an overloaded daemon is unready and still holds messages. In earlier versions, unready pods can block the update that
-//! would mend them. So a new pod template is written with a `partition` that covers no pod. The operator lowers it pod
-//! by pod, and deletes the pod whose turn it is.
+//! A StatefulSet with the policy `Parallel` doesn't do that by itself. Kubernetes 1.37 replaces all unready pods at once,
+//! although an overloaded daemon is unready and still holds messages. In earlier versions, unready pods can block the
+//! very update that would repair them.
 //!
-//! Otherwise the partition is 0, so that `kubectl rollout restart` and `status` work as usual, also without an operator.
-//! Kubernetes then waits for the readiness of each new pod, which includes its sessions. The operator raises the partition
-//! only for what that does not cover, since `kubectl rollout status` takes a partition that is reached for the end.
+//! The operator therefore paces a restart with the StatefulSet's `partition`, below which Kubernetes updates no pod. In a
+//! mesh of three, it writes a new pod template together with partition 3. When the gate allows it, the operator lowers
+//! the partition to 2 and deletes the pod with that ordinal. Then it does the same for 1 and 0.
+//!
+//! Between restarts the partition is 0, so that `kubectl rollout restart` works as usual, even without an operator. In
+//! such a *foreign restart*, Kubernetes waits for each new pod to be ready, which implies that it has its sessions. The
+//! operator raises the partition only for risks that readiness doesn't cover, because `kubectl rollout status` reports
+//! success as soon as an update reaches the partition.
+//!
+//! This file reads and writes the Kubernetes objects, and `order` makes the decisions.
 
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{RollingUpdateStatefulSetStrategy, StatefulSet};
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde_json::json;
 
 use self::order::Restart;
-use super::gate::Notes;
-use super::keepers::Capacity;
-use super::survey;
+use super::notes::Notes;
+use super::survey::Member;
+use super::value_gate::ValueSettings;
+use super::{stateful_set, survey};
 use crate::api::OverlayNode;
 use crate::build::{Objects, labels, names};
+use crate::key_secrets::CaRenewal;
 use crate::reconcile::dereference::{PodCounts, Reader};
 use crate::reconcile::diff::digest;
 use crate::reconcile::foreign_fields;
@@ -35,148 +43,246 @@ mod order;
 
 /// The annotation of a StatefulSet with the digest of the pod template that the operator wrote.
 const TEMPLATE_DIGEST: &str = "overlay.rustyonions.io/template";
-/// The annotation of a StatefulSet during a restart that somebody else has begun.
+/// The annotation of a StatefulSet during a foreign restart.
 const FOREIGN_RESTART: &str = "overlay.rustyonions.io/foreign-restart";
-/// The label in which Kubernetes notes the template of a pod.
+/// The label in which Kubernetes notes the revision of a pod's template.
 const REVISION: &str = "controller-revision-hash";
-/// How often a restart, or a single daemon, is looked at if its StatefulSet doesn't change.
-const INTERVAL: Duration = Duration::from_secs(10);
+/// How often the operator checks a restart, or a mesh of one daemon, while the StatefulSet doesn't change.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What is left to do after the StatefulSet is applied.
 #[derive(Default)]
 pub(in crate::reconcile) struct Step {
-    /// Outdated pods whose turn it is.
+    /// The outdated pods to delete now.
     pub delete: Vec<Pod>,
     pub notes: Notes,
 }
 
-/// Sets the partition of the StatefulSet, and whether the disruption budget allows an eviction. `renewal` is a CA, and the
-/// time before which pods have a certificate of an older one.
+/// Decides the next step of a restart, and writes it into the desired `objects`: the partition of the StatefulSet, and
+/// whether the disruption budget allows an eviction.
 ///
 /// # Errors
-/// A request fails.
+/// A request to the API server fails.
 pub(in crate::reconcile) async fn pace(
     reader: &Reader,
     node: &OverlayNode,
     cached: Option<&StatefulSet>,
-    renewal: Option<(&str, Timestamp)>,
+    renewal: Option<CaRenewal<'_>>,
     values: &Answers,
-    Objects { stateful_set: desired, disruption_budget, .. }: &mut Objects,
+    objects: &mut Objects,
 ) -> Result<Step, Problem> {
-    let template = serde_json::to_value(desired.spec.as_ref().map(|spec| &spec.template));
-    let template = digest(&template.map_err(|error| Problem::invalid_spec(&error))?);
-    let is_changed = |set: &StatefulSet| set.annotations().get(TEMPLATE_DIGEST) != Some(&template) || is_edited(set);
-    let namespace = names::namespace(node);
-    let name = names::name(node);
-    let budget = reader.caches.object(ObjectKind::PodDisruptionBudget, namespace, name);
-    let mut holds_evictions = budget.is_some_and(|budget| budget["spec"]["maxUnavailable"] == 0);
+    let pacer = Pacer {
+        reader,
+        node,
+        desired_replicas: stateful_set::replicas(&objects.stateful_set),
+        template_digest: template_digest(&objects.stateful_set)?,
+        renewal,
+        values,
+        value_settings: ValueSettings::of(node),
+        blocked_evictions: budget_blocks_evictions(reader, node),
+    };
+    let plan = pacer.plan(cached).await?;
+    pacer.write_stateful_set(&plan, &mut objects.stateful_set);
+    pacer.write_budget(&plan, &mut objects.disruption_budget);
+    Ok(plan.step)
+}
 
-    let mut partition = 0;
-    let mut step = Step::default();
-    let capacity = &Capacity::of(node);
-    let needs_gate = |set| is_changed(set) || is_unsettled(set) || may_lose_values(set, desired, values, capacity);
-    // The cache may lack the last step.
-    if cached.is_some_and(|set| needs_gate(set) || renewal.is_some() || holds_evictions)
-        && let Some(set) =
-            reader.get(namespace, name).await.map_err(|e| Problem::request_failed("StatefulSet", name, &e))?
-    {
-        let count = replicas(&set).min(replicas(desired));
-        let mut is_foreign = !is_changed(&set) && set.annotations().contains_key(FOREIGN_RESTART);
-        partition = if is_changed(&set) { count } else { partition_of(&set).min(count) };
-        step.notes.next = Some(INTERVAL);
-        if let Some(revision) = latest_revision(&set).filter(|_| !is_changed(&set)) {
-            let members = survey::members(reader, namespace, name, count).await?;
-            let is_old = |pod: &Pod| pod.creation_timestamp().zip(renewal).is_some_and(|(at, (_, time))| at.0 < time);
-            let is_updated = |pod: &Pod| pod.labels().get(REVISION).is_some_and(|it| it == revision) && !is_old(pod);
-            let ordinals = members.iter().enumerate().take(count);
-            let updated = ordinals.map(|(n, member)| member.pod.as_ref().map_or(n >= partition, is_updated)).collect();
-            let fanout = node.spec.gossip.fanout;
-            let regardless = node.spec.stop_regardless;
-            let held_evictions = holds_evictions;
-            let has_storage = node.spec.storage.is_some();
-            let turn = Restart {
-                members: &members,
-                updated,
-                partition,
-                is_foreign,
-                held_evictions,
-                has_storage,
-                fanout,
-                capacity,
-                regardless,
-            }
-            .turn();
-            // Only within the partition that Kubernetes knows, or the pod would come back as it was.
-            let due = turn.due.iter().filter(|n| **n >= partition);
-            step.delete = due.filter_map(|n| members.get(*n)?.pod.clone()).collect();
-            (partition, is_foreign, holds_evictions) = (turn.partition, turn.is_foreign, turn.holds_evictions);
-            let looks_again = !turn.is_done || holds_evictions || is_single(&set);
-            step.notes = Notes { next: turn.notes.next.or(looks_again.then_some(INTERVAL)), ..turn.notes };
-            if let Some((ca, _)) = renewal.filter(|_| turn.is_done && members.iter().all(|it| it.pod.is_some())) {
-                desired.annotations_mut().insert(labels::CERTIFIED_BY.to_owned(), ca.to_owned());
-            }
+/// The inputs of one call of [`pace`].
+struct Pacer<'a> {
+    reader: &'a Reader,
+    node: &'a OverlayNode,
+    desired_replicas: usize,
+    /// The digest of the desired pod template.
+    template_digest: String,
+    renewal: Option<CaRenewal<'a>>,
+    /// What the daemons said about their values in the last poll.
+    values: &'a Answers,
+    value_settings: ValueSettings,
+    /// The existing disruption budget allows no eviction.
+    blocked_evictions: bool,
+}
+
+/// What to write into the desired objects. The default is right for a mesh that needs no restart and has nothing at risk.
+#[derive(Default)]
+struct Plan {
+    partition: usize,
+    is_foreign: bool,
+    blocks_evictions: bool,
+    /// Every member has a pod, and none of these pods is outdated.
+    is_complete: bool,
+    step: Step,
+}
+
+impl Pacer<'_> {
+    async fn plan(&self, cached: Option<&StatefulSet>) -> Result<Plan, Problem> {
+        let idle = Plan { blocks_evictions: self.blocked_evictions, ..Plan::default() };
+        if !cached.is_some_and(|set| self.needs_attention(set)) {
+            return Ok(idle);
         }
-        desired.annotations_mut().extend(is_foreign.then(|| (FOREIGN_RESTART.to_owned(), "true".to_owned())));
-    }
-    desired.annotations_mut().insert(TEMPLATE_DIGEST.to_owned(), template);
-    if let Some(strategy) = desired.spec.as_mut().and_then(|spec| spec.update_strategy.as_mut()) {
-        let partition = i32::try_from(partition).ok();
-        strategy.rolling_update = Some(RollingUpdateStatefulSetStrategy { partition, max_unavailable: None });
-    }
-    if let Some(budget) = disruption_budget.spec.as_mut() {
-        if holds_evictions {
-            budget.max_unavailable = Some(IntOrString::Int(0));
+        let Some(set) = stateful_set::get_live(self.reader, self.node).await? else { return Ok(idle) };
+
+        let replicas = stateful_set::replicas(&set).min(self.desired_replicas);
+        let notes = Notes { next: Some(POLL_INTERVAL), ..Notes::default() };
+        let polling = Plan { step: Step { delete: Vec::new(), notes }, ..idle };
+        if self.will_change_template(&set) {
+            // A restart begins, with a partition that protects every pod.
+            return Ok(Plan { partition: replicas, ..polling });
         }
-        // A daemon that is not ready may have only copies too. Overload makes all of them unready at once, so values
-        // need this beforehand.
-        let may_have_values = values.has_values_without_source() || values.has_silent_daemon;
-        if holds_evictions || may_have_values && !node.spec.stop_regardless {
-            budget.unhealthy_pod_eviction_policy = Some("IfHealthyBudget".to_owned());
+
+        let partition = stateful_set::partition(&set).min(replicas);
+        let is_foreign = is_in_foreign_restart(&set);
+        let Some(revision) = stateful_set::latest_revision(&set) else {
+            // Without the revision, the operator can't tell which pods are outdated.
+            return Ok(Plan { partition, is_foreign, ..polling });
+        };
+
+        let members =
+            survey::members(self.reader, names::namespace(self.node), names::name(self.node), replicas).await?;
+        let is_updated = |(ordinal, member): (usize, &Member)| match &member.pod {
+            Some(pod) => self.is_updated(pod, revision),
+            // The partition decides which template a missing pod comes back with.
+            None => ordinal >= partition,
+        };
+        let restart = Restart {
+            members: &members,
+            updated: members.iter().enumerate().take(replicas).map(is_updated).collect(),
+            partition,
+            is_foreign,
+            blocked_evictions: self.blocked_evictions,
+            has_storage: self.node.spec.storage.is_some(),
+            fanout: self.node.spec.gossip.fanout,
+            value_settings: &self.value_settings,
+            stop_regardless: self.node.spec.stop_regardless,
+        };
+        Ok(plan_next_step(&restart, &set))
+    }
+
+    /// Whether the mesh has to be surveyed. Most reconciliations can tell from the cache that it doesn't.
+    fn needs_attention(&self, set: &StatefulSet) -> bool {
+        self.will_change_template(set)
+            || is_restarting(set)
+            || self.renewal.is_some()
+            || self.blocked_evictions
+            || may_have_only_copies(set)
+            || self.may_lose_values(set)
+    }
+
+    /// Whether applying the desired StatefulSet may change the pod template of `set`. That includes the removal of fields
+    /// which somebody else has added.
+    fn will_change_template(&self, set: &StatefulSet) -> bool {
+        if set.annotations().get(TEMPLATE_DIGEST) != Some(&self.template_digest) {
+            return true;
+        }
+        let object = json!({ "metadata": set.metadata });
+        foreign_fields::taken_over(ObjectKind::StatefulSet, &object).is_some()
+    }
+
+    /// Whether the mesh has values without a source, and the last poll doesn't show that any one daemon can be replaced.
+    fn may_lose_values(&self, set: &StatefulSet) -> bool {
+        if !self.values.has_values_without_source() {
+            return false;
+        }
+        let is_redundant = self.desired_replicas > 1 && PodCounts::of(set).ready > 1;
+        let reports = &self.values.reports;
+        let are_all_complete = reports.iter().all(|report| report.is_complete());
+        let do_all_fit = reports.iter().all(|report| self.value_settings.check_room(report).is_none());
+        let is_safe = is_redundant && are_all_complete && do_all_fit;
+        !is_safe
+    }
+
+    /// Whether a pod has the latest template, and a certificate that doesn't have to be renewed.
+    fn is_updated(&self, pod: &Pod, latest_revision: &str) -> bool {
+        let has_latest_template = pod.labels().get(REVISION).is_some_and(|revision| revision == latest_revision);
+        let has_old_certificate = match (self.renewal, pod.creation_timestamp()) {
+            (Some(renewal), Some(created)) => created.0 < renewal.renew_before,
+            _ => false,
+        };
+        has_latest_template && !has_old_certificate
+    }
+
+    fn write_stateful_set(&self, plan: &Plan, set: &mut StatefulSet) {
+        let annotations = set.annotations_mut();
+        annotations.insert(TEMPLATE_DIGEST.to_owned(), self.template_digest.clone());
+        if plan.is_foreign {
+            annotations.insert(FOREIGN_RESTART.to_owned(), "true".to_owned());
+        }
+        if let Some(renewal) = self.renewal
+            && plan.is_complete
+        {
+            annotations.insert(labels::CERTIFIED_BY.to_owned(), renewal.signing_ca.to_owned());
+        }
+        if let Some(strategy) = set.spec.as_mut().and_then(|spec| spec.update_strategy.as_mut()) {
+            let partition = i32::try_from(plan.partition).ok();
+            strategy.rolling_update = Some(RollingUpdateStatefulSetStrategy { partition, max_unavailable: None });
         }
     }
-    Ok(step)
+
+    fn write_budget(&self, plan: &Plan, budget: &mut PodDisruptionBudget) {
+        let Some(spec) = &mut budget.spec else { return };
+        if plan.blocks_evictions {
+            spec.max_unavailable = Some(IntOrString::Int(0));
+        }
+        // An unready daemon still has its data, so the budget has to protect unready pods too. For values it does that
+        // all the time, because overload makes all daemons unready at once, before the operator could react.
+        let may_have_values = self.values.has_values_without_source() || self.values.has_silent_daemon;
+        let protects_values = may_have_values && !self.node.spec.stop_regardless;
+        if plan.blocks_evictions || protects_values {
+            spec.unhealthy_pod_eviction_policy = Some("IfHealthyBudget".to_owned());
+        }
+    }
 }
 
-pub(super) fn replicas(set: &StatefulSet) -> usize {
-    set.spec.as_ref().and_then(|spec| spec.replicas?.try_into().ok()).unwrap_or(0)
+/// Turns the next step of `restart` into a plan.
+fn plan_next_step(restart: &Restart<'_>, set: &StatefulSet) -> Plan {
+    let next = restart.next_step();
+
+    // A pod below the partition that Kubernetes has now would come back with the old template. It is deleted in a later
+    // reconciliation, when the lower partition has been written.
+    let deletable = next.replace.iter().filter(|ordinal| **ordinal >= restart.partition);
+    let delete = deletable.filter_map(|ordinal| restart.members.get(*ordinal)?.pod.clone()).collect();
+
+    let mut notes = next.notes;
+    let keeps_polling = !next.is_done || next.blocks_evictions || is_single_daemon(set);
+    if keeps_polling && notes.next.is_none() {
+        notes.next = Some(POLL_INTERVAL);
+    }
+    Plan {
+        partition: next.partition,
+        is_foreign: next.is_foreign,
+        blocks_evictions: next.blocks_evictions,
+        is_complete: next.is_done && restart.members.iter().all(|member| member.pod.is_some()),
+        step: Step { delete, notes },
+    }
 }
 
-fn partition_of(set: &StatefulSet) -> usize {
-    let strategy = set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref()?.rolling_update.as_ref());
-    strategy.and_then(|strategy| strategy.partition?.try_into().ok()).unwrap_or(0)
+fn template_digest(set: &StatefulSet) -> Result<String, Problem> {
+    let template = set.spec.as_ref().map(|spec| &spec.template);
+    let template = serde_json::to_value(template).map_err(|error| Problem::invalid_spec(&error))?;
+    Ok(digest(&template))
 }
 
-/// Whether it has fields of others, whose removal may change the pods too.
-fn is_edited(set: &StatefulSet) -> bool {
-    foreign_fields::taken_over(ObjectKind::StatefulSet, &json!({ "metadata": set.metadata })).is_some()
+fn budget_blocks_evictions(reader: &Reader, node: &OverlayNode) -> bool {
+    let budget = reader.caches.object(ObjectKind::PodDisruptionBudget, names::namespace(node), names::name(node));
+    budget.is_some_and(|budget| budget["spec"]["maxUnavailable"] == 0)
 }
 
-/// Whether the mesh is one daemon that runs. Any object that it accepts is an only copy.
-fn is_single(set: &StatefulSet) -> bool {
-    replicas(set) == 1 && PodCounts::of(set).ready == 1
-}
-
-/// Whether pods are being replaced, or a daemon may have only copies: it is alone, or another one is missing.
-fn is_unsettled(set: &StatefulSet) -> bool {
+fn is_restarting(set: &StatefulSet) -> bool {
     let pods = PodCounts::of(set);
-    let lacks_some = usize::try_from(pods.ready).is_ok_and(|ready| (1..replicas(set)).contains(&ready));
-    partition_of(set) > 0
-        || pods.updated < pods.existing
-        || lacks_some
-        || is_single(set)
-        || set.annotations().contains_key(FOREIGN_RESTART)
+    stateful_set::partition(set) > 0 || pods.updated < pods.existing || is_in_foreign_restart(set)
 }
 
-/// Whether the mesh has values without a source, and it is not plain that any one daemon can be replaced.
-fn may_lose_values(set: &StatefulSet, desired: &StatefulSet, values: &Answers, capacity: &Capacity) -> bool {
-    let is_redundant = replicas(desired) > 1 && PodCounts::of(set).ready > 1;
-    let are_all_well =
-        values.reports.iter().all(|report| report.is_complete() && capacity.check_room(report).is_none());
-    values.has_values_without_source() && !(is_redundant && are_all_well)
+fn is_in_foreign_restart(set: &StatefulSet) -> bool {
+    set.annotations().contains_key(FOREIGN_RESTART)
 }
 
-/// The revision of the pod template, once Kubernetes has seen the latest spec.
-fn latest_revision(set: &StatefulSet) -> Option<&str> {
-    let status = set.status.as_ref().filter(|status| status.observed_generation >= set.metadata.generation)?;
-    status.update_revision.as_deref()
+/// Whether a ready daemon may have the only copy of an object, because it is alone or another daemon is missing.
+fn may_have_only_copies(set: &StatefulSet) -> bool {
+    let ready = usize::try_from(PodCounts::of(set).ready).unwrap_or(0);
+    let is_partly_ready = 0 < ready && ready < stateful_set::replicas(set);
+    is_partly_ready || is_single_daemon(set)
+}
+
+/// Whether the mesh is one ready daemon, which has the only copy of every object that it accepts.
+fn is_single_daemon(set: &StatefulSet) -> bool {
+    stateful_set::replicas(set) == 1 && PodCounts::of(set).ready == 1
 }

@@ -1,134 +1,164 @@
-//! Scales a mesh down in steps that pass the gate. Each step stops at most one daemon that keeps objects, so that the
-//! other keeper of each stays. Scaling to 0 waits only for values.
+//! Scales a mesh down in steps, each of which passes the gate.
+//!
+//! Kubernetes would stop all surplus pods at once, and these may include both keepers of an object. So each step stops at
+//! most one daemon that keeps objects, and the mesh can copy those before the next step. For example, a mesh of five in
+//! which every daemon keeps objects goes to two replicas by way of four and three.
+//!
+//! Scaling to 0 gives up the objects in any case, and waits only for values.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
-use super::gate::{self, Gate, Notes, Wait};
-use super::keepers::{Capacity, Keepers};
-use super::restart::replicas;
+use super::gate::{Gate, Wait};
+use super::notes::Notes;
 use super::survey::{self, Member};
+use super::value_gate::{ValueGate, ValueSettings};
+use super::{loss, stateful_set};
 use crate::api::OverlayNode;
 use crate::build::names;
 use crate::reconcile::dereference::Reader;
 use crate::reconcile::problem::Problem;
 
-/// `node` with the replicas that it has for now, if those are more than its spec says.
+/// Decides the next step of a scale-down. If that step doesn't reach `spec.replicas` yet, this returns a copy of `node`
+/// with the number of replicas to apply for now.
 ///
 /// # Errors
-/// A request fails.
+/// A request to the API server fails.
 pub(in crate::reconcile) async fn step(
     reader: &Reader,
     node: &OverlayNode,
     cached: Option<&StatefulSet>,
 ) -> Result<(Option<OverlayNode>, Notes), Problem> {
-    let namespace = names::namespace(node);
-    let name = names::name(node);
     let target = names::replicas(node) as usize;
-    if cached.is_none_or(|set| replicas(set) <= target) {
+    let is_scaling_down = cached.is_some_and(|set| stateful_set::replicas(set) > target);
+    if !is_scaling_down {
         return Ok((None, Notes::default()));
     }
-    // The cache may lack the last step.
-    let set = reader.get(namespace, name).await.map_err(|e| Problem::request_failed("StatefulSet", name, &e))?;
-    let current = set.as_ref().map_or(0, replicas).max(target);
-    let members = survey::members(reader, namespace, name, current).await?;
-    let keepers = Keepers { members: &members, replicas: current, capacity: &Capacity::of(node) };
-    let (count, notes) = if node.spec.stop_regardless {
-        (target, losses(&keepers, target))
-    } else if target == 0 {
-        decide_for_all(&keepers)
-    } else {
-        decide(&keepers, target, node.spec.gossip.fanout)
+
+    let live = stateful_set::get_live(reader, node).await?;
+    let current = live.as_ref().map_or(0, stateful_set::replicas).max(target);
+    let members = survey::members(reader, names::namespace(node), names::name(node), current).await?;
+    let value_settings = ValueSettings::of(node);
+    let scale_down = ScaleDown {
+        members: &members,
+        current,
+        target,
+        fanout: node.spec.gossip.fanout,
+        value_settings: &value_settings,
     };
+    let step = if node.spec.stop_regardless { scale_down.stop_at_once() } else { scale_down.next_step() };
+    if step.replicas <= target {
+        return Ok((None, step.notes));
+    }
     let mut interim = node.clone();
-    interim.spec.replicas = i32::try_from(count).unwrap_or(i32::MAX);
-    Ok(((count > target).then_some(interim), notes))
+    interim.spec.replicas = i32::try_from(step.replicas).unwrap_or(i32::MAX);
+    Ok((Some(interim), step.notes))
 }
 
-/// What is at risk if the mesh shrinks to `target` daemons at once.
-fn losses(keepers: &Keepers<'_>, target: usize) -> Notes {
-    let stopping = target..keepers.replicas;
-    let value_loss = keepers.check_stop(&stopping).as_ref().map(gate::value_loss);
-    Notes { loss: keepers.members.get(stopping).and_then(gate::loss), value_loss, ..Notes::default() }
+/// A mesh that is to shrink from `current` to `target` replicas.
+struct ScaleDown<'a> {
+    /// At least `current` members. Further ones were removed by an earlier step, and still have a pod.
+    members: &'a [Member],
+    current: usize,
+    target: usize,
+    fanout: u32,
+    value_settings: &'a ValueSettings,
 }
 
-/// How many daemons stay for now, if none is to stay.
-fn decide_for_all(keepers: &Keepers<'_>) -> (usize, Notes) {
-    let mut alive = keepers.members.iter().take(keepers.replicas).filter(|member| member.is_alive());
-    let silent = alive.clone().find(|member| member.report.is_none()).map(|member| Wait::Answer(member.name.clone()));
-    let wait = keepers.check_stop(&(0..keepers.replicas)).map(Wait::Values).or(silent);
-    match alive.next_back().zip(wait) {
-        Some((highest, wait)) => (keepers.replicas, Notes::waiting(highest, &wait)),
-        None => (0, losses(keepers, 0)),
+struct Step {
+    /// The number of replicas to apply now.
+    replicas: usize,
+    notes: Notes,
+}
+
+impl ScaleDown<'_> {
+    fn next_step(&self) -> Step {
+        if self.target == 0 {
+            return self.step_to_zero();
+        }
+        let size = self.next_size();
+        let stopping = size..self.current;
+        let Some(highest_alive) = self.mesh().iter().skip(size).rfind(|member| member.is_alive()) else {
+            return self.shrink_to(size);
+        };
+
+        // A pod that is starting, or that the previous step has stopped, may still be copying objects.
+        let mut others = self.members.iter().enumerate().filter(|(ordinal, _)| !stopping.contains(ordinal));
+        if others.any(|(_, member)| member.will_settle()) {
+            return self.stay(Notes::poll_again());
+        }
+
+        let wait = self
+            .check_enough_remain(size)
+            .or_else(|| Gate::new(self.mesh(), self.fanout).check(&stopping))
+            .or_else(|| self.value_gate().check_stop(&stopping).map(Wait::Values));
+        match wait {
+            Some(wait) => self.stay(Notes::waiting(highest_alive, &wait)),
+            None => self.shrink_to(size),
+        }
     }
-}
 
-/// How many daemons stay for now.
-fn decide(keepers: &Keepers<'_>, target: usize, fanout: u32) -> (usize, Notes) {
-    let Keepers { members, replicas: current, .. } = *keepers;
-    let keeps = |ordinal: &usize| members.get(*ordinal).and_then(|it| it.report).is_some_and(|it| it.kept > 0);
-    let first = (target..current).rev().filter(keeps).nth(1).map_or(target, |second| second + 1);
-    let (Some(mesh), Some(stopping)) = (members.get(..current), members.get(first..current)) else {
-        return (target, Notes::default());
-    };
-    let going_on = Notes { next: (first > target).then_some(gate::INTERVAL), ..Notes::default() };
-    let Some(highest) = stopping.iter().rfind(|member| member.is_alive()) else { return (first, going_on) };
-    let staying = || mesh.iter().take(first);
-    let is_busy = |(ordinal, member): &(usize, &Member)| {
-        member.is_changing && !member.is_overdue && !(first..current).contains(ordinal)
-    };
-    if members.iter().enumerate().any(|member| is_busy(&member)) {
-        return (current, Notes { next: Some(gate::INTERVAL), ..Notes::default() });
+    /// Stops all daemons, unless one has values without a source, or doesn't answer and so may have some.
+    fn step_to_zero(&self) -> Step {
+        let Some(highest_alive) = self.mesh().iter().rfind(|member| member.is_alive()) else {
+            return self.stop_at_once();
+        };
+        if let Some(risk) = self.value_gate().check_stop(&(0..self.current)) {
+            return self.stay(Notes::waiting(highest_alive, &Wait::Values(risk)));
+        }
+        if let Some(silent) = self.mesh().iter().find(|member| member.is_alive() && member.is_silent()) {
+            return self.stay(Notes::waiting(highest_alive, &Wait::Answer(silent.name.clone())));
+        }
+        self.stop_at_once()
     }
-    // Two daemons are needed to accept anything. Beyond those, one that is down may be waiting for the room that these free.
-    let is_too_small = staying().filter(|member| member.is_alive()).count() < first.min(2);
-    let down = staying().find(|member| is_too_small && !member.is_alive()).map(|it| Wait::Pod(it.name.clone()));
-    let wait = down.or_else(|| Gate::new(mesh, fanout).check(&(first..current)));
-    match wait.or_else(|| keepers.check_stop(&(first..current)).map(Wait::Values)) {
-        Some(wait) => (current, Notes::waiting(highest, &wait)),
-        None => (first, going_on),
+
+    /// The smallest size that the mesh can reach while it stops at most one daemon that keeps objects.
+    fn next_size(&self) -> usize {
+        let surplus = self.mesh().iter().enumerate().skip(self.target);
+        let mut keepers_from_the_top = surplus.rev().filter(|(_, member)| member.keeps_objects());
+        match keepers_from_the_top.nth(1) {
+            Some((second_keeper, _)) => second_keeper + 1,
+            None => self.target,
+        }
+    }
+
+    /// Checks that two of the first `size` daemons are alive, since a mesh needs two to accept anything. A mesh of one
+    /// needs only that one.
+    ///
+    /// Further daemons may be down. Their pods may be waiting for the very resources that the scale-down frees.
+    fn check_enough_remain(&self, size: usize) -> Option<Wait> {
+        let remaining = self.mesh().get(..size)?;
+        let alive = remaining.iter().filter(|member| member.is_alive()).count();
+        if alive >= size.min(2) {
+            return None;
+        }
+        let down = remaining.iter().find(|member| !member.is_alive())?;
+        Some(Wait::Pod(down.name.clone()))
+    }
+
+    /// Goes to the target without asking the gate, and notes what may be lost.
+    fn stop_at_once(&self) -> Step {
+        let notes = loss::of_stopping(&self.value_gate(), self.target..self.current);
+        Step { replicas: self.target, notes }
+    }
+
+    fn shrink_to(&self, replicas: usize) -> Step {
+        let notes = if replicas > self.target { Notes::poll_again() } else { Notes::default() };
+        Step { replicas, notes }
+    }
+
+    fn stay(&self, notes: Notes) -> Step {
+        Step { replicas: self.current, notes }
+    }
+
+    /// The members that belong to the mesh before this step.
+    fn mesh(&self) -> &[Member] {
+        self.members.get(..self.current).unwrap_or(self.members)
+    }
+
+    fn value_gate(&self) -> ValueGate<'_> {
+        ValueGate { members: self.members, replicas: self.current, settings: self.value_settings }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::keepers::tests::capacity;
-    use super::super::survey::tests::mesh;
-    use super::*;
-
-    #[test]
-    fn each_step_stops_at_most_one_keeper_and_passes_the_gate() {
-        for (words, current, stay, waits, case) in [
-            ("r4 r4 r4 r4 r4", 5, 2, false, "without objects, all go at once"),
-            ("r41 r41 r41 r41 r41", 5, 4, false, "keepers go one at a time"),
-            ("r41 r4 r41 r41 r4", 5, 3, false, "others go with them"),
-            ("r3 r3 r31 r31 t", 4, 4, false, "the last one still drains"),
-            ("r3 r3 r31 r311", 4, 4, true, "it has an only copy"),
-            ("r1 r1 r2", 3, 3, true, "those that stay lack their session"),
-            ("r1 d r1", 3, 3, true, "only one would run"),
-            ("d d d d", 4, 2, false, "none runs"),
-            ("r1 r1 l d", 4, 2, false, "those that go are lost"),
-            ("r3:values r3:loading r3:values r3:values", 4, 2, false, "one that stays has the values"),
-            ("r2:dropped r2:loading r2:values", 3, 3, true, "none that stays has them all"),
-        ] {
-            let keepers = Keepers { members: &mesh(words), replicas: current, capacity: &capacity() };
-            let (count, notes) = decide(&keepers, 2, 6);
-            assert_eq!((count, notes.waiting.is_some()), (stay, waits), "{case}");
-            assert_eq!(notes.next.is_some(), stay > 2, "{case}");
-        }
-    }
-
-    #[test]
-    fn scaling_to_zero_waits_for_values_without_a_source() {
-        for (words, stay, loses_values, case) in [
-            ("r1:values r1:values", 2, true, "they have such values"),
-            ("r1:sourced m", 2, false, "one may have some"),
-            ("r11:sourced r11:sourced", 0, false, "sources and objects hold nothing up"),
-            ("d l", 0, false, "none runs"),
-        ] {
-            let keepers = Keepers { members: &mesh(words), replicas: 2, capacity: &capacity() };
-            let (count, notes) = decide_for_all(&keepers);
-            assert_eq!((count, notes.waiting.is_some()), (stay, stay > 0), "{case}");
-            assert_eq!(losses(&keepers, 0).value_loss.is_some(), loses_values, "{case}");
-        }
-    }
-}
+mod tests;

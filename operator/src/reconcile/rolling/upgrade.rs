@@ -1,10 +1,17 @@
-//! Gives a new default image to a limited number of meshes at a time. Performs no I/O.
+//! Gives a new default image to a limited number of meshes at a time. This module performs no I/O.
 //!
-//! The queue is `status.upgrade` of all OverlayNodes, so it survives the operator. A mesh first claims its turn there,
-//! and gets the image in a later reconciliation. The cache then shows its claim and so all earlier ones: if there are
-//! too many, it withdraws.
+//! An upgrade of the operator changes the default image of every mesh in the cluster. If all of them restarted at once, a
+//! bad image would break them all. So they queue, and `status.upgrade` of each OverlayNode holds its place, which lets
+//! the queue survive a restart of the operator.
 //!
-//! A mesh whose restart is held keeps the new image, but no longer counts, unless the image may be the cause.
+//! Meshes are reconciled concurrently and from a cache, so two of them may both see a free turn. Taking a turn therefore
+//! needs two reconciliations:
+//!
+//! 1. The mesh *claims* the turn by writing the phase `Rolling`, and keeps its old image.
+//! 2. When the cache shows that claim, it also shows all earlier ones. If these leave a turn free, the mesh gets the new
+//!    image. Otherwise it goes back to `Waiting`.
+//!
+//! A mesh whose restart is held by the gate keeps the new image, but lets others pass, unless the image may be the cause.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,230 +20,189 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::gate::Notes;
+use super::notes::Notes;
+use super::stateful_set;
 use crate::api::{OverlayNode, Upgrade, UpgradePhase};
 use crate::build::{self, names};
 use crate::reconcile::dereference::PodCounts;
 
-/// How often the first meshes in the queue look for their turn. Later ones look less often.
-const INTERVAL: Duration = Duration::from_secs(1);
-/// How long a mesh keeps its turn while it is held in the middle of its restart. Ordinary copying ends sooner.
-const HELD_TURN: SignedDuration = SignedDuration::from_secs(60);
+/// How often the first meshes in the queue check for their turn. Those further back check less often.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a mesh keeps its turn while the gate holds it in the middle of its restart. The ordinary copying of objects
+/// takes less time.
+const MAX_HELD_TIME: SignedDuration = SignedDuration::from_secs(60);
 
-/// The image of a mesh for now.
+/// Which image a mesh runs for now.
 #[derive(Debug, PartialEq)]
 pub(in crate::reconcile) struct Decision {
     /// The image to apply.
     pub image: String,
     /// The new `status.upgrade`.
     pub upgrade: Option<Upgrade>,
-    /// When to decide again, if `image` is still the old one.
+    /// The delay before the next decision, if `image` is still the old one.
     pub wait: Option<Duration>,
 }
 
-/// Decides whether `node`, which has the StatefulSet `set`, follows the `default` image now. At most `limit` of `all`
-/// OverlayNodes do at a time.
+impl Decision {
+    /// Applies `image`. The mesh neither has a turn nor waits for one.
+    fn without_turn(image: String) -> Self {
+        Self { image, upgrade: None, wait: None }
+    }
+
+    /// Applies `image` in the mesh's turn.
+    fn rolling(image: String) -> Self {
+        let upgrade = Upgrade { phase: UpgradePhase::Rolling, image: image.clone(), held_since: None };
+        Self { image, upgrade: Some(upgrade), wait: None }
+    }
+
+    /// Applies `image` without queueing. A mesh that has a turn keeps it.
+    fn without_queueing(node: &OverlayNode, image: String) -> Self {
+        if is_rolling(node) { Self::rolling(image) } else { Self::without_turn(image) }
+    }
+}
+
+/// Decides whether `node`, which has the StatefulSet `set`, gets its new image now. At most `limit` meshes are upgraded
+/// at a time. `all_nodes` is called only if the mesh needs a turn.
 #[must_use]
 pub(in crate::reconcile) fn decide(
     node: &OverlayNode,
     set: Option<&StatefulSet>,
-    default: &str,
+    default_image: &str,
     limit: usize,
     now: Timestamp,
-    all: impl FnOnce() -> Vec<Arc<OverlayNode>>,
+    all_nodes: impl FnOnce() -> Vec<Arc<OverlayNode>>,
 ) -> Decision {
-    let wanted = build::image(node, default);
-    let upgrade = |phase| Upgrade { phase, image: wanted.clone(), held_since: None };
-    let proceed = |is_rolling: bool| Decision {
-        image: wanted.clone(),
-        upgrade: is_rolling.then(|| upgrade(UpgradePhase::Rolling)),
-        wait: None,
+    let new_image = build::image(node, default_image);
+    let Some(set) = set else { return Decision::without_queueing(node, new_image) };
+    if stateful_set::image(set) == Some(new_image.as_str()) {
+        if is_rolled_out(node, set) {
+            return Decision::without_turn(new_image);
+        }
+        return Decision::without_queueing(node, new_image);
+    }
+    let Some(old_image) = image_until_turn(node, &new_image) else {
+        return Decision::without_queueing(node, new_image);
     };
-    let Some(set) = set else { return proceed(is_rolling(node)) };
-    if image_of(set) == Some(&wanted) {
-        let pods = PodCounts::of(set);
-        let is_done = pods.settled && pods.ready.min(pods.updated) >= node.spec.replicas;
-        return proceed(is_rolling(node) && !is_done);
-    }
-    let Some(old) = outdated_image(node, &wanted) else { return proceed(is_rolling(node)) };
 
-    let all = all();
-    let is_active = |other: &OverlayNode| !other.spec.paused && other.metadata.deletion_timestamp.is_none();
-    let others = || all.iter().filter(|other| key(other) != key(node) && is_active(other));
-    let rolling = others().filter(|other| is_rolling(other) && !lets_others_pass(other, now)).count();
-    if is_rolling(node) && rolling < limit {
-        return proceed(true);
+    let mut others = all_nodes();
+    others.retain(|other| !is_same_mesh(other, node) && !other.spec.paused && !is_being_deleted(other));
+    let turns_taken = others.iter().filter(|other| is_rolling(other) && !lets_others_pass(other, now)).count();
+    if is_rolling(node) && turns_taken < limit {
+        return Decision::rolling(new_image);
     }
-    // Ready meshes go first: the others may never finish, whatever their image.
-    let is_ahead = |other: &OverlayNode| (!is(other, "Ready"), key(other)) < (!is(node, "Ready"), key(node));
-    let ahead = others().filter(|other| is_ahead(other) && is_queued(other, default)).count();
-    let rounds = u32::try_from((rolling + ahead) / limit.max(1)).unwrap_or(u32::MAX);
-    let phase = if rounds == 0 && is_queued(node, default) { UpgradePhase::Rolling } else { UpgradePhase::Waiting };
+
+    let is_ahead = |other: &OverlayNode| is_queued(other, default_image) && queue_rank(other) < queue_rank(node);
+    let queued_ahead = others.iter().filter(|other| is_ahead(other)).count();
+    let batches_ahead = u32::try_from((turns_taken + queued_ahead) / limit.max(1)).unwrap_or(u32::MAX);
+    let claims_turn = batches_ahead == 0 && is_queued(node, default_image);
+    let phase = if claims_turn { UpgradePhase::Rolling } else { UpgradePhase::Waiting };
     Decision {
-        image: old.to_owned(),
-        upgrade: Some(upgrade(phase)),
-        wait: Some(INTERVAL.saturating_mul(rounds.max(1))),
+        image: old_image.to_owned(),
+        upgrade: Some(Upgrade { phase, image: new_image, held_since: None }),
+        wait: Some(POLL_INTERVAL.saturating_mul(batches_ahead.max(1))),
     }
 }
 
-/// `status.upgrade.heldSince` of a mesh whose gate says this.
+/// The new `status.upgrade.heldSince`, which says since when the gate has held the mesh for a reason other than its image.
 #[must_use]
 pub(in crate::reconcile) fn held_since(node: &OverlayNode, gate: &Notes, pods: PodCounts, now: Time) -> Option<Time> {
-    // Missing sessions or a pod that doesn't start may be the fault of the image, once a pod has been replaced.
-    let is_untouched = pods.updated == 0 && pods.existing >= node.spec.replicas;
-    let is_held = is_rolling(node) && gate.waiting.is_some() && (gate.waits_for_copies || is_untouched);
-    let previous = node.status.as_ref().and_then(|status| status.upgrade.as_ref()?.held_since.clone());
-    is_held.then(|| previous.unwrap_or(now))
-}
-
-fn lets_others_pass(node: &OverlayNode, now: Timestamp) -> bool {
-    let Some(status) = &node.status else { return false };
-    let held_since = status.upgrade.as_ref().and_then(|upgrade| upgrade.held_since.as_ref());
-    held_since.is_some_and(|since| status.updated_replicas == 0 || now.duration_since(since.0) >= HELD_TURN)
-}
-
-/// The image that `node` keeps until its turn. None if it needs no turn: its own spec has changed the image, or none of
-/// its daemons was ready when the default changed.
-fn outdated_image<'a>(node: &'a OverlayNode, wanted: &str) -> Option<&'a str> {
-    let status = node.status.as_ref()?;
-    if is_pinned(node) && status.last_applied() != node.metadata.generation {
+    if !is_rolling(node) || gate.waiting.is_none() {
         return None;
     }
-    let image = status.effective.as_ref()?.image.as_deref().filter(|image| *image != wanted)?;
-    let is_known = status.upgrade.as_ref().is_some_and(|upgrade| upgrade.image == wanted);
-    let is_same_spec = status.observed_generation == node.metadata.generation;
-    (is_known || is_same_spec && status.ready_replicas > 0).then_some(image)
+    // Once a pod has been replaced, missing sessions or a pod that doesn't start may be the fault of the image.
+    let has_replaced_a_pod = pods.updated != 0 || pods.existing < node.spec.replicas;
+    if has_replaced_a_pod && !gate.waits_for_copies {
+        return None;
+    }
+    let previous = upgrade_status(node).and_then(|upgrade| upgrade.held_since.clone());
+    Some(previous.unwrap_or(now))
 }
 
-/// `status.upgrade` of a paused mesh. It gives up its turn, and joins the queue when it is resumed.
+/// The new `status.upgrade` of a paused mesh. It gives up its turn, and joins the queue when it is resumed.
 #[must_use]
-pub(in crate::reconcile) fn while_paused(node: &OverlayNode, default: &str) -> Option<Upgrade> {
-    let image = build::image(node, default);
-    (!is_pinned(node) && outdated_image(node, &image).is_some()).then_some(Upgrade {
-        phase: UpgradePhase::Waiting,
-        image,
-        held_since: None,
-    })
+pub(in crate::reconcile) fn while_paused(node: &OverlayNode, default_image: &str) -> Option<Upgrade> {
+    let image = build::image(node, default_image);
+    let needs_turn = !is_pinned(node) && image_until_turn(node, &image).is_some();
+    needs_turn.then_some(Upgrade { phase: UpgradePhase::Waiting, image, held_since: None })
+}
+
+/// Whether a mesh that is held no longer counts against the limit. That applies at once if it has replaced no pod yet.
+fn lets_others_pass(node: &OverlayNode, now: Timestamp) -> bool {
+    let Some(status) = &node.status else { return false };
+    let Some(held_since) = upgrade_status(node).and_then(|upgrade| upgrade.held_since.as_ref()) else { return false };
+    status.updated_replicas == 0 || now.duration_since(held_since.0) >= MAX_HELD_TIME
+}
+
+/// The image that `node` keeps until its turn comes, or None if it needs no turn.
+///
+/// A mesh needs none if its own spec has changed the image, or if none of its daemons was ready when the default changed.
+fn image_until_turn<'a>(node: &'a OverlayNode, new_image: &str) -> Option<&'a str> {
+    let status = node.status.as_ref()?;
+    let has_unapplied_spec = status.last_applied() != node.metadata.generation;
+    if is_pinned(node) && has_unapplied_spec {
+        return None;
+    }
+    let old_image = status.effective.as_ref()?.image.as_deref()?;
+    if old_image == new_image {
+        return None;
+    }
+    let has_joined_queue = upgrade_status(node).is_some_and(|upgrade| upgrade.image == new_image);
+    let has_same_spec = status.observed_generation == node.metadata.generation;
+    let joins_queue = has_same_spec && status.ready_replicas > 0;
+    (has_joined_queue || joins_queue).then_some(old_image)
+}
+
+/// Whether a mesh waits for a turn, and could use one.
+fn is_queued(node: &OverlayNode, default_image: &str) -> bool {
+    if is_rolling(node) || has_condition(node, "Stalled") || is_being_deleted(node) {
+        return false;
+    }
+    let new_image = build::image(node, default_image);
+    image_until_turn(node, &new_image).is_some()
+}
+
+/// The order of the queue, lowest first. Ready meshes lead, because the others may never finish, whatever their image.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct QueueRank<'a> {
+    is_unready: bool,
+    namespace: &'a str,
+    name: &'a str,
+}
+
+fn queue_rank(node: &OverlayNode) -> QueueRank<'_> {
+    QueueRank { is_unready: !has_condition(node, "Ready"), namespace: names::namespace(node), name: names::name(node) }
+}
+
+/// Whether all pods have the latest template and are ready.
+fn is_rolled_out(node: &OverlayNode, set: &StatefulSet) -> bool {
+    let pods = PodCounts::of(set);
+    pods.settled && pods.ready >= node.spec.replicas && pods.updated >= node.spec.replicas
+}
+
+/// Whether a mesh has a turn, or has claimed one.
+fn is_rolling(node: &OverlayNode) -> bool {
+    upgrade_status(node).is_some_and(|upgrade| upgrade.phase == UpgradePhase::Rolling)
 }
 
 fn is_pinned(node: &OverlayNode) -> bool {
     node.spec.image.as_ref().is_some_and(|image| image.tag.is_some() || image.digest.is_some())
 }
 
-fn is_queued(node: &OverlayNode, default: &str) -> bool {
-    let can_start = !is_rolling(node) && !is(node, "Stalled") && node.metadata.deletion_timestamp.is_none();
-    can_start && outdated_image(node, &build::image(node, default)).is_some()
+fn is_being_deleted(node: &OverlayNode) -> bool {
+    node.metadata.deletion_timestamp.is_some()
 }
 
-fn is_rolling(node: &OverlayNode) -> bool {
-    node.status.iter().flat_map(|status| &status.upgrade).any(|upgrade| upgrade.phase == UpgradePhase::Rolling)
-}
-
-fn is(node: &OverlayNode, condition: &str) -> bool {
+fn has_condition(node: &OverlayNode, condition: &str) -> bool {
     node.status.as_ref().is_some_and(|status| status.is(condition))
 }
 
-fn key(node: &OverlayNode) -> (&str, &str) {
-    (names::namespace(node), names::name(node))
+fn upgrade_status(node: &OverlayNode) -> Option<&Upgrade> {
+    node.status.as_ref()?.upgrade.as_ref()
 }
 
-pub(super) fn image_of(set: &StatefulSet) -> Option<&String> {
-    let containers = &set.spec.as_ref()?.template.spec.as_ref()?.containers;
-    containers.iter().find(|container| container.name == names::CONTAINER)?.image.as_ref()
+fn is_same_mesh(one: &OverlayNode, other: &OverlayNode) -> bool {
+    names::namespace(one) == names::namespace(other) && names::name(one) == names::name(other)
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
-
-    /// A ready mesh with the old image, unless `traits` says otherwise.
-    fn mesh(index: usize, traits: &str) -> Arc<OverlayNode> {
-        let has = |word| traits.split('+').any(|found| found == word);
-        let condition = if has("stalled") {
-            "Stalled"
-        } else if has("unready") {
-            "Degraded"
-        } else {
-            "Ready"
-        };
-        let phase = ["Rolling", "Waiting"].into_iter().find(|phase| has(phase));
-        let mut node = OverlayNode::new(&format!("mesh{index}"), Default::default());
-        let held_since = has("held").then_some(if has("long") { NOW - HELD_TURN } else { NOW }).map(Time);
-        let status = json!({
-            "updatedReplicas": i32::from(has("begun")),
-            "observedGeneration": 1, "readyReplicas": if has("down") { 0 } else { 3 },
-            "effective": build::effective(&node, Some("old".to_owned())),
-            "upgrade": phase.map(|phase| json!({ "phase": phase, "image": "new", "heldSince": held_since })),
-            "conditions": [{ "type": condition, "status": "True", "lastTransitionTime": "2027-01-01T00:00:00Z" }],
-        });
-        node.status = serde_json::from_value(status).unwrap();
-        (node.spec.paused, node.metadata.generation) = (has("paused"), Some(1 + i64::from(has("edited"))));
-        Arc::new(node)
-    }
-
-    #[test]
-    fn meshes_take_turns() {
-        for (limit, meshes, expected) in [
-            (1, "ready ready ready", "claims waits waits"),
-            (2, "ready ready ready", "claims claims waits"),
-            (2, "ready ready Rolling", "claims waits rolls"),
-            (1, "Rolling Rolling", "waits waits"),
-            (1, "unready ready", "waits claims"),
-            (1, "stalled unready", "waits claims"),
-            (1, "Rolling+paused ready", "claims"),
-            (1, "Rolling+held ready ready", "rolls claims waits"),
-            (1, "Rolling+held+begun ready", "rolls waits"),
-            (1, "Rolling+held+begun+long ready", "rolls claims"),
-            (1, "Rolling+down down Waiting+down", "rolls skips waits"),
-            (1, "Rolling edited Waiting+edited", "rolls skips waits"),
-        ] {
-            let all: Vec<_> = meshes.split(' ').enumerate().map(|(index, traits)| mesh(index, traits)).collect();
-            let found = all.iter().filter(|node| !node.spec.paused).map(|node| {
-                let decision = decide(node, Some(&StatefulSet::default()), "new", limit, NOW, || all.clone());
-                match (decision.image.as_str(), decision.upgrade.map(|upgrade| upgrade.phase)) {
-                    ("old", Some(UpgradePhase::Waiting)) => "waits",
-                    ("old", Some(UpgradePhase::Rolling)) => "claims",
-                    ("new", Some(UpgradePhase::Rolling)) => "rolls",
-                    ("new", None) => "skips",
-                    other => panic!("{other:?}"),
-                }
-            });
-            assert_eq!(found.collect::<Vec<_>>().join(" "), expected, "{meshes}");
-        }
-    }
-
-    #[test]
-    fn a_mesh_is_held_unless_the_new_image_may_be_the_cause() {
-        let node = mesh(0, "Rolling+held+long");
-        for (waits_for_copies, existing, updated, is_held) in
-            [(true, 3, 2, true), (false, 3, 0, true), (false, 3, 1, false), (false, 2, 0, false)]
-        {
-            let gate = Notes { waiting: Some(String::new()), waits_for_copies, ..Notes::default() };
-            let pods = PodCounts { existing, updated, ..PodCounts::default() };
-            assert_eq!(held_since(&node, &gate, pods, Time(NOW)), is_held.then(|| Time(NOW - HELD_TURN)));
-        }
-        assert_eq!(held_since(&node, &Notes::default(), PodCounts::default(), Time(NOW)), None);
-    }
-
-    #[test]
-    fn a_mesh_that_is_being_deleted_gives_up_its_turn() {
-        let mut all = vec![mesh(0, "Rolling"), mesh(1, "Waiting")];
-        Arc::make_mut(&mut all[0]).metadata.deletion_timestamp =
-            serde_json::from_value(json!("2027-01-01T00:00:00Z")).unwrap();
-        let decision = decide(&all[1], Some(&StatefulSet::default()), "new", 1, NOW, || all.clone());
-        assert_eq!(decision.upgrade.unwrap().phase, UpgradePhase::Rolling);
-    }
-
-    #[test]
-    fn a_mesh_that_is_pinned_to_the_new_image_leaves_the_queue() {
-        let mut node = Arc::unwrap_or_clone(mesh(1, "Waiting+edited"));
-        node.spec.image = serde_json::from_value(json!({ "tag": "2" })).unwrap();
-        node.status.as_mut().unwrap().upgrade.as_mut().unwrap().image = "new:2".into();
-        let decision = decide(&node, Some(&StatefulSet::default()), "new:2", 1, NOW, || vec![mesh(0, "Rolling")]);
-        assert_eq!(decision, Decision { image: "new:2".into(), upgrade: None, wait: None });
-    }
-}
+mod tests;

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use crate::api::OverlayNode;
 use crate::build::names;
+use crate::reconcile::daemons;
 use crate::reconcile::dereference::{PodCounts, Reader};
 use crate::reconcile::problem::Problem;
-use crate::reconcile::rolling::survey;
 use crate::values::ValueReport;
 
 /// The time between two polls, for each [`PODS_PER_INTERVAL`] pods that have to be listed.
@@ -113,8 +113,8 @@ async fn poll(reader: &Reader, node: &OverlayNode, interval: Duration) -> Result
     let name = names::name(node);
     let pods = reader.pods(names::namespace(node), name).await;
     let pods = pods.map_err(|error| Problem::request_failed("StatefulSet", name, &error))?;
-    let asked: Vec<_> = pods.iter().filter(|pod| survey::admin_address(pod).is_some()).take(MAX_ASKED).collect();
-    let responses = survey::reports(&asked).await;
+    let asked: Vec<_> = pods.iter().filter(|pod| daemons::admin_address(pod).is_some()).take(MAX_ASKED).collect();
+    let responses = daemons::reports(&asked).await;
     let reports: Vec<_> = responses.values().filter_map(|report| report.as_ref()?.values).collect();
     let is_silent = |name: &Option<String>| name.as_ref().and_then(|name| responses.get(name)) == Some(&None);
     let has_silent_daemon =

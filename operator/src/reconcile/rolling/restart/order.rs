@@ -1,289 +1,293 @@
-//! Whose turn it is in a rolling restart, and which partition keeps Kubernetes from stopping anybody else. Performs no I/O.
+//! Decides which pods a restart replaces next, and which partition keeps Kubernetes from stopping any other. This module
+//! performs no I/O.
+//!
+//! The first of these cases that applies gives the next step:
+//!
+//! | Case | Step |
+//! | --- | --- |
+//! | No pod is outdated | The partition returns to 0, unless a foreign restart could lose something |
+//! | Outdated pods are down | They are replaced together, since they have nothing to hand over |
+//! | The highest outdated pod has to wait | The partition protects it |
+//! | Otherwise | The highest outdated pod is replaced |
 
-use crate::reconcile::rolling::gate::{self, Gate, Notes, Wait};
-use crate::reconcile::rolling::keepers::{Capacity, Keepers, Risk};
+use crate::reconcile::rolling::gate::{Gate, Wait};
+use crate::reconcile::rolling::loss;
+use crate::reconcile::rolling::notes::Notes;
 use crate::reconcile::rolling::survey::Member;
+use crate::reconcile::rolling::value_gate::{Risk, ValueGate, ValueSettings};
 
-/// A StatefulSet whose template Kubernetes has seen.
+/// The state of a mesh whose StatefulSet's controller has seen the latest template.
 pub(super) struct Restart<'a> {
-    /// Its members, and after them those that it is scaled away from.
+    /// All members, including those that a scale-down has removed and whose pods still exist.
     pub members: &'a [Member],
-    /// For each member that stays, whether it has the latest template, or is being replaced by a pod that has.
+    /// For each member that belongs to the mesh, whether its pod has the latest template or will come back with it.
     pub updated: Vec<bool>,
+    /// The partition that the StatefulSet has now.
     pub partition: usize,
-    /// Somebody else is known to have begun this restart.
+    /// An earlier reconciliation has found that this is a foreign restart.
     pub is_foreign: bool,
-    /// The disruption budget allows no eviction so far.
-    pub held_evictions: bool,
-    /// The pods have disks, whose objects outlast a daemon that is down.
+    /// The existing disruption budget allows no eviction.
+    pub blocked_evictions: bool,
+    /// The pods have disks, on which objects survive while a daemon is down.
     pub has_storage: bool,
     pub fanout: u32,
-    pub capacity: &'a Capacity,
-    /// `spec.stopRegardless`
-    pub regardless: bool,
+    pub value_settings: &'a ValueSettings,
+    /// The value of `spec.stopRegardless`.
+    pub stop_regardless: bool,
 }
 
-/// The next step.
-#[derive(Debug, Default)]
-pub(super) struct Turn {
+#[derive(Debug)]
+pub(super) struct NextStep {
     /// The ordinals of the pods to replace now.
-    pub due: Vec<usize>,
+    pub replace: Vec<usize>,
     pub partition: usize,
     pub is_foreign: bool,
     /// No pod is outdated.
     pub is_done: bool,
-    /// An eviction could lose objects or values.
-    pub holds_evictions: bool,
+    /// The disruption budget must allow no eviction, because one could lose objects or values.
+    pub blocks_evictions: bool,
     pub notes: Notes,
 }
 
+/// What could be lost if Kubernetes stopped a pod of its own choice, in a node drain or a foreign restart.
+#[derive(Default)]
+struct EvictionRisks {
+    objects: bool,
+    values: Option<Risk>,
+}
+
+impl EvictionRisks {
+    fn any(&self) -> bool {
+        self.objects || self.values.is_some()
+    }
+}
+
+/// A member whose pod has to be replaced.
+#[derive(Clone, Copy)]
+struct Outdated<'a> {
+    ordinal: usize,
+    member: &'a Member,
+}
+
 impl Restart<'_> {
-    pub(super) fn turn(&self) -> Turn {
-        let count = self.updated.len();
-        let only_keeper = self.members.iter().find(|member| member.report.is_some_and(|it| it.only_copies > 0));
-        let is_unknown = self.held_evictions && self.members.iter().any(|it| it.is_alive() && it.report.is_none());
-        let is_guarded = !self.regardless && count > 0;
-        let holds_objects = is_guarded && (only_keeper.is_some() || is_unknown);
-        let risk = self.keepers().check_evictions().filter(|_| is_guarded);
-        let holds_evictions = holds_objects || risk.is_some();
-        let is_calm = self.outdated().next().is_none() && !self.members.iter().any(|member| member.is_changing);
-        let held_for_objects = only_keeper.map(|Member { name, .. }| {
-            format!("no drain can evict a daemon until another one has copied the objects that only {name} has")
-        });
-        let held_for_values = risk.as_ref().map(|risk| format!("no drain can evict a daemon, because {risk}"));
-        let held = held_for_objects.or(held_for_values).filter(|_| holds_evictions && is_calm);
-        // A single daemon has nobody to hand its objects to, and nobody else could report their loss.
-        let is_single = self.members.len() == 1;
-        let loss = gate::loss(self.members).filter(|_| is_single && self.members.iter().all(|it| it.pod.is_none()));
-        let next = (holds_evictions && !is_single).then_some(gate::INTERVAL);
-        let notes = Notes { held, loss, next, ..Notes::default() };
-        let turn = Turn { holds_evictions, notes, ..Turn::default() };
-        let Some((next, member)) = self.outdated().next_back() else {
-            // A foreign restart goes on until its last pod is ready. The next one must not begin at an only copy.
-            let is_foreign = self.is_foreign && self.members.iter().any(|member| member.is_changing);
-            let partition = if holds_evictions && !is_foreign { self.raised(count) } else { 0 };
-            return Turn { partition, is_foreign, is_done: true, ..turn };
-        };
-        let turn = Turn { is_foreign: self.is_foreign || self.partition == 0, ..turn };
-        let lowered = |due: &[usize]| match due.iter().min() {
-            // Kubernetes would go on with the other pods, or replace all unready ones at once.
-            Some(first) if turn.is_foreign && risk.is_some() => self.raised(*first),
-            Some(first) if !turn.is_foreign => self.partition.min(*first),
-            _ => 0,
-        };
-        let down = self.down();
+    pub(super) fn next_step(&self) -> NextStep {
+        let risks = self.eviction_risks();
+        let outdated = self.outdated();
+        let Some(&highest) = outdated.last() else { return self.finish(&risks) };
+
+        let down: Vec<Outdated<'_>> =
+            outdated.iter().copied().filter(|pod| self.may_go_first(*pod, &outdated)).collect();
         if !down.is_empty() {
-            let crashed = down.iter().filter(|it| self.members.get(**it).is_some_and(|it| it.has_crashed)).count();
-            let loss = (self.has_storage && crashed > 1)
-                .then(|| format!("objects may be lost: {crashed} daemons that are down are replaced with their disks"));
-            return Turn { partition: lowered(&down), due: down, notes: Notes { loss, ..turn.notes.clone() }, ..turn };
+            let notes = Notes { object_loss: self.disk_warning(&down), ..self.polling_notes(&risks) };
+            return self.replace(&down, notes, &risks);
         }
-        let Some(wait) = self.wait(next, member) else {
-            let value_loss = self.keepers().check_replacement(next).as_ref().map(gate::value_loss);
-            let notes = Notes { loss: gate::loss(std::slice::from_ref(member)), value_loss, ..turn.notes.clone() };
-            return Turn { partition: lowered(&[next]), due: vec![next], notes, ..turn };
-        };
-        let is_starting = self.members.iter().take(count).skip(next + 1).any(|member| member.is_starting);
-        // Kubernetes spares the last old pod until the new ones are ready, which includes that they have its values.
-        let is_covered = matches!(risk, Some(Risk::NoKeeper(_))) && next == 0 && member.is_ready;
-        let is_left_to_kubernetes = turn.is_foreign && is_starting && !holds_objects && (risk.is_none() || is_covered);
-        let is_ordinary =
-            matches!(wait, Wait::Pod(_)) && self.members.iter().any(|it| it.is_changing && !it.is_overdue);
-        let notes = Notes::waiting(member, &wait);
-        Turn {
-            partition: if is_left_to_kubernetes { 0 } else { self.raised(next + 1) },
-            notes: Notes { waiting: notes.waiting.filter(|_| !is_ordinary), ..notes },
-            ..turn
+
+        if let Some(wait) = self.check_other_pods(highest).or_else(|| self.check_gate(highest)) {
+            return self.hold(highest, &wait, &risks);
         }
+
+        // There can be a loss only if `spec.stopRegardless` has skipped the gate, or the daemon is not alive.
+        let object_loss = loss::object_warning(std::slice::from_ref(highest.member));
+        let value_loss = self.value_gate().check_replacement(highest.ordinal).as_ref().map(loss::value_warning);
+        let notes = Notes { object_loss, value_loss, ..self.polling_notes(&risks) };
+        self.replace(&[highest], notes, &risks)
     }
 
-    fn keepers(&self) -> Keepers<'_> {
-        Keepers { members: self.members, replicas: self.updated.len(), capacity: self.capacity }
+    /// The step when no pod is outdated.
+    fn finish(&self, risks: &EvictionRisks) -> NextStep {
+        let is_settled = !self.members.iter().any(Member::is_in_transition);
+        // A foreign restart lasts until its last pod is ready.
+        let is_foreign = self.is_foreign && !is_settled;
+        // While something is at risk, the partition keeps the next foreign restart from beginning.
+        let partition = if risks.any() && !is_foreign { self.partition_protecting(self.replicas()) } else { 0 };
+
+        let mut notes = self.polling_notes(risks);
+        if is_settled && risks.any() {
+            notes.held = self.explain_blocked_evictions(risks);
+        }
+        // A single daemon that is terminating has nobody to hand its objects to.
+        if let [single] = self.members
+            && single.pod.is_none()
+        {
+            notes.object_loss = loss::object_warning(self.members);
+        }
+        NextStep { replace: Vec::new(), partition, is_foreign, is_done: true, blocks_evictions: risks.any(), notes }
     }
 
-    fn outdated(&self) -> impl DoubleEndedIterator<Item = (usize, &Member)> {
-        let members = self.members.iter().zip(&self.updated).enumerate();
-        members.filter(|(_, (_, is_updated))| !**is_updated).map(|(ordinal, (member, _))| (ordinal, member))
-    }
-
-    /// The partition that spares the pods below `end`. It stays below a pod that is being replaced, which would otherwise
-    /// come back as it was.
-    fn raised(&self, end: usize) -> usize {
-        let is_replaced = |ordinal: &usize| self.members.get(*ordinal).is_some_and(|member| member.pod.is_none());
-        (self.partition..end).find(is_replaced).unwrap_or(end)
-    }
-
-    /// The outdated pods that are down. They can hand nothing over, and go first.
-    fn down(&self) -> Vec<usize> {
-        // The partition then includes the pods above it. Kubernetes spares those only if they are ready, and without
-        // its feature MaxUnavailableStatefulSet it stops the highest one in any case.
-        let may_stop = |ordinal: usize, member: &Member| {
-            let has_no_only_copy = member.report.is_some_and(|it| it.only_copies == 0);
-            self.regardless || has_no_only_copy && self.keepers().check_replacement(ordinal).is_none()
+    /// The step that replaces `pods`, which are in ascending order.
+    fn replace(&self, pods: &[Outdated<'_>], notes: Notes, risks: &EvictionRisks) -> NextStep {
+        let lowest = pods.first().map_or(0, |pod| pod.ordinal);
+        let is_foreign = self.is_foreign_restart();
+        let partition = if !is_foreign {
+            self.partition.min(lowest)
+        } else if risks.values.is_some() {
+            // With partition 0, Kubernetes would go on with the other pods, or replace all unready ones at once.
+            self.partition_protecting(lowest)
+        } else {
+            0
         };
-        let may_go_first = |(ordinal, member): &(usize, &Member)| {
-            let mut above = self.outdated().filter(|(other, above)| other > ordinal && above.is_running);
-            !member.is_running
-                && above.all(|(other, above)| above.is_ready && !member.is_changing && may_stop(other, above))
-        };
-        self.outdated().filter(may_go_first).map(|(ordinal, _)| ordinal).collect()
+        let replace = pods.iter().map(|pod| pod.ordinal).collect();
+        NextStep { replace, partition, is_foreign, is_done: false, blocks_evictions: risks.any(), notes }
     }
 
-    /// Why the highest outdated pod is not replaced yet.
-    fn wait(&self, next: usize, member: &Member) -> Option<Wait> {
-        let holds_up = |(ordinal, other): &(usize, &Member)| match self.updated.get(*ordinal) {
-            _ if *ordinal == next => false,
-            None => other.is_running || other.is_changing && !other.is_overdue,
-            Some(_) if self.regardless => other.is_changing && !other.is_overdue,
-            // Updated daemons that are not ready may be waiting for this one, if that is not ready either.
-            Some(is_updated) => {
-                other.is_changing || *is_updated && !other.is_ready && (member.is_ready || !other.is_running)
+    /// The step that keeps `next` running, because of `wait`.
+    fn hold(&self, next: Outdated<'_>, wait: &Wait, risks: &EvictionRisks) -> NextStep {
+        let is_foreign = self.is_foreign_restart();
+        let is_left_to_kubernetes = is_foreign && self.is_readiness_enough(next, risks);
+        let partition = if is_left_to_kubernetes { 0 } else { self.partition_protecting(next.ordinal + 1) };
+
+        // Every restart waits for the pod that it has just replaced, and the user needn't be told.
+        let is_ordinary = matches!(wait, Wait::Pod(_)) && self.members.iter().any(Member::will_settle);
+        let notes = if is_ordinary { Notes::poll_again() } else { Notes::waiting(next.member, wait) };
+        NextStep { replace: Vec::new(), partition, is_foreign, is_done: false, blocks_evictions: risks.any(), notes }
+    }
+
+    /// Whether a restart that has outdated pods counts as foreign. Partition 0 gives it away, since the operator begins
+    /// its own restarts with a higher one.
+    fn is_foreign_restart(&self) -> bool {
+        self.is_foreign || self.partition == 0
+    }
+
+    /// Whether `next` is safe without a partition: Kubernetes is waiting for a new pod, and that pod's readiness will show
+    /// that nothing is at risk.
+    fn is_readiness_enough(&self, next: Outdated<'_>, risks: &EvictionRisks) -> bool {
+        let kubernetes_waits = self.mesh().iter().skip(next.ordinal + 1).any(|member| member.is_starting);
+        let are_values_safe = match risks.values {
+            None => true,
+            // Kubernetes spares the last old pod, if that is ready, until the new ones are ready and so have its values.
+            Some(Risk::NoOtherCopy { .. }) => next.ordinal == 0 && next.member.is_ready,
+            Some(_) => false,
+        };
+        kubernetes_waits && !risks.objects && are_values_safe
+    }
+
+    /// The partition that protects the pods below the ordinal `end`, as far as that is possible.
+    ///
+    /// The partition doesn't rise past a pod that is being replaced, because that pod would come back with the old
+    /// template.
+    fn partition_protecting(&self, end: usize) -> usize {
+        let is_being_replaced = |ordinal: &usize| self.members.get(*ordinal).is_some_and(|member| member.pod.is_none());
+        (self.partition..end).find(is_being_replaced).unwrap_or(end)
+    }
+
+    /// Whether `pod` is down, and can be replaced ahead of the outdated pods above it.
+    ///
+    /// That takes a partition which exposes those pods too. Kubernetes spares them only if they are ready, and without
+    /// its feature MaxUnavailableStatefulSet it stops the highest one in any case. So each of them that runs has to be
+    /// both ready and safe to stop.
+    fn may_go_first(&self, pod: Outdated<'_>, outdated: &[Outdated<'_>]) -> bool {
+        if pod.member.is_running {
+            return false;
+        }
+        let mut exposed = outdated.iter().filter(|other| other.ordinal > pod.ordinal && other.member.is_running);
+        if pod.member.is_in_transition() {
+            // The pod may still start by itself, which is no reason to expose another.
+            return exposed.count() == 0;
+        }
+        exposed.all(|other| other.member.is_ready && self.may_be_stopped_by_kubernetes(*other))
+    }
+
+    fn may_be_stopped_by_kubernetes(&self, pod: Outdated<'_>) -> bool {
+        if self.stop_regardless {
+            return true;
+        }
+        let are_objects_safe = !pod.member.is_silent() && !pod.member.has_only_copies();
+        are_objects_safe && self.value_gate().check_replacement(pod.ordinal).is_none()
+    }
+
+    /// Checks that no other pod has to become ready or to terminate before `next` is replaced.
+    fn check_other_pods(&self, next: Outdated<'_>) -> Option<Wait> {
+        for (ordinal, other) in self.members.iter().enumerate() {
+            if ordinal != next.ordinal && self.must_wait_for(ordinal, other, next) {
+                return Some(Wait::Pod(other.name.clone()));
             }
-        };
-        let pod = self.members.iter().enumerate().find(holds_up).map(|(_, other)| Wait::Pod(other.name.clone()));
-        if pod.is_some() || self.regardless {
-            return pod;
         }
-        let mesh = self.members.get(..self.updated.len())?;
-        let wait = Gate::new(mesh, self.fanout).check(&(next..next + 1));
-        wait.or_else(|| self.keepers().check_replacement(next).map(Wait::Values))
+        None
+    }
+
+    fn must_wait_for(&self, ordinal: usize, other: &Member, next: Outdated<'_>) -> bool {
+        let is_removed_by_scale_down = ordinal >= self.replicas();
+        if is_removed_by_scale_down {
+            return other.is_running || other.will_settle();
+        }
+        if self.stop_regardless {
+            return other.will_settle();
+        }
+        if other.is_in_transition() {
+            return true;
+        }
+        let is_updated = self.updated.get(ordinal) == Some(&true);
+        // If both daemons run and neither is ready, the updated one may be waiting for `next` to be replaced.
+        let may_depend_on_next = other.is_running && !next.member.is_ready;
+        is_updated && !other.is_ready && !may_depend_on_next
+    }
+
+    fn check_gate(&self, next: Outdated<'_>) -> Option<Wait> {
+        if self.stop_regardless {
+            return None;
+        }
+        let wait = Gate::new(self.mesh(), self.fanout).check(&(next.ordinal..next.ordinal + 1));
+        wait.or_else(|| self.value_gate().check_replacement(next.ordinal).map(Wait::Values))
+    }
+
+    fn eviction_risks(&self) -> EvictionRisks {
+        if self.stop_regardless || self.replicas() == 0 {
+            return EvictionRisks::default();
+        }
+        let has_only_copies = self.members.iter().any(Member::has_only_copies);
+        // A silent daemon is no reason to block evictions, but it may be the one for which they were blocked.
+        let has_silent_daemon = self.members.iter().any(|member| member.is_alive() && member.is_silent());
+        let stays_blocked = self.blocked_evictions && has_silent_daemon;
+        EvictionRisks { objects: has_only_copies || stays_blocked, values: self.value_gate().check_evictions() }
+    }
+
+    fn explain_blocked_evictions(&self, risks: &EvictionRisks) -> Option<String> {
+        if let Some(Member { name, .. }) = self.members.iter().find(|member| member.has_only_copies()) {
+            return Some(format!(
+                "no drain can evict a daemon until another one has copied the objects that only {name} has"
+            ));
+        }
+        let risk = risks.values.as_ref()?;
+        Some(format!("no drain can evict a daemon, because {risk}"))
+    }
+
+    /// Asks for another check soon while evictions are blocked. A single daemon needs none, since nobody can copy its data.
+    fn polling_notes(&self, risks: &EvictionRisks) -> Notes {
+        let is_single = self.members.len() == 1;
+        if risks.any() && !is_single { Notes::poll_again() } else { Notes::default() }
+    }
+
+    /// Warns if several crashed daemons are replaced together with their disks, which may hold both copies of an object.
+    fn disk_warning(&self, down: &[Outdated<'_>]) -> Option<String> {
+        let crashed = down.iter().filter(|pod| pod.member.has_crashed).count();
+        (self.has_storage && crashed > 1)
+            .then(|| format!("objects may be lost: {crashed} daemons that are down are replaced with their disks"))
+    }
+
+    /// The outdated pods, in ascending order.
+    fn outdated(&self) -> Vec<Outdated<'_>> {
+        let mut outdated = Vec::new();
+        for (ordinal, member) in self.mesh().iter().enumerate() {
+            if self.updated.get(ordinal) == Some(&false) {
+                outdated.push(Outdated { ordinal, member });
+            }
+        }
+        outdated
+    }
+
+    fn replicas(&self) -> usize {
+        self.updated.len()
+    }
+
+    /// The members that belong to the mesh.
+    fn mesh(&self) -> &[Member] {
+        self.members.get(..self.replicas()).unwrap_or(self.members)
+    }
+
+    fn value_gate(&self) -> ValueGate<'_> {
+        ValueGate { members: self.members, replicas: self.replicas(), settings: self.value_settings }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::reconcile::rolling::keepers::tests::capacity;
-    use crate::reconcile::rolling::survey::tests::mesh;
-
-    /// Members whose letter is a capital are updated.
-    fn turn(words: &str, partition: usize, change: impl FnOnce(&mut Restart<'_>)) -> Turn {
-        let updated = words.split_whitespace().map(|word| word.starts_with(char::is_uppercase)).collect();
-        let members = &mesh(words);
-        let mut restart = Restart {
-            members,
-            updated,
-            partition,
-            is_foreign: false,
-            held_evictions: false,
-            has_storage: false,
-            fanout: 6,
-            capacity: &capacity(),
-            regardless: false,
-        };
-        change(&mut restart);
-        restart.turn()
-    }
-
-    #[test]
-    fn running_daemons_are_replaced_one_at_a_time() {
-        for (pods, expected, case) in [
-            ("r r r", Some(2), "the highest begins"),
-            ("r r S", None, "it starts"),
-            ("r r R", Some(1), "it is ready"),
-            ("u u u", Some(2), "all are overloaded"),
-            ("u u S", None, "the others became unready meanwhile"),
-            ("s r r", None, "another pod has just restarted"),
-            ("r r D", None, "the new template doesn't start"),
-            ("D r r", None, "the same, in a pod that was down before"),
-            ("u u D", None, "the same, under load"),
-            ("r r U", None, "the new template doesn't become ready"),
-            ("r2 R1 R1", None, "the new daemons reach each other only through the last old one"),
-            ("r2 r211 R2", None, "the next one has an only copy"),
-            ("r1:values R1:values", Some(0), "the new daemon has the values"),
-            ("r1:values R1:stale", None, "it is not current"),
-            ("r2:excess r2:excess r2:excess", None, "the limits were lowered"),
-        ] {
-            assert_eq!(turn(pods, 3, |_| ()).due, expected.as_slice(), "{case}");
-        }
-        assert_eq!(turn("r r r", 2, |restart| restart.updated.truncate(2)).due, [0; 0], "one is scaled away");
-    }
-
-    #[test]
-    fn broken_pods_go_first_and_do_not_block_what_would_mend_them() {
-        for (pods, expected) in [
-            ("d d d", &[0, 1, 2][..]),
-            ("d d U", &[0, 1]),
-            ("u u U", &[1]),
-            ("d r", &[0]),
-            ("d r1 r111", &[]),
-            ("d r0:values", &[]),
-            ("d r1:values r1:values", &[0]),
-            ("R r", &[1]),
-            ("d u u", &[2]),
-            ("", &[]),
-        ] {
-            assert_eq!(turn(pods, 3, |_| ()).due, expected, "{pods}");
-        }
-    }
-
-    #[test]
-    fn a_foreign_restart_is_held_only_for_what_readiness_does_not_cover() {
-        for (pods, before, after, case) in [
-            ("r1 r1 T", 0, 0, "Kubernetes waits for the new pod"),
-            ("r1 r111 T", 0, 2, "an object has one keeper"),
-            ("r2 r21 S2", 2, 0, "it has two again"),
-            ("r2 R1 U1", 0, 1, "a new daemon will soon stop waiting for its sessions"),
-            ("r2 R1 R1", 0, 1, "it has"),
-            ("r2 R2 R2", 1, 0, "the mesh is whole"),
-            ("T R111 R1", 0, 0, "the last pod is being replaced"),
-            ("R2 R211 R2", 0, 3, "the next restart must not begin"),
-            ("R2 R21 R2", 3, 0, "now it may"),
-            ("r0:values T", 0, 0, "the new pod is ready only with the values"),
-            ("u1:values u1:values T", 0, 2, "Kubernetes would replace both unready daemons"),
-            ("u2:values u2:values U2:values", 2, 1, "so they go one at a time"),
-            ("r1:excess r1:excess T", 0, 2, "the new pod will be ready without all values"),
-            ("U2:values U2:values U2:values", 0, 3, "the next restart would replace all at once"),
-        ] {
-            assert_eq!(turn(pods, before, |restart| restart.is_foreign = true).partition, after, "{case}");
-        }
-        assert_eq!(turn("r1 r1 T", 2, |_| ()).partition, 2, "the operator's own restart is always held");
-    }
-
-    #[test]
-    fn evictions_are_held_until_no_daemon_can_have_an_only_copy() {
-        let held = |pods| turn(pods, 0, |restart| restart.held_evictions = true);
-        assert!(held("R2 R211 R2").notes.held.unwrap().contains("only m-1 has"));
-        assert!(held("R1 R111 T").holds_evictions && held("R1 R111 T").notes.held.is_none());
-        assert!(held("R2 M R2").holds_evictions && !held("R1 L R1").holds_evictions);
-        assert!(!turn("R2 M R2", 0, |_| ()).holds_evictions);
-    }
-
-    #[test]
-    fn a_single_daemon_is_held_while_it_keeps_objects() {
-        let empty = turn("R0", 0, |_| ());
-        let keeping = turn("R011", 0, |_| ());
-        assert!(empty.partition == 0 && !empty.holds_evictions);
-        assert!(keeping.partition == 1 && keeping.holds_evictions && keeping.notes.loss.is_none());
-        assert!(turn("r011", 1, |_| ()).due.is_empty());
-        assert!(turn("T011", 0, |_| ()).notes.loss.is_some() && turn("T0", 0, |_| ()).notes.loss.is_none());
-    }
-
-    #[test]
-    fn a_single_daemon_is_held_while_it_has_values_without_a_source() {
-        let held = turn("R0:values", 0, |_| ());
-        assert!(held.partition == 1 && held.holds_evictions && held.notes.held.unwrap().contains("spec.replicas"));
-        let waiting = turn("r0:values", 1, |_| ());
-        assert!(waiting.due.is_empty() && waiting.notes.waits_for_copies);
-        let forced = turn("r0:values", 1, |restart| restart.regardless = true);
-        assert!(forced.due == [0] && !forced.holds_evictions && forced.notes.value_loss.unwrap().contains("m-0"));
-        let sourced = turn("r0:sourced", 1, |_| ());
-        assert!(sourced.due == [0] && !sourced.holds_evictions && sourced.notes.value_loss.is_none());
-    }
-
-    #[test]
-    fn disks_that_are_replaced_together_may_have_had_both_copies() {
-        let loss = |pods, has_storage| turn(pods, 3, |restart| restart.has_storage = has_storage).notes.loss.is_some();
-        assert_eq!([loss("c c r", true), loss("c c r", false), loss("c d r", true)], [true, false, false]);
-    }
-
-    #[test]
-    fn regardless_goes_on_and_says_what_may_be_lost() {
-        let pods = "r1 r122 D";
-        let regardless = |restart: &mut Restart<'_>| restart.regardless = true;
-        let held = turn(pods, 2, |_| ());
-        let forced = turn(pods, 2, regardless);
-        assert!(held.due.is_empty() && held.holds_evictions && held.notes.waiting.unwrap().contains("m-2"));
-        assert!(forced.due == [1] && !forced.holds_evictions && forced.notes.loss.unwrap().contains("m-1"));
-    }
-}
+mod tests;

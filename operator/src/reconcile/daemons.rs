@@ -1,0 +1,158 @@
+//! Asks the daemons of a mesh about their state, on the admin port of their pods.
+//!
+//! Kubernetes knows only whether a pod is ready. Sessions, objects, values and the configuration in use are known only
+//! to the daemon. A pod may run any image, so every query is limited in time and in size, and only the parsed result of
+//! a response is kept.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use futures::StreamExt;
+use hyper::StatusCode;
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use kube::ResourceExt;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::admin_client;
+use crate::build::{ADMIN_PORT, names};
+use crate::daemon_metrics::DaemonMetrics;
+use crate::values::ValueReport;
+
+/// How many daemons are queried at the same time.
+const CONCURRENCY: usize = 32;
+/// The time limit for one daemon's response.
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that a whole query gets for each [`BATCH_SIZE`] daemons.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(4);
+const BATCH_SIZE: usize = 250;
+/// The size limit for `/metrics`, which is several times what a daemon sends.
+const MAX_METRICS_BYTES: usize = 1 << 20;
+/// The size limit for `/readyz`, which is ten times what a daemon sends.
+pub(super) const MAX_READYZ_BYTES: usize = 16 * 1024;
+
+/// What a daemon's metrics say about its sessions, objects and values.
+///
+/// The operator relies on metrics because their names have stayed the same since version 0.2, unlike the daemon's other
+/// responses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Report {
+    /// The number of peers with which the daemon has a session. Daemons of version 0.1 don't report it.
+    pub sessions: Option<usize>,
+    /// The number of peers in its configuration, including static ones.
+    pub configured_peers: usize,
+    /// The number of objects of which it is a keeper.
+    pub kept_objects: usize,
+    /// How many of those objects have no other keeper.
+    pub only_copies: usize,
+    /// None if the daemon's version has no values.
+    pub values: Option<ValueReport>,
+}
+
+impl Report {
+    fn parse(metrics: DaemonMetrics<'_>) -> Self {
+        let count = |value: Option<u64>| usize::try_from(value?).ok();
+        let sessions = count(metrics.value("overlay_peers_connected"));
+        let configured_peers = count(metrics.value("overlay_peers_configured"));
+        let kept_objects = count(metrics.value_with("overlay_objects", r#"role="kept""#)).unwrap_or(0);
+        let unpaired_objects = count(metrics.value("overlay_objects_unpaired")).unwrap_or(0);
+        let is_alone = configured_peers == Some(0);
+        Self {
+            sessions,
+            configured_peers: configured_peers.unwrap_or(0),
+            kept_objects,
+            only_copies: if is_alone { kept_objects } else { unpaired_objects },
+            values: ValueReport::parse(metrics),
+        }
+    }
+}
+
+/// The result of a query, by pod name. A pod has None if its daemon gave no usable response. A pod whose daemon has not
+/// started is not asked, and is missing from the map.
+pub(super) type Responses<T> = BTreeMap<String, Option<T>>;
+
+/// Gets `/metrics` from the daemons in `pods`.
+pub(super) async fn reports(pods: &[&Pod]) -> Responses<Report> {
+    query(pods, "/metrics", MAX_METRICS_BYTES, |_, status, body| {
+        (status == StatusCode::OK).then(|| Report::parse(DaemonMetrics(body)))
+    })
+    .await
+}
+
+/// Gets `/readyz` from the daemons in `pods`, whether they are ready or not. `parse` is given the name of each pod and
+/// the body of its response.
+pub(super) async fn readyz<T>(pods: &[&Pod], parse: impl Fn(&str, &str) -> Option<T>) -> Responses<T> {
+    query(pods, "/readyz", MAX_READYZ_BYTES, |name, _, body| parse(name, body)).await
+}
+
+async fn query<T>(
+    pods: &[&Pod],
+    path: &str,
+    max_bytes: usize,
+    parse: impl Fn(&str, StatusCode, &str) -> Option<T>,
+) -> Responses<T> {
+    let mut responses = Responses::new();
+    let mut targets = Vec::new();
+    for pod in pods {
+        if let Some(address) = admin_address(pod) {
+            responses.insert(pod.name_any(), None);
+            targets.push((pod.name_any(), address));
+        }
+    }
+
+    let batches = u32::try_from(responses.len().div_ceil(BATCH_SIZE)).unwrap_or(1);
+    let deadline = Instant::now() + BATCH_TIMEOUT * batches;
+    let requests = futures::stream::iter(targets).map(|(name, address)| async move {
+        let response = timeout(DAEMON_TIMEOUT, admin_client::get(address, path, max_bytes)).await;
+        (name, response.ok().flatten())
+    });
+    let mut requests = requests.buffer_unordered(CONCURRENCY);
+    while let Ok(Some((name, response))) = timeout_at(deadline, requests.next()).await {
+        let parsed = response.and_then(|(status, body)| parse(&name, status, &body));
+        responses.insert(name, parsed);
+    }
+    responses
+}
+
+/// The address of the daemon's admin server. None until its container has started.
+pub(super) fn admin_address(pod: &Pod) -> Option<SocketAddr> {
+    if container_status(pod)?.started != Some(true) {
+        return None;
+    }
+    let ip: IpAddr = pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;
+    Some(SocketAddr::new(ip, ADMIN_PORT))
+}
+
+/// The status of the container in which the daemon runs.
+pub(super) fn container_status(pod: &Pod) -> Option<&ContainerStatus> {
+    let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
+    containers.iter().find(|container| container.name == names::CONTAINER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report_with_peers(peers: u32) -> Report {
+        let text = r#"# TYPE overlay_objects gauge
+overlay_objects{role="cached",amnesia="on"} 9
+overlay_objects{role="kept",amnesia="on"} 5
+overlay_objects_abandoned_total{amnesia="on"} 7
+overlay_objects_unpaired{amnesia="on"} 1
+overlay_peers_configured{amnesia="on"} PEERS
+overlay_peers_connected{amnesia="on"} PEERS"#;
+        Report::parse(DaemonMetrics(&text.replace("PEERS", &peers.to_string())))
+    }
+
+    #[test]
+    fn a_report_has_the_sessions_and_objects_of_a_daemon() {
+        let expected = Report { sessions: Some(2), configured_peers: 2, kept_objects: 5, only_copies: 1, values: None };
+        assert_eq!(report_with_peers(2), expected);
+        assert_eq!(Report::parse(DaemonMetrics("overlay_peers_connected_other 3\n")), Report::default());
+    }
+
+    #[test]
+    fn a_daemon_without_peers_has_the_only_copy_of_all_that_it_keeps() {
+        assert_eq!(report_with_peers(0).only_copies, 5);
+    }
+}

@@ -4,7 +4,6 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backon::ExponentialBackoff;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -17,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::elapsed::ElapsedClock;
 use super::endpoint::{AnySession, ConnectError, Connector};
 use super::error::{Rejection, SessionError};
+use super::retry::Backoff;
 use super::session::StreamId;
 use super::timeouts;
 use super::token::Token;
@@ -124,7 +124,7 @@ pub(super) struct Driver {
     /// The time of the last input.
     time: Time,
     connection: Connection,
-    backoff: ExponentialBackoff,
+    backoff: Backoff,
     /// The earliest time for the next attempt to reach another daemon.
     move_at: Instant,
     /// The application was told that the session has ended, and not yet that there is another one.
@@ -151,7 +151,7 @@ impl Driver {
             clock,
             time,
             connection: Connection::Connecting(pending().boxed()),
-            backoff: timeouts::reconnect_backoff(),
+            backoff: Backoff::new(),
             move_at: Instant::now(),
             is_interrupted: false,
         };
@@ -235,7 +235,7 @@ impl Driver {
             self.reconnect(Duration::ZERO);
             return self.interruption(invalid.to_string());
         }
-        self.backoff = timeouts::reconnect_backoff();
+        self.backoff.reset();
         self.follower.poll_event(self.time).map_or(Outcome::Progress, Outcome::Event)
     }
 
@@ -288,7 +288,7 @@ impl Driver {
     /// Ends the session, and connects again after `wait` and the backoff.
     fn reconnect(&mut self, wait: Duration) {
         self.follower.handle_disconnected(self.time);
-        let wait = wait + self.backoff.next().unwrap_or(timeouts::RECONNECT_MAX);
+        let wait = wait + self.backoff.next_delay();
         let connector = Arc::clone(&self.connector);
         self.connection = Connection::Connecting(Box::pin(async move {
             sleep(wait).await;

@@ -8,6 +8,7 @@ use overlay_core::codec::FrameError;
 use overlay_core::control::parse;
 use overlay_core::frame::Frame;
 use overlay_core::status::ErrorBody;
+use overlay_core::values::UNCONFIRMED;
 use overlay_transport::is_closed;
 
 /// Why a session, or a request in it, failed.
@@ -78,6 +79,20 @@ pub struct Rejection {
     pub retry_after: Option<Duration>,
 }
 
+/// A rejection that needs its own handling, but shares its status code with others.
+///
+/// Released daemons mark these only by their message, which is therefore part of the protocol. No other code in the client
+/// looks at a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SpecialRejection {
+    /// The daemon has stored a write, but no peer has confirmed it in time. The write may still take effect.
+    UnconfirmedWrite,
+    /// The daemon is too old to have this kind of stream, such as objects or values.
+    UnknownProtocol,
+    /// The daemon is too old to know this operation on objects.
+    UnknownOperation,
+}
+
 impl Rejection {
     /// The wait if the daemon allows a retry and does not say when.
     const DEFAULT_WAIT: Duration = Duration::from_secs(1);
@@ -92,6 +107,18 @@ impl Rejection {
         let (name, message) = body.map_or_else(Default::default, |body| (body.code, body.message));
         let retry_after = matches!(frame.code, 429 | 503).then(|| wait.min(Self::MAX_WAIT));
         Self { code: frame.code, name: printable(&name), message: printable(&message), retry_after }
+    }
+
+    pub(crate) fn special(&self) -> Option<SpecialRejection> {
+        if self.message == UNCONFIRMED.message {
+            Some(SpecialRejection::UnconfirmedWrite)
+        } else if self.message == "app_proto_id is not known" {
+            Some(SpecialRejection::UnknownProtocol)
+        } else if self.message.starts_with("the START's payload is not an") {
+            Some(SpecialRejection::UnknownOperation)
+        } else {
+            None
+        }
     }
 }
 

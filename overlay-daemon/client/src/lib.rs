@@ -41,6 +41,7 @@
 //! crates that it exposes, but nothing else in those crates, and no item that this documentation hides.
 
 mod timeouts;
+mod retry;
 mod error;
 mod token;
 
@@ -93,6 +94,6 @@ pub use position::{Checkpoint, InvalidPosition, Position, PositionError};
 pub use received::ReceivedMessage;
 pub use session::{Session, StreamId};
 pub use subscription::{Event, SubscribeOptions, Subscription, Update};
-pub use token::{FixedToken, Token, TokenFile, UnverifiedClaims};
+pub use token::{FixedToken, Token, TokenFile, UnverifiedClaims, decode_claims};
 pub use tunnel::TUNNEL_PROTOCOL;
 pub use values::{Change, CopyStats, SetOptions, Value, ValueError, ValueSet, ValueState, Values, Watch};

@@ -5,7 +5,6 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backon::ExponentialBackoff;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use lru::LruCache;
@@ -16,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use super::backlog::{Backlog, Key};
 use super::endpoint::{AnySession, ConnectError, Connector};
 use super::error::{Rejection, SessionError};
+use super::retry::Backoff;
 use super::timeouts;
 use super::topic_queue::{Load, Pending, TopicQueue, Transmit};
 
@@ -89,10 +89,15 @@ impl Window {
     fn handle_load(&mut self, load: Load) {
         match load {
             Load::Unknown => {}
-            Load::Busy => (self.size, self.accepted) = ((self.size / 2).max(1), 0),
+            Load::Busy => self.resize((self.size / 2).max(1)),
             Load::Accepted if self.accepted + 1 < self.size => self.accepted += 1,
-            Load::Accepted => (self.size, self.accepted) = (self.max_size.min(self.size + 1), 0),
+            Load::Accepted => self.resize(self.max_size.min(self.size + 1)),
         }
+    }
+
+    fn resize(&mut self, size: usize) {
+        self.size = size;
+        self.accepted = 0;
     }
 }
 
@@ -103,7 +108,7 @@ pub(super) struct Publisher {
     connection: Connection,
     /// Clients that wait for the session.
     connecting: VecDeque<oneshot::Sender<Result<(), ConnectError>>>,
-    backoff: ExponentialBackoff,
+    backoff: Backoff,
     /// When to connect again, and why the last session ended or failed.
     retry: Option<(Instant, String)>,
     topics: LruCache<Key, TopicQueue>,
@@ -127,7 +132,7 @@ impl Publisher {
             commands,
             connection: Connection::Closed,
             connecting: VecDeque::new(),
-            backoff: timeouts::reconnect_backoff(),
+            backoff: Backoff::new(),
             retry: None,
             topics: LruCache::sparse(MAX_TOPICS),
             active: VecDeque::new(),
@@ -170,7 +175,9 @@ impl Publisher {
         self.backlog.close();
         self.commands.close();
         while self.commands.try_recv().is_ok() {}
-        self.topics.iter_mut().for_each(|(_, queue)| queue.handle_close());
+        for (_, queue) in &mut self.topics {
+            queue.handle_close();
+        }
     }
 
     fn push(&mut self, message: Pending) {
@@ -211,8 +218,11 @@ impl Publisher {
             Event::Connected(session) => {
                 self.window = Window::new(session.max_inflight());
                 self.connection = Connection::Open(session);
-                (self.retry, self.last_used) = (None, now);
-                self.connecting.drain(..).for_each(|answer| drop(answer.send(Ok(()))));
+                self.retry = None;
+                self.last_used = now;
+                for answer in self.connecting.drain(..) {
+                    let _ = answer.send(Ok(()));
+                }
             }
             Event::ConnectFailed(error) => {
                 if let ConnectError::Hello { source: SessionError::Rejected(rejection), .. } = &error {
@@ -249,7 +259,8 @@ impl Publisher {
         self.window.handle_load(load);
         match load {
             Load::Accepted => {
-                (self.backoff, self.refused_since) = (timeouts::reconnect_backoff(), None);
+                self.backoff.reset();
+                self.refused_since = None;
                 self.backlog.handle_accepted();
             }
             Load::Busy => self.handle_rejection(Rejection::from_frame(frame), now),
@@ -289,8 +300,9 @@ impl Publisher {
     fn handle_disconnect(&mut self, reason: &str, now: Instant) {
         self.connection = Connection::Closed;
         self.backlog.handle_disconnect();
-        (self.waiting_since, self.refused_since) = (None, None);
-        let wait = self.backoff.next().unwrap_or(timeouts::RECONNECT_MAX);
+        self.waiting_since = None;
+        self.refused_since = None;
+        let wait = self.backoff.next_delay();
         self.retry = Some((now + wait, reason.to_owned()));
         for key in self.streams.drain().map(|(_, key)| key).chain(self.active.iter().cloned()) {
             if let Some(queue) = self.topics.peek_mut(&key) {

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-
 /// From HELLO to its answer. TLS has the same time before that.
 pub(crate) const HELLO: Duration = Duration::from_secs(5);
 /// From any other request to its answer.
@@ -25,19 +23,7 @@ pub(crate) const PUBLISH: Duration = Duration::from_secs(10);
 pub(crate) const MAX_PUBLISH: Duration = Duration::from_secs(86_400);
 /// For how long a request for an object is repeated, unless the client is configured otherwise.
 pub(crate) const OBJECT: Duration = Duration::from_secs(30);
-/// Longest wait between two attempts to connect.
-pub(crate) const RECONNECT_MAX: Duration = Duration::from_secs(2);
 /// Without a message for this long, a publisher closes its session.
 pub(crate) const UNUSED: Duration = Duration::from_secs(60);
 /// Between two attempts of a subscription to leave a daemon that is silent or has no peers.
 pub(crate) const MOVE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Waits between attempts to connect.
-pub(crate) fn reconnect_backoff() -> ExponentialBackoff {
-    ExponentialBuilder::new()
-        .with_jitter()
-        .with_min_delay(Duration::from_millis(50))
-        .with_max_delay(RECONNECT_MAX)
-        .without_max_times()
-        .build()
-}

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use overlay_core::identity::SpiffeId;
 use overlay_transport::credentials::{self, KmsError};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 /// A file that contains a capability token. Whoever issues the token replaces the file's content
 /// before the token expires.
@@ -99,9 +100,19 @@ impl UnverifiedClaims {
     /// Reads the claims of `token`. All are `None` if it cannot be decoded.
     #[must_use]
     pub fn of(token: &[u8]) -> Self {
-        let claims = token.split(|byte| *byte == b'.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-        claims.and_then(|claims| serde_json::from_slice(&claims).ok()).unwrap_or_default()
+        decode_claims(token).unwrap_or_default()
     }
+}
+
+/// Decodes the claims of a token without verifying its signature. None if it is no JWT, or its claims are no `T`.
+///
+/// This is public for the sidecar and the command line. Any version may change it.
+#[doc(hidden)]
+#[must_use]
+pub fn decode_claims<T: DeserializeOwned>(token: &[u8]) -> Option<T> {
+    let payload = token.split(|byte| *byte == b'.').nth(1)?;
+    let json = URL_SAFE_NO_PAD.decode(payload).ok()?;
+    serde_json::from_slice(&json).ok()
 }
 
 #[cfg(test)]

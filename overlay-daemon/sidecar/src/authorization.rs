@@ -4,9 +4,7 @@ use axum::extract::FromRequestParts;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use overlay_client::{FixedToken, Token};
+use overlay_client::{FixedToken, Token, decode_claims};
 use overlay_core::grant::Claims;
 
 use super::problem::Problem;
@@ -39,8 +37,7 @@ impl BearerToken {
     /// What it claims, unverified.
     pub(super) fn claims(&self) -> Option<Claims> {
         let token = self.token.read().ok()?;
-        let json = URL_SAFE_NO_PAD.decode(token.split(|byte| *byte == b'.').nth(1)?).ok()?;
-        serde_json::from_slice(&json).ok()
+        decode_claims(&token)
     }
 }
 

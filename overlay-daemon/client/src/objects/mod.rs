@@ -1,124 +1,13 @@
 //! Objects by name. Each request has a session of its own, so that no message waits behind an object.
 
 mod types;
+mod handle;
 mod request;
+mod lookup;
 mod reader;
 mod writer;
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use overlay_core::control::{LaterOperation, Operation, json};
-use overlay_core::identity::TenantId;
-use overlay_core::object::{Holding, LEASE_MS, ObjectName, ObjectRecord};
-
-use self::request::Start;
-use crate::endpoint::Connector;
-use crate::error::SessionError;
-use crate::timeouts;
-use crate::token::Token;
-
+pub use handle::Objects;
 pub use reader::ObjectReader;
 pub use types::{ObjectError, ObjectInfo, PutOptions};
 pub use writer::ObjectWriter;
-
-/// More copies than any daemon has.
-const MAX_LISTED: usize = 65_536;
-
-/// The objects of a mesh, in a client's tenant.
-///
-/// ```no_run
-/// use overlay_client::{Client, PutOptions};
-/// use tokio::fs::File;
-///
-/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// let objects = Client::local("/run/overlay/overlay.sock").objects();
-/// let name = objects.put(File::open("model.bin").await?, PutOptions::default()).await?.name;
-///
-/// let mut model = objects.get(name).await?.into_async_read();
-/// tokio::io::copy_buf(&mut model, &mut File::create("copy.bin").await?).await?;
-/// # Ok(())
-/// # }
-/// ```
-#[derive(Clone, Debug)]
-pub struct Objects {
-    connector: Arc<Connector>,
-    token: Token,
-    tenant: TenantId,
-    timeout: Duration,
-}
-
-impl Objects {
-    pub(crate) fn new(connector: Arc<Connector>, token: Token, tenant: TenantId) -> Self {
-        Self { connector, token, tenant, timeout: timeouts::OBJECT }
-    }
-
-    /// Sets for how long a request is repeated while no daemon is available, at most a day. The default is 30 s. A transfer
-    /// that makes progress takes as long as it needs.
-    #[must_use]
-    pub fn with_timeout(self, timeout: Duration) -> Self {
-        Self { timeout: timeout.min(timeouts::MAX_PUBLISH), ..self }
-    }
-
-    /// Looks an object up without fetching it. None if no daemon has all of it. While a daemon is missing or
-    /// older than 0.3, that answer takes 5 s.
-    ///
-    /// # Errors
-    /// The token doesn't allow to get objects, or no daemon is available.
-    pub async fn has(&self, name: ObjectName) -> Result<Option<ObjectInfo>, ObjectError> {
-        self.look_up(name, json(&Operation::Has { name })).await
-    }
-
-    /// Removes an object from all daemons. Returns whether there was one. Other daemons hear of it within moments.
-    ///
-    /// # Errors
-    /// The token doesn't allow to put objects, or no daemon is available.
-    pub async fn remove(&self, name: ObjectName) -> Result<bool, ObjectError> {
-        Ok(self.look_up(name, json(&Operation::Remove { name })).await?.is_some())
-    }
-
-    /// Keeps an object for at least `ttl` from now, without an upload. None if no daemon has it.
-    ///
-    /// # Errors
-    /// The token doesn't allow to put objects, `ttl` is not 1 second to 30 days, or the object's keepers have not
-    /// confirmed it. They and the daemon need version 0.3.
-    pub async fn extend(&self, name: ObjectName, ttl: Duration) -> Result<Option<ObjectInfo>, ObjectError> {
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        self.look_up(name, json(&LaterOperation::Extend { name, ttl_ms })).await
-    }
-
-    /// Keeps an object for a value that is about to name it. None if no daemon has it.
-    pub(crate) async fn claim(&self, name: ObjectName) -> Result<Option<ObjectInfo>, ObjectError> {
-        let start = Start {
-            payload: json(&LaterOperation::Claim { name }),
-            without_lease: json(&LaterOperation::Extend { name, ttl_ms: LEASE_MS }),
-        };
-        self.look_up(name, start).await
-    }
-
-    /// The copies of one daemon and its remaining capacity, for the command line. Any version may change this.
-    #[doc(hidden)]
-    pub async fn list(&self) -> Result<(Vec<Holding>, u64), ObjectError> {
-        let (mut request, mut record) = self.open(json(&LaterOperation::List {}), &mut self.retries()).await?;
-        let mut holdings = Vec::new();
-        loop {
-            match record {
-                ObjectRecord::Holding(holding) if holdings.len() < MAX_LISTED => holdings.push(holding),
-                ObjectRecord::Capacity(bytes) => return Ok((holdings, bytes)),
-                _ => return Err(SessionError::Protocol("the daemon's list cannot be read").into()),
-            }
-            record = request.next().await?;
-        }
-    }
-
-    async fn look_up(&self, name: ObjectName, start: impl Into<Start>) -> Result<Option<ObjectInfo>, ObjectError> {
-        match self.open(start, &mut self.retries()).await {
-            Ok((request, answer)) => {
-                request.close().await;
-                ObjectInfo::of(name, answer).map(Some)
-            }
-            Err(ObjectError::NotFound) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-}

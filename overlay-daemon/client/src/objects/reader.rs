@@ -1,6 +1,7 @@
 //! Reads an object.
 
 use std::ops::Range;
+use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -10,10 +11,11 @@ use overlay_core::object::{Layout, ObjectName, ObjectRecord, PIECE_BYTES, WINDOW
 use tokio::io::AsyncBufRead;
 use tokio_util::io::StreamReader;
 
-use super::Objects;
-use super::request::Request;
+use super::handle::Objects;
+use super::request::{Request, RetryPolicy};
 use super::types::{ObjectError, ObjectInfo};
 use crate::error::{Rejection, SessionError};
+use crate::retry::{Retryable, retry};
 
 /// The bytes of an object, in order. Each is verified against the name before it is returned. If the session ends, the
 /// reader goes on where it was, at the same daemon or another.
@@ -39,7 +41,7 @@ impl Objects {
     /// # Errors
     /// No daemon has it, the token doesn't allow to get objects, or no daemon is available.
     pub async fn get(&self, name: ObjectName) -> Result<ObjectReader, ObjectError> {
-        let (request, answer) = self.open(json(&Operation::Get { name }), &mut self.retries()).await?;
+        let (request, answer) = self.open(json(&Operation::Get { name })).await?;
         let info = ObjectInfo::of(name, answer)?;
         Ok(ObjectReader { objects: self.clone(), request: Some(request), rest: 0..info.size, asked: 0, info })
     }
@@ -69,21 +71,10 @@ impl ObjectReader {
     /// # Errors
     /// As [`Objects::get`]: the object may expire or be removed meanwhile.
     pub async fn next_bytes(&mut self) -> Result<Option<Bytes>, ObjectError> {
-        let mut retries = None;
-        while !self.rest.is_empty() {
-            if self.request.is_none() {
-                let retries = retries.get_or_insert_with(|| self.objects.retries());
-                let (request, _) = self.objects.open(json(&Operation::Get { name: self.info.name }), retries).await?;
-                (self.request, self.asked) = (Some(request), 0);
-            }
-            let error = match self.read_piece().await {
-                Ok(bytes) => return Ok(Some(bytes)),
-                // The token has expired, and its file has the next one.
-                Err(SessionError::Rejected(Rejection { code: 401, message, .. })) => ObjectError::Unavailable(message),
-                Err(error) => error.into(),
-            };
-            self.request.take().inspect(|request| self.objects.avoid(request));
-            retries.get_or_insert_with(|| self.objects.retries()).wait(error).await?;
+        if !self.rest.is_empty() {
+            let policy = RetryPolicy::new(self.objects.timeout);
+            let bytes = retry(NextPiece { reader: self, policy }).await?;
+            return Ok(Some(bytes));
         }
         if let Some(request) = self.request.take() {
             request.close().await;
@@ -109,7 +100,8 @@ impl ObjectReader {
         let piece = layout.piece(index);
         let within = |offset: u64| usize::try_from(offset.min(piece.end) - piece.start).unwrap_or(bytes.len());
         let wanted = bytes.slice(within(self.rest.start)..within(self.rest.end));
-        (self.rest.start, self.asked) = (piece.end, self.asked - 1);
+        self.rest.start = piece.end;
+        self.asked -= 1;
         Ok(wanted)
     }
 
@@ -123,5 +115,40 @@ impl ObjectReader {
     /// The same bytes for `tokio::io`. Errors wrap an [`ObjectError`].
     pub fn into_async_read(self) -> impl AsyncBufRead + Send + Unpin {
         StreamReader::new(self.into_stream().map_err(io::Error::other))
+    }
+}
+
+/// The attempts to read the next piece. After a failure, they go on in a new session.
+struct NextPiece<'a> {
+    reader: &'a mut ObjectReader,
+    policy: RetryPolicy,
+}
+
+impl Retryable for NextPiece<'_> {
+    type Output = Bytes;
+    type Error = ObjectError;
+
+    async fn attempt(&mut self) -> Result<Bytes, ObjectError> {
+        let reader = &mut *self.reader;
+        if reader.request.is_none() {
+            let start = json(&Operation::Get { name: reader.info.name });
+            let (request, _) = reader.objects.open_once(None, start.into()).await?;
+            reader.request = Some(request);
+            reader.asked = 0;
+        }
+        let error = match reader.read_piece().await {
+            Ok(bytes) => return Ok(bytes),
+            // The token has expired, and its file has the next one.
+            Err(SessionError::Rejected(Rejection { code: 401, message, .. })) => ObjectError::Unavailable(message),
+            Err(error) => error.into(),
+        };
+        if let Some(request) = reader.request.take() {
+            reader.objects.avoid(&request);
+        }
+        Err(error)
+    }
+
+    fn handle_failure(&mut self, error: ObjectError) -> Result<Duration, ObjectError> {
+        self.policy.handle_failure(error)
     }
 }

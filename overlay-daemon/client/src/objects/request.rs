@@ -2,25 +2,24 @@
 
 use std::time::Duration;
 
-use backon::ExponentialBackoff;
 use bytes::Bytes;
 use futures::future::join_all;
 use overlay_core::control::{LaterOperation, json};
 use overlay_core::frame::{AppProto, Flags};
 use overlay_core::object::ObjectRecord;
 use overlay_core::record::LEASES_SINCE;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use super::Objects;
+use super::handle::Objects;
 use super::types::ObjectError;
 use crate::endpoint::AnySession;
 use crate::error::{Rejection, SessionError};
+use crate::retry::{Backoff, Retryable, retry};
 use crate::session::StreamId;
-use crate::timeouts;
 
-/// A daemon that asks to wait so long lacks capacity, and not just quota.
+/// A daemon that asks for a wait of this length lacks capacity, and not just quota.
 const LONG_WAIT: Duration = Duration::from_secs(1);
-/// How often another daemon is tried then.
+/// How many other daemons are tried if one lacks capacity.
 const OTHER_DAEMONS: u8 = 2;
 /// How many daemons are asked for their capacity, and how long their answers are waited for.
 const MAX_COMPARED: usize = 8;
@@ -67,55 +66,63 @@ impl Request {
     }
 }
 
-/// Decides whether to try again.
-pub(super) struct Retries {
+/// Decides which failures of a request for an object are worth another attempt.
+pub(super) struct RetryPolicy {
     timeout: Duration,
-    /// It counts from the first failure, since a daemon that has gone silent takes that long to fail.
+    /// The timeout counts from the first failure, since it takes a while to notice that a daemon has gone silent.
     deadline: Option<Instant>,
-    backoff: ExponentialBackoff,
-    other_daemons: u8,
+    backoff: Backoff,
+    other_daemons_left: u8,
 }
 
-impl Retries {
-    /// Waits until the next attempt, or returns the error if there is none.
-    pub(super) async fn wait(&mut self, error: ObjectError) -> Result<(), ObjectError> {
+impl RetryPolicy {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { timeout, deadline: None, backoff: Backoff::new(), other_daemons_left: OTHER_DAEMONS }
+    }
+
+    /// Returns the delay before the next attempt, or `error` if there is to be none.
+    pub(super) fn handle_failure(&mut self, error: ObjectError) -> Result<Duration, ObjectError> {
+        let failed_at = Instant::now();
+        let deadline = *self.deadline.get_or_insert(Instant::now() + self.timeout);
+        if failed_at >= deadline {
+            return Err(error);
+        }
         match &error {
-            _ if Instant::now() >= *self.deadline.get_or_insert(Instant::now() + self.timeout) => return Err(error),
             ObjectError::Unavailable(_) => {}
             ObjectError::Rejected(Rejection { retry_after: Some(wait), .. }) if *wait < LONG_WAIT => {}
-            ObjectError::Rejected(Rejection { retry_after: Some(_), .. }) if self.other_daemons > 0 => {
-                self.other_daemons -= 1
+            ObjectError::Rejected(Rejection { retry_after: Some(_), .. }) if self.other_daemons_left > 0 => {
+                self.other_daemons_left -= 1;
             }
             _ => return Err(error),
         }
-        sleep(self.backoff.next().unwrap_or(timeouts::RECONNECT_MAX)).await;
-        Ok(())
+        Ok(self.backoff.next_delay())
+    }
+}
+
+/// The attempts to open a stream.
+struct Open<'a> {
+    objects: &'a Objects,
+    start: Start,
+    policy: RetryPolicy,
+}
+
+impl Retryable for Open<'_> {
+    type Output = (Request, ObjectRecord);
+    type Error = ObjectError;
+
+    async fn attempt(&mut self) -> Result<Self::Output, ObjectError> {
+        self.objects.open_once(None, self.start.clone()).await
+    }
+
+    fn handle_failure(&mut self, error: ObjectError) -> Result<Duration, ObjectError> {
+        self.policy.handle_failure(error)
     }
 }
 
 impl Objects {
-    pub(super) fn retries(&self) -> Retries {
-        Retries {
-            timeout: self.timeout,
-            deadline: None,
-            backoff: timeouts::reconnect_backoff(),
-            other_daemons: OTHER_DAEMONS,
-        }
-    }
-
     /// Opens a stream, and returns it with its first record.
-    pub(super) async fn open(
-        &self,
-        start: impl Into<Start>,
-        retries: &mut Retries,
-    ) -> Result<(Request, ObjectRecord), ObjectError> {
-        let start = start.into();
-        loop {
-            match self.open_once(None, start.clone()).await {
-                Ok(opened) => return Ok(opened),
-                Err(error) => retries.wait(error).await?,
-            }
-        }
+    pub(super) async fn open(&self, start: impl Into<Start>) -> Result<(Request, ObjectRecord), ObjectError> {
+        retry(Open { objects: self, start: start.into(), policy: RetryPolicy::new(self.timeout) }).await
     }
 
     /// The same with a single attempt, in this session or a new one.

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use overlay_core::control::Put;
 use overlay_core::object::{ObjectName, ObjectRecord, Offer};
 
-use crate::error::{Rejection, SessionError};
+use crate::error::{Rejection, SessionError, SpecialRejection};
 
 /// What is known of an object besides its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,18 +89,16 @@ impl From<SessionError> for ObjectError {
         match error {
             SessionError::Rejected(Rejection { code: 404, .. }) => Self::NotFound,
             SessionError::Rejected(Rejection { code: 503, message, .. }) => Self::Unavailable(message),
-            // What both releases of version 0.1 answer.
-            SessionError::Rejected(rejection) if rejection.message == "app_proto_id is not known" => {
-                Self::Unavailable("the daemon has version 0.1, and objects need 0.2".to_owned())
-            }
-            // What version 0.2 answers to an operation that it does not know.
-            SessionError::Rejected(rejection) if rejection.message.starts_with("the START's payload is not an") => {
-                Self::Rejected(Rejection {
-                    message: "this request needs a daemon of version 0.3".to_owned(),
-                    ..rejection
-                })
-            }
-            SessionError::Rejected(rejection) => Self::Rejected(rejection),
+            SessionError::Rejected(rejection) => match rejection.special() {
+                Some(SpecialRejection::UnknownProtocol) => {
+                    Self::Unavailable("the daemon has version 0.1, and objects need 0.2".to_owned())
+                }
+                Some(SpecialRejection::UnknownOperation) => {
+                    let message = "this request needs a daemon of version 0.3".to_owned();
+                    Self::Rejected(Rejection { message, ..rejection })
+                }
+                _ => Self::Rejected(rejection),
+            },
             error => Self::Unavailable(error.to_string()),
         }
     }

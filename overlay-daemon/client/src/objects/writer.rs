@@ -13,11 +13,11 @@ use overlay_core::object::{LEASE_MS, ObjectName, ObjectRecord, WINDOW_PIECES};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, duplex};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::io::StreamReader;
 
-use super::Objects;
-use super::request::{Request, Start};
+use super::handle::Objects;
+use super::request::{Request, RetryPolicy, Start};
 use super::types::{ObjectError, ObjectInfo, PutOptions};
 use crate::endpoint::AnySession;
 use crate::error::{Rejection, SessionError};
@@ -50,7 +50,7 @@ impl Objects {
     async fn store(&self, source: impl AsyncRead, is_sized: bool, start: Start) -> Result<ObjectInfo, ObjectError> {
         let source = pin!(source);
         let mut upload = Upload::new(source);
-        let mut retries = self.retries();
+        let mut policy = RetryPolicy::new(self.timeout);
         // None until the daemons have been compared.
         let mut sessions: Option<Vec<_>> = None;
         loop {
@@ -64,7 +64,8 @@ impl Objects {
             };
             let lacks_capacity = matches!(error, None | Some(ObjectError::Rejected(Rejection { code: 429, .. })));
             if let Some(error) = error {
-                retries.wait(error).await?;
+                let delay = policy.handle_failure(error)?;
+                sleep(delay).await;
             }
             if lacks_capacity && sessions.is_none() {
                 sessions = Some(self.by_capacity().await);
@@ -168,14 +169,18 @@ impl<S: AsyncRead + Unpin> Upload<S> {
                 biased;
                 record = request.next() => allowed = credit(&record?)?,
                 read = self.source.read_buf(&mut free), if sent < allowed => {
-                    (self.has_ended, self.read_at) = (read.map_err(ObjectError::Source)? == 0, Instant::now());
+                    let length = read.map_err(ObjectError::Source)?;
+                    self.has_ended = length == 0;
+                    self.read_at = Instant::now();
                 }
             }
             if self.piece.len() == CHUNK_BYTES || self.has_ended && !self.piece.is_empty() {
                 let piece = self.piece.split().freeze();
                 self.hasher.update(&piece);
                 self.kept.take_if(|kept| kept.len() == REPEATABLE_PIECES);
-                self.kept.iter_mut().for_each(|kept| kept.push(piece.clone()));
+                if let Some(kept) = &mut self.kept {
+                    kept.push(piece.clone());
+                }
                 request.send(&ObjectRecord::Data(piece))?;
                 sent += 1;
             }

@@ -1,120 +1,94 @@
-//! What all clones of a client know of values, and who waits for changes of that.
+//! What all clones of a client know of values.
+//!
+//! Requests, feeds and watches run on different tasks, but each must see what the others have learnt. So one lock guards
+//! the core's [`View`] of each tenant, together with the registry of feeds and readers. It is held for one update or one
+//! batch of changes.
+//!
+//! The registry doesn't own the feeds. Watches and `Copies` do, and a feed ends when its last owner drops it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use overlay_core::grant::Claims;
 use overlay_core::identity::{TenantId, TopicFilter};
 use overlay_core::time::{Millis, Time};
 use overlay_core::values::{MAX_WATCHED_KEYS, Mirror, MirrorId, Reader, ReaderId, View};
 use overlay_transport::clock::Clock;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::credential::has_expired;
-use super::request::Pool;
-use super::types::ValueError;
+use super::error::ValueError;
+use super::feed::{FeedId, FeedSignals, FeedSpec, FeedStatus};
+use super::sessions::SessionPool;
+use super::token_snapshot::{AcceptedToken, TokenSnapshot};
 use crate::elapsed::ElapsedClock;
-use crate::token::{Token, TokenFile};
 
-/// How many feeds a client may have. Each has a session.
+/// How many feeds a client may have. Each needs a session.
 const MAX_FEEDS: usize = 128;
 
-/// What a feed's daemons have said.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Health {
-    /// The last attempt failed for this reason, if there was one.
-    Connecting(Option<ValueError>),
-    Accepted,
-    Ended(ValueError),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct FeedId {
-    pub(super) tenant: TenantId,
-    pub(super) mirror: MirrorId,
-}
-
-/// Whose a feed is.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) enum Owner {
-    Token(blake3::Hash),
-    File(TokenFile),
-}
-
-impl Owner {
-    pub(super) fn of(token: &Token) -> Self {
-        match token {
-            Token::File(file) => Self::File(file.clone()),
-            Token::Fixed(_) => Self::Token(blake3::hash(&token.read().unwrap_or_default())),
-        }
-    }
-}
-
-/// Who shares a feed.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) struct Audience {
-    pub(super) tenant: TenantId,
-    pub(super) owner: Owner,
-    /// The keys of all its watches. None for the owner's copy, which has any keys.
-    pub(super) keys: Option<Vec<TopicFilter>>,
-}
-
-/// How a feed's task and its users reach each other.
-#[derive(Clone)]
-pub(super) struct Link {
-    pub(super) id: FeedId,
-    pub(super) health: watch::Sender<Health>,
-    /// The keys or the token may have changed.
-    pub(super) nudge: Arc<Notify>,
-}
-
-/// A mirror and the task that fills it. Both end with the last owner of this.
+/// Owns a mirror and the task that fills it. Dropping it ends both, and takes the cache's lock.
 pub(super) struct Feed {
     pub(super) cache: Arc<Cache>,
-    pub(super) link: Link,
+    pub(super) id: FeedId,
+    pub(super) signals: FeedSignals,
     _task: JoinSet<()>,
 }
 
 impl Drop for Feed {
     fn drop(&mut self) {
-        let mut state = self.cache.state();
-        state.feeds.remove(&self.link.id);
-        state.view(self.link.id.tenant).remove_mirror(self.link.id.mirror);
+        let mut state = self.cache.lock();
+        state.feeds.remove(&self.id);
+        state.view(self.id.tenant).remove_mirror(self.id.mirror);
     }
 }
 
-/// The token with which a copy may be read.
-pub(super) struct Accepted {
-    pub(super) hash: blake3::Hash,
-    pub(super) claims: Claims,
+/// A new reader of a feed. Pass it to [`Cache::close_reader`] when it is no longer needed.
+pub(super) struct OpenedReader {
+    pub(super) feed: Arc<Feed>,
+    pub(super) reader: Reader,
+    /// Is notified when the mirror has changes for this reader.
+    pub(super) changed: Arc<Notify>,
 }
 
+/// What all mirrors hold together.
+pub(super) struct CacheSize {
+    pub(super) entries: u64,
+    pub(super) bytes: u64,
+}
+
+/// Whether a read may add its key to a copy.
+pub(super) enum CopyRoom {
+    Available,
+    Full,
+    /// The token has no copy so far.
+    NoCopy,
+}
+
+/// The entry of a feed in the registry.
 struct Registration {
-    audience: Audience,
-    accepted: Option<Accepted>,
+    spec: FeedSpec,
+    /// The token that may read this feed. Only a copy has one, and only after a daemon has accepted it.
+    accepted_token: Option<AcceptedToken>,
     feed: Weak<Feed>,
-    link: Link,
+    signals: FeedSignals,
 }
 
 impl Registration {
-    fn serves(&self, audience: &Audience) -> bool {
-        self.audience == *audience && !matches!(*self.link.health.borrow(), Health::Ended(_))
+    fn serves(&self, spec: &FeedSpec) -> bool {
+        self.spec == *spec && !self.signals.has_ended()
     }
-}
 
-/// A reader, and what keeps it going.
-pub(super) struct Opened {
-    pub(super) feed: Arc<Feed>,
-    pub(super) reader: Reader,
-    pub(super) news: Arc<Notify>,
+    fn is_readable_with(&self, token: &TokenSnapshot, time: Time) -> bool {
+        let Some(accepted) = &self.accepted_token else { return false };
+        accepted.hash == token.hash && !accepted.has_expired(time.unix_ms)
+    }
 }
 
 struct State {
     clock: ElapsedClock,
     views: BTreeMap<TenantId, View>,
     feeds: BTreeMap<FeedId, Registration>,
+    /// How to wake each open reader.
     readers: BTreeMap<(TenantId, ReaderId), Arc<Notify>>,
 }
 
@@ -123,209 +97,240 @@ impl State {
         self.views.entry(tenant).or_default()
     }
 
-    /// Works with a tenant's view, and wakes the readers that have news then.
-    fn with_view<T>(&mut self, tenant: TenantId, time: Time, work: impl FnOnce(&mut View, Time) -> T) -> T {
+    /// Runs `work` on a tenant's view, and then wakes the readers for which something has changed.
+    fn with_view<T>(&mut self, tenant: TenantId, work: impl FnOnce(&mut View) -> T) -> T {
         let view = self.views.entry(tenant).or_default();
-        let result = work(view, time);
+        let result = work(view);
         for reader in view.take_woken() {
-            if let Some(news) = self.readers.get(&(tenant, reader)) {
-                news.notify_one();
+            if let Some(changed) = self.readers.get(&(tenant, reader)) {
+                changed.notify_one();
             }
         }
         result
     }
+
+    fn find_feed(&self, spec: &FeedSpec) -> Option<(&FeedId, &Registration)> {
+        self.feeds.iter().find(|(_, registration)| registration.serves(spec))
+    }
+
+    /// The mirror of the copy whose token `token` renews. Of several, this is the one whose token expires last.
+    fn predecessor(&self, tenant: TenantId, token: &AcceptedToken) -> Option<MirrorId> {
+        let candidates = self.feeds.iter().filter_map(|(id, registration)| {
+            let earlier_token = registration.accepted_token.as_ref()?;
+            let is_candidate = id.tenant == tenant && token.renews(earlier_token);
+            is_candidate.then_some((earlier_token.claims.exp, id.mirror))
+        });
+        let (_, mirror) = candidates.max()?;
+        Some(mirror)
+    }
+
+    fn end_feed(&mut self, id: FeedId, error: ValueError) {
+        if let Some(registration) = self.feeds.get_mut(&id) {
+            registration.accepted_token = None;
+            registration.signals.status.send_replace(FeedStatus::Ended(error));
+        }
+        if let Some(mirror) = self.view(id.tenant).mirror(id.mirror) {
+            mirror.evict_all();
+        }
+    }
 }
 
 pub(crate) struct Cache {
-    pub(super) pool: Pool,
+    /// The sessions for requests, which all clones share too.
+    pub(super) sessions: SessionPool,
     state: Mutex<State>,
 }
 
+/// Access to the views.
 impl Cache {
     pub(crate) fn new(clock: Clock) -> Self {
         let clock = ElapsedClock::new(clock);
         let state = State { clock, views: BTreeMap::new(), feeds: BTreeMap::new(), readers: BTreeMap::new() };
-        Self { pool: Pool::default(), state: Mutex::new(state) }
+        Self { sessions: SessionPool::new(), state: Mutex::new(state) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn time(&self) -> Time {
-        self.state().clock.time()
+        self.lock().clock.time()
     }
 
     pub(super) fn instant_at(&self, at: Millis) -> Instant {
-        self.state().clock.instant_at(at)
+        self.lock().clock.instant_at(at)
     }
 
+    /// Runs `work` on a tenant's view, and then wakes the readers for which something has changed.
     pub(super) fn with_view<T>(&self, tenant: TenantId, work: impl FnOnce(&mut View, Time) -> T) -> T {
-        let mut state = self.state();
+        let mut state = self.lock();
         let time = state.clock.time();
-        state.with_view(tenant, time, work)
+        state.with_view(tenant, |view| work(view, time))
     }
 
+    /// Like [`Self::with_view`], for the mirror of one feed. None if that feed has been dropped.
     pub(super) fn with_mirror<T>(&self, id: FeedId, work: impl FnOnce(&mut Mirror, Time) -> T) -> Option<T> {
-        self.with_view(id.tenant, |view, time| view.mirror(id.mirror).map(|mirror| work(mirror, time)))
+        self.with_view(id.tenant, |view, time| {
+            let mirror = view.mirror(id.mirror)?;
+            Some(work(mirror, time))
+        })
     }
 
-    /// Works with the copy of a token that a daemon has accepted, and that has neither expired nor been refused since.
+    /// Runs `read` on the copy of `token`. None unless a daemon has accepted that token, and it has neither expired nor
+    /// been refused since.
     pub(super) fn read_copy<T>(
         &self,
         tenant: TenantId,
-        token: &blake3::Hash,
-        work: impl FnOnce(&mut View, MirrorId, Time) -> Option<T>,
+        token: &TokenSnapshot,
+        read: impl FnOnce(&mut View, MirrorId, Time) -> Option<T>,
     ) -> Option<T> {
-        let mut state = self.state();
+        let mut state = self.lock();
         let time = state.clock.time();
-        let is_valid = |accepted: &Accepted| accepted.hash == *token && !has_expired(&accepted.claims, time.unix_ms);
-        let mut feeds = state.feeds.iter().filter(|(id, _)| id.tenant == tenant);
-        let mirror = feeds.find(|(_, feed)| feed.accepted.as_ref().is_some_and(is_valid))?.0.mirror;
-        state.with_view(tenant, time, |view, time| work(view, mirror, time))
+        let (&id, _) =
+            state.feeds.iter().find(|(id, feed)| id.tenant == tenant && feed.is_readable_with(token, time))?;
+        state.with_view(tenant, |view| read(view, id.mirror, time))
     }
 
-    /// The entries and bytes of all mirrors.
-    pub(super) fn size(&self) -> (u64, u64) {
-        let state = self.state();
-        (state.views.values().map(View::mirrored_entries).sum(), state.views.values().map(View::mirrored_bytes).sum())
+    pub(super) fn size(&self) -> CacheSize {
+        let state = self.lock();
+        let entries = state.views.values().map(View::mirrored_entries).sum();
+        let bytes = state.views.values().map(View::mirrored_bytes).sum();
+        CacheSize { entries, bytes }
+    }
+}
+
+/// What readers call.
+impl Cache {
+    /// Whether a read may add its key to `copy`, if all mirrors together may take `max_bytes`.
+    pub(super) fn room_for_read(&self, copy: &FeedSpec, max_bytes: u64) -> CopyRoom {
+        let state = self.lock();
+        let Some((id, _)) = state.find_feed(copy) else { return CopyRoom::NoCopy };
+        let Some(view) = state.views.get(&id.tenant) else { return CopyRoom::NoCopy };
+        if view.takes_reads(id.mirror, max_bytes) { CopyRoom::Available } else { CopyRoom::Full }
     }
 
-    /// Whether the feed of an audience has room for the key of a read. None if there is no such feed.
-    pub(super) fn takes_reads(&self, audience: &Audience, max_bytes: u64) -> Option<bool> {
-        let state = self.state();
-        let (id, _) = state.feeds.iter().find(|(_, feed)| feed.serves(audience))?;
-        Some(state.views.get(&id.tenant)?.takes_reads(id.mirror, max_bytes))
-    }
-
-    /// Whether a watch may use the copy of an audience, whose token is now this one.
-    pub(super) fn takes_watch(&self, audience: &Audience, token: &blake3::Hash, keys: &[TopicFilter]) -> bool {
-        let state = self.state();
-        let Some((id, feed)) = state.feeds.iter().find(|(_, feed)| feed.serves(audience)) else { return true };
-        if feed.accepted.as_ref().is_some_and(|accepted| accepted.hash != *token) {
-            feed.link.nudge.notify_one();
+    /// Whether a watch of `keys` may read from `copy`.
+    ///
+    /// It may not if the token's file has changed since a daemon accepted it. The copy's task is then woken, so that it
+    /// presents the new token.
+    pub(super) fn admit_watch(&self, copy: &FeedSpec, token: &TokenSnapshot, keys: &[TopicFilter]) -> bool {
+        let state = self.lock();
+        let Some((id, registration)) = state.find_feed(copy) else { return true };
+        let has_other_token = registration.accepted_token.as_ref().is_some_and(|accepted| accepted.hash != token.hash);
+        if has_other_token {
+            registration.signals.wake_task.notify_one();
             return false;
         }
         state.views.get(&id.tenant).is_some_and(|view| view.takes_watch(id.mirror, keys))
     }
 
-    /// Opens a reader at the feed of an audience. If there is none, the future that `run` returns fills a new one.
-    pub(super) fn open<F: Future<Output = ()> + Send + 'static>(
+    /// Opens a reader of `keys` at the feed with this spec. If there is no such feed, this adds one, and spawns the future
+    /// that `task` returns to fill it.
+    pub(super) fn open_reader<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
-        audience: Audience,
+        spec: &FeedSpec,
         keys: Vec<TopicFilter>,
-        run: impl FnOnce(Link) -> F,
-    ) -> Result<Opened, ValueError> {
-        // To drop a feed takes the lock, so this is declared before it.
+        task: impl FnOnce(FeedId, FeedSignals) -> F,
+    ) -> Result<OpenedReader, ValueError> {
+        // Dropping a feed takes the lock. So `feed` is declared before the guard, and is dropped after it.
         let feed;
-        let mut state = self.state();
-        let tenant = audience.tenant;
+        let mut state = self.lock();
         let now = state.clock.time().now;
-        let existing = state.feeds.values().filter(|feed| feed.serves(&audience)).find_map(|it| it.feed.upgrade());
+        let serving = state.feeds.values().filter(|registration| registration.serves(spec));
+        let existing = serving.map(|registration| &registration.feed).find_map(Weak::upgrade);
         feed = match existing {
             Some(feed) => feed,
-            None if state.feeds.len() < MAX_FEEDS => self.add_feed(&mut state, audience, now, run),
-            None => {
-                let reason = format!("{MAX_FEEDS} different watches or tokens are in use, and each needs a session");
-                return Err(ValueError::Unavailable(reason));
-            }
+            None => self.add_feed(&mut state, spec, now, task)?,
         };
-        let Some(reader) = state.view(tenant).open(feed.link.id.mirror, keys, now) else {
+
+        let Some(reader) = state.view(spec.tenant).open(feed.id.mirror, keys, now) else {
             let reason = format!("one token watches at most {MAX_WATCHED_KEYS} keys at a time: watch their prefix");
             return Err(ValueError::Unavailable(reason));
         };
-        let news = Arc::new(Notify::new());
-        state.readers.insert((tenant, reader.id()), Arc::clone(&news));
-        feed.link.nudge.notify_one();
-        Ok(Opened { feed: Arc::clone(&feed), reader, news })
+        let changed = Arc::new(Notify::new());
+        state.readers.insert((spec.tenant, reader.id()), Arc::clone(&changed));
+        feed.signals.wake_task.notify_one();
+        Ok(OpenedReader { feed: Arc::clone(&feed), reader, changed })
     }
 
     fn add_feed<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
         state: &mut State,
-        audience: Audience,
+        spec: &FeedSpec,
         now: Millis,
-        run: impl FnOnce(Link) -> F,
-    ) -> Arc<Feed> {
-        let id = FeedId { tenant: audience.tenant, mirror: state.view(audience.tenant).add_mirror(now) };
-        let link = Link { id, health: watch::Sender::new(Health::Connecting(None)), nudge: Arc::default() };
-        let mut task = JoinSet::new();
-        task.spawn(run(link.clone()));
-        let feed = Arc::new(Feed { cache: Arc::clone(self), link: link.clone(), _task: task });
-        state.feeds.insert(id, Registration { audience, accepted: None, feed: Arc::downgrade(&feed), link });
-        feed
+        task: impl FnOnce(FeedId, FeedSignals) -> F,
+    ) -> Result<Arc<Feed>, ValueError> {
+        if state.feeds.len() >= MAX_FEEDS {
+            let reason = format!("{MAX_FEEDS} different watches or tokens are in use, and each needs a session");
+            return Err(ValueError::Unavailable(reason));
+        }
+        let mirror = state.view(spec.tenant).add_mirror(now);
+        let id = FeedId { tenant: spec.tenant, mirror };
+        let signals = FeedSignals::new();
+        let mut tasks = JoinSet::new();
+        tasks.spawn(task(id, signals.clone()));
+        let feed = Arc::new(Feed { cache: Arc::clone(self), id, signals: signals.clone(), _task: tasks });
+        let registration =
+            Registration { spec: spec.clone(), accepted_token: None, feed: Arc::downgrade(&feed), signals };
+        state.feeds.insert(id, registration);
+        Ok(feed)
     }
 
-    pub(super) fn close(&self, id: FeedId, reader: &Reader) {
-        self.state().readers.remove(&(id.tenant, reader.id()));
+    pub(super) fn close_reader(&self, id: FeedId, reader: &Reader) {
+        self.lock().readers.remove(&(id.tenant, reader.id()));
         self.with_mirror(id, |mirror, time| mirror.close(reader, time.now));
     }
+}
 
-    /// A daemon has accepted the token of a copy. A new copy takes over from that of the token which its own has replaced.
-    pub(super) fn handle_accepted(&self, id: FeedId, accepted: Accepted) {
-        let mut state = self.state();
-        let mut earlier: Option<(u64, MirrorId)> = None;
-        for (other_id, other) in &state.feeds {
-            if let Some(Accepted { claims, .. }) = &other.accepted
-                && other_id.tenant == id.tenant
-                && claims.sub == accepted.claims.sub
-                && claims.exp <= accepted.claims.exp
-            {
-                earlier = earlier.max(Some((claims.exp, other_id.mirror)));
-            }
-        }
-        let Some(feed) = state.feeds.get_mut(&id) else { return };
-        let is_new = feed.accepted.replace(accepted).is_none();
-        if let Some((_, earlier)) = earlier.filter(|_| is_new) {
-            let time = state.clock.time();
-            state.with_view(id.tenant, time, |view, time| view.inherit(id.mirror, earlier, time.now));
+/// What the tasks of feeds call.
+impl Cache {
+    /// Lets `token` read the copy `id`, because a daemon has accepted it.
+    ///
+    /// A renewed fixed token gets a copy of its own. That inherits the values of the previous token's copy, so that they
+    /// needn't be downloaded again.
+    pub(super) fn handle_accepted_token(&self, id: FeedId, token: AcceptedToken) {
+        let mut state = self.lock();
+        let predecessor = state.predecessor(id.tenant, &token);
+        let Some(registration) = state.feeds.get_mut(&id) else { return };
+        let had_token = registration.accepted_token.is_some();
+        registration.accepted_token = Some(token);
+        if !had_token && let Some(predecessor) = predecessor {
+            let now = state.clock.time().now;
+            state.with_view(id.tenant, |view| view.inherit(id.mirror, predecessor, now));
         }
     }
 
-    /// A daemon has refused the token in a file. The copy can't be read until one has accepted the next.
+    /// Stops reads from a feed whose token a daemon has refused, until one accepts the next token.
     pub(super) fn handle_refused_token(&self, id: FeedId) {
-        if let Some(feed) = self.state().feeds.get_mut(&id) {
-            feed.accepted = None;
+        if let Some(registration) = self.lock().feeds.get_mut(&id) {
+            registration.accepted_token = None;
         }
         self.with_mirror(id, |mirror, _| mirror.handle_refusal());
     }
 
-    /// Drops what a feed no longer needs, and ends it if that is all. Returns whether it has ended.
+    /// Evicts the keys that a feed no longer needs, and ends the feed if none is left. Returns whether it has ended.
     pub(super) fn evict_idle(&self, id: FeedId) -> bool {
-        let mut state = self.state();
+        let mut state = self.lock();
         let time = state.clock.time();
-        let accepted = state.feeds.get(&id).and_then(|feed| feed.accepted.as_ref());
-        let is_expired = accepted.is_some_and(|accepted| has_expired(&accepted.claims, time.unix_ms));
+        let token = state.feeds.get(&id).and_then(|registration| registration.accepted_token.as_ref());
+        let has_expired = token.is_some_and(|token| token.has_expired(time.unix_ms));
         let Some(mirror) = state.view(id.tenant).mirror(id.mirror) else { return true };
-        if is_expired {
+        if has_expired {
             mirror.evict_all();
         }
         mirror.evict_idle(time.now);
-        let is_unused = mirror.is_unused();
-        if is_unused {
-            // Within the same lock, so that no reader opens in between.
-            Self::end_locked(&mut state, id, ended());
+        if !mirror.is_unused() {
+            return false;
         }
-        is_unused
+        // The lock is still held, so no reader can have opened since the check.
+        state.end_feed(id, ValueError::watch_ended());
+        true
     }
 
-    pub(super) fn end(&self, id: FeedId, error: ValueError) {
-        Self::end_locked(&mut self.state(), id, error);
+    /// Ends a feed for good. Its readers get `error`.
+    pub(super) fn end_feed(&self, id: FeedId, error: ValueError) {
+        self.lock().end_feed(id, error);
     }
-
-    fn end_locked(state: &mut State, id: FeedId, error: ValueError) {
-        if let Some(feed) = state.feeds.get_mut(&id) {
-            feed.accepted = None;
-            feed.link.health.send_replace(Health::Ended(error));
-        }
-        if let Some(mirror) = state.view(id.tenant).mirror(id.mirror) {
-            mirror.evict_all();
-        }
-    }
-}
-
-pub(super) fn ended() -> ValueError {
-    ValueError::Unavailable("the watch has ended".to_owned())
 }
 
 impl std::fmt::Debug for Cache {

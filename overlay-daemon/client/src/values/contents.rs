@@ -1,4 +1,7 @@
-//! Content above 64 KiB, which is an object that the value names.
+//! Stores and reads the content of large values.
+//!
+//! Every daemon has every value in memory, so a value holds at most 64 KiB. Larger content is stored as an object, and the
+//! value holds the object's name. A *lease* keeps the object from its upload until a value names it.
 
 use std::sync::Arc;
 
@@ -8,8 +11,9 @@ use futures::{StreamExt, TryStreamExt};
 use overlay_core::object::ObjectName;
 use tokio::io::AsyncRead;
 
-use super::Values;
-use super::types::{SetOptions, Value, ValueError};
+use super::error::ValueError;
+use super::handle::Values;
+use super::types::{SetOptions, Value};
 use crate::error::Rejection;
 use crate::objects::{ObjectError, ObjectInfo, Objects, PutOptions};
 
@@ -24,23 +28,28 @@ impl Values {
     /// [`ValueError::Unknown`] if the mesh has found that the object is lost, and [`ValueError::Unavailable`] if it is out of
     /// reach. If the value has been replaced meanwhile, a token without the right to get objects gets 403.
     pub async fn content(&self, value: &Value) -> Result<BoxStream<'static, Result<Bytes, ValueError>>, ValueError> {
-        let Some(name) = value.object() else { return Ok(stream::iter(value.bytes().map(Ok)).boxed()) };
+        let Some(name) = value.object() else {
+            let small_content = value.bytes().map(Ok);
+            return Ok(stream::iter(small_content).boxed());
+        };
         let error = match self.objects().get(name).await {
             Ok(reader) => return Ok(reader.into_stream().map_err(ValueError::from).boxed()),
             Err(error) => error,
         };
-        // Only the key says whether the object is lost.
-        if matches!(error, ObjectError::NotFound | ObjectError::Rejected(Rejection { code: 403, .. }))
-            && let Ok(key) = value.key().parse()
-            && let Err(unknown @ ValueError::Unknown(_)) = self.get(&key).await
-        {
-            return Err(unknown);
+        // The object may be lost, or only out of reach. A read of the key tells the two apart.
+        let may_be_lost = matches!(error, ObjectError::NotFound | ObjectError::Rejected(Rejection { code: 403, .. }));
+        if may_be_lost && let Ok(key) = value.key().parse() {
+            let read = self.get(&key).await;
+            if let Err(unknown @ ValueError::Unknown(_)) = read {
+                return Err(unknown);
+            }
         }
         Err(error.into())
     }
 
-    /// Stores content that a value is about to name. It awaits that value for 15 minutes. Of the options, only the content
-    /// type and the size count. See [`ValueSet::insert_object`](super::ValueSet::insert_object).
+    /// Stores content that a value is about to name. The mesh keeps it for 15 minutes without such a value. Of the
+    /// options, only the content type and the size count.
+    /// See [`ValueSet::insert_object`](super::ValueSet::insert_object).
     ///
     /// # Errors
     /// As [`Self::set_from`].
@@ -56,23 +65,13 @@ impl Values {
     pub async fn lease(&self, name: ObjectName) -> Result<Option<ObjectInfo>, ValueError> {
         Ok(self.objects().claim(name).await?)
     }
-}
 
-pub(super) fn no_such_object(name: ObjectName) -> ValueError {
-    let message = format!("no daemon within reach has the object {name}: set the value to its content");
-    ValueError::Rejected(Rejection { code: 404, name: "not_found".into(), message, retry_after: None })
-}
-
-impl From<ObjectError> for ValueError {
-    fn from(error: ObjectError) -> Self {
-        match error {
-            ObjectError::Rejected(rejection) => Self::Rejected(rejection),
-            ObjectError::Unavailable(reason) => Self::Unavailable(reason),
-            ObjectError::NotFound => Self::Unavailable(
-                "no daemon within reach has the value's content, or the value has just changed: repeat the request"
-                    .to_owned(),
-            ),
-            error => Self::Invalid(error.to_string()),
+    /// Like [`Self::lease`], but fails with 404 if the mesh does not have the object.
+    pub(super) async fn lease_existing(&self, name: ObjectName) -> Result<ObjectInfo, ValueError> {
+        if let Some(object) = self.lease(name).await? {
+            return Ok(object);
         }
+        let message = format!("no daemon within reach has the object {name}: set the value to its content");
+        Err(ValueError::Rejected(Rejection { code: 404, name: "not_found".into(), message, retry_after: None }))
     }
 }

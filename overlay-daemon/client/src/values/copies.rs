@@ -1,4 +1,7 @@
-//! Keeps the copies of a client's tokens while nobody watches them, and counts its reads.
+//! Keeps the copies of a client's tokens alive between reads, and counts the reads.
+//!
+//! A feed ends with its last owner, and a read owns it only for a moment. So the client owns each copy too, until the copy
+//! has evicted all its keys or its token is refused.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,36 +9,62 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::cache::{Audience, Feed, Health};
-use super::types::ValueError;
+use super::cache::Feed;
+use super::error::ValueError;
+use super::feed::{FeedSpec, FeedStatus};
 
-/// How many tokens have a copy for their reads. Those with further ones go to a daemon.
+/// How many tokens can have a copy. Reads with further tokens go to a daemon.
 const MAX_COPIES: usize = 32;
-/// For how long the reads with a refused token go to a daemon, so that they don't open a session each.
-const REFUSED: Duration = Duration::from_secs(10);
+/// How long a token gets no new copy after a daemon has refused it. Otherwise each of its reads would open a session.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
-/// What a client holds in memory, and how often that has answered. See [`Values::with_copy`](super::Values::with_copy).
+/// What a client holds in memory, and how many reads were answered from there. See
+/// [`Values::with_copy`](super::Values::with_copy).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CopyStats {
     /// Reads and lists that were answered from memory.
     pub reads_from_copy: u64,
-    /// Those that needed a daemon.
+    /// Reads and lists that needed a daemon.
     pub reads_from_daemons: u64,
     /// The values and recent deletions that all copies and watches hold.
     pub entries: u64,
-    /// The bytes that those take.
+    /// The bytes that those entries take.
     pub bytes: u64,
 }
 
+/// The copy of one token.
 struct Slot {
-    audience: Audience,
-    /// None once a daemon has refused the token.
-    feed: Option<Arc<Feed>>,
-    since: Instant,
+    spec: FeedSpec,
+    state: SlotState,
 }
 
-/// No feed's task owns this, so all of them end with the client.
+enum SlotState {
+    Running(Arc<Feed>),
+    /// A daemon has refused the token, which was noticed at this time.
+    Refused(Instant),
+    Free,
+}
+
+impl Slot {
+    /// Lets go of a feed that has ended, and of a refusal that is old enough.
+    fn refresh(&mut self) {
+        match &self.state {
+            SlotState::Running(feed) => {
+                let status = feed.signals.status.borrow().clone();
+                match status {
+                    FeedStatus::Ended(ValueError::Rejected(_)) => self.state = SlotState::Refused(Instant::now()),
+                    FeedStatus::Ended(_) => self.state = SlotState::Free,
+                    _ => {}
+                }
+            }
+            SlotState::Refused(since) if since.elapsed() >= REFUSAL_PAUSE => self.state = SlotState::Free,
+            SlotState::Refused(_) | SlotState::Free => {}
+        }
+    }
+}
+
+/// This is not part of the `Cache`, because each feed owns that: feeds and cache would keep each other alive for ever.
 #[derive(Default)]
 pub(crate) struct Copies {
     slots: Mutex<Vec<Slot>>,
@@ -44,41 +73,40 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// The slots, without the feeds that have ended.
-    fn slots(&self) -> MutexGuard<'_, Vec<Slot>> {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        slots.retain_mut(|slot| match slot.feed.as_ref().map(|feed| feed.link.health.borrow().clone()) {
-            None => slot.since.elapsed() < REFUSED,
-            Some(Health::Ended(ValueError::Rejected(_))) => {
-                slot.feed = None;
-                slot.since = Instant::now();
-                true
-            }
-            Some(health) => !matches!(health, Health::Ended(_)),
-        });
-        slots
+    /// Whether a read may start the copy with this spec.
+    pub(super) fn may_start(&self, spec: &FeedSpec) -> bool {
+        let slots = self.lock_and_prune();
+        slots.len() < MAX_COPIES && slots.iter().all(|slot| slot.spec != *spec)
     }
 
-    /// Whether a read may begin a copy.
-    pub(super) fn has_room_for(&self, audience: &Audience) -> bool {
-        let slots = self.slots();
-        slots.len() < MAX_COPIES && slots.iter().all(|slot| slot.audience != *audience)
-    }
-
-    pub(super) fn keep(&self, audience: Audience, feed: &Arc<Feed>) {
-        let mut slots = self.slots();
-        slots.retain(|slot| slot.audience != audience);
+    /// Keeps `feed` alive as the copy with this spec, unless there are too many.
+    pub(super) fn keep(&self, spec: FeedSpec, feed: &Arc<Feed>) {
+        let mut slots = self.lock_and_prune();
+        slots.retain(|slot| slot.spec != spec);
         if slots.len() < MAX_COPIES {
-            slots.push(Slot { audience, feed: Some(Arc::clone(feed)), since: Instant::now() });
+            slots.push(Slot { spec, state: SlotState::Running(Arc::clone(feed)) });
         }
     }
 
-    pub(super) fn count_read(&self, is_from_copy: bool) {
-        let counter = if is_from_copy { &self.reads_from_copy } else { &self.reads_from_daemons };
-        counter.fetch_add(1, Ordering::Relaxed);
+    fn lock_and_prune(&self) -> MutexGuard<'_, Vec<Slot>> {
+        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        for slot in slots.iter_mut() {
+            slot.refresh();
+        }
+        slots.retain(|slot| !matches!(slot.state, SlotState::Free));
+        slots
     }
 
-    pub(super) fn stats(&self) -> CopyStats {
+    pub(super) fn count_hit(&self) {
+        self.reads_from_copy.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn count_miss(&self) {
+        self.reads_from_daemons.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The counts of reads. The other fields are 0.
+    pub(super) fn read_counts(&self) -> CopyStats {
         CopyStats {
             reads_from_copy: self.reads_from_copy.load(Ordering::Relaxed),
             reads_from_daemons: self.reads_from_daemons.load(Ordering::Relaxed),

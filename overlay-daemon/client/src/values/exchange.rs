@@ -1,144 +1,175 @@
-//! What one attempt to read or write sends to its daemon, and makes of the answers.
+//! The frames of each kind of request: a read, the request for the version of a replace, and a write.
+//!
+//! An [`Exchange`] describes one attempt at one daemon, and `request` repeats it. The core encodes the frames and
+//! interprets the answers.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use overlay_core::control::json;
 use overlay_core::counts::Cause;
-use overlay_core::frame::Flags;
-use overlay_core::identity::{Topic, TopicFilter};
+use overlay_core::frame::{AppProto, Flags, Frame};
+use overlay_core::identity::{Incarnation, Topic, TopicFilter};
 use overlay_core::record::COMMITS_SINCE;
 use overlay_core::time::Time;
-use overlay_core::values::{self, Drafts, Entry, Request, UNCONFIRMED, Update, Version, View, Write, WriteError};
+use overlay_core::values::{self, Drafts, Entry, Request, Update, Version, View, Write, WriteError};
 use tokio::time::{Instant, timeout};
 
-use super::Values;
-use super::request::{Exchange, MALFORMED, check};
-use super::types::ValueError;
+use super::error::{MALFORMED, ValueError};
+use super::handle::Values;
+use super::request::{self, Exchange};
+use super::sessions::check_frame;
 use crate::endpoint::AnySession;
-use crate::error::SessionError;
+use crate::error::{SessionError, SpecialRejection};
 use crate::session::StreamId;
 use crate::timeouts;
 
-struct Read<'a> {
-    key: &'a Topic,
-    timeout: Duration,
-    /// It has asked a second daemon, because the first one was isolated.
-    has_moved: bool,
-}
+impl Values {
+    /// Reads a key at a daemon. The timeout counts from `began`.
+    pub(super) async fn request_read(&self, key: &Topic, began: Instant) -> Result<Update, ValueError> {
+        let exchange = ReadExchange { key, next_timeout: timeouts::FIRST_READ, has_tried_other_daemon: false };
+        request::send(self, exchange, began).await
+    }
 
-impl Exchange for Read<'_> {
-    type Answer = Update;
+    /// Asks a daemon for the version of a replace.
+    pub(super) async fn request_version(&self, prefix: &TopicFilter) -> Result<Version, ValueError> {
+        request::send(self, VersionExchange { prefix }, Instant::now()).await
+    }
 
-    async fn attempt(&mut self, values: &Values, session: &mut AnySession) -> Result<Update, ValueError> {
-        let limit = self.timeout;
-        self.timeout *= 2;
-        let request = Request::Read { key: self.key.clone() };
-        let update = Update::decode(&values.ask(session, &request, limit).await?).ok_or(MALFORMED)?;
-        let doubt = update.standing.as_ref().and_then(|standing| standing.doubt);
-        if self.has_moved || doubt.is_none_or(|doubt| doubt.cause != Cause::Isolated) {
-            return Ok(update);
-        }
-        self.has_moved = true;
-        values.cache.pool.clear();
-        if let Ok(Some(mut other)) = timeout(limit, values.connector.connect_to_another(session.daemon())).await
-            && let Ok(payload) = values.ask(&mut other, &request, limit).await
-        {
-            *session = other;
-            return Ok(Update::decode(&payload).ok_or(MALFORMED)?);
-        }
-        Ok(update)
+    /// Sends a write, and waits until two daemons have all of it. Returns its first entry as the mesh has stored it.
+    pub(super) async fn request_write(&self, write: Write<&Drafts>) -> Result<Option<Entry>, ValueError> {
+        request::send(self, WriteExchange { write, may_repeat: true }, Instant::now()).await
+    }
+
+    pub(super) fn with_view<T>(&self, work: impl FnOnce(&mut View, Time) -> T) -> T {
+        self.cache.with_view(self.tenant, work)
+    }
+
+    fn open_stream(&self, session: &mut AnySession, request: &Request) -> Result<StreamId, ValueError> {
+        let token = self.token.read().map_err(|error| ValueError::Invalid(error.to_string()))?;
+        Ok(session.start_encoded(AppProto::VALUES, self.tenant, &token, json(request))?)
+    }
+
+    /// Sends a request that has a single answer, and returns the payload of that answer.
+    async fn ask(&self, session: &mut AnySession, request: &Request, limit: Duration) -> Result<Bytes, ValueError> {
+        let stream = self.open_stream(session, request)?;
+        let answer = next_answer(session, stream, "a request", limit).await?;
+        Ok(answer.payload)
     }
 }
 
-/// Asks for the version of a replace.
-struct Begin<'a>(&'a TopicFilter);
+/// Waits up to `limit` for the next frame of `stream`. The error for a timeout says that `what` got no answer.
+async fn next_answer(
+    session: &mut AnySession,
+    stream: StreamId,
+    what: &'static str,
+    limit: Duration,
+) -> Result<Frame, SessionError> {
+    let received = timeout(limit, session.next()).await.map_err(|_| SessionError::Timeout(what, limit))?;
+    let frame = received?;
+    check_frame(stream, &frame)?;
+    Ok(frame)
+}
 
-impl Exchange for Begin<'_> {
+struct ReadExchange<'a> {
+    key: &'a Topic,
+    /// How long the next attempt waits for its answer. This doubles with each attempt.
+    next_timeout: Duration,
+    /// A read leaves an isolated daemon only once, since all daemons may be isolated.
+    has_tried_other_daemon: bool,
+}
+
+impl Exchange for ReadExchange<'_> {
+    type Answer = Update;
+
+    async fn run(&mut self, values: &Values, session: &mut AnySession) -> Result<Update, ValueError> {
+        let limit = self.next_timeout;
+        self.next_timeout *= 2;
+        let request = Request::Read { key: self.key.clone() };
+        let payload = values.ask(session, &request, limit).await?;
+        let update = Update::decode(&payload).ok_or(MALFORMED)?;
+        if self.has_tried_other_daemon || !is_from_isolated_daemon(&update) {
+            return Ok(update);
+        }
+
+        // Another daemon may be current. If none answers, the isolated daemon's answer is still better than an error.
+        self.has_tried_other_daemon = true;
+        values.cache.sessions.clear();
+        let Some(mut other) = connect_to_another(values, session.daemon(), limit).await else { return Ok(update) };
+        let Ok(payload) = values.ask(&mut other, &request, limit).await else { return Ok(update) };
+        *session = other;
+        Ok(Update::decode(&payload).ok_or(MALFORMED)?)
+    }
+}
+
+fn is_from_isolated_daemon(update: &Update) -> bool {
+    let doubt = update.standing.as_ref().and_then(|standing| standing.doubt);
+    doubt.is_some_and(|doubt| doubt.cause == Cause::Isolated)
+}
+
+async fn connect_to_another(values: &Values, daemon: Option<Incarnation>, limit: Duration) -> Option<AnySession> {
+    timeout(limit, values.connector.connect_to_another(daemon)).await.ok()?
+}
+
+struct VersionExchange<'a> {
+    prefix: &'a TopicFilter,
+}
+
+impl Exchange for VersionExchange<'_> {
     type Answer = Version;
 
-    async fn attempt(&mut self, values: &Values, session: &mut AnySession) -> Result<Version, ValueError> {
+    async fn run(&mut self, values: &Values, session: &mut AnySession) -> Result<Version, ValueError> {
         if session.records() < COMMITS_SINCE {
             return Err(WriteError::OlderDaemon.into());
         }
-        let request = values.with_view(|view, time| values::begin(self.0, view, time));
+        let request = values.with_view(|view, time| values::begin(self.prefix, view, time));
         let payload = values.ask(session, &request, timeouts::SILENCE).await?;
-        Ok(values.with_view(|view, time| values::handle_begun(self.0, &payload, view, time)).ok_or(MALFORMED)?)
+        let version = values.with_view(|view, time| values::handle_begun(self.prefix, &payload, view, time));
+        Ok(version.ok_or(MALFORMED)?)
     }
 }
 
-struct Writing<'a> {
+struct WriteExchange<'a> {
     write: Write<&'a Drafts>,
     may_repeat: bool,
 }
 
 /// Why an attempt to write has failed.
 enum WriteFailure {
-    Session(SessionError),
-    Write(WriteError),
+    /// The daemon has rejected the attempt, which has therefore had no effect.
+    Rejected(SessionError),
+    /// The session has failed, or no peer has confirmed the write. The daemon may have stored it.
+    Inconclusive(SessionError),
+    /// The core says that the write can't go on.
+    Final(WriteError),
 }
 
 impl From<SessionError> for WriteFailure {
     fn from(error: SessionError) -> Self {
-        Self::Session(error)
+        match &error {
+            SessionError::Rejected(rejection) if rejection.special() != Some(SpecialRejection::UnconfirmedWrite) => {
+                Self::Rejected(error)
+            }
+            _ => Self::Inconclusive(error),
+        }
     }
 }
 
 impl From<WriteError> for WriteFailure {
     fn from(error: WriteError) -> Self {
-        Self::Write(error)
+        Self::Final(error)
     }
 }
 
-impl Writing<'_> {
-    async fn converse(
-        &mut self,
-        values: &Values,
-        session: &mut AnySession,
-        stream: StreamId,
-    ) -> Result<Option<Entry>, WriteFailure> {
-        let silence = |_| SessionError::Timeout("a write", timeouts::SILENCE);
-        for batch in self.write.batches() {
-            timeout(timeouts::SILENCE, session.make_room()).await.map_err(silence)??;
-            session.send(stream, Flags::REQ, batch)?;
-        }
-        session.send(stream, Flags::REQ, values.with_view(|view, time| self.write.commit(view, time)))?;
-        loop {
-            let frame = check(stream, timeout(timeouts::SILENCE, session.next()).await.map_err(silence)??)?;
-            if frame.flags.has(Flags::END) {
-                return Ok(values.with_view(|view, time| self.write.handle_accepted(&frame.payload, view, time))?);
-            }
-            if let Some(commit) = values.with_view(|view, time| self.write.handle_answer(&frame.payload, view, time))? {
-                session.send(stream, Flags::REQ, commit)?;
-            }
-        }
-    }
-}
-
-impl Exchange for Writing<'_> {
+impl Exchange for WriteExchange<'_> {
     type Answer = Option<Entry>;
 
-    async fn attempt(&mut self, values: &Values, session: &mut AnySession) -> Result<Option<Entry>, ValueError> {
+    async fn run(&mut self, values: &Values, session: &mut AnySession) -> Result<Option<Entry>, ValueError> {
         let request = self.write.start(session.records())?;
-        let stream = values.start(session, &request)?;
-        match self.converse(values, session, stream).await {
-            Ok(first) => Ok(first),
-            Err(WriteFailure::Write(error)) => {
-                self.may_repeat = false;
-                Err(error.into())
-            }
-            Err(WriteFailure::Session(SessionError::Rejected(rejection)))
-                if rejection.message != UNCONFIRMED.message =>
-            {
-                Err(SessionError::Rejected(rejection).into())
-            }
-            Err(WriteFailure::Session(error)) => {
-                self.may_repeat = self.write.handle_no_answer();
-                if self.write.is_unconfirmed() {
-                    Err(ValueError::Unconfirmed(error.to_string()))
-                } else {
-                    Err(error.into())
-                }
-            }
+        let stream = values.open_stream(session, &request)?;
+        match self.send_and_commit(values, session, stream).await {
+            Ok(first_entry) => Ok(first_entry),
+            Err(failure) => Err(self.handle_failure(failure)),
         }
     }
 
@@ -147,28 +178,49 @@ impl Exchange for Writing<'_> {
     }
 }
 
-impl Values {
-    fn with_view<T>(&self, work: impl FnOnce(&mut View, Time) -> T) -> T {
-        self.cache.with_view(self.tenant, work)
+impl WriteExchange<'_> {
+    async fn send_and_commit(
+        &mut self,
+        values: &Values,
+        session: &mut AnySession,
+        stream: StreamId,
+    ) -> Result<Option<Entry>, WriteFailure> {
+        for batch in self.write.batches() {
+            let Ok(room) = timeout(timeouts::SILENCE, session.make_room()).await else {
+                return Err(SessionError::Timeout("a write", timeouts::SILENCE).into());
+            };
+            room?;
+            session.send(stream, Flags::REQ, batch)?;
+        }
+        let commit = values.with_view(|view, time| self.write.commit(view, time));
+        session.send(stream, Flags::REQ, commit)?;
+
+        loop {
+            let answer = next_answer(session, stream, "a write", timeouts::SILENCE).await?;
+            if answer.flags.has(Flags::END) {
+                let accepted = values.with_view(|view, time| self.write.handle_accepted(&answer.payload, view, time));
+                return Ok(accepted?);
+            }
+            // The daemon may offer another version, with which the write is then committed again.
+            let next_commit = values.with_view(|view, time| self.write.handle_answer(&answer.payload, view, time))?;
+            if let Some(commit) = next_commit {
+                session.send(stream, Flags::REQ, commit)?;
+            }
+        }
     }
 
-    /// Sends a request that has one answer, and returns its payload.
-    async fn ask(&self, session: &mut AnySession, request: &Request, limit: Duration) -> Result<Bytes, ValueError> {
-        let stream = self.start(session, request)?;
-        let frame = timeout(limit, session.next()).await.unwrap_or(Err(SessionError::Timeout("a request", limit)))?;
-        Ok(check(stream, frame)?.payload)
-    }
-
-    pub(super) async fn read(&self, key: &Topic, began: Instant) -> Result<Update, ValueError> {
-        self.request(Read { key, timeout: timeouts::FIRST_READ, has_moved: false }, began).await
-    }
-
-    pub(super) async fn begin(&self, prefix: &TopicFilter) -> Result<Version, ValueError> {
-        self.request(Begin(prefix), Instant::now()).await
-    }
-
-    /// Returns the first entry as the mesh has it, once two daemons have all.
-    pub(super) async fn write(&self, write: Write<&Drafts>) -> Result<Option<Entry>, ValueError> {
-        self.request(Writing { write, may_repeat: true }, Instant::now()).await
+    /// Notes whether the write may be repeated, and returns the error of this attempt.
+    fn handle_failure(&mut self, failure: WriteFailure) -> ValueError {
+        match failure {
+            WriteFailure::Rejected(error) => error.into(),
+            WriteFailure::Inconclusive(error) => {
+                self.may_repeat = self.write.handle_no_answer();
+                if self.write.is_unconfirmed() { ValueError::Unconfirmed(error.to_string()) } else { error.into() }
+            }
+            WriteFailure::Final(error) => {
+                self.may_repeat = false;
+                error.into()
+            }
+        }
     }
 }

@@ -1,128 +1,64 @@
-//! Reads and lists, which a daemon answers or the client's copy.
+//! Gets, lists and watches values.
+//!
+//! A handle that uses the copy answers from memory whenever it can. On a miss it adds the key to the copy and waits
+//! briefly for it, so that the next read is a hit. If that is not possible or takes too long, it asks a daemon, as a handle
+//! without the copy always does.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_core::control::MAX_TOPICS;
 use overlay_core::identity::{Topic, TopicFilter};
 use overlay_core::values::{Answer, Unknown};
 use tokio::time::{Instant, timeout};
 
-use super::Values;
-use super::cache::Health;
-use super::copies::CopyStats;
-use super::credential::Credential;
-use super::request::MALFORMED;
-use super::types::{Value, ValueError, ValueState};
-use super::watch::{Watch, checked_keys};
-use crate::token::Token;
+use super::cache::CopyRoom;
+use super::error::{MALFORMED, ValueError};
+use super::feed::{FeedKind, FeedSpec};
+use super::feed_task::FeedTask;
+use super::handle::Values;
+use super::token_snapshot::TokenSnapshot;
+use super::types::{Value, ValueState};
+use super::watch::Watch;
 
-/// How long the first read of a key waits for the copy to get it. Then it asks a daemon itself.
+/// How long the first read of a key waits for the copy to load it, before it asks a daemon itself.
 const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Values {
-    /// Answers [`Self::get`] and [`Self::list`] from a copy in memory, which a daemon keeps current, as the sidecar does.
-    ///
-    /// The copy has the keys and prefixes that were used in the last ten minutes. After reads of many different keys under
-    /// one prefix, it has that whole prefix, and so also knows which keys are absent. While the mesh is away it still
-    /// answers, and [`ValueState::doubt`] says so within 10 s. All clones of a [`Client`](crate::Client) share one copy and
-    /// one session for each token, which their watches use too.
-    ///
-    /// ```no_run
-    /// # async fn example(client: overlay_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// let values = client.values().with_copy();
-    /// let (flag, state) = values.get(&"flags/checkout".parse()?).await?;
-    /// println!("{flag:?} is current: {}", state.doubt().is_none());
-    /// # Ok(())
-    /// # }
-    /// ```
-    #[must_use]
-    pub fn with_copy(self) -> Self {
-        let is_fixed = matches!(self.token, Token::Fixed(_));
-        let fixed = is_fixed.then(|| Credential::read(&self.token).ok()).flatten();
-        Self { uses_copy: true, fixed_credential: fixed.map(Arc::new), ..self }
-    }
-
-    /// The token as it is now, if the copy is used.
-    pub(super) fn copy_credential(&self) -> Result<Option<Arc<Credential>>, ValueError> {
-        match &self.fixed_credential {
-            Some(fixed) => Ok(Some(Arc::clone(fixed))),
-            None if self.uses_copy => Ok(Some(Arc::new(Credential::read(&self.token)?))),
-            None => Ok(None),
-        }
-    }
-
-    /// What all clones of this client hold in memory, and how often that has answered.
-    #[must_use]
-    pub fn copy_stats(&self) -> CopyStats {
-        let (entries, bytes) = self.cache.size();
-        CopyStats { entries, bytes, ..self.copies.stats() }
-    }
-
     /// The value of a key, or None if it is absent.
     ///
     /// # Errors
     /// [`ValueError::Unknown`] if the key has a source and the mesh can't vouch for its absence. Otherwise the token doesn't
     /// allow to read it, or no daemon is available.
     pub async fn get(&self, key: &Topic) -> Result<(Option<Value>, ValueState), ValueError> {
-        let credential = self.copy_credential()?;
-        let copied = credential.as_ref().and_then(|credential| self.get_from_copy(key, credential));
-        self.copies.count_read(copied.is_some());
-        let answer = match (copied, credential) {
-            (Some(answer), _) => answer,
-            // These futures are large, and most reads need neither.
-            (None, Some(credential)) => Box::pin(self.get_into_copy(key, &credential)).await?,
-            (None, None) => Box::pin(self.get_from_daemon(key, Instant::now())).await?,
+        let token = self.token_for_copy()?;
+        if let Some(token) = &token
+            && let Some(answer) = self.get_from_copy(key, token)
+        {
+            self.copies.count_hit();
+            return single_value(answer);
+        }
+        self.copies.count_miss();
+        // These futures are boxed because they are large, and a hit needs neither.
+        let answer = match token {
+            Some(token) => Box::pin(self.get_after_miss(key, &token)).await?,
+            None => Box::pin(self.get_from_daemon(key, Instant::now())).await?,
         };
         single_value(answer)
     }
 
-    /// What [`Self::get`] returns, if the copy has that and it is no large value. This is for the sidecar, and any version
-    /// may change it.
+    /// Returns what [`Self::get`] would, without waiting. None unless the token is fixed, the copy has the answer, and the
+    /// value is not a large one. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
     pub fn get_small_at_once(&self, key: &Topic) -> Option<Result<(Option<Value>, ValueState), ValueError>> {
-        let answer = self.get_from_copy(key, self.fixed_credential.as_ref()?)?;
-        if answer.values.iter().any(|value| value.object().is_some()) {
+        let token = self.fixed_token.as_ref()?;
+        let answer = self.get_from_copy(key, token)?;
+        let is_large = answer.values.iter().any(|value| value.object().is_some());
+        if is_large {
             return None;
         }
-        self.copies.count_read(true);
+        self.copies.count_hit();
         Some(single_value(answer))
-    }
-
-    fn get_from_copy(&self, key: &Topic, credential: &Credential) -> Option<Answer> {
-        self.cache.read_copy(self.tenant, &credential.hash, |view, mirror, time| view.get(mirror, key, time))
-    }
-
-    async fn get_from_daemon(&self, key: &Topic, began: Instant) -> Result<Answer, ValueError> {
-        let update = self.read(key, began).await?;
-        Ok(self.cache.with_view(self.tenant, |view, time| view.handle_read(key, &update, time)).ok_or(MALFORMED)?)
-    }
-
-    /// Reads a key that the copy lacks, and adds it if there is room.
-    async fn get_into_copy(&self, key: &Topic, credential: &Credential) -> Result<Answer, ValueError> {
-        let began = Instant::now();
-        if let Some(mut watch) = self.add_to_copy(key.into(), credential) {
-            let _ = timeout(LOAD_TIMEOUT.min(self.timeout / 2), await_state(&mut watch)).await;
-            if let Some(answer) = self.get_from_copy(key, credential) {
-                return Ok(answer);
-            }
-        }
-        match self.get_from_daemon(key, began).await {
-            // The copy may have noticed meanwhile that the mesh is away.
-            Err(error @ ValueError::Unavailable(_)) => self.get_from_copy(key, credential).ok_or(error),
-            answer => answer,
-        }
-    }
-
-    fn add_to_copy(&self, key: TopicFilter, credential: &Credential) -> Option<Watch> {
-        let audience = self.copy_audience();
-        let takes_reads = self.cache.takes_reads(&audience, self.max_watched_bytes);
-        let has_room = takes_reads.unwrap_or_else(|| self.copies.has_room_for(&audience));
-        if !has_room || !credential.allows(std::slice::from_ref(&key), self.cache.time().unix_ms) {
-            return None;
-        }
-        let watch = self.open(audience, vec![key.clone()]).ok()?;
-        watch.with_mirror(|mirror, _, time| mirror.handle_miss(&key, time.now)).ok()?;
-        Some(watch)
     }
 
     /// All values of some keys or prefixes, in the order of their keys.
@@ -130,65 +66,161 @@ impl Values {
     /// # Errors
     /// As [`Self::get`].
     pub async fn list(&self, keys: Vec<TopicFilter>) -> Result<(Vec<Value>, ValueState), ValueError> {
-        let keys = checked_keys(keys)?;
-        let copied = self.copy_credential()?.and_then(|credential| {
-            self.cache.read_copy(self.tenant, &credential.hash, |view, id, time| view.mirror(id)?.list(&keys, time))
-        });
-        self.copies.count_read(copied.is_some());
-        let answer = match copied {
-            Some(answer) => answer,
-            None => await_list(self.watch(keys).await?).await?,
+        let keys = normalize_keys(keys)?;
+        let answer = match self.list_from_copy(&keys)? {
+            Some(answer) => {
+                self.copies.count_hit();
+                answer
+            }
+            None => {
+                self.copies.count_miss();
+                let watch = self.watch(keys).await?;
+                watch.into_list().await?
+            }
         };
-        require_all_keys(&answer)?;
-        Ok((answer.values.into_iter().map(Value).collect(), ValueState(answer.state)))
+        check_missing_keys_are_absent(&answer)?;
+        let values = answer.values.into_iter().map(Value).collect();
+        Ok((values, ValueState(answer.state)))
+    }
+
+    /// Watches from 1 to 64 keys, or prefixes such as `flags/*`. If no daemon answers in time, the watch begins anyway, and
+    /// soon says that it is not current.
+    ///
+    /// # Errors
+    /// The token doesn't allow to read these keys.
+    pub async fn watch(&self, keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
+        let keys = normalize_keys(keys)?;
+        let spec = self.choose_feed(&keys)?;
+        let mut watch = self.open_watch(spec, keys)?;
+        let begun = timeout(self.timeout, watch.wait_until_begun()).await;
+        match begun {
+            Ok(Err(error)) => Err(error),
+            Ok(Ok(())) | Err(_) => Ok(watch),
+        }
+    }
+
+    fn get_from_copy(&self, key: &Topic, token: &TokenSnapshot) -> Option<Answer> {
+        self.cache.read_copy(self.tenant, token, |view, mirror, time| view.get(mirror, key, time))
+    }
+
+    fn list_from_copy(&self, keys: &[TopicFilter]) -> Result<Option<Answer>, ValueError> {
+        let Some(token) = self.token_for_copy()? else { return Ok(None) };
+        Ok(self.cache.read_copy(self.tenant, &token, |view, mirror, time| view.mirror(mirror)?.list(keys, time)))
+    }
+
+    async fn get_from_daemon(&self, key: &Topic, began: Instant) -> Result<Answer, ValueError> {
+        let update = self.request_read(key, began).await?;
+        let answer = self.with_view(|view, time| view.handle_read(key, &update, time));
+        Ok(answer.ok_or(MALFORMED)?)
+    }
+
+    /// Reads a key that the copy lacks, and adds it to the copy if there is room.
+    async fn get_after_miss(&self, key: &Topic, token: &TokenSnapshot) -> Result<Answer, ValueError> {
+        let began = Instant::now();
+        if let Some(mut watch) = self.add_to_copy(key.into(), token) {
+            let limit = LOAD_TIMEOUT.min(self.timeout / 2);
+            // If the key is not loaded for whatever reason, the request to a daemon will report the error.
+            let _ = timeout(limit, watch.wait_until_loaded()).await;
+            if let Some(answer) = self.get_from_copy(key, token) {
+                return Ok(answer);
+            }
+        }
+        match self.get_from_daemon(key, began).await {
+            // The copy may have noticed meanwhile that the mesh is away, and then answers with what it has.
+            Err(error @ ValueError::Unavailable(_)) => self.get_from_copy(key, token).ok_or(error),
+            result => result,
+        }
+    }
+
+    /// Asks the copy to load `key`, and returns a watch that tells when it has. None if the copy can't take the key.
+    fn add_to_copy(&self, key: TopicFilter, token: &TokenSnapshot) -> Option<Watch> {
+        let copy = self.feed_spec(FeedKind::Copy);
+        let has_room = match self.cache.room_for_read(&copy, self.max_watched_bytes) {
+            CopyRoom::Available => true,
+            CopyRoom::Full => false,
+            CopyRoom::NoCopy => self.copies.may_start(&copy),
+        };
+        let keys = vec![key.clone()];
+        if !has_room || !token.may_read(&keys, self.cache.time().unix_ms) {
+            return None;
+        }
+        let watch = self.open_watch(copy, keys).ok()?;
+        watch.with_mirror(|mirror, _, time| mirror.handle_miss(&key, time.now)).ok()?;
+        Some(watch)
+    }
+
+    /// The feed for a watch of `keys`: the copy if that is possible, and otherwise a feed of exactly these keys.
+    fn choose_feed(&self, keys: &[TopicFilter]) -> Result<FeedSpec, ValueError> {
+        if let Some(token) = self.token_for_copy()?
+            && token.may_read(keys, self.cache.time().unix_ms)
+        {
+            let copy = self.feed_spec(FeedKind::Copy);
+            let is_admitted = self.cache.admit_watch(&copy, &token, keys);
+            if is_admitted {
+                return Ok(copy);
+            }
+        }
+        Ok(self.feed_spec(FeedKind::FixedKeys(keys.to_vec())))
+    }
+
+    fn feed_spec(&self, kind: FeedKind) -> FeedSpec {
+        FeedSpec::new(self.tenant, &self.token, kind)
+    }
+
+    /// Opens a watch at the feed with this spec, and starts that feed if it doesn't run yet.
+    fn open_watch(&self, spec: FeedSpec, keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
+        let opened = self.cache.open_reader(&spec, keys, |id, signals| {
+            let task = FeedTask {
+                id,
+                signals,
+                connector: Arc::clone(&self.connector),
+                cache: Arc::clone(&self.cache),
+                token: self.token.clone(),
+                is_copy: spec.is_copy(),
+                max_bytes: self.max_watched_bytes,
+            };
+            task.run()
+        })?;
+        if spec.is_copy() {
+            self.copies.keep(spec, &opened.feed);
+        }
+        Ok(Watch::new(opened, self.max_watched_bytes))
     }
 }
 
-/// Waits until a watch's keys are loaded, or it is known that they won't be soon.
-async fn await_state(watch: &mut Watch) -> Result<(), ValueError> {
-    while !matches!(watch.health(), Health::Connecting(Some(_)))
-        && watch.with_mirror(|mirror, reader, _| mirror.state(reader))?.is_none()
-    {
-        watch.changed().await?;
+/// Sorts the keys of a list or watch, removes duplicates, and checks their number.
+fn normalize_keys(mut keys: Vec<TopicFilter>) -> Result<Vec<TopicFilter>, ValueError> {
+    keys.sort();
+    keys.dedup();
+    if keys.is_empty() || keys.len() > MAX_TOPICS {
+        return Err(ValueError::Invalid(format!("name 1 to {MAX_TOPICS} keys or prefixes, not {}", keys.len())));
     }
-    Ok(())
+    Ok(keys)
 }
 
-/// The values of a watch, once its daemon has sent them all.
-async fn await_list(mut watch: Watch) -> Result<Answer, ValueError> {
-    let no_answer = || ValueError::Unavailable("no daemon has answered".to_owned());
-    loop {
-        if let Health::Connecting(error) = watch.health() {
-            return Err(error.unwrap_or_else(no_answer));
-        }
-        if !watch.with_mirror(|mirror, reader, _| mirror.has_begun(reader))? {
-            return Err(no_answer());
-        }
-        if let Some(answer) = watch.with_mirror(|mirror, reader, time| mirror.list(reader.keys(), time))? {
-            return Ok(answer);
-        }
-        watch.changed().await?;
-    }
-}
-
+/// Turns the answer for one key into the result of a read.
 fn single_value(mut answer: Answer) -> Result<(Option<Value>, ValueState), ValueError> {
     let value = answer.values.pop();
-    if value.is_none() || answer.state.unknown == Some(Unknown::Full) {
-        require_all_keys(&answer)?;
+    // A daemon that has dropped values for lack of room may have dropped a newer version of this one.
+    let daemon_is_full = answer.state.unknown == Some(Unknown::Full);
+    if value.is_none() || daemon_is_full {
+        check_missing_keys_are_absent(&answer)?;
     }
     Ok((value.map(Value), ValueState(answer.state)))
 }
 
-/// Fails unless a key that an answer lacks is absent.
-fn require_all_keys(answer: &Answer) -> Result<(), ValueError> {
-    if let Some(unknown) = answer.state.explain_unknown() {
-        return Err(ValueError::Unknown(unknown));
+/// Fails with [`ValueError::Unknown`] if a key that `answer` lacks may have a value nevertheless.
+fn check_missing_keys_are_absent(answer: &Answer) -> Result<(), ValueError> {
+    if let Some(reason) = answer.state.explain_unknown() {
+        return Err(ValueError::Unknown(reason));
     }
-    match answer.state.doubt.filter(|_| answer.has_source) {
-        Some(doubt) => Err(ValueError::Unknown(format!(
+    if answer.has_source
+        && let Some(doubt) = answer.state.doubt
+    {
+        return Err(ValueError::Unknown(format!(
             "these keys have a source, and one may have been set out of this daemon's sight: {}",
             doubt.cause.detail()
-        ))),
-        None => Ok(()),
+        )));
     }
+    Ok(())
 }

@@ -1,23 +1,22 @@
-//! Follows the values of some keys.
+//! Delivers the values of some keys, and then their changes.
+//!
+//! A watch has no queue that could overflow. It is a position in the mirror of a feed, and takes changes from there when
+//! the application asks for them. Lists, and reads that add a key to the copy, use a watch for a moment too.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use overlay_core::control::MAX_TOPICS;
-use overlay_core::identity::TopicFilter;
 use overlay_core::time::Time;
-use overlay_core::values::{self, Mirror, ReadError, Reader};
+use overlay_core::values::{self, Answer, Mirror, ReadError, Reader};
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
 
-use super::Values;
-use super::cache::{Audience, Feed, Health, Opened, Owner, ended};
-use super::credential::Credential;
-use super::receiver::Receiver;
-use super::types::{Change, Value, ValueError, ValueState};
+use super::cache::{Feed, OpenedReader};
+use super::error::ValueError;
+use super::feed::FeedStatus;
+use super::types::{Change, Value, ValueState};
 use crate::error::Rejection;
 
-/// How many changes a reader takes at a time.
+/// How many changes a watch takes from its mirror at a time.
 const MAX_BATCH: usize = 256;
 
 /// All values of some keys, and then their changes. It reconnects by itself, and then delivers what has changed meanwhile.
@@ -25,101 +24,55 @@ const MAX_BATCH: usize = 256;
 /// A watch that is read slowly skips versions. Nothing is queued for it.
 pub struct Watch {
     feed: Arc<Feed>,
-    health: watch::Receiver<Health>,
-    news: Arc<Notify>,
+    status: watch::Receiver<FeedStatus>,
+    mirror_changed: Arc<Notify>,
     reader: Reader,
-    taken: VecDeque<values::Change>,
+    /// The rest of the last batch, which [`Self::next`] has not returned yet.
+    batch: VecDeque<values::Change>,
+    /// The memory limit of all mirrors, for the error that names it.
     max_bytes: u64,
 }
 
-/// The keys of a list or watch, in their order.
-pub(super) fn checked_keys(mut keys: Vec<TopicFilter>) -> Result<Vec<TopicFilter>, ValueError> {
-    keys.sort();
-    keys.dedup();
-    if keys.is_empty() || keys.len() > MAX_TOPICS {
-        return Err(ValueError::Invalid(format!("name 1 to {MAX_TOPICS} keys or prefixes, not {}", keys.len())));
-    }
-    Ok(keys)
-}
-
-impl Values {
-    /// Watches from 1 to 64 keys, or prefixes such as `flags/*`. If no daemon answers in time, the watch begins anyway, and
-    /// soon says that it is not current.
-    ///
-    /// # Errors
-    /// The token doesn't allow to read these keys.
-    pub async fn watch(&self, keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
-        let keys = checked_keys(keys)?;
-        let mut audience = self.copy_audience();
-        let is_copied = |credential: Arc<Credential>| {
-            credential.allows(&keys, self.cache.time().unix_ms)
-                && self.cache.takes_watch(&audience, &credential.hash, &keys)
-        };
-        if !self.copy_credential()?.is_some_and(is_copied) {
-            audience.keys = Some(keys.clone());
-        }
-        let mut watch = self.open(audience, keys)?;
-        timeout(self.timeout, watch.begin()).await.unwrap_or(Ok(()))?;
-        Ok(watch)
-    }
-
-    /// Those who share the copy of this token.
-    pub(super) fn copy_audience(&self) -> Audience {
-        Audience { tenant: self.tenant, owner: Owner::of(&self.token), keys: None }
-    }
-
-    pub(super) fn open(&self, audience: Audience, keys: Vec<TopicFilter>) -> Result<Watch, ValueError> {
-        let is_copy = audience.keys.is_none();
-        let max_bytes = self.max_watched_bytes;
-        let run = |link| {
-            let connector = Arc::clone(&self.connector);
-            Receiver { connector, cache: Arc::clone(&self.cache), token: self.token.clone(), link, is_copy, max_bytes }
-                .run()
-        };
-        let Opened { feed, reader, news } = self.cache.open(audience.clone(), keys, run)?;
-        if is_copy {
-            self.copies.keep(audience, &feed);
-        }
-        Ok(Watch { health: feed.link.health.subscribe(), feed, news, reader, taken: VecDeque::new(), max_bytes })
-    }
-}
-
 impl Watch {
+    pub(super) fn new(opened: OpenedReader, max_bytes: u64) -> Self {
+        let OpenedReader { feed, reader, changed } = opened;
+        let status = feed.signals.status.subscribe();
+        Self { feed, status, mirror_changed: changed, reader, batch: VecDeque::new(), max_bytes }
+    }
+
     /// Waits for the next change. Cancel safe.
     ///
     /// # Errors
     /// The watch has ended for a reason that no other daemon can mend, such as an expired token.
     pub async fn next(&mut self) -> Result<Change, ValueError> {
         loop {
-            match self.taken.pop_front() {
-                Some(values::Change::State(state)) => return Ok(Change::State(ValueState(state))),
-                Some(values::Change::Entry(entry)) if entry.is_tombstone() => {
-                    return Ok(Change::Removed(entry.key().into()));
-                }
-                Some(values::Change::Entry(entry)) => return Ok(Change::Set(Value(entry))),
-                None => self.taken = self.next_batch().await?.into(),
+            if let Some(change) = self.batch.pop_front() {
+                return Ok(public_change(change));
             }
+            self.batch = self.next_batch().await?.into();
         }
     }
 
-    /// For a source that is about to wait until its keys are unknown. Any version may change this.
+    /// Checks that the watched keys have a source. A source calls this before it waits for its keys to become unknown.
+    /// Any version may change this.
     ///
     /// # Errors
-    /// That would never happen.
+    /// The keys have no source, so they will never become unknown.
     #[doc(hidden)]
     pub fn require_source(&self) -> Result<(), ValueError> {
-        if self.with_mirror(|mirror, reader, _| mirror.has_source(reader))? == Some(false) {
+        let has_source = self.with_mirror(|mirror, reader, _| mirror.has_source(reader))?;
+        if has_source == Some(false) {
             let why = "these keys have no source, so they never become unknown: add their prefix to values.sources";
             return Err(ValueError::Invalid(why.to_owned()));
         }
         Ok(())
     }
 
-    /// Waits for one or more changes, for the sidecar. Any version may change this.
+    /// Waits for one or more changes. This is for the sidecar, and any version may change it.
     #[doc(hidden)]
     pub async fn next_batch(&mut self) -> Result<Vec<values::Change>, ValueError> {
         loop {
-            let changes = self.read()?;
+            let changes = self.take_changes()?;
             if !changes.is_empty() {
                 return Ok(changes);
             }
@@ -127,56 +80,102 @@ impl Watch {
         }
     }
 
-    /// Waits until a read of its keys may have another answer, for the sidecar. Any version may change this.
+    /// Waits until a read of the watched keys may have another answer. This is for the sidecar, and any version may
+    /// change it.
     #[doc(hidden)]
     pub async fn skip_changes(&mut self) -> Result<(), ValueError> {
-        // Not every such change is one that a watch is told, such as that the mesh has forgotten a key.
-        if self.read()?.is_empty() {
+        let skipped = self.take_changes()?;
+        if skipped.is_empty() {
+            // Any wakeup counts. An answer can differ without a change for the watch, as when the mesh forgets a key.
             self.changed().await?;
-            self.read()?;
+            self.take_changes()?;
         }
         Ok(())
     }
 
-    fn read(&mut self) -> Result<Vec<values::Change>, ValueError> {
-        let read = self.feed.cache.with_mirror(self.feed.link.id, |mirror, _| mirror.read(&mut self.reader, MAX_BATCH));
-        read.ok_or_else(ended)?.map_err(|error| self.explain(error))
-    }
-
-    pub(super) fn with_mirror<T>(&self, work: impl FnOnce(&mut Mirror, &Reader, Time) -> T) -> Result<T, ValueError> {
-        let worked = self.feed.cache.with_mirror(self.feed.link.id, |mirror, time| match mirror.error(&self.reader) {
-            Some(error) => Err(error),
-            None => Ok(work(mirror, &self.reader, time)),
-        });
-        worked.ok_or_else(ended)?.map_err(|error| self.explain(error))
-    }
-
-    pub(super) fn health(&self) -> Health {
-        self.health.borrow().clone()
-    }
-
-    /// Waits until a daemon has begun to send its keys.
-    async fn begin(&mut self) -> Result<(), ValueError> {
+    /// Waits until a daemon has begun to send the watched keys.
+    pub(super) async fn wait_until_begun(&mut self) -> Result<(), ValueError> {
         loop {
-            if let Health::Ended(error) = self.health() {
-                return Err(error);
-            }
-            if self.with_mirror(|mirror, reader, _| mirror.has_begun(reader))? {
+            self.check_not_ended()?;
+            if self.has_begun()? {
                 return Ok(());
             }
             self.changed().await?;
         }
     }
 
-    /// Waits until the mirror or the feed may have news for it.
-    pub(super) async fn changed(&mut self) -> Result<(), ValueError> {
-        if let Health::Ended(error) = self.health() {
-            return Err(error);
+    /// Waits until the mirror can answer for the watched keys, or until the feed has failed to reach a daemon.
+    pub(super) async fn wait_until_loaded(&mut self) -> Result<(), ValueError> {
+        loop {
+            if matches!(self.status(), FeedStatus::Retrying(_)) {
+                return Ok(());
+            }
+            let state = self.with_mirror(|mirror, reader, _| mirror.state(reader))?;
+            if state.is_some() {
+                return Ok(());
+            }
+            self.changed().await?;
         }
+    }
+
+    /// Returns all values of the watched keys, once the daemon has sent them. Fails at once if no daemon is sending them.
+    pub(super) async fn into_list(mut self) -> Result<Answer, ValueError> {
+        let no_answer = || ValueError::Unavailable("no daemon has answered".to_owned());
+        loop {
+            match self.status() {
+                FeedStatus::Connecting => return Err(no_answer()),
+                FeedStatus::Retrying(error) => return Err(error),
+                FeedStatus::Streaming | FeedStatus::Ended(_) => {}
+            }
+            if !self.has_begun()? {
+                return Err(no_answer());
+            }
+            let list = self.with_mirror(|mirror, reader, time| mirror.list(reader.keys(), time))?;
+            if let Some(list) = list {
+                return Ok(list);
+            }
+            self.changed().await?;
+        }
+    }
+
+    /// Runs `work` on the mirror. Fails if the mirror has ended this watch.
+    pub(super) fn with_mirror<T>(&self, work: impl FnOnce(&mut Mirror, &Reader, Time) -> T) -> Result<T, ValueError> {
+        let result = self.feed.cache.with_mirror(self.feed.id, |mirror, time| match mirror.error(&self.reader) {
+            Some(error) => Err(error),
+            None => Ok(work(mirror, &self.reader, time)),
+        });
+        let result = result.ok_or_else(ValueError::watch_ended)?;
+        result.map_err(|error| self.explain(error))
+    }
+
+    fn take_changes(&mut self) -> Result<Vec<values::Change>, ValueError> {
+        let result = self.feed.cache.with_mirror(self.feed.id, |mirror, _| mirror.read(&mut self.reader, MAX_BATCH));
+        let result = result.ok_or_else(ValueError::watch_ended)?;
+        result.map_err(|error| self.explain(error))
+    }
+
+    fn has_begun(&self) -> Result<bool, ValueError> {
+        self.with_mirror(|mirror, reader, _| mirror.has_begun(reader))
+    }
+
+    /// Waits until the mirror or the feed's status may have changed.
+    async fn changed(&mut self) -> Result<(), ValueError> {
+        self.check_not_ended()?;
         tokio::select! {
             biased;
-            () = self.news.notified() => Ok(()),
-            changed = self.health.changed() => changed.map_err(|_| ended()),
+            () = self.mirror_changed.notified() => Ok(()),
+            changed = self.status.changed() => changed.map_err(|_| ValueError::watch_ended()),
+        }
+    }
+
+    fn status(&self) -> FeedStatus {
+        self.status.borrow().clone()
+    }
+
+    fn check_not_ended(&self) -> Result<(), ValueError> {
+        match self.status() {
+            FeedStatus::Ended(error) => Err(error),
+            _ => Ok(()),
         }
     }
 
@@ -200,9 +199,17 @@ impl Watch {
     }
 }
 
+fn public_change(change: values::Change) -> Change {
+    match change {
+        values::Change::State(state) => Change::State(ValueState(state)),
+        values::Change::Entry(entry) if entry.is_tombstone() => Change::Removed(entry.key().into()),
+        values::Change::Entry(entry) => Change::Set(Value(entry)),
+    }
+}
+
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.feed.cache.close(self.feed.link.id, &self.reader);
+        self.feed.cache.close_reader(self.feed.id, &self.reader);
     }
 }
 

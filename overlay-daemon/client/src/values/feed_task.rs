@@ -1,0 +1,319 @@
+//! The task that keeps the mirror of a feed current.
+//!
+//! A mirror outlasts sessions and daemons. This task opens a session, passes its updates to the mirror, and tells the
+//! daemon when the mirror's keys change. If the session fails, the task reconnects after a backoff. If the session works
+//! but the daemon is cut off or doesn't answer, the task looks for another daemon, and moves once it has found one.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{Fuse, pending};
+use overlay_core::admission::TokenBucket;
+use overlay_core::control::json;
+use overlay_core::flood::FRAMES_PER_SECOND;
+use overlay_core::frame::{AppProto, Flags, Frame};
+use overlay_core::identity::Incarnation;
+use overlay_core::record::COMMITS_SINCE;
+use overlay_core::subscriber::SILENCE_MS;
+use overlay_core::time::Time;
+use overlay_core::values::{KeyChange, MOVE_MS, Mirror, Mode, Step, Update};
+use tokio::sync::Notify;
+use tokio::task::yield_now;
+use tokio::time::{sleep, timeout_at};
+
+use super::cache::Cache;
+use super::error::{MALFORMED, ValueError};
+use super::feed::{FeedId, FeedSignals, FeedStatus};
+use super::sessions::check_frame;
+use super::token_snapshot::{AcceptedToken, TokenSnapshot};
+use crate::endpoint::{AnySession, Connector};
+use crate::error::SessionError;
+use crate::retry::{Backoff, Retryable, retry};
+use crate::session::StreamId;
+use crate::timeouts;
+use crate::token::Token;
+
+/// After an update of at least this size, the task yields, so that a long download doesn't starve the readers.
+const YIELD_AFTER_BYTES: usize = 16 << 10;
+/// How many changes of its keys a copy may send in a second. A daemon allows twice as many.
+const KEY_CHANGES_PER_SECOND: u32 = FRAMES_PER_SECOND / 2;
+
+pub(super) struct FeedTask {
+    pub(super) id: FeedId,
+    pub(super) signals: FeedSignals,
+    pub(super) connector: Arc<Connector>,
+    pub(super) cache: Arc<Cache>,
+    pub(super) token: Token,
+    /// Whether the feed is the copy of its token. The keys of any other feed never change.
+    pub(super) is_copy: bool,
+    /// How much memory all mirrors may take together.
+    pub(super) max_bytes: u64,
+}
+
+/// Why the task leaves a session that has not failed.
+enum Leave {
+    /// This session is with a daemon that may do better.
+    MoveTo(Box<AnySession>),
+    /// The token or the keys have changed in a way that only a new stream can tell the daemon.
+    Restart,
+}
+
+/// A session, and the stream in it on which the daemon sends updates.
+struct Stream {
+    session: AnySession,
+    id: StreamId,
+    /// The token with which the stream was opened.
+    token: TokenSnapshot,
+    /// The daemon has sent an update, and so has accepted the token.
+    is_accepted: bool,
+    key_change_limit: TokenBucket,
+}
+
+/// The attempts of a feed to stay connected. They never succeed: each lasts until a session fails.
+struct StayConnected<'a> {
+    task: &'a FeedTask,
+    /// Is notified whenever the feed loses its daemon.
+    disconnected: &'a Notify,
+    backoff: Backoff,
+}
+
+impl Retryable for StayConnected<'_> {
+    type Output = Infallible;
+    type Error = ValueError;
+
+    async fn attempt(&mut self) -> Result<Infallible, ValueError> {
+        let mut mode = if self.task.is_copy { Mode::Changing } else { Mode::Fixed };
+        let mut next_session = None;
+        loop {
+            let outcome = self.task.run_session(next_session.take(), mode).await;
+            let is_restart = matches!(outcome, Ok(Leave::Restart));
+            if !is_restart {
+                self.task.with_mirror(Mirror::handle_disconnected);
+                self.disconnected.notify_one();
+            }
+            match outcome {
+                Ok(Leave::Restart) => {}
+                Ok(Leave::MoveTo(session)) => next_session = Some(*session),
+                // The daemon has no room for the names of so many keys. A fixed stream asks for prefixes instead.
+                Err(error) if error.has_code(413) && mode == Mode::Changing => mode = Mode::Fixed,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn handle_failure(&mut self, error: ValueError) -> Result<Duration, ValueError> {
+        let task = self.task;
+        let was_streaming = *task.signals.status.borrow() == FeedStatus::Streaming;
+        let is_token_refused = error.has_code(401);
+        // A token that worked until now has expired, and its file should have the next one.
+        let expects_new_token = is_token_refused && was_streaming && matches!(task.token, Token::File(_));
+        let retry_after = if expects_new_token { Some(Duration::ZERO) } else { error.retry_after() };
+        let Some(retry_after) = retry_after else { return Err(error) };
+
+        if is_token_refused {
+            task.cache.handle_refused_token(task.id);
+        }
+        if was_streaming {
+            self.backoff.reset();
+        }
+        task.signals.status.send_replace(FeedStatus::Retrying(error));
+        Ok(retry_after + self.backoff.next_delay())
+    }
+}
+
+impl FeedTask {
+    /// Runs until a daemon refuses the feed for good, or the feed has no keys left.
+    pub(super) async fn run(self) {
+        let disconnected = Notify::new();
+        let stay_connected = StayConnected { task: &self, disconnected: &disconnected, backoff: Backoff::new() };
+        tokio::select! {
+            // Frames go before timers, so that a busy process doesn't take its own delay for the daemon's silence.
+            biased;
+            result = retry(stay_connected) => {
+                let Err(error) = result;
+                self.cache.end_feed(self.id, error);
+            }
+            () = self.run_timers(&disconnected) => {}
+        }
+    }
+
+    /// Lets the mirror notice a silent daemon, and evicts unused keys. Returns when the feed has no keys left.
+    async fn run_timers(&self, disconnected: &Notify) {
+        loop {
+            let deadline = self.with_mirror(|mirror, time| {
+                mirror.handle_timeout(time);
+                mirror.poll_timeout().unwrap_or(time.now.after(SILENCE_MS))
+            });
+            let Some(deadline) = deadline else { return };
+            // The end of a session can move the mirror's deadline forward, so it ends the wait too.
+            let _ = timeout_at(self.cache.instant_at(deadline), disconnected.notified()).await;
+            let has_ended = self.cache.evict_idle(self.id);
+            if has_ended {
+                return;
+            }
+        }
+    }
+
+    /// Fills the mirror from one session, until that fails or has to be left. Without a `session`, this connects first.
+    async fn run_session(&self, session: Option<AnySession>, mode: Mode) -> Result<Leave, ValueError> {
+        let session = match session {
+            Some(session) => session,
+            None => self.connect().await?,
+        };
+        let daemon = session.daemon();
+        let mut stream = self.open_stream(session, mode)?;
+        let mut move_if_not_current = pin!(self.find_daemon_while_not_current(daemon));
+        // This is armed while a change of the keys awaits its answer, because a reader waits for that too.
+        let mut move_if_unanswered = pin!(Fuse::terminated());
+        loop {
+            tokio::select! {
+                biased;
+                () = self.signals.wake_task.notified() => {
+                    if self.is_copy && self.has_token_changed(&stream)? {
+                        return Ok(Leave::Restart);
+                    }
+                }
+                frame = next_frame(&mut stream) => match frame {
+                    Ok(Some(frame)) => {
+                        move_if_unanswered.set(Fuse::terminated());
+                        self.handle_update(&mut stream, &frame.payload).await?;
+                    }
+                    Ok(None) => self.handle_keepalive(&mut stream)?,
+                    Err(error) => {
+                        self.connector.handle_unavailable(daemon);
+                        return Err(error.into());
+                    }
+                },
+                other = &mut move_if_not_current => return Ok(Leave::MoveTo(Box::new(other))),
+                other = &mut move_if_unanswered => return Ok(Leave::MoveTo(Box::new(other))),
+            }
+
+            let step = self.with_mirror(|mirror, _| mirror.poll_step());
+            match step.flatten() {
+                Some(Step::Restart) => return Ok(Leave::Restart),
+                Some(Step::Send(change)) => {
+                    self.send_key_change(&mut stream, change).await?;
+                    move_if_unanswered.set(self.find_daemon_after_timeout(daemon).fuse());
+                }
+                None => {}
+            }
+        }
+    }
+
+    async fn connect(&self) -> Result<AnySession, ValueError> {
+        let error = match self.connector.connect().await {
+            Ok(session) => return Ok(session),
+            Err(error) => error,
+        };
+        if error.is_refusal() {
+            self.with_mirror(|mirror, _| mirror.handle_refusal());
+        }
+        Err(ValueError::Unavailable(error.to_string()))
+    }
+
+    fn open_stream(&self, mut session: AnySession, mode: Mode) -> Result<Stream, ValueError> {
+        let token = TokenSnapshot::take(&self.token)?;
+        let claims = if self.is_copy { token.claims() } else { None };
+        // A daemon before version 0.4 can't change the keys of a stream.
+        let mode = if session.records() < COMMITS_SINCE { Mode::Fixed } else { mode };
+        let request = self.with_mirror(|mirror, time| {
+            if let Some(claims) = &claims {
+                mirror.handle_rights(&claims.values.read);
+            }
+            mirror.handle_start(session.daemon(), mode, time.now)
+        });
+        let request = request.ok_or_else(ValueError::watch_ended)?;
+        let id = session.start_encoded(AppProto::VALUES, self.id.tenant, &token.bytes, json(&request))?;
+        let key_change_limit = TokenBucket::new(KEY_CHANGES_PER_SECOND, KEY_CHANGES_PER_SECOND, self.cache.time().now);
+        Ok(Stream { session, id, token, is_accepted: false, key_change_limit })
+    }
+
+    fn has_token_changed(&self, stream: &Stream) -> Result<bool, ValueError> {
+        let current = TokenSnapshot::take(&self.token)?;
+        Ok(current.hash != stream.token.hash)
+    }
+
+    async fn handle_update(&self, stream: &mut Stream, payload: &[u8]) -> Result<(), ValueError> {
+        let update = Update::decode(payload).ok_or(MALFORMED)?;
+        let handled = self.cache.with_view(self.id.tenant, |view, time| {
+            let handled = view.handle_update(self.id.mirror, update, time);
+            view.make_room(self.id.mirror, self.max_bytes, time.now);
+            handled
+        });
+        handled.map_err(ValueError::stale_session)?;
+        if !stream.is_accepted {
+            stream.is_accepted = true;
+            self.handle_accepted(&stream.token);
+        }
+        if payload.len() >= YIELD_AFTER_BYTES {
+            yield_now().await;
+        }
+        Ok(())
+    }
+
+    fn handle_accepted(&self, token: &TokenSnapshot) {
+        if self.is_copy
+            && let Some(claims) = token.claims()
+        {
+            self.cache.handle_accepted_token(self.id, AcceptedToken { hash: token.hash, claims });
+        }
+        self.signals.status.send_replace(FeedStatus::Streaming);
+    }
+
+    /// Tells the mirror if the daemon has answered a ping, which shows that the mirror has missed no update.
+    fn handle_keepalive(&self, stream: &mut Stream) -> Result<(), ValueError> {
+        let answered_ping = stream.session.take_answered_ping();
+        if answered_ping.is_none() {
+            return Ok(());
+        }
+        let handled = self.with_mirror(Mirror::handle_pong).ok_or_else(ValueError::watch_ended)?;
+        handled.map_err(ValueError::stale_session)
+    }
+
+    async fn send_key_change(&self, stream: &mut Stream, change: KeyChange) -> Result<(), ValueError> {
+        while !stream.key_change_limit.take(self.cache.time().now) {
+            sleep(Duration::from_millis(1)).await;
+        }
+        Ok(stream.session.send(stream.id, Flags::REQ, change.encode())?)
+    }
+
+    /// Tries to connect to another daemon whenever the mirror finds that `daemon` doesn't keep it current.
+    async fn find_daemon_while_not_current(&self, daemon: Option<Incarnation>) -> AnySession {
+        loop {
+            sleep(Duration::from_millis(MOVE_MS)).await;
+            let wants_to_move = self.with_mirror(|mirror, _| mirror.review_daemon()).unwrap_or(false);
+            if !wants_to_move {
+                continue;
+            }
+            let other = self.connector.connect_to_another(daemon).await;
+            if let Some(other) = other {
+                return other;
+            }
+        }
+    }
+
+    /// Gives `daemon` time to answer, and then tries once to connect to another. If that fails, this never returns.
+    async fn find_daemon_after_timeout(&self, daemon: Option<Incarnation>) -> AnySession {
+        sleep(timeouts::FIRST_READ).await;
+        match self.connector.connect_to_another(daemon).await {
+            Some(other) => other,
+            None => pending().await,
+        }
+    }
+
+    fn with_mirror<T>(&self, work: impl FnOnce(&mut Mirror, Time) -> T) -> Option<T> {
+        self.cache.with_mirror(self.id, work)
+    }
+}
+
+/// Waits for the next frame of the stream. Returns None for a ping or its answer. Cancel safe.
+async fn next_frame(stream: &mut Stream) -> Result<Option<Frame>, SessionError> {
+    let frame = stream.session.next_or_ping().await?;
+    if let Some(frame) = &frame {
+        check_frame(stream.id, frame)?;
+    }
+    Ok(frame)
+}

@@ -1,0 +1,131 @@
+//! The handle through which an application uses values, and its settings. `read`, `write` and `contents` add its requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_core::identity::TenantId;
+
+use super::cache::Cache;
+use super::copies::{Copies, CopyStats};
+use super::error::ValueError;
+use super::token_snapshot::TokenSnapshot;
+use crate::endpoint::Connector;
+use crate::timeouts;
+use crate::token::Token;
+
+const DEFAULT_MAX_WATCHED_BYTES: u64 = 4 << 30;
+
+/// The values of a mesh, in a client's tenant. A key has the same form as a topic.
+///
+/// Through one [`Client`](crate::Client) and its clones, a program sees its own writes, and never an older version after a
+/// newer one. A program that reads a key often should do so [from a copy](Self::with_copy).
+///
+/// ```no_run
+/// use overlay_client::{Change, Client, SetOptions};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let values = Client::local("/run/overlay/overlay.sock").values();
+/// values.set(&"flags/checkout".parse()?, b"on", SetOptions::default()).await?;
+///
+/// let mut flags = values.watch(vec!["flags/*".parse()?]).await?;
+/// loop {
+///     match flags.next().await? {
+///         Change::Set(value) => println!("{} is {:?}", value.key(), value.bytes()),
+///         Change::Removed(key) => println!("{key} is gone"),
+///         Change::State(state) => println!("these are all current flags: {}", state.is_synced()),
+///         _ => {}
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Values {
+    pub(super) connector: Arc<Connector>,
+    pub(super) cache: Arc<Cache>,
+    pub(super) copies: Arc<Copies>,
+    uses_copy: bool,
+    /// The snapshot of a fixed token, if the copy is used. It saves each read from hashing the token.
+    pub(super) fixed_token: Option<Arc<TokenSnapshot>>,
+    pub(super) token: Token,
+    pub(super) tenant: TenantId,
+    pub(super) timeout: Duration,
+    pub(super) max_watched_bytes: u64,
+}
+
+impl Values {
+    pub(crate) fn new(
+        connector: Arc<Connector>,
+        cache: Arc<Cache>,
+        copies: Arc<Copies>,
+        token: Token,
+        tenant: TenantId,
+    ) -> Self {
+        Self {
+            connector,
+            cache,
+            copies,
+            uses_copy: false,
+            fixed_token: None,
+            token,
+            tenant,
+            timeout: timeouts::PUBLISH,
+            max_watched_bytes: DEFAULT_MAX_WATCHED_BYTES,
+        }
+    }
+
+    /// Sets for how long a request is repeated while no daemon is available, at most a day. The default is 10 s.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout: timeout.min(timeouts::MAX_PUBLISH), ..self }
+    }
+
+    /// Sets how much memory the values of all watches and [copies](Self::with_copy) may take together. Above half of it, reads
+    /// add nothing to a copy. A watch that exceeds it ends. The default is 4 GiB.
+    #[must_use]
+    pub fn with_max_watched_bytes(self, max_watched_bytes: u64) -> Self {
+        Self { max_watched_bytes, ..self }
+    }
+
+    /// Answers [`Self::get`] and [`Self::list`] from a copy in memory, which a daemon keeps current, as the sidecar does.
+    ///
+    /// The copy has the keys and prefixes that were used in the last ten minutes. After reads of many different keys under
+    /// one prefix, it has that whole prefix, and so also knows which keys are absent. While the mesh is away it still
+    /// answers, and [`ValueState::doubt`] says so within 10 s. All clones of a [`Client`](crate::Client) share one copy and
+    /// one session for each token, which their watches use too.
+    ///
+    /// ```no_run
+    /// # async fn example(client: overlay_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let values = client.values().with_copy();
+    /// let (flag, state) = values.get(&"flags/checkout".parse()?).await?;
+    /// println!("{flag:?} is current: {}", state.doubt().is_none());
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_copy(self) -> Self {
+        let fixed_token = match self.token {
+            Token::Fixed(_) => TokenSnapshot::take(&self.token).ok().map(Arc::new),
+            Token::File(_) => None,
+        };
+        Self { uses_copy: true, fixed_token, ..self }
+    }
+
+    /// What all clones of this client hold in memory, and how many reads were answered from there.
+    #[must_use]
+    pub fn copy_stats(&self) -> CopyStats {
+        let size = self.cache.size();
+        CopyStats { entries: size.entries, bytes: size.bytes, ..self.copies.read_counts() }
+    }
+
+    /// The token with which to read the copy. None if this handle doesn't use the copy.
+    pub(super) fn token_for_copy(&self) -> Result<Option<Arc<TokenSnapshot>>, ValueError> {
+        if !self.uses_copy {
+            return Ok(None);
+        }
+        let snapshot = match &self.fixed_token {
+            Some(fixed) => Arc::clone(fixed),
+            None => Arc::new(TokenSnapshot::take(&self.token)?),
+        };
+        Ok(Some(snapshot))
+    }
+}

@@ -1,0 +1,75 @@
+//! The sessions in which requests for values are sent.
+//!
+//! A TLS handshake costs far more than a read, so a session goes back to a pool after its request. Each session carries one
+//! request at a time.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::FutureExt;
+use overlay_core::frame::Frame;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::endpoint::AnySession;
+use crate::error::{Rejection, SessionError};
+use crate::session::StreamId;
+
+/// How many requests run at a time. Further ones wait for a permit.
+const MAX_SESSIONS: usize = 16;
+/// A session that has been idle for this long is not used again, since its daemon is about to close it.
+const MAX_IDLE: Duration = Duration::from_secs(10);
+
+struct IdleSession {
+    session: AnySession,
+    since: Instant,
+}
+
+pub(super) struct SessionPool {
+    idle: Mutex<Vec<IdleSession>>,
+    /// A request holds one permit through all its attempts. That also bounds the number of idle sessions.
+    pub(super) permits: Semaphore,
+}
+
+impl SessionPool {
+    pub(super) fn new() -> Self {
+        Self { idle: Mutex::default(), permits: Semaphore::new(MAX_SESSIONS) }
+    }
+
+    /// Takes the most recently used session that is still open.
+    pub(super) fn take(&self) -> Option<AnySession> {
+        let mut idle = self.lock();
+        idle.retain(|idle| idle.since.elapsed() < MAX_IDLE);
+        while let Some(IdleSession { mut session, .. }) = idle.pop() {
+            // An idle session has something to read only if its daemon has ended it. A write in such a session would
+            // count as unconfirmed, although it has reached nobody.
+            let has_ended = session.next().now_or_never().is_some();
+            if !has_ended {
+                return Some(session);
+            }
+        }
+        None
+    }
+
+    pub(super) fn put_back(&self, session: AnySession) {
+        self.lock().push(IdleSession { session, since: Instant::now() });
+    }
+
+    /// Closes all idle sessions. Call it when a daemon has failed, since they are probably with the same one.
+    pub(super) fn clear(&self) {
+        self.lock().clear();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<IdleSession>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Fails if `frame` is a rejection, or doesn't belong to `stream`.
+pub(super) fn check_frame(stream: StreamId, frame: &Frame) -> Result<(), SessionError> {
+    stream.check(frame)?;
+    if frame.code >= 400 {
+        return Err(SessionError::Rejected(Rejection::from_frame(frame)));
+    }
+    Ok(())
+}

@@ -4,9 +4,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use overlay_client::{ObjectName, REPORT_PREFIX, Topic, TopicFilter};
+use overlay_client::{ObjectName, REPORT_PREFIX, Topic, TopicFilter, decode_claims};
 use serde::{Deserialize, Serialize};
 
 use crate::content::short_name;
@@ -123,8 +121,7 @@ pub(crate) fn application_of(token: &[u8]) -> String {
         #[serde(default)]
         write: Vec<TopicFilter>,
     }
-    let payload = token.split(|byte| *byte == b'.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-    let claims: Claims = payload.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+    let claims: Claims = decode_claims(token).unwrap_or_default();
     let named = claims.write.iter().find_map(|keys| keys.as_str().strip_prefix(REPORT_PREFIX)?.strip_suffix("/*"));
     named.unwrap_or(DEFAULT_APPLICATION).to_owned()
 }

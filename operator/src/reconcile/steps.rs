@@ -288,7 +288,7 @@ async fn apply_objects(
         }
     }
     progress.gate = std::mem::take(&mut progress.gate).and(step.notes);
-    progress.warnings.extend(progress.gate.held.take());
+    progress.warnings.extend(progress.gate.eviction_warning.take());
     loss::record(context, node, &progress.gate).await;
     Ok(())
 }

@@ -93,7 +93,7 @@ pub(in crate::reconcile) fn config(node: &OverlayNode, existing: &Existing, conf
     let omits_clients = match oldest(node, existing) {
         Release::First => true,
         Release::Second => false,
-        // An empty list is left out, so that both releases can start, unless that would open a running daemon to everybody.
+        // Without an empty list, both releases can start. But a running daemon of the second would admit everybody.
         Release::Later => {
             let is_empty = config.overlay.clients.as_ref().is_some_and(|clients| clients.is_empty());
             is_empty && !may_run_second_release(node, existing)

@@ -21,7 +21,7 @@ pub(in crate::reconcile) struct Notes {
     /// A warning that values may be lost, for the same reason.
     pub value_loss: Option<String>,
     /// Why the disruption budget allows no eviction. There is no message while pods are being replaced.
-    pub held: Option<String>,
+    pub eviction_warning: Option<String>,
     /// The delay after which to reconcile again.
     pub next: Option<Duration>,
 }
@@ -39,7 +39,7 @@ impl Notes {
         Self { waiting: Some(message), waits_for_copies, ..Self::poll_again() }
     }
 
-    /// Merges the notes of two steps. Where both have a message, that of `self` wins. The shorter delay wins too.
+    /// Merges the notes of two steps. It keeps the shorter delay, and the message of `self` where both have one.
     #[must_use]
     pub(in crate::reconcile) fn and(self, other: Self) -> Self {
         Self {
@@ -47,7 +47,7 @@ impl Notes {
             waits_for_copies: self.waits_for_copies || other.waits_for_copies,
             object_loss: self.object_loss.or(other.object_loss),
             value_loss: self.value_loss.or(other.value_loss),
-            held: self.held.or(other.held),
+            eviction_warning: self.eviction_warning.or(other.eviction_warning),
             next: [self.next, other.next].into_iter().flatten().min(),
         }
     }

@@ -64,14 +64,14 @@ struct ScaleDown<'a> {
     value_settings: &'a ValueSettings,
 }
 
-struct Step {
+struct ScaleStep {
     /// The number of replicas to apply now.
     replicas: usize,
     notes: Notes,
 }
 
 impl ScaleDown<'_> {
-    fn next_step(&self) -> Step {
+    fn next_step(&self) -> ScaleStep {
         if self.target == 0 {
             return self.step_to_zero();
         }
@@ -98,7 +98,7 @@ impl ScaleDown<'_> {
     }
 
     /// Stops all daemons, unless one has values without a source, or doesn't answer and so may have some.
-    fn step_to_zero(&self) -> Step {
+    fn step_to_zero(&self) -> ScaleStep {
         let Some(highest_alive) = self.mesh().iter().rfind(|member| member.is_alive()) else {
             return self.stop_at_once();
         };
@@ -136,18 +136,18 @@ impl ScaleDown<'_> {
     }
 
     /// Goes to the target without asking the gate, and notes what may be lost.
-    fn stop_at_once(&self) -> Step {
+    fn stop_at_once(&self) -> ScaleStep {
         let notes = loss::of_stopping(&self.value_gate(), self.target..self.current);
-        Step { replicas: self.target, notes }
+        ScaleStep { replicas: self.target, notes }
     }
 
-    fn shrink_to(&self, replicas: usize) -> Step {
+    fn shrink_to(&self, replicas: usize) -> ScaleStep {
         let notes = if replicas > self.target { Notes::poll_again() } else { Notes::default() };
-        Step { replicas, notes }
+        ScaleStep { replicas, notes }
     }
 
-    fn stay(&self, notes: Notes) -> Step {
-        Step { replicas: self.current, notes }
+    fn stay(&self, notes: Notes) -> ScaleStep {
+        ScaleStep { replicas: self.current, notes }
     }
 
     /// The members that belong to the mesh before this step.

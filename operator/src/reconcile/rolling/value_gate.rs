@@ -180,8 +180,8 @@ impl ValueGate<'_> {
     /// A daemon reports only how many sessions it has. One of them is with a static peer if there are more sessions than
     /// other members that may be running.
     fn has_session_with_static_peer(&self, member: &Member) -> bool {
-        let maybe_running = self.members.iter().filter(|member| member.is_running || member.is_in_transition()).count();
-        // That count includes `member` itself.
+        // This count includes `member` itself.
+        let maybe_running = self.members.iter().filter(|other| other.is_running || other.is_in_transition()).count();
         self.settings.has_static_peers && member.sessions().is_some_and(|sessions| sessions >= maybe_running)
     }
 }

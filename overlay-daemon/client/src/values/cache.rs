@@ -46,7 +46,7 @@ impl Drop for Feed {
 pub(super) struct OpenedReader {
     pub(super) feed: Arc<Feed>,
     pub(super) reader: Reader,
-    /// Is notified when the mirror has changes for this reader.
+    /// Wakes the reader when the mirror has changes for it.
     pub(super) changed: Arc<Notify>,
 }
 
@@ -113,7 +113,7 @@ impl State {
         self.feeds.iter().find(|(_, registration)| registration.serves(spec))
     }
 
-    /// The mirror of the copy whose token `token` renews. Of several, this is the one whose token expires last.
+    /// Finds the copy of an earlier token that `token` replaces. If there are several, the token that expires last wins.
     fn predecessor(&self, tenant: TenantId, token: &AcceptedToken) -> Option<MirrorId> {
         let candidates = self.feeds.iter().filter_map(|(id, registration)| {
             let earlier_token = registration.accepted_token.as_ref()?;

@@ -25,8 +25,9 @@ impl Values {
     /// The content of a value, whether it is small or an object.
     ///
     /// # Errors
-    /// [`ValueError::Unknown`] if the mesh has found that the object is lost, and [`ValueError::Unavailable`] if it is out of
-    /// reach. If the value has been replaced meanwhile, a token without the right to get objects gets 403.
+    /// [`ValueError::Unknown`] if the mesh has found that the object is lost, and [`ValueError::Unavailable`] if the
+    /// object is out of reach. If the value has been replaced meanwhile, a token without the right to get objects gets
+    /// 403.
     pub async fn content(&self, value: &Value) -> Result<BoxStream<'static, Result<Bytes, ValueError>>, ValueError> {
         let Some(name) = value.object() else {
             let small_content = value.bytes().map(Ok);

@@ -64,7 +64,9 @@ impl Slot {
     }
 }
 
-/// This is not part of the `Cache`, because each feed owns that: feeds and cache would keep each other alive for ever.
+/// The copies of one client.
+///
+/// The `Cache` can't own them. Each feed holds an `Arc` of the cache, so that would be a reference cycle.
 #[derive(Default)]
 pub(crate) struct Copies {
     slots: Mutex<Vec<Slot>>,

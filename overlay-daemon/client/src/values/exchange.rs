@@ -169,7 +169,7 @@ impl Exchange for WriteExchange<'_> {
         let stream = values.open_stream(session, &request)?;
         match self.send_and_commit(values, session, stream).await {
             Ok(first_entry) => Ok(first_entry),
-            Err(failure) => Err(self.handle_failure(failure)),
+            Err(failure) => Err(self.note_failure(failure)),
         }
     }
 
@@ -210,7 +210,7 @@ impl WriteExchange<'_> {
     }
 
     /// Notes whether the write may be repeated, and returns the error of this attempt.
-    fn handle_failure(&mut self, failure: WriteFailure) -> ValueError {
+    fn note_failure(&mut self, failure: WriteFailure) -> ValueError {
         match failure {
             WriteFailure::Rejected(error) => error.into(),
             WriteFailure::Inconclusive(error) => {

@@ -55,7 +55,7 @@ pub(super) struct FeedTask {
 
 /// Why the task leaves a session that has not failed.
 enum Leave {
-    /// This session is with a daemon that may do better.
+    /// The task has connected to another daemon, and goes on in that session.
     MoveTo(Box<AnySession>),
     /// The token or the keys have changed in a way that only a new stream can tell the daemon.
     Restart,
@@ -75,7 +75,7 @@ struct Stream {
 /// The attempts of a feed to stay connected. They never succeed: each lasts until a session fails.
 struct StayConnected<'a> {
     task: &'a FeedTask,
-    /// Is notified whenever the feed loses its daemon.
+    /// Wakes the timers whenever the feed loses its daemon.
     disconnected: &'a Notify,
     backoff: Backoff,
 }
@@ -148,7 +148,7 @@ impl FeedTask {
                 mirror.poll_timeout().unwrap_or(time.now.after(SILENCE_MS))
             });
             let Some(deadline) = deadline else { return };
-            // The end of a session can move the mirror's deadline forward, so it ends the wait too.
+            // The end of a session can make the mirror's deadline earlier, so it ends the wait too.
             let _ = timeout_at(self.cache.instant_at(deadline), disconnected.notified()).await;
             let has_ended = self.cache.evict_idle(self.id);
             if has_ended {

@@ -44,7 +44,7 @@ pub struct Values {
     pub(super) cache: Arc<Cache>,
     pub(super) copies: Arc<Copies>,
     uses_copy: bool,
-    /// The snapshot of a fixed token, if the copy is used. It saves each read from hashing the token.
+    /// The snapshot of a fixed token, if the copy is used. With it, a read needn't hash the token again.
     pub(super) fixed_token: Option<Arc<TokenSnapshot>>,
     pub(super) token: Token,
     pub(super) tenant: TenantId,
@@ -79,8 +79,8 @@ impl Values {
         Self { timeout: timeout.min(timeouts::MAX_PUBLISH), ..self }
     }
 
-    /// Sets how much memory the values of all watches and [copies](Self::with_copy) may take together. Above half of it, reads
-    /// add nothing to a copy. A watch that exceeds it ends. The default is 4 GiB.
+    /// Sets how much memory the values of all watches and [copies](Self::with_copy) may take together. The default
+    /// is 4 GiB. Above half of this limit, reads add nothing to a copy. A watch that exceeds the limit ends.
     #[must_use]
     pub fn with_max_watched_bytes(self, max_watched_bytes: u64) -> Self {
         Self { max_watched_bytes, ..self }
@@ -89,9 +89,12 @@ impl Values {
     /// Answers [`Self::get`] and [`Self::list`] from a copy in memory, which a daemon keeps current, as the sidecar does.
     ///
     /// The copy has the keys and prefixes that were used in the last ten minutes. After reads of many different keys under
-    /// one prefix, it has that whole prefix, and so also knows which keys are absent. While the mesh is away it still
-    /// answers, and [`ValueState::doubt`] says so within 10 s. All clones of a [`Client`](crate::Client) share one copy and
-    /// one session for each token, which their watches use too.
+    /// one prefix, it has that whole prefix, and so also knows which keys are absent.
+    ///
+    /// While the mesh is away, the copy still answers. Within 10 s, [`ValueState::doubt`](crate::ValueState::doubt) then
+    /// says that the answers may be out of date.
+    ///
+    /// All clones of a [`Client`](crate::Client) share one copy and one session for each token. Their watches use these too.
     ///
     /// ```no_run
     /// # async fn example(client: overlay_client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -1,8 +1,7 @@
 //! Retries a read or write until a daemon answers it, or its timeout has passed.
 //!
-//! A write needs care with the error that it ends with. Suppose that its first attempt gets no answer, and its second is
-//! rejected. The first may still take effect, so the application is told that the write is unconfirmed, and not that it was
-//! rejected.
+//! A request that gives up doesn't always report its last error. Suppose that the first attempt of a write gets no answer,
+//! and the second is rejected. The first may still take effect, so the application is told that the write is unconfirmed.
 
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use crate::retry::{Backoff, Retryable, retry};
 pub(super) trait Exchange {
     type Answer;
 
-    /// Makes one attempt in `session`. It may move to another daemon, and then replaces `session`.
+    /// Makes one attempt in `session`. If the attempt moves to another daemon, it puts the new session there.
     async fn run(&mut self, values: &Values, session: &mut AnySession) -> Result<Self::Answer, ValueError>;
 
     /// Whether it is safe to send the request again after a failure.
@@ -31,12 +30,19 @@ pub(super) async fn send<E: Exchange>(values: &Values, exchange: E, began: Insta
     let deadline = began + values.timeout;
     let permit = timeout_at(deadline, values.cache.sessions.permits.acquire()).await;
     let _permit = permit.map_err(|_| timed_out(values, "earlier requests have not ended"))?;
-    let request =
-        Request { values, exchange, deadline, backoff: Backoff::new(), used_idle_session: false, unconfirmed: None };
+    let request = RetriedRequest {
+        values,
+        exchange,
+        deadline,
+        backoff: Backoff::new(),
+        used_idle_session: false,
+        unconfirmed: None,
+    };
     retry(request).await
 }
 
-struct Request<'a, E> {
+/// An exchange, and what its retries remember from one attempt to the next.
+struct RetriedRequest<'a, E> {
     values: &'a Values,
     exchange: E,
     deadline: Instant,
@@ -47,7 +53,7 @@ struct Request<'a, E> {
     unconfirmed: Option<ValueError>,
 }
 
-impl<E: Exchange> Retryable for Request<'_, E> {
+impl<E: Exchange> Retryable for RetriedRequest<'_, E> {
     type Output = E::Answer;
     type Error = ValueError;
 
@@ -84,14 +90,14 @@ impl<E: Exchange> Retryable for Request<'_, E> {
     }
 }
 
-impl<E: Exchange> Request<'_, E> {
+impl<E: Exchange> RetriedRequest<'_, E> {
     /// The delay before the next attempt. None if there is to be none.
     fn next_delay(&mut self, error: &ValueError) -> Option<Duration> {
         if !self.exchange.may_repeat() {
             return None;
         }
         let mut delay = error.retry_after()?;
-        // An idle session may simply have been stale, which is no reason to back off.
+        // A session from the pool may have broken while it was idle, which is no reason to back off.
         if !self.used_idle_session {
             delay = delay.max(self.backoff.next_delay());
         }

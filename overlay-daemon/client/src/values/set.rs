@@ -38,6 +38,7 @@ impl ValueSet {
         self.push(Kind::Object, key, content_type, &Entry::object_content(object.name, object.size))
     }
 
+    /// Adds an entry of any kind, including a deletion.
     pub(super) fn push(
         &mut self,
         kind: Kind,

@@ -103,7 +103,7 @@ impl Restart<'_> {
 
         let mut notes = self.polling_notes(risks);
         if is_settled && risks.any() {
-            notes.held = self.explain_blocked_evictions(risks);
+            notes.eviction_warning = self.explain_blocked_evictions(risks);
         }
         // A single daemon that is terminating has nobody to hand its objects to.
         if let [single] = self.members
@@ -142,8 +142,8 @@ impl Restart<'_> {
         NextStep { replace: Vec::new(), partition, is_foreign, is_done: false, blocks_evictions: risks.any(), notes }
     }
 
-    /// Whether a restart that has outdated pods counts as foreign. Partition 0 gives it away, since the operator begins
-    /// its own restarts with a higher one.
+    /// Whether a restart that has outdated pods counts as foreign. The sign of that is partition 0, since the
+    /// operator begins its own restarts with a higher partition.
     fn is_foreign_restart(&self) -> bool {
         self.is_foreign || self.partition == 0
     }

@@ -4,7 +4,7 @@ use crate::reconcile::rolling::testing::{
 };
 
 /// The next step of a scale-down to two replicas.
-fn step_to_two(current: usize, daemons: &[Daemon]) -> Step {
+fn step_to_two(current: usize, daemons: &[Daemon]) -> ScaleStep {
     let members = &mesh(daemons);
     let value_settings = &default_value_settings();
     let step = ScaleDown { members, current, target: 2, fanout: FANOUT, value_settings }.next_step();

@@ -180,11 +180,11 @@ fn evictions_are_blocked_until_no_daemon_can_have_an_only_copy() {
     let of_two = ready().sessions(1).updated();
 
     let settled = blocked.next_step(&[of_three, of_three.only_copies(1), of_three]);
-    assert!(settled.notes.held.unwrap().contains("only m-1 has"));
+    assert!(settled.notes.eviction_warning.unwrap().contains("only m-1 has"));
 
     let in_transition = blocked.next_step(&[of_two, of_two.only_copies(1), terminating().updated()]);
     assert!(in_transition.blocks_evictions);
-    assert_eq!(in_transition.notes.held, None);
+    assert_eq!(in_transition.notes.eviction_warning, None);
 
     let with_silent_daemon = [of_three, ready().silent().updated(), of_three];
     assert!(blocked.next_step(&with_silent_daemon).blocks_evictions);
@@ -223,7 +223,7 @@ fn a_single_daemon_is_protected_while_it_has_values_without_a_source() {
     let updated = Setup::default().next_step(&[holder.updated()]);
     assert_eq!(updated.partition, 1);
     assert!(updated.blocks_evictions);
-    assert!(updated.notes.held.unwrap().contains("spec.replicas"));
+    assert!(updated.notes.eviction_warning.unwrap().contains("spec.replicas"));
 
     let outdated = Setup::at_partition(1).next_step(&[holder]);
     assert_eq!(outdated.replace, NOBODY);

@@ -1,17 +1,17 @@
 //! Settings that are probably mistakes. They are no errors, because released versions accept them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::config::{daemon_config, effective};
-use super::files::has_files;
+use super::files::{config_maps, file_mounts, has_files};
 use super::image::{image, is_tagged_before};
 use super::layout::Layout;
 use super::objects::pod_template;
 use super::storage::{DISK, volume_size};
-use crate::api::{OverlayNode, ServiceType, TlsSource, equal_quantities, quantity_units};
+use crate::api::{FileMount, OverlayNode, ServiceType, TlsSource, equal_quantities, quantity_units};
 
 const MIB: u64 = 1 << 20;
 /// Memory that a daemon needs beside its budget: for its program, its stacks and its allocator.
@@ -26,7 +26,22 @@ pub fn warnings(node: &OverlayNode) -> Vec<String> {
         "spec.stopRegardless lets restarts and scaling lose objects and values: remove it once they are done";
     let regardless = node.spec.stop_regardless.then(|| regardless.to_owned());
     let found = [max_hops, regardless, memory(node), disk(node), shut_out(node), image_without_files(node)];
-    found.into_iter().flatten().collect()
+    found.into_iter().flatten().chain(mistyped_keys(node)).collect()
+}
+
+/// A key in `files` may have any writer. But one that is nearly the unfollowed key of a ConfigMap is probably meant to be that.
+fn mistyped_keys(node: &OverlayNode) -> BTreeSet<String> {
+    let sources = config_maps(node);
+    let mut warnings = BTreeSet::new();
+    for FileMount { key, .. } in file_mounts(node).filter(|file| !sources.iter().any(|source| source.covers(&file.key)))
+    {
+        let written = sources.iter().filter_map(|source| source.key.as_ref());
+        let mut unfollowed = written.filter(|written| file_mounts(node).all(|file| file.key != **written));
+        if let Some(meant) = unfollowed.find(|written| strsim::osa_distance(written.as_str(), key.as_str()) == 1) {
+            warnings.insert(format!("files has the key {key}, which no ConfigMap writes: did you mean {meant}?"));
+        }
+    }
+    warnings
 }
 
 fn image_without_files(node: &OverlayNode) -> Option<String> {

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::config_maps::Entries;
 use super::inputs::Manifests;
 use super::plan::{Daemon, Sidecar};
-use crate::api::FileMount;
+use crate::api::{FileMount, OverlayNode};
 use crate::build;
 
 /// The pause after a job has failed. A program may not have read its new configuration yet.
@@ -57,6 +57,8 @@ pub(super) struct FollowerJob {
 pub(super) struct Folder {
     pub(super) file: FileMount,
     pub(super) path: PathBuf,
+    /// Whether the run waits for it. It doesn't for a key without a ConfigMap, which the user may be about to set.
+    pub(super) is_awaited: bool,
 }
 
 /// What a job has to tell the user.
@@ -85,7 +87,7 @@ pub(super) fn plan(manifests: &Manifests, daemons: &[Daemon], sidecars: &[Sideca
             }));
         }
         for sidecar in sidecars.iter().filter(|sidecar| sidecar.mesh == daemon.identity && !sidecar.files.is_empty()) {
-            jobs.push(Job::Follower(FollowerJob::new(sidecar, tenant)));
+            jobs.push(Job::Follower(FollowerJob::new(node, sidecar)));
         }
     }
     jobs
@@ -135,14 +137,6 @@ impl Job {
 }
 
 impl SourceJob {
-    /// Whether it gives a value to `key`.
-    pub(super) fn supplies(&self, key: &TopicFilter) -> bool {
-        match self.target.prefix() {
-            Some(prefix) => key.as_str().strip_prefix(prefix).is_some_and(|entry| self.entries.contains_key(entry)),
-            None => self.target == *key,
-        }
-    }
-
     /// Returns why it has ended.
     async fn run(&self, log: &Log, has_tried: &watch::Sender<bool>) -> String {
         let values = Client::local(&self.socket).with_tenant(self.tenant).values();
@@ -175,18 +169,19 @@ impl Original for FixedOriginal<'_> {
 }
 
 impl FollowerJob {
-    fn new(sidecar: &Sidecar, tenant: TenantId) -> Self {
+    fn new(node: &OverlayNode, sidecar: &Sidecar) -> Self {
         let folder = |file: &FileMount| Folder {
             file: file.clone(),
             // The `/` at its end makes it a folder, even if the value is one file.
             path: sidecar.files_root().join(file.mount_path.trim_start_matches('/')).join(""),
+            is_awaited: !file.optional && build::config_maps(node).iter().any(|source| source.covers(&file.key)),
         };
         Self {
             application: sidecar.application.clone().unwrap_or_default(),
             folders: sidecar.files.iter().map(folder).collect(),
             url: sidecar.url(),
             token: sidecar.token.clone(),
-            tenant,
+            tenant: build::files_tenant(node),
         }
     }
 

@@ -57,16 +57,14 @@ impl Files {
         }
     }
 
-    /// What an application would have to wait for. A key that no ConfigMap has is not awaited: the user may be about to set it.
+    /// What an application would have to wait for.
     pub(super) fn awaited(&self) -> Option<String> {
         if self.is_writing() {
             return Some("the ConfigMaps are not written yet".to_owned());
         }
         for follower in self.followers() {
-            for Folder { file, path } in &follower.folders {
-                let mut sources = self.slots.iter().filter_map(|slot| slot.job.source());
-                let is_needed = !file.optional && sources.any(|source| source.supplies(&file.key));
-                if is_needed && !has_version(path).unwrap_or(false) {
+            for Folder { file, path, is_awaited } in &follower.folders {
+                if *is_awaited && !has_version(path).unwrap_or(false) {
                     return Some(format!("{} does not have the files of {} yet", follower.application, file.key));
                 }
             }

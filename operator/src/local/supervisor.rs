@@ -212,7 +212,10 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
         match self.setup.inputs.load().map_err(SetupError::from).and_then(|manifests| self.setup.apply(&manifests)) {
             Ok(work) => {
                 self.output.report("applying the edited manifests", None);
-                self.is_edited = true;
+                // If only a ConfigMap has changed, its jobs say all that a person needs to know.
+                let running = self.members.all.iter().map(|member| &member.program);
+                let is_news = self.output.format() == OutputFormat::Json || !running.eq(&work.programs);
+                self.is_edited |= is_news;
                 self.handle_work(work);
             }
             Err(error) => self.output.warn(&format!("the edit is not applied: {error}")),

@@ -197,7 +197,7 @@ fn check_kind(mut value: Value) -> Result<Value, Violation> {
             Some(found) if field == "apiVersion" && found.starts_with(GROUP) => {
                 format!("version {found:?} does not exist, use {want}")
             }
-            Some(found) => format!("must be {want}, not {found:?}: this command accepts only {KIND} resources"),
+            Some(found) => format!("must be {want}, not {found:?}: this command needs at least one {KIND}"),
             None => format!("is required: {want}"),
         };
         return Err(Violation::new(field, message));

@@ -15,9 +15,10 @@ use kube::ResourceExt;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::admin_client;
+use crate::api::OverlayNode;
 use crate::build::{ADMIN_PORT, names};
 use crate::daemon_metrics::DaemonMetrics;
-use crate::values::ValueReport;
+use crate::values::{ValueReport, restored_keys};
 
 /// How many daemons are queried at the same time.
 const CONCURRENCY: usize = 32;
@@ -71,12 +72,14 @@ impl Report {
 /// started is not asked, and is missing from the map.
 pub(super) type Responses<T> = BTreeMap<String, Option<T>>;
 
-/// Gets `/metrics` from the daemons in `pods`.
-pub(super) async fn reports(pods: &[&Pod]) -> Responses<Report> {
-    query(pods, "/metrics", MAX_METRICS_BYTES, |_, status, body| {
-        (status == StatusCode::OK).then(|| Report::parse(DaemonMetrics(body)))
-    })
-    .await
+/// Gets `/metrics` from the daemons in `pods`, which belong to `node`.
+pub(super) async fn reports(node: &OverlayNode, pods: &[&Pod]) -> Responses<Report> {
+    let restored = restored_keys(node);
+    let parse = |body: &str| {
+        let report = Report::parse(DaemonMetrics(body));
+        Report { values: report.values.map(|values| values.with_restored_keys(restored)), ..report }
+    };
+    query(pods, "/metrics", MAX_METRICS_BYTES, |_, status, body| (status == StatusCode::OK).then(|| parse(body))).await
 }
 
 /// Gets `/readyz` from the daemons in `pods`, whether they are ready or not. `parse` is given the name of each pod and

@@ -4,5 +4,5 @@
 mod report;
 mod trouble;
 
-pub(crate) use report::ValueReport;
+pub(crate) use report::{ValueReport, restored_keys};
 pub(crate) use trouble::{CONDITION, Trouble, troubles};

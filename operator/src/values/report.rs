@@ -35,6 +35,13 @@ pub(crate) struct ValueReport {
     pub has_wrong_clock: bool,
 }
 
+/// The number of single keys that the operator writes from ConfigMaps. Daemons know only the sources of prefixes, and count
+/// these keys as having none.
+pub(crate) fn restored_keys(node: &OverlayNode) -> u64 {
+    let config_maps = node.status.iter().flat_map(|status| &status.config_maps);
+    config_maps.filter(|it| it.state == ConfigMapState::Written && it.target.prefix().is_none()).count() as u64
+}
+
 impl ValueReport {
     /// None for a daemon that has no values, because it is older than version 0.3.
     pub(crate) fn parse(metrics: DaemonMetrics<'_>) -> Option<Self> {
@@ -61,12 +68,8 @@ impl ValueReport {
         self.without_source.unwrap_or(self.values) > 0
     }
 
-    /// The same report, in which the keys that the operator writes from ConfigMaps have a source. Daemons know only of the
-    /// sources of prefixes.
-    pub(crate) fn with_config_maps_of(self, node: &OverlayNode) -> Self {
-        let config_maps = node.status.iter().flat_map(|status| &status.config_maps);
-        let written = config_maps.filter(|it| it.state == ConfigMapState::Written && it.target.prefix().is_none());
-        let restored = written.count() as u64;
+    /// The same report, in which `restored` more keys have a source. See [`restored_keys`].
+    pub(crate) fn with_restored_keys(self, restored: u64) -> Self {
         Self { without_source: self.without_source.map(|count| count.saturating_sub(restored)), ..self }
     }
 

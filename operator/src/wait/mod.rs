@@ -63,13 +63,19 @@ fn config_map_name(text: &str) -> Result<String, &'static str> {
     let (kind, name) = text.split_once('/').unwrap_or_default();
     let is_config_map = ["configmap", "configmaps", "cm"].iter().any(|known| kind.eq_ignore_ascii_case(known));
     let is_name = !name.is_empty() && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '.'));
-    (is_config_map && is_name).then(|| name.to_owned()).ok_or("must be configmap/NAME, such as configmap/prometheus")
+    if !is_config_map {
+        return Err("must be configmap/NAME, such as configmap/prometheus");
+    }
+    is_name.then(|| name.to_owned()).ok_or("the name of a ConfigMap has only lowercase letters, digits, '-' and '.'")
 }
 
 /// Why the command fails.
 #[derive(Debug, thiserror::Error)]
 enum WaitError {
-    #[error("cannot connect to a cluster: {0}")]
+    #[error(
+        "cannot connect to a cluster: see whether KUBECONFIG names the right file. With `overlay-operator local`, use \
+         `overlay-daemon value status KEY --wait` instead\n{0}"
+    )]
     Client(#[source] kube::Error),
     #[error("cannot read ConfigMap {name} and the OverlayNodes in namespace {namespace}: {reason}")]
     Request { namespace: String, name: String, reason: String },

@@ -53,10 +53,15 @@ fn a_command_starts_with_its_files_and_mistakes_are_named() -> Result<()> {
         Ok(local(folder.path(), &[&["all.yaml"], arguments].concat())?.output()?)
     };
     let command = ["--ready-timeout", "5m", "--", "sh", "-c", "cat $OVERLAY_FILES/etc/app/a.txt"];
-    let output = run(&manifests("{a.txt: one}", "{}").replace('\n', "\r\n"), &command)?;
+    let output = run(&manifests("{a.txt: one}", "{dark: 'on'}").replace('\n', "\r\n"), &command)?;
     ensure!(output.status.success() && output.stdout == b"one", "{output:?}");
 
+    let output = run(&manifests("{a.txt: one}", "{drak: 'on'}"), &["--ready-timeout", "5s", "--", "true"])?;
+    ensure!(output.status.code() == Some(1), "it starts without a file: {output:?}");
+
+    let mistyped = manifests("{}", "{}").replace("{key: conf/app,", "{key: conf/apq,");
     for (manifests, code, message) in [
+        (mistyped, 0, "did you mean conf/app?"),
         (manifests("{port: 80}", "{}"), 1, "ConfigMap settings: data.port: must be text: put it in quotes"),
         (one_mesh("mesh", Profile::Micronode, SPEC), 0, "the manifests have no ConfigMap settings"),
     ] {

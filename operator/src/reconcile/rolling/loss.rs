@@ -63,7 +63,7 @@ pub(in crate::reconcile) async fn record(context: &Context, node: &OverlayNode, 
 /// Records what may be lost because all daemons are about to be stopped at once. If the pods cannot be listed, nothing is
 /// recorded, so that the caller can go on.
 pub(in crate::reconcile) async fn record_all(context: &Context, node: &OverlayNode) {
-    let members = survey::members(&context.reader, names::namespace(node), names::name(node), 0).await;
+    let members = survey::members(&context.reader, node, 0).await;
     let members = members.unwrap_or_default();
     let settings = ValueSettings::of(node);
     let value_gate = ValueGate { members: &members, replicas: members.len(), settings: &settings };

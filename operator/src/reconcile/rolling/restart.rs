@@ -136,8 +136,7 @@ impl Pacer<'_> {
             return Ok(Plan { partition, is_foreign, ..polling });
         };
 
-        let members =
-            survey::members(self.reader, names::namespace(self.node), names::name(self.node), replicas).await?;
+        let members = survey::members(self.reader, self.node, replicas).await?;
         let is_updated = |(ordinal, member): (usize, &Member)| match &member.pod {
             Some(pod) => self.is_updated(pod, revision),
             // The partition decides which template a missing pod comes back with.

@@ -36,7 +36,7 @@ pub(in crate::reconcile) async fn step(
 
     let live = stateful_set::get_live(reader, node).await?;
     let current = live.as_ref().map_or(0, stateful_set::replicas).max(target);
-    let members = survey::members(reader, names::namespace(node), names::name(node), current).await?;
+    let members = survey::members(reader, node, current).await?;
     let value_settings = ValueSettings::of(node);
     let scale_down = ScaleDown {
         members: &members,

@@ -9,7 +9,8 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use crate::build::labels;
+use crate::api::OverlayNode;
+use crate::build::{labels, names};
 use crate::reconcile::daemons::{self, Report};
 use crate::reconcile::dereference::Reader;
 use crate::reconcile::problem::Problem;
@@ -125,21 +126,17 @@ impl Member {
     }
 }
 
-/// The members of the StatefulSet `name`, indexed by ordinal. There are at least `replicas` of them, and more while pods
+/// The members of the mesh, indexed by ordinal. There are at least `replicas` of them, and more while pods
 /// with higher ordinals still exist.
 ///
 /// # Errors
 /// The pods cannot be listed.
-pub(super) async fn members(
-    reader: &Reader,
-    namespace: &str,
-    name: &str,
-    replicas: usize,
-) -> Result<Vec<Member>, Problem> {
-    let pods = list_pods(reader, namespace, name).await?;
+pub(super) async fn members(reader: &Reader, node: &OverlayNode, replicas: usize) -> Result<Vec<Member>, Problem> {
+    let name = names::name(node);
+    let pods = list_pods(reader, names::namespace(node), name).await?;
     // A terminating daemon is asked only if it is the last one, since no other could report what is lost with it.
     let asked: Vec<&Pod> = pods.iter().filter(|pod| !is_terminating(pod) || pods.len() == 1).collect();
-    let mut reports = daemons::reports(&asked).await;
+    let mut reports = daemons::reports(node, &asked).await;
 
     let mut pods_by_ordinal = BTreeMap::new();
     for pod in pods {

@@ -12,7 +12,7 @@ use crate::build::names;
 use crate::reconcile::daemons;
 use crate::reconcile::dereference::{PodCounts, Reader};
 use crate::reconcile::problem::Problem;
-use crate::values::ValueReport;
+use crate::values::{ValueReport, restored_keys};
 
 /// The time between two polls, for each [`PODS_PER_INTERVAL`] pods that have to be listed.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -31,11 +31,6 @@ pub(in crate::reconcile) struct Answers {
 }
 
 impl Answers {
-    /// The status of the ConfigMaps may be later than the poll.
-    fn with_config_maps_of(self, node: &OverlayNode) -> Self {
-        Self { reports: self.reports.iter().map(|report| report.with_config_maps_of(node)).collect(), ..self }
-    }
-
     /// Whether a daemon has said that it has values which no source brings back.
     pub(in crate::reconcile) fn has_values_without_source(&self) -> bool {
         self.reports.iter().any(ValueReport::has_values_without_source)
@@ -49,6 +44,7 @@ struct Occasion {
     generation: Option<i64>,
     are_all_ready: bool,
     is_none_ready: bool,
+    restored_keys: u64,
 }
 
 struct LastPoll {
@@ -82,9 +78,10 @@ impl ValuePolls {
             generation: node.metadata.generation,
             are_all_ready: pods.ready >= pods.existing,
             is_none_ready: pods.ready == 0,
+            restored_keys: restored_keys(node),
         };
         if let Some(answers) = self.recent(&key, &occasion) {
-            return Ok(answers.with_config_maps_of(node));
+            return Ok(answers);
         }
         let interval = INTERVAL * pods.existing.unsigned_abs().div_ceil(PODS_PER_INTERVAL);
         let answers = poll(reader, node, interval).await?;
@@ -93,7 +90,7 @@ impl ValuePolls {
             polls.retain(|node, _| reader.caches.nodes.get(node).is_some());
         }
         polls.insert(key, LastPoll { occasion, due: Instant::now() + interval, answers: answers.clone() });
-        Ok(answers.with_config_maps_of(node))
+        Ok(answers)
     }
 
     fn recent(&self, key: &ObjectRef<OverlayNode>, occasion: &Occasion) -> Option<Answers> {
@@ -114,7 +111,7 @@ async fn poll(reader: &Reader, node: &OverlayNode, interval: Duration) -> Result
     let pods = reader.pods(names::namespace(node), name).await;
     let pods = pods.map_err(|error| Problem::request_failed("StatefulSet", name, &error))?;
     let asked: Vec<_> = pods.iter().filter(|pod| daemons::admin_address(pod).is_some()).take(MAX_ASKED).collect();
-    let responses = daemons::reports(&asked).await;
+    let responses = daemons::reports(node, &asked).await;
     let reports: Vec<_> = responses.values().filter_map(|report| report.as_ref()?.values).collect();
     let is_silent = |name: &Option<String>| name.as_ref().and_then(|name| responses.get(name)) == Some(&None);
     let has_silent_daemon =

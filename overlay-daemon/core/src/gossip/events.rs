@@ -74,7 +74,7 @@ impl Events {
 pub enum Step {
     /// Queue these events, and read on.
     Send(Events),
-    /// The same, but the events are a gap because the subscriber has read too slowly.
+    /// Queue this gap, and read on. The subscriber has read too slowly.
     Overflow(Events),
     /// There is more, but no capacity or no time for it now.
     Full,

@@ -11,10 +11,12 @@
 //! | Word | Meaning |
 //! | --- | --- |
 //! | origin | a daemon process. It numbers the messages that it accepts: 1, 2, 3 |
+//! | number | the one that an origin has given a message. Only a flow's order goes by the publisher's numbers |
 //! | count | the number up to which somebody has all messages of an origin |
 //! | hole | a missing number below one that has come |
 //! | row | what an origin says about itself: its name, its peers, and whether it is stopping |
 //! | table | the counts, rows and retirements that a daemon knows, and announces to its peers |
+//! | position | of a subscription, its counts. In the log, the index of an entry |
 //! | gap | the notice that a subscription gets in place of messages |
 //! | older peer | a daemon of a version without counts. Any other is a peer *that counts* |
 //!

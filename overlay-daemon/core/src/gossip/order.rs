@@ -2,7 +2,7 @@
 //! order, even through different origins. So each message names the one before it ([`Envelope::previous`]), and waits
 //! in the [`ReorderBuffer`] until that one is delivered.
 //!
-//! The link between two messages is a hash rather than a number, because anybody can claim a number. If a peer invents
+//! It names that message by its hash rather than by its number, because anybody can claim a number. If a peer invents
 //! a message 8, that one stands beside the real 8, and the real 9 still follows the real 8.
 
 use std::collections::BTreeMap;
@@ -18,10 +18,11 @@ use crate::identity::{Incarnation, TenantId, Topic};
 use crate::message::{Envelope, MessageId, PublisherId};
 use crate::time::Millis;
 
-/// A message is too late if it was published more than this before a later one of its flow was delivered.
+/// How long a push may be under way. A message that is older than this when a later one of its flow is delivered is too
+/// late.
 const LATE_MS: u64 = 500;
-/// How many messages may be missing between two of a flow. A message that skips more is taken for an invention, after
-/// which subscribers would drop the real ones as old.
+/// How many messages may be missing between two of a flow. A message that skips more is taken for an invention. If it
+/// were delivered, subscribers would drop the real messages after it as old.
 const MAX_MISSED: u64 = 10_000;
 /// How many more may be missing for each millisecond between the two.
 const MAX_MISSED_PER_MS: u64 = 100;
@@ -72,7 +73,7 @@ struct LastDelivered {
 pub(super) enum Turn {
     /// It follows the last delivered message, or is the first of its flow.
     Now,
-    /// So many messages are missing between the last delivered one and this one.
+    /// It does not follow the last delivered message. The value is the number of messages between the two.
     AfterMissing(u64),
     /// It is not the first of its flow, but no earlier one is known.
     AfterUnknown,
@@ -117,7 +118,7 @@ impl Default for ReorderBuffer {
 }
 
 impl ReorderBuffer {
-    /// When a message may be delivered. The log knows the messages that were delivered lately.
+    /// When a message may be delivered. Its previous message is looked for in the log, and else in its flow.
     pub(super) fn turn(&self, message: &Message, log: &Log, now: Millis) -> Turn {
         let Envelope { number, previous, .. } = *message.envelope;
         let last = self.flows.peek(&FlowKey::of(message));
@@ -238,7 +239,7 @@ impl ReorderBuffer {
         self.held_in_flow_of(message)?.values().next()
     }
 
-    /// The same as [`Self::first_held_in_flow_of`], but only if its number is lower than that of this message.
+    /// The first held message in the flow of this one, if it comes before this one.
     pub(super) fn first_held_before(&self, message: &Message) -> Option<&Held> {
         self.first_held_in_flow_of(message).filter(|first| first.message.envelope.number < message.envelope.number)
     }

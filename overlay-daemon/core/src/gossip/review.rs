@@ -32,7 +32,7 @@ pub(super) fn review_tenant(
     let was_starting = ledger.is_starting();
     ledger.review(&snapshot, now);
 
-    // A daemon that is fetching its way out of its start or its doubt must notice soon when it is done.
+    // Fetching may end the start or the doubt at any moment, so the next review comes soon.
     let is_fetching_history = ledger.is_starting() && snapshot.is_connected;
     let is_catching_up = ledger.doubt().is_some() && !snapshot.offers.is_empty();
     if is_fetching_history || is_catching_up {

@@ -35,7 +35,7 @@ impl LagTracker {
     /// by origin. `has` says whether it has reached a count.
     pub(crate) fn update(&mut self, lacking: Vec<Serial>, has: impl Fn(Serial) -> bool, now: Millis) -> bool {
         if let Some(target) = &self.target {
-            // An origin can stop lacking without its count being reached, if only a lost peer had offered that count.
+            // A count that only a lost peer had offered drops out of `lacking`, and is not waited for.
             let is_lacking = |origin| lacking.binary_search_by_key(&origin, |serial| serial.origin).is_ok();
             let is_reached = target.counts.iter().all(|serial| has(*serial) || !is_lacking(serial.origin));
             if is_reached {

@@ -1,5 +1,5 @@
 //! The messages of an origin arrive out of order, wait before they are logged, and are evicted later. A [`Sequence`]
-//! keeps track of where each number of one origin is in that life.
+//! keeps track of how far each message of one origin has come.
 //!
 //! ```text
 //!  only a summary │ one slot for each number          │ ahead, with holes
@@ -102,7 +102,7 @@ impl Sequence {
         self.base + self.slots.len() as u64
     }
 
-    /// Up to this number, messages may have been accepted. What only the origin itself has does not count, because a
+    /// Up to this number, messages may have been accepted. What only the origin itself has is left out, because a
     /// message is not accepted before a second daemon has it.
     pub(in crate::gossip) fn heard(&self) -> u64 {
         self.heard
@@ -121,7 +121,8 @@ impl Sequence {
         self.written = number;
     }
 
-    /// The highest number that has lost its slot. It is below `base` after a skip, as skipped numbers never had one.
+    /// The highest number that has lost its slot. It is below `base` after [`Self::skip_to`] has given up numbers that
+    /// never had a slot.
     pub(in crate::gossip) fn last_evicted(&self) -> u64 {
         self.last_evicted
     }

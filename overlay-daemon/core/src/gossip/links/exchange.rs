@@ -17,8 +17,8 @@ use crate::identity::Incarnation;
 use crate::record::{Count, Item, Range};
 use crate::time::Millis;
 
-/// After so many useless answers in a row, a peer is asked only for what no other peer offers. The backoff stops
-/// growing there.
+/// The number of useless answers in a row after which a peer is asked only for what no other peer offers. The backoff
+/// stops growing there.
 const MAX_FAILURES: u32 = 3;
 
 /// Whether this daemon knows the peer's table.
@@ -186,7 +186,7 @@ impl Exchange {
         self.claims.get(&origin).map(|claim| &claim.count)
     }
 
-    /// The same as [`Self::claim`], but only while the link is live, so that the peer can be asked.
+    /// The count of an origin that the peer can be asked for. None unless the link is live.
     pub(in crate::gossip) fn offer(&self, origin: Incarnation) -> Option<&Count> {
         if self.is_live() { self.claim(origin) } else { None }
     }

@@ -1,5 +1,5 @@
-//! Every message is checked against sets of links. So a link is named by a small index, and a set of links is one word
-//! with a bit for each.
+//! Every message is checked against sets of links. So a link is named by a small index, and a set of links is one
+//! integer with a bit for each.
 
 /// A link to a peer, by its index among at most [`MAX_LINKS`](crate::gossip::MAX_LINKS). The index of a closed link is
 /// used again.

@@ -32,7 +32,7 @@ pub(in crate::gossip) struct IdAnnouncements {
     pub(in crate::gossip) since: Millis,
     /// The position in the log of the next message to announce.
     pub(in crate::gossip) next: u64,
-    /// The same for new messages, which are announced out of turn while `next` is far behind.
+    /// The position of the next new message to announce out of turn, while `next` is far behind.
     pub(in crate::gossip) next_new: u64,
     /// Whether the peer was told that it now knows of every message here.
     pub(in crate::gossip) is_complete: bool,

@@ -1,57 +1,93 @@
-//! Finds out whether the keepers of a cache still exist: after a link has ended, after a start, and before the cache
-//! expires. If none answers, this daemon becomes a keeper, since it may have the last copy.
+//! Both keepers of an object may fail together, and a cache is then its last copy. So a cache is *audited* after a link
+//! has ended, after the daemon's start, and before it expires: a census looks for a keeper, first among the peers and
+//! then in the whole mesh. If it finds none, this daemon becomes a keeper.
 
 use std::collections::BTreeMap;
 
-use super::events::Key;
-use super::parts::Parts;
-use super::role::{Keeping, LISTEN_MS};
+use super::census::{OwnAnswer, Question};
+use super::key::ObjectKey;
+use super::role::{OFFER_WAIT_MS, Role};
+use super::search::PEERS_ONLY;
+use super::state::State;
 use crate::object::{CensusId, Counted, Subject};
 
 /// How many caches are audited at a time. The others wait.
 const MAX_AUDITS: usize = 32;
 
-/// The census that each audit waits for. It asks the peers first, and then the whole mesh.
-#[derive(Debug, Default)]
-pub(super) struct Audits(BTreeMap<Key, (CensusId, Subject)>);
+/// The census that an audit waits for.
+#[derive(Clone, Copy, Debug)]
+struct Audit {
+    census: CensusId,
+    subject: Subject,
+}
 
-impl Audits {
-    /// A link has ended, so answers from before say nothing.
-    pub(super) fn restart(&mut self, parts: &mut Parts) {
-        self.0.clear();
-        let caches = parts.copies.values_mut().filter(|copy| copy.keeping == Keeping::No);
-        caches.for_each(|copy| copy.keeping = Keeping::Unsure);
+impl Audit {
+    fn begin(state: &mut State, key: ObjectKey, subject: Subject) -> Self {
+        let census = state.censuses.begin(&mut state.cx, Question { key, subject }, OwnAnswer::No);
+        Self { census, subject }
     }
 
-    pub(super) fn advance(&mut self, parts: &mut Parts) {
-        self.0.retain(|key, audit| advance(parts, *key, audit));
-        let Parts { cx, copies, censuses, .. } = parts;
-        // A daemon without any link holds its caches until it has one.
-        let is_due = |key: Key| !cx.is_draining && !self.0.contains_key(&key) && !cx.links.is_cut_off(key.0);
-        let due = copies.matching(|key, copy| copy.keeping == Keeping::Unsure && copy.is_whole() && is_due(key));
-        for key in due.into_iter().take(MAX_AUDITS - self.0.len()) {
-            self.0.insert(key, (censuses.begin(cx, (key, Subject::NearbyKeeper), false), Subject::NearbyKeeper));
+    /// Acts on what the census has found. Returns how the audit goes on, or None if it is over.
+    fn advance(self, state: &mut State, key: ObjectKey) -> Option<Self> {
+        let copy = state.copies.get_mut(key).filter(|copy| copy.role == Role::UnauditedCache)?;
+        let now = state.cx.time.now;
+        let keepers = state.censuses.poll_result(self.census);
+        if keepers.found > 0 {
+            copy.role = Role::Cache;
+            copy.audited_at = Some(now);
+            return None;
         }
+        if keepers.state == Counted::Pending {
+            return Some(self);
+        }
+        if self.subject == Subject::NearbyKeeper {
+            return Some(Self::begin(state, key, Subject::Keeper));
+        }
+        copy.role = Role::lone_keeper(now.after(OFFER_WAIT_MS));
+        state.copies.save(&mut state.cx, key);
+        state.search.ask(&mut state.cx, key, PEERS_ONLY);
+        None
     }
 }
 
-/// Returns whether the audit goes on.
-fn advance(parts: &mut Parts, key: Key, (census, subject): &mut (CensusId, Subject)) -> bool {
-    let Parts { cx, copies, search, censuses, .. } = parts;
-    let Some(copy) = copies.get_mut(key).filter(|copy| copy.keeping == Keeping::Unsure) else { return false };
-    let tally = censuses.tally(*census);
-    censuses.end(*census);
-    if tally.found > 0 {
-        (copy.keeping, copy.audited_at) = (Keeping::No, Some(cx.time.now));
-    } else if tally.state == Counted::Pending {
-        return true;
-    } else if *subject == Subject::NearbyKeeper {
-        (*census, *subject) = (censuses.begin(cx, (key, Subject::Keeper), false), Subject::Keeper);
-        return true;
-    } else {
-        copy.keeping = Keeping::alone_until(cx.time.now.after(LISTEN_MS));
-        copies.save(cx, key);
-        search.ask(cx, key, 0);
+/// The audits that are under way.
+#[derive(Debug, Default)]
+pub(super) struct Audits {
+    running: BTreeMap<ObjectKey, Audit>,
+}
+
+impl Audits {
+    /// Has all caches audited anew. A link has ended, so a keeper that has answered before may be gone.
+    pub(super) fn restart(&mut self, state: &mut State) {
+        self.running.clear();
+        for (_, copy) in state.copies.iter_mut() {
+            if copy.role == Role::Cache {
+                copy.role = Role::UnauditedCache;
+            }
+        }
     }
-    false
+
+    pub(super) fn advance(&mut self, state: &mut State) {
+        for (key, audit) in std::mem::take(&mut self.running) {
+            if let Some(audit) = audit.advance(state, key) {
+                self.running.insert(key, audit);
+            }
+        }
+        if !state.cx.is_draining {
+            self.begin_due_audits(state);
+        }
+    }
+
+    fn begin_due_audits(&mut self, state: &mut State) {
+        let due = state.copies.matching(|key, copy| {
+            let is_waiting = copy.role == Role::UnauditedCache && copy.is_whole() && !self.running.contains_key(&key);
+            // A daemon that is cut off would find no keeper, so it holds its caches until it has a link again.
+            is_waiting && !state.cx.links.is_cut_off(key.tenant)
+        });
+        let free_slots = MAX_AUDITS - self.running.len();
+        for key in due.into_iter().take(free_slots) {
+            let audit = Audit::begin(state, key, Subject::NearbyKeeper);
+            self.running.insert(key, audit);
+        }
+    }
 }

@@ -1,147 +1,203 @@
-//! Asks every daemon about an object, and knows when all have answered.
+//! A search can find an object, but its silence never proves that there is none. A *census* can: it puts a question
+//! about one object to every daemon, counts those that say yes, and knows when all have answered.
 //!
-//! This is the echo algorithm (Chang, 1982). A daemon passes a census on to its other peers when it first hears of it,
-//! and answers once all of them have. One that hears of it again answers at once, and counts nothing. A result is
-//! complete only if every daemon on the way had a link to each of its configured peers.
+//! This is the echo algorithm (Chang, 1982). A daemon that hears of a census for the first time passes it on to its
+//! other peers, and answers the sender, its *parent*, once all of them have answered. A daemon that hears of it again
+//! answers at once, and counts nothing. A result is complete only if every daemon on the way had a link to each of its
+//! configured peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::context::Context;
-use super::events::{Key, StreamId};
+use super::events::StreamId;
+use super::key::ObjectKey;
 use crate::identity::Incarnation;
 use crate::object::{CensusId, Counted, ObjectRecord, Subject, Tally};
 use crate::time::Millis;
 
 /// A census ends as incomplete after this time. Daemons of version 0.2 never answer one.
 const TIMEOUT_MS: u64 = 5_000;
-/// The most censuses of other daemons at a time. Further ones are answered as incomplete.
-const MAX_RELAYED: usize = 1_024;
+/// While this many censuses are open, further ones of other daemons are answered as incomplete.
+const MAX_OPEN: usize = 1_024;
 
-/// A census that waits for answers.
+/// The result for a part of the mesh that could not be asked.
+const INCOMPLETE: Tally = Tally { found: 0, state: Counted::Some };
+
+/// What a census asks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Question {
+    pub(super) key: ObjectKey,
+    pub(super) subject: Subject,
+}
+
+/// Whether a census counts this daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OwnAnswer {
+    Yes,
+    No,
+}
+
+impl OwnAnswer {
+    fn count(self) -> u8 {
+        u8::from(self == Self::Yes)
+    }
+}
+
+/// A census that this daemon has begun or passed on.
 #[derive(Debug)]
-struct Open {
+struct OpenCensus {
     /// The peer from which it came. None if this daemon began it.
     parent: Option<StreamId>,
     began_at: Millis,
+    /// The peers that have not given their last answer.
     awaited: BTreeSet<StreamId>,
+    /// Whether no daemon has been out of reach so far.
     is_complete: bool,
+    /// How many daemons have said yes.
     found: u8,
-    /// How many the parent was told of.
-    told: u8,
+    /// How many of these the parent has been told of.
+    reported: u8,
 }
 
-impl Open {
-    fn tally(&self) -> Tally {
-        let state = match (self.awaited.is_empty(), self.is_complete) {
-            (false, _) => Counted::Pending,
-            (true, false) => Counted::Some,
-            (true, true) => Counted::All,
-        };
-        Tally { found: self.found, state }
+impl OpenCensus {
+    fn state(&self) -> Counted {
+        if !self.awaited.is_empty() {
+            Counted::Pending
+        } else if self.is_complete {
+            Counted::All
+        } else {
+            Counted::Some
+        }
     }
 }
 
 /// The censuses that wait for answers, and the results of this daemon's own.
 #[derive(Debug)]
 pub(super) struct Censuses {
-    last: CensusId,
-    open: BTreeMap<CensusId, Open>,
+    /// The id of the last census that this daemon began.
+    last_id: CensusId,
+    open: BTreeMap<CensusId, OpenCensus>,
 }
 
 impl Censuses {
     pub(super) fn new(daemon: Incarnation) -> Self {
-        Self { last: CensusId { daemon, number: 0 }, open: BTreeMap::new() }
+        Self { last_id: CensusId { daemon, number: 0 }, open: BTreeMap::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    pub(super) fn knows(&self, id: CensusId) -> bool {
+    pub(super) fn is_open(&self, id: CensusId) -> bool {
         self.open.contains_key(&id)
     }
 
-    /// Begins a census. `is_here` says whether this daemon counts itself.
-    pub(super) fn begin(&mut self, cx: &mut Context, (key, subject): (Key, Subject), is_here: bool) -> CensusId {
-        self.last.number = self.last.number.wrapping_add(1);
-        self.pass_on(cx, self.last, None, (key, subject), is_here);
-        self.last
+    pub(super) fn begin(&mut self, cx: &mut Context, question: Question, own_answer: OwnAnswer) -> CensusId {
+        self.last_id.number = self.last_id.number.wrapping_add(1);
+        self.pass_on(cx, self.last_id, None, question, own_answer);
+        self.last_id
     }
 
-    /// What one of this daemon's own censuses has found so far.
-    pub(super) fn tally(&self, id: CensusId) -> Tally {
-        self.open.get(&id).map_or(Tally { found: 0, state: Counted::Some }, Open::tally)
-    }
-
-    /// Frees one of this daemon's own censuses. One that is still under way stays, so that it is not counted again.
-    pub(super) fn end(&mut self, id: CensusId) {
-        if self.tally(id).state != Counted::Pending {
+    /// What one of this daemon's own censuses has found so far. Once that is final, the census is forgotten.
+    ///
+    /// A caller may stop polling earlier. The census then stays until its timeout, so that it is not counted again.
+    pub(super) fn poll_result(&mut self, id: CensusId) -> Tally {
+        let Some(census) = self.open.get(&id) else { return INCOMPLETE };
+        let result = Tally { found: census.found, state: census.state() };
+        if result.state != Counted::Pending {
             self.open.remove(&id);
         }
+        result
     }
 
+    /// A peer passes a census on to this daemon.
     pub(super) fn handle_census(
         &mut self,
         cx: &mut Context,
-        (link, id): (StreamId, CensusId),
-        (key, subject): (Key, Subject),
-        is_here: bool,
+        link: StreamId,
+        id: CensusId,
+        question: Question,
+        own_answer: OwnAnswer,
     ) {
-        let ends_here = subject == Subject::NearbyKeeper || is_here && subject.expiry_ms().is_none();
-        let tally = if self.knows(id) || id.daemon == self.last.daemon {
+        let is_repeated = self.is_open(id) || id.daemon == self.last_id.daemon;
+        // One yes settles whether something exists. A census that lengthens a lifetime must reach every copy.
+        let is_settled = own_answer == OwnAnswer::Yes && question.subject.expiry_ms().is_none();
+        let ends_here = is_settled || question.subject == Subject::NearbyKeeper;
+        let answer = if is_repeated {
             Tally { found: 0, state: Counted::All }
         } else if ends_here {
-            Tally { found: is_here.into(), state: Counted::All }
-        } else if self.open.len() >= MAX_RELAYED {
-            Tally { found: 0, state: Counted::Some }
+            Tally { found: own_answer.count(), state: Counted::All }
+        } else if self.open.len() >= MAX_OPEN {
+            INCOMPLETE
         } else {
-            self.pass_on(cx, id, Some(link), (key, subject), is_here);
-            return self.report(cx, id);
-        };
-        cx.links.send(link, &ObjectRecord::Tally(id, tally));
-    }
-
-    fn pass_on(&mut self, cx: &mut Context, id: CensusId, parent: Option<StreamId>, of: (Key, Subject), is_here: bool) {
-        let ((tenant, name), subject) = of;
-        let links = cx.links.matching(|link| link.tenant == tenant).into_iter();
-        let awaited = links.filter(|link| Some(*link) != parent).collect();
-        cx.links.broadcast(tenant, parent, &ObjectRecord::Census(id, name, subject));
-        let is_complete = cx.links.reaches_all_peers(tenant);
-        let found = is_here.into();
-        self.open.insert(id, Open { parent, began_at: cx.time.now, awaited, is_complete, found, told: 0 });
-    }
-
-    pub(super) fn handle_tally(&mut self, cx: &mut Context, link: StreamId, id: CensusId, tally: Tally) {
-        let Some(open) = self.open.get_mut(&id).filter(|open| open.awaited.contains(&link)) else { return };
-        open.found = open.found.saturating_add(tally.found).min(Tally::ENOUGH);
-        if tally.state != Counted::Pending {
-            open.awaited.remove(&link);
-            open.is_complete &= tally.state == Counted::All;
-        }
-        self.report(cx, id);
-    }
-
-    /// Tells the parent what is new. Once all peers have answered, none of them sends this census any more.
-    fn report(&mut self, cx: &mut Context, id: CensusId) {
-        let Some((open, parent)) = self.open.get_mut(&id).and_then(|open| open.parent.map(|link| (open, link))) else {
+            self.pass_on(cx, id, Some(link), question, own_answer);
+            self.report_to_parent(cx, id);
             return;
         };
-        let tally = Tally { found: open.found - std::mem::replace(&mut open.told, open.found), ..open.tally() };
-        if tally.found > 0 || tally.state != Counted::Pending {
-            cx.links.send(parent, &ObjectRecord::Tally(id, tally));
+        cx.links.send(link, &ObjectRecord::Tally(id, answer));
+    }
+
+    /// Sends a census to all peers but its parent, and waits for their answers.
+    fn pass_on(
+        &mut self,
+        cx: &mut Context,
+        id: CensusId,
+        parent: Option<StreamId>,
+        question: Question,
+        own_answer: OwnAnswer,
+    ) {
+        let tenant = question.key.tenant;
+        cx.links.broadcast_except(tenant, parent, &ObjectRecord::Census(id, question.key.name, question.subject));
+        let links = cx.links.matching(|link| link.tenant == tenant);
+        let census = OpenCensus {
+            parent,
+            began_at: cx.time.now,
+            awaited: links.into_iter().filter(|link| Some(*link) != parent).collect(),
+            is_complete: cx.links.reaches_all_peers(tenant),
+            found: own_answer.count(),
+            reported: 0,
+        };
+        self.open.insert(id, census);
+    }
+
+    /// A peer answers a census. More answers follow while its state is pending.
+    pub(super) fn handle_answer(&mut self, cx: &mut Context, link: StreamId, id: CensusId, answer: Tally) {
+        let Some(census) = self.open.get_mut(&id).filter(|census| census.awaited.contains(&link)) else { return };
+        census.found = census.found.saturating_add(answer.found).min(Tally::ENOUGH);
+        if answer.state != Counted::Pending {
+            census.awaited.remove(&link);
         }
-        if tally.state != Counted::Pending {
+        if answer.state == Counted::Some {
+            census.is_complete = false;
+        }
+        self.report_to_parent(cx, id);
+    }
+
+    /// Tells the parent what is new, if anything is.
+    fn report_to_parent(&mut self, cx: &mut Context, id: CensusId) {
+        let Some(census) = self.open.get_mut(&id) else { return };
+        let Some(parent) = census.parent else { return };
+        let news = Tally { found: census.found - census.reported, state: census.state() };
+        census.reported = census.found;
+        let is_final = news.state != Counted::Pending;
+        if news.found > 0 || is_final {
+            cx.links.send(parent, &ObjectRecord::Tally(id, news));
+        }
+        if is_final {
+            // All peers have answered, so none of them will send this census again.
             self.open.remove(&id);
         }
     }
 
+    /// A link has ended. The censuses that wait for it are incomplete.
     pub(super) fn remove_link(&mut self, cx: &mut Context, link: StreamId) {
-        for id in self.open.keys().copied().collect::<Vec<_>>() {
-            self.handle_tally(cx, link, id, Tally { found: 0, state: Counted::Some });
+        let ids: Vec<CensusId> = self.open.keys().copied().collect();
+        for id in ids {
+            self.handle_answer(cx, link, id, INCOMPLETE);
         }
     }
 
     pub(super) fn expire(&mut self, now: Millis) {
-        self.open.retain(|_, open| now.since(open.began_at) < TIMEOUT_MS);
+        self.open.retain(|_, census| now.since(census.began_at) < TIMEOUT_MS);
     }
 }

@@ -1,8 +1,10 @@
-//! What every part of the engine works with: the time, the limits, the links, and what it has to report.
+//! Nearly every part of the engine needs the time, the limits and the links, and has something to report. The context
+//! carries these, so that they are one parameter.
 
-use super::events::{Key, ObjectStats, Warning};
+use super::events::{ObjectStats, Peers, Warning};
+use super::key::ObjectKey;
 use super::links::Links;
-use super::names::Names;
+use super::named::NamedObjects;
 use super::removal::Removals;
 use crate::config::ObjectLimits;
 use crate::identity::TenantId;
@@ -10,7 +12,7 @@ use crate::object::{Description, Need, TTL_MS};
 use crate::status::{Rejection, Status};
 use crate::time::Time;
 
-/// How far another daemon's clock may be ahead. Later times are inventions, which could block a name for good.
+/// How far another daemon's clock may be ahead. A later time is not believed, since it could block a name for good.
 pub(super) const MAX_SKEW_MS: u64 = 3_600_000;
 
 pub(super) const STOPPING: Rejection = Rejection::retry_after(Status::Unavailable, "the daemon is stopping", 100);
@@ -23,31 +25,48 @@ pub(super) struct Context {
     pub(super) is_draining: bool,
     pub(super) links: Links,
     pub(super) removals: Removals,
-    pub(super) names: Names,
+    pub(super) named: NamedObjects,
     pub(super) warnings: Vec<Warning>,
-    /// The counters among the statistics.
+    /// The statistics that only grow. The others are computed when they are asked for.
     pub(super) totals: ObjectStats,
 }
 
 impl Context {
-    /// Whether an object of this tenant is within a possible lifetime, and was not removed.
-    pub(super) fn is_alive(&self, key: Key, description: &Description) -> bool {
-        let put_times = self.removals.removed_at_ms(key) + 1..self.time.unix_ms + MAX_SKEW_MS;
-        put_times.contains(&description.put_at_ms) && self.is_possible_expiry(description.expires_at_ms)
+    pub(super) fn new(peers: Peers, limits: ObjectLimits, time: Time) -> Self {
+        Self {
+            time,
+            limits,
+            is_draining: false,
+            links: Links::new(peers),
+            removals: Removals::default(),
+            named: NamedObjects::default(),
+            warnings: Vec::new(),
+            totals: ObjectStats::default(),
+        }
     }
 
-    /// Whether only values that are gone have kept an object until now. It then makes way for others.
-    pub(super) fn is_spare(&self, key: Key, description: &Description) -> bool {
+    /// Whether an object has neither expired nor been removed, and its times can be believed.
+    pub(super) fn is_alive(&self, key: ObjectKey, description: &Description) -> bool {
+        let is_removed = description.put_at_ms <= self.removals.removed_at_ms(key);
+        let is_from_future = description.put_at_ms >= self.time.unix_ms + MAX_SKEW_MS;
+        !is_removed && !is_from_future && self.is_possible_expiry(description.expires_at_ms)
+    }
+
+    /// Whether a time is in the future, but no further than the longest lifetime.
+    pub(super) fn is_possible_expiry(&self, at_ms: u64) -> bool {
+        let now_ms = self.time.unix_ms;
+        now_ms < at_ms && at_ms < now_ms + MAX_SKEW_MS + TTL_MS.end()
+    }
+
+    /// Whether an object is *spare*: it was kept only for values that are gone. Even a keeper may evict it then.
+    pub(super) fn is_spare(&self, key: ObjectKey, description: &Description) -> bool {
         let is_released = description.lease.is_some_and(|lease| lease.claim.need == Need::Released);
-        is_released && description.promised_until_ms() <= self.time.unix_ms && !self.names.contains(key)
+        let is_promised = self.time.unix_ms < description.promised_until_ms();
+        is_released && !is_promised && !self.named.contains(key)
     }
 
     /// Whether this daemon and its peers can all answer a roll call, and no copy is about to leave with one of them.
     pub(super) fn is_settled(&self, tenant: TenantId) -> bool {
         !self.is_draining && self.links.are_settled(tenant)
-    }
-
-    pub(super) fn is_possible_expiry(&self, at_ms: u64) -> bool {
-        (self.time.unix_ms + 1..self.time.unix_ms + MAX_SKEW_MS + TTL_MS.end()).contains(&at_ms)
     }
 }

@@ -1,4 +1,5 @@
-//! What the engine exchanges with the daemon around it.
+//! The engine runs on a thread of its own, and shares no state with the node. These types are all that passes between
+//! the two: events in, and commands, warnings and statistics out.
 
 use bytes::Bytes;
 
@@ -6,9 +7,6 @@ use crate::config::ObjectLimits;
 use crate::identity::{Incarnation, TenantId};
 use crate::object::ObjectName;
 use crate::status::Rejection;
-
-/// An object of a tenant. The same bytes in another tenant are another object.
-pub(super) type Key = (TenantId, ObjectName);
 
 /// A stream of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,44 +17,44 @@ pub struct StreamId {
     pub corr_id: u64,
 }
 
-/// What a stream is for. Its token allows that.
+/// What a stream is for. The node has checked that its token allows that.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// It is the link to a peer.
+    /// The stream is the link to a peer.
     Link {
-        /// Its process.
+        /// The peer's process.
         daemon: Incarnation,
-        /// Whether it runs on this daemon's own node.
+        /// Whether the peer runs on this daemon's Kubernetes node.
         shares_node: bool,
-        /// Whether it has version 0.4 or a later one.
+        /// Whether the peer has version 0.4 or a later one.
         knows_leases: bool,
     },
     /// A client stores an object.
     Put(crate::control::Put),
-    /// A client stores one that a value is about to name.
+    /// A client stores an object that a value is about to name.
     Upload(crate::control::Put),
-    /// A client has one kept, since a value is about to name it.
+    /// A client asks that an existing object be kept, since a value is about to name it.
     Claim(ObjectName),
-    /// A client reads one.
+    /// A client reads an object.
     Get(ObjectName),
-    /// A client asks whether any daemon has all of one.
+    /// A client asks whether any daemon has a whole copy of an object.
     Has(ObjectName),
-    /// A client removes one from all daemons.
+    /// A client removes an object from all daemons.
     Remove(ObjectName),
-    /// A client has one kept for so many milliseconds more.
+    /// A client asks that an object be kept for at least this many milliseconds from now.
     Extend(ObjectName, u64),
     /// A client asks how large an object may be here now.
     Capacity,
-    /// An administrator asks what takes the capacity.
+    /// An administrator asks for a list of this daemon's copies.
     List,
 }
 
 /// The configured peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Peers {
-    /// How many there are. With any, an object is accepted only when one of them has it.
+    /// How many there are. If there are any, an object is accepted only once one of them has it too.
     pub count: usize,
-    /// Whether a peer on this daemon's own node is not enough for that.
+    /// Whether that peer must be on another Kubernetes node.
     pub excludes_own_node: bool,
     /// Whether one of them has no session. The links don't show that, since a former peer's link may still be open.
     pub is_any_missing: bool,
@@ -65,7 +63,7 @@ pub struct Peers {
 /// The arrival of a value that names an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Naming {
-    /// The tenant of both.
+    /// The tenant of the value and the object.
     pub tenant: TenantId,
     /// The object.
     pub name: ObjectName,
@@ -79,14 +77,14 @@ impl Naming {
     }
 }
 
-/// Something that happened.
+/// What the node tells the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A stream is open.
     Opened(StreamId, TenantId, Purpose),
-    /// A record arrived on it.
+    /// A record has arrived on a stream.
     Record(StreamId, Bytes),
-    /// It is closed.
+    /// A stream is closed.
     Closed(StreamId),
     /// The configuration has changed.
     Limits(ObjectLimits),
@@ -104,7 +102,7 @@ pub enum Event {
     Drain,
 }
 
-/// Something to do.
+/// What the engine asks the node to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Send a record.
@@ -115,7 +113,7 @@ pub enum Command {
     Reject(StreamId, Rejection, String),
 }
 
-/// Something for the log. None has the name of an object: that is all it takes to read it.
+/// A problem for the log. No warning contains the name of an object, since the name is all that it takes to read it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Warning {
     /// A peer sent a false piece.
@@ -140,13 +138,14 @@ pub enum Warning {
 pub struct ObjectStats {
     /// Objects that this daemon keeps for their lifetime.
     pub kept: u64,
-    /// Those of them that were accepted, and are not whole at two keepers. Objects that only a former value kept don't count.
+    /// Kept objects that were accepted, but are not whole at two keepers. Those kept only for a former value don't
+    /// count.
     pub unpaired: u64,
-    /// Other objects, whole or not.
+    /// Objects of which this daemon has a cache, whole or not.
     pub cached: u64,
-    /// Bytes of memory that objects take or will.
+    /// Bytes of memory that objects take, including what is reserved for pieces that are still to come.
     pub memory_bytes: u64,
-    /// The same on the disk.
+    /// Bytes of the disk that objects take or have reserved.
     pub disk_bytes: u64,
     /// Bytes of the pieces sent to peers.
     pub sent_bytes: u64,
@@ -157,7 +156,7 @@ pub struct ObjectStats {
     /// Objects of which a peer had the only copy when it stopped.
     #[serde(default)]
     pub abandoned: u64,
-    /// Whether the drain must wait: an upload is under way, or a peer may still take over an object.
+    /// Whether the drain must wait: a client's request is under way, or a peer may still take over an object.
     #[serde(skip)]
     pub delays_drain: bool,
 }

@@ -1,282 +1,394 @@
-//! Two peers keep each object for its lifetime. One that loses the other finds a new partner, and one that drains
-//! stays until its partner has. The two are on different nodes where that is possible. `role` has the states.
+//! An object must survive the loss of any one daemon, without a coordinator. So two peers keep it as partners, on
+//! different Kubernetes nodes where that is possible. One that loses its partner finds a new one, and one that drains
+//! stays until its partner has done so. `role` has the states.
 //!
-//! A spare object (see `leases`) is offered to each peer once, and taken only where nothing has to make way for it.
-
-use std::cmp::Reverse;
+//! A lone keeper sends Keep to one peer at a time, which answers:
+//!
+//! | Answer | Meaning | The keeper then |
+//! | --- | --- | --- |
+//! | Kept | The peer has a whole copy now, and keeps it. | is paired with it |
+//! | Release | The peer keeps the object with another partner already. | becomes a cache |
+//! | Busy | The peer fetches too many objects, or is about to pair with another. | asks it again soon |
+//! | Refuse | The peer drains, or has no capacity. | asks the next peer |
+//!
+//! A spare object (see `leases`) is offered to each peer only once, and a peer takes it only if it evicts nothing for
+//! it.
 
 use super::context::Context;
 use super::copies::LocalCopy;
-use super::events::{Key, StreamId};
+use super::events::StreamId;
+use super::key::ObjectKey;
 use super::leases;
-use super::parts::Parts;
 use super::receive;
-use super::role::{Keeping, LISTEN_MS, PartnerSearch};
+use super::role::{OFFER_WAIT_MS, PartnerSearch, Role};
+use super::search::{PEERS_ONLY, Search};
+use super::state::State;
 use crate::backoff::Jitter;
 use crate::identity::TenantId;
 use crate::object::{Description, ObjectRecord};
 
-/// For how many objects a peer is being asked at the same time. The others wait.
-const MAX_ASKED: usize = 8;
-/// A peer that was asked is given up after so long without reading a piece.
-const TIMEOUT_MS: u64 = 25_000;
-/// How long a `put` waits for peers to say whether they keep the object already.
-const LOOKUP_MS: u64 = 50;
-/// The pause after a round in which no peer took an object. It doubles up to five times.
-const ROUND_MS: u64 = 250;
-/// How often a busy peer is waited for, with that pause: for a minute.
-const MAX_POSTPONED: u32 = 240;
-/// After so many rounds a `put` fails: nearly four seconds.
+/// For how many objects a Keep may be unanswered at the same time. The other objects wait.
+const MAX_UNANSWERED: usize = 8;
+/// A peer that was asked is given up after this time without an answer or a request for a piece.
+const ANSWER_TIMEOUT_MS: u64 = 25_000;
+/// How long a `put` waits for the peers to say whether they have the object already.
+const PUT_OFFER_WAIT_MS: u64 = 50;
+/// The pause after the first round in which no peer took an object, and after the answer Busy.
+const RETRY_MS: u64 = 250;
+/// The pause doubles with each further round, up to this many times.
+const MAX_DOUBLINGS: u32 = 5;
+/// How often a peer is asked again after Busy. That adds up to a minute.
+const MAX_BUSY_ANSWERS: u32 = 240;
+/// A `put` fails after this many rounds, which take nearly four seconds.
 pub(super) const MAX_ROUNDS: u32 = 5;
 
-/// A client has put an object. A partner from before must confirm the new lifetime. A copy that `was_whole`
-/// before stays if this put fails: it may be the last one.
-pub(super) fn handle_put(Parts { cx, copies, search, .. }: &mut Parts, key: Key, was_whole: bool) {
+/// A client has put an object, so this daemon keeps it. A partner from before must confirm the new lifetime.
+pub(super) fn handle_put(state: &mut State, key: ObjectKey) {
+    let State { cx, copies, search, .. } = state;
     let Some(copy) = copies.get_mut(key) else { return };
-    copy.is_provisional |= cx.links.has_peers() && !was_whole && !copy.keeping.is_keeper();
-    cx.links.broadcast(key.0, None, &ObjectRecord::Done(key.1));
-    let asked = copy.keeping.partner();
-    let now = cx.time.now;
-    let next_at = now.after(if asked.is_some() { TIMEOUT_MS } else { LOOKUP_MS });
-    let is_looking_up = asked.is_none();
-    copy.keeping = Keeping::Alone(PartnerSearch { asked, next_at, is_looking_up, ..PartnerSearch::default() });
-    match asked {
-        Some(partner) => cx.links.send(partner, &ObjectRecord::Keep(copy.description.clone())),
-        None => search.ask(cx, key, 0),
+    cx.links.broadcast(key.tenant, &ObjectRecord::Done(key.name));
+    if let Some(partner) = copy.role.partner() {
+        let next_at = cx.time.now.after(ANSWER_TIMEOUT_MS);
+        copy.role = Role::LoneKeeper(PartnerSearch { asked: Some(partner), next_at, ..PartnerSearch::default() });
+        cx.links.send(partner, &ObjectRecord::Keep(copy.description.clone()));
+    } else {
+        let next_at = cx.time.now.after(PUT_OFFER_WAIT_MS);
+        copy.role = Role::LoneKeeper(PartnerSearch { awaits_offers: true, next_at, ..PartnerSearch::default() });
+        search.ask(cx, key, PEERS_ONLY);
     }
 }
 
 /// A fetched copy has become whole.
-pub(super) fn handle_whole(parts: &mut Parts, key: Key) {
-    parts.cx.links.broadcast(key.0, None, &ObjectRecord::Done(key.1));
-    confirm(parts, key, false);
+pub(super) fn handle_whole(state: &mut State, key: ObjectKey) {
+    state.cx.links.broadcast(key.tenant, &ObjectRecord::Done(key.name));
+    confirm_to_partner(state, key, Role::Cache);
 }
 
 /// Asks peers to keep the objects that lack their second keeper.
-pub(super) fn find_partners(parts: &mut Parts) {
-    let Parts { cx, copies, search, .. } = &*parts;
-    let searches = || copies.iter().filter_map(|(key, copy)| Some((key, copy, copy.keeping.search()?)));
-    let have_answered = |key: Key| cx.links.staying(key.0).into_iter().all(|link| search.has_heard_from(key, link));
-    let is_due = |key, it: &PartnerSearch| it.next_at <= cx.time.now || it.is_looking_up && have_answered(key);
-    let mut asked = searches().filter(|(key, _, it)| it.asked.is_some() && !is_due(*key, it)).count();
-    let due = searches().filter(|(key, copy, it)| copy.is_whole() && is_due(*key, it) && !is_given_up(cx, *key, copy));
-    for key in due.map(|(key, ..)| key).collect::<Vec<_>>() {
-        if asked < MAX_ASKED {
-            asked += usize::from(ask_next(parts, key));
+pub(super) fn find_partners(state: &mut State) {
+    let mut unanswered = 0;
+    let mut due = Vec::new();
+    for (key, copy) in state.copies.iter() {
+        let Some(partner_search) = copy.role.partner_search() else { continue };
+        let is_due = is_next_peer_due(state, key, partner_search);
+        if is_due && copy.is_whole() && !is_given_up(&state.cx, key, copy) {
+            due.push(key);
+        }
+        if !is_due && partner_search.asked.is_some() {
+            unanswered += 1;
+        }
+    }
+    for key in due {
+        if unanswered >= MAX_UNANSWERED {
+            return;
+        }
+        let has_asked = ask_next_peer(state, key);
+        if has_asked {
+            unanswered += 1;
         }
     }
 }
 
+fn is_next_peer_due(state: &State, key: ObjectKey, partner_search: &PartnerSearch) -> bool {
+    if partner_search.next_at <= state.cx.time.now {
+        return true;
+    }
+    let has_answered = |link: &StreamId| state.search.has_heard_from(key, *link);
+    partner_search.awaits_offers && state.cx.links.staying(key.tenant).iter().all(has_answered)
+}
+
 /// Whether an object is spare, and no peer has wanted it.
-pub(super) fn is_given_up(cx: &Context, key: Key, copy: &LocalCopy) -> bool {
-    let has_failed = copy.keeping.search().is_some_and(|search| search.failed_rounds > 0 && search.asked.is_none());
+pub(super) fn is_given_up(cx: &Context, key: ObjectKey, copy: &LocalCopy) -> bool {
+    let Some(partner_search) = copy.role.partner_search() else { return false };
+    let has_failed = partner_search.failed_rounds > 0 && partner_search.asked.is_none();
     has_failed && cx.is_spare(key, &copy.description)
 }
 
-/// Returns whether there was a peer to ask.
-fn ask_next(parts: &mut Parts, key: Key) -> bool {
-    leases::insist(parts, key);
-    let candidates = candidates(parts, key);
-    let now = parts.cx.time.now;
-    let Some(copy) = parts.copies.get_mut(key) else { return false };
-    let Keeping::Alone(search) = &mut copy.keeping else { return false };
-    (search.asked, search.is_looking_up) = (candidates.into_iter().find(|link| !search.tried.contains(link)), false);
-    if let Some(link) = search.asked {
-        search.tried.insert(link);
-        search.next_at = now.after(TIMEOUT_MS);
-        parts.cx.links.send(link, &ObjectRecord::Keep(copy.description.clone()));
+/// Sends Keep to the next peer of this round, or ends the round if none is left. Returns whether it has asked a peer.
+fn ask_next_peer(state: &mut State, key: ObjectKey) -> bool {
+    leases::reclaim_if_named(state, key);
+    let candidates = candidates(state, key);
+    let now = state.cx.time.now;
+    let Some(copy) = state.copies.get_mut(key) else { return false };
+    let Role::LoneKeeper(partner_search) = &mut copy.role else { return false };
+    partner_search.awaits_offers = false;
+    partner_search.asked = candidates.into_iter().find(|link| !partner_search.tried.contains(link));
+    if let Some(link) = partner_search.asked {
+        partner_search.tried.insert(link);
+        partner_search.next_at = now.after(ANSWER_TIMEOUT_MS);
+        state.cx.links.send(link, &ObjectRecord::Keep(copy.description.clone()));
         return true;
     }
-    search.tried.clear();
-    search.next_at = now.after(ROUND_MS << search.failed_rounds.min(5));
-    search.failed_rounds = search.failed_rounds.saturating_add(1);
-    if !parts.cx.is_draining {
-        release_leaving(parts, key); // this copy is whole, and waiting won't make a second one
+
+    let pause_ms = RETRY_MS << partner_search.failed_rounds.min(MAX_DOUBLINGS);
+    partner_search.next_at = now.after(pause_ms);
+    partner_search.tried.clear();
+    partner_search.failed_rounds = partner_search.failed_rounds.saturating_add(1);
+    if !state.cx.is_draining {
+        // This copy is whole, and no second one will come of letting a draining peer wait.
+        release_leaving_peers(state, key);
     }
     false
 }
 
-/// The peers in the order in which they are asked: keepers, those with a copy, the others, and those that are silent.
-/// Peers on this node come last. Among equals, all daemons have the same order for an object, so that two that are alone
-/// choose each other.
-pub(super) fn candidates(Parts { cx, copies, search, .. }: &Parts, key: Key) -> Vec<StreamId> {
-    let seed = key.1.0.first_chunk().copied().map_or(0, u64::from_be_bytes);
-    // For an object that was accepted, a second copy on this node is better than none.
-    let may_share = !cx.links.excludes_own_node() || copies.get(key).is_some_and(|copy| !copy.is_provisional);
-    let mut links =
-        cx.links.matching(|link| link.tenant == key.0 && !link.is_leaving && (may_share || !link.shares_node));
-    links.sort_by_cached_key(|id| {
-        let has = search.answer(key, *id).filter(|answer| answer.distance == 0).map(|answer| answer.is_keeper);
-        let rank = |daemon: u64| Jitter::new(seed ^ daemon).below(u64::MAX);
-        let is_silent = !search.has_heard_from(key, *id);
-        cx.links.get(*id).map(|link| (link.shares_node, Reverse(has), is_silent, rank(link.daemon.0)))
-    });
-    links
+/// What a peer has said about an object. The best partner comes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum PeerCopy {
+    Kept,
+    Cached,
+    Absent,
+    /// The peer has not answered the search.
+    Unknown,
 }
 
-/// Lets the peers go that drain, and wait for this object.
-fn release_leaving(parts: &mut Parts, key: Key) {
-    for link in parts.cx.links.matching(|link| link.tenant == key.0 && link.is_leaving) {
-        parts.cx.links.send(link, &ObjectRecord::Release(key.1));
+impl PeerCopy {
+    fn of(search: &Search, key: ObjectKey, link: StreamId) -> Self {
+        match search.route(key, link) {
+            Some(route) if route.distance == 0 && route.is_keeper => Self::Kept,
+            Some(route) if route.distance == 0 => Self::Cached,
+            _ if search.has_heard_from(key, link) => Self::Absent,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// The peers that may become the partner, in the order in which they are asked.
+///
+/// Peers on other nodes come first, and among these the ones that need no transfer. Ties are broken by rendezvous
+/// hashing, so all daemons have the same order for an object, and two lone keepers choose each other.
+pub(super) fn candidates(state: &State, key: ObjectKey) -> Vec<StreamId> {
+    let links = &state.cx.links;
+    // For an object that was accepted, a second copy on this node is better than none.
+    let is_accepted = state.copies.get(key).is_some_and(|copy| !copy.is_provisional);
+    let may_share_node = is_accepted || !links.excludes_own_node();
+    let mut candidates =
+        links.matching(|link| link.tenant == key.tenant && !link.is_leaving() && (may_share_node || !link.shares_node));
+
+    let object_seed = key.name.0.first_chunk().copied().map_or(0, u64::from_be_bytes);
+    candidates.sort_by_cached_key(|id| {
+        let link = links.get(*id)?;
+        let hash = Jitter::new(object_seed ^ link.daemon.0).below(u64::MAX);
+        Some((link.shares_node, PeerCopy::of(&state.search, key, *id), hash))
+    });
+    candidates
+}
+
+/// Tells the peers that drain that they need not wait for this object.
+fn release_leaving_peers(state: &mut State, key: ObjectKey) {
+    for link in state.cx.links.matching(|link| link.tenant == key.tenant && link.is_leaving()) {
+        state.cx.links.send(link, &ObjectRecord::Release(key.name));
     }
 }
 
 /// A peer asks this daemon to be its partner, or tells its partner of another `put`.
-pub(super) fn handle_keep(parts: &mut Parts, link: StreamId, key: Key, description: &Description) {
-    if !receive::may_fetch(parts, key) {
-        return parts.cx.links.send(link, &ObjectRecord::Busy(key.1));
+pub(super) fn handle_keep(state: &mut State, link: StreamId, key: ObjectKey, description: &Description) {
+    if !receive::may_fetch(state, key) {
+        state.cx.links.send(link, &ObjectRecord::Busy(key.name));
+        return;
     }
-    let may_keep = !parts.cx.is_draining && parts.cx.is_alive(key, description);
-    let is_worth_it = parts.copies.get(key).is_some()
-        || !parts.cx.is_spare(key, description)
-        || parts.copies.has_unused(&parts.cx, description.layout.size);
-    let may_keep = may_keep && is_worth_it && receive::start(parts, key, description).is_ok();
-    let Parts { cx, copies, .. } = parts;
-    let Some(copy) = copies.get_mut(key).filter(|_| may_keep) else {
-        return cx.links.send(link, &ObjectRecord::Refuse(key.1));
+    if !is_willing_to_keep(state, key, description) {
+        state.cx.links.send(link, &ObjectRecord::Refuse(key.name));
+        return;
+    }
+    let started = receive::start(state, key, description);
+    let (Ok(()), Some(copy)) = (started, state.copies.get_mut(key)) else {
+        state.cx.links.send(link, &ObjectRecord::Refuse(key.name));
+        return;
     };
     let has_changed = copy.description.merge(description);
-    let was_keeper = copy.keeping.is_keeper();
-    match copy.keeping.partner().filter(|partner| *partner != link) {
-        Some(partner) if copy.keeping == Keeping::With(partner) && copy.is_whole() => {
-            if has_changed {
-                cx.links.send(partner, &ObjectRecord::Keep(copy.description.clone()));
-            }
-            // Two keep it already.
-            let answer = if copies.save(cx, key) { ObjectRecord::Release } else { ObjectRecord::Refuse };
-            cx.links.send(link, &answer(key.1));
-        }
-        Some(_) => {
-            copies.save(cx, key);
-            cx.links.send(link, &ObjectRecord::Busy(key.1));
-        }
-        None => {
-            if copy.description.expires_at_ms > description.expires_at_ms && copy.is_whole() {
-                cx.links.send(link, &ObjectRecord::Keep(copy.description.clone()));
-            } else if let Some(lease) = copy.description.lease.filter(|own| Some(*own) != description.lease) {
-                cx.links.send(link, &ObjectRecord::Lease(key.1, lease));
-            }
-            copy.keeping = Keeping::With(link);
-            confirm(parts, key, was_keeper);
-        }
-    }
-}
+    let Some(other_partner) = copy.role.partner().filter(|partner| *partner != link) else {
+        become_partner(state, link, key, description);
+        return;
+    };
 
-/// Saves a whole copy, and tells its partner whether that has worked.
-fn confirm(parts: &mut Parts, key: Key, was_keeper: bool) {
-    let is_saved = parts.copies.save(&mut parts.cx, key);
-    let Some(copy) = parts.copies.get_mut(key).filter(|copy| copy.is_whole()) else { return };
-    let Keeping::With(partner) = copy.keeping else { return };
-    if is_saved {
-        parts.cx.links.send(partner, &ObjectRecord::Kept(key.1));
-        pair(parts, partner, key);
+    // If this daemon and another peer both keep whole copies, the sender is not needed as a keeper.
+    let has_two_keepers = copy.role == Role::PairedKeeper(other_partner) && copy.is_whole();
+    if has_two_keepers && has_changed {
+        state.cx.links.send(other_partner, &ObjectRecord::Keep(copy.description.clone()));
+    }
+    let is_saved = state.copies.save(&mut state.cx, key);
+    let answer = if !has_two_keepers {
+        ObjectRecord::Busy(key.name)
+    } else if is_saved {
+        ObjectRecord::Release(key.name)
     } else {
-        copy.keeping = if was_keeper { Keeping::alone_until(parts.cx.time.now.after(TIMEOUT_MS)) } else { Keeping::No };
-        parts.cx.links.send(partner, &ObjectRecord::Refuse(key.1));
+        ObjectRecord::Refuse(key.name)
+    };
+    state.cx.links.send(link, &answer);
+}
+
+fn is_willing_to_keep(state: &State, key: ObjectKey, description: &Description) -> bool {
+    let State { cx, copies, .. } = state;
+    if cx.is_draining || !cx.is_alive(key, description) {
+        return false;
+    }
+    let is_new_and_spare = !copies.contains(key) && cx.is_spare(key, description);
+    !is_new_and_spare || copies.fits_without_eviction(cx, description.layout.size)
+}
+
+/// Accepts a peer's Keep. If this daemon knows more about the lifetime than that peer has said, it tells it.
+fn become_partner(state: &mut State, link: StreamId, key: ObjectKey, peer_description: &Description) {
+    let Some(copy) = state.copies.get_mut(key) else { return };
+    let description = &copy.description;
+    if description.expires_at_ms > peer_description.expires_at_ms && copy.is_whole() {
+        state.cx.links.send(link, &ObjectRecord::Keep(description.clone()));
+    } else if let Some(lease) = description.lease
+        && description.lease != peer_description.lease
+    {
+        state.cx.links.send(link, &ObjectRecord::Lease(key.name, lease));
+    }
+    let role_if_unsaved =
+        if copy.role.is_keeper() { Role::lone_keeper(state.cx.time.now.after(ANSWER_TIMEOUT_MS)) } else { Role::Cache };
+    copy.role = Role::PairedKeeper(link);
+    confirm_to_partner(state, key, role_if_unsaved);
+}
+
+/// Saves a whole copy. If it has a partner, tells that Kept, or Refuse if the manifest cannot be written.
+fn confirm_to_partner(state: &mut State, key: ObjectKey, role_if_unsaved: Role) {
+    let is_saved = state.copies.save(&mut state.cx, key);
+    let Some(copy) = state.copies.get_mut(key).filter(|copy| copy.is_whole()) else { return };
+    let Role::PairedKeeper(partner) = copy.role else { return };
+    if is_saved {
+        state.cx.links.send(partner, &ObjectRecord::Kept(key.name));
+        pair(state, partner, key);
+    } else {
+        copy.role = role_if_unsaved;
+        state.cx.links.send(partner, &ObjectRecord::Refuse(key.name));
     }
 }
 
-pub(super) fn handle_kept(parts: &mut Parts, link: StreamId, key: Key) {
-    match parts.copies.get(key).map(|copy| &copy.keeping) {
-        None | Some(Keeping::No | Keeping::Unsure) => parts.cx.links.send(link, &ObjectRecord::Refuse(key.1)),
-        Some(Keeping::With(partner)) if *partner != link => parts.cx.links.send(link, &ObjectRecord::Release(key.1)),
-        Some(Keeping::Alone(_) | Keeping::With(_)) => pair(parts, link, key),
+/// A peer says that it keeps a whole copy together with this daemon. It is corrected if that is not so any more.
+pub(super) fn handle_kept(state: &mut State, link: StreamId, key: ObjectKey) {
+    match state.copies.get(key).map(|copy| &copy.role) {
+        None | Some(Role::Cache | Role::UnauditedCache) => state.cx.links.send(link, &ObjectRecord::Refuse(key.name)),
+        Some(Role::PairedKeeper(partner)) if *partner != link => {
+            state.cx.links.send(link, &ObjectRecord::Release(key.name));
+        }
+        Some(Role::LoneKeeper(_) | Role::PairedKeeper(_)) => pair(state, link, key),
     }
 }
 
-/// This daemon and a peer both have the object, and keep it.
-fn pair(parts: &mut Parts, link: StreamId, key: Key) {
-    let Some(copy) = parts.copies.get_mut(key) else { return };
-    (copy.keeping, copy.is_provisional) = (Keeping::With(link), false);
-    if parts.cx.links.get(link).is_some_and(|link| link.is_leaving) {
-        lose_partner(parts, link, key, LISTEN_MS);
-    } else if !parts.cx.is_draining {
-        release_leaving(parts, key);
+/// Notes that this daemon and a peer both have the object, and keep it.
+fn pair(state: &mut State, link: StreamId, key: ObjectKey) {
+    let Some(copy) = state.copies.get_mut(key) else { return };
+    copy.role = Role::PairedKeeper(link);
+    copy.is_provisional = false;
+    if state.cx.links.get(link).is_some_and(|link| link.is_leaving()) {
+        lose_partner(state, link, key, OFFER_WAIT_MS);
+    } else if !state.cx.is_draining {
+        release_leaving_peers(state, key);
     }
 }
 
-/// Others keep an object.
-pub(super) fn handle_release(parts: &mut Parts, link: StreamId, key: Key) {
-    if let Some(copy) = parts.copies.get_mut(key).filter(|copy| copy.keeping.partner() == Some(link)) {
-        (copy.keeping, copy.is_provisional, copy.audited_at) = (Keeping::No, false, Some(parts.cx.time.now));
-        parts.copies.save(&mut parts.cx, key);
-        release_leaving(parts, key);
+/// A peer says that this daemon need not keep an object. That counts only from the partner, or the peer that was asked.
+pub(super) fn handle_release(state: &mut State, link: StreamId, key: ObjectKey) {
+    let Some(copy) = state.copies.get_mut(key) else { return };
+    if copy.role.partner() != Some(link) {
+        return;
+    }
+    copy.role = Role::Cache;
+    copy.is_provisional = false;
+    copy.audited_at = Some(state.cx.time.now);
+    state.copies.save(&mut state.cx, key);
+    release_leaving_peers(state, key);
+}
+
+/// The search for an object's partner, if it waits for the answer of this peer.
+fn search_awaiting(state: &mut State, link: StreamId, key: ObjectKey) -> Option<&mut PartnerSearch> {
+    match &mut state.copies.get_mut(key)?.role {
+        Role::LoneKeeper(partner_search) if partner_search.asked == Some(link) => Some(partner_search),
+        _ => None,
     }
 }
 
-/// The search for a partner in which this peer was asked last.
-fn search_of(parts: &mut Parts, link: StreamId, key: Key) -> Option<&mut PartnerSearch> {
-    let Keeping::Alone(search) = &mut parts.copies.get_mut(key)?.keeping else { return None };
-    Some(search).filter(|search| search.asked == Some(link))
-}
-
-/// The peer that was asked is probably about to keep it with another one. To turn to a third would make four keepers.
-pub(super) fn handle_busy(parts: &mut Parts, link: StreamId, key: Key) {
-    let next_at = parts.cx.time.now.after(ROUND_MS);
-    let Some(search) = search_of(parts, link, key) else { return };
-    if search.postponed < MAX_POSTPONED {
-        search.postponed += 1;
-        search.tried.remove(&link);
+/// The peer that was asked is probably about to pair with another one, and will then answer Release. So it is asked
+/// again. Turning to a third peer would make four keepers.
+pub(super) fn handle_busy(state: &mut State, link: StreamId, key: ObjectKey) {
+    let now = state.cx.time.now;
+    let Some(partner_search) = search_awaiting(state, link, key) else { return };
+    if partner_search.busy_answers < MAX_BUSY_ANSWERS {
+        partner_search.busy_answers += 1;
+        partner_search.tried.remove(&link);
     }
-    (search.asked, search.next_at) = (None, next_at);
+    partner_search.asked = None;
+    partner_search.next_at = now.after(RETRY_MS);
 }
 
-/// A peer reads pieces. If it was asked to keep them, it is worth waiting for.
-pub(super) fn handle_read(parts: &mut Parts, link: StreamId, key: Key) {
-    let next_at = parts.cx.time.now.after(TIMEOUT_MS);
-    search_of(parts, link, key).into_iter().for_each(|search| search.next_at = next_at);
+/// A peer requests pieces. If it was asked to keep the object, it is making progress, and its timeout begins anew.
+pub(super) fn handle_read(state: &mut State, link: StreamId, key: ObjectKey) {
+    let now = state.cx.time.now;
+    if let Some(partner_search) = search_awaiting(state, link, key) {
+        partner_search.next_at = now.after(ANSWER_TIMEOUT_MS);
+    }
 }
 
-pub(super) fn lose_partner(Parts { cx, copies, search, .. }: &mut Parts, link: StreamId, key: Key, listen_ms: u64) {
+/// A peer cannot keep an object with this daemon. If it was the partner, the search for another begins after `wait_ms`.
+/// If it was only asked, the next peer is asked at once.
+pub(super) fn lose_partner(state: &mut State, link: StreamId, key: ObjectKey, wait_ms: u64) {
+    let State { cx, copies, search, .. } = state;
     let Some(copy) = copies.get_mut(key) else { return };
-    if copy.keeping == Keeping::With(link) {
-        search.ask(cx, key, 0);
+    match &mut copy.role {
+        Role::PairedKeeper(partner) if *partner == link => {
+            search.ask(cx, key, PEERS_ONLY);
+            copy.role = Role::lone_keeper(cx.time.now.after(wait_ms));
+        }
+        Role::LoneKeeper(partner_search) if partner_search.asked == Some(link) => {
+            partner_search.asked = None;
+            partner_search.next_at = cx.time.now;
+        }
+        _ => {}
     }
-    copy.keeping.lose(link, listen_ms, cx.time.now);
 }
 
-/// A peer has dropped its copy. If the partner needed the room of a spare object, no other peer is given it.
-pub(super) fn handle_dropped(Parts { cx, copies, .. }: &mut Parts, link: StreamId, key: Key) {
-    let Some(copy) = copies.get_mut(key).filter(|copy| copy.keeping == Keeping::With(link)) else { return };
-    if cx.is_spare(key, &copy.description) {
-        copy.keeping = Keeping::Alone(PartnerSearch { failed_rounds: 1, ..PartnerSearch::default() });
+/// A peer has dropped its copy. If the partner has evicted a spare object, this daemon looks for no other.
+pub(super) fn handle_dropped(state: &mut State, link: StreamId, key: ObjectKey) {
+    let Some(copy) = state.copies.get_mut(key) else { return };
+    if copy.role == Role::PairedKeeper(link) && state.cx.is_spare(key, &copy.description) {
+        // After one failed round, a spare object counts as given up.
+        copy.role = Role::LoneKeeper(PartnerSearch { failed_rounds: 1, ..PartnerSearch::default() });
     }
 }
 
-/// There is a new peer on another node, so keepers that share a node look for partners again. If no other peer has the
-/// capacity, they come back to each other.
-pub(super) fn part_on_own_node(parts: &mut Parts, tenant: TenantId) {
-    for link in parts.cx.links.matching(|link| link.tenant == tenant && link.shares_node) {
-        for key in parts.copies.matching(|_, copy| copy.keeping == Keeping::With(link) && copy.is_whole()) {
-            parts.cx.links.send(link, &ObjectRecord::Refuse(key.1));
-            lose_partner(parts, link, key, LISTEN_MS);
+/// Ends the pairs within this daemon's node, because a peer on another node has appeared. If no other peer has the
+/// capacity, the two keepers come back to each other.
+pub(super) fn split_pairs_on_own_node(state: &mut State, tenant: TenantId) {
+    for link in state.cx.links.matching(|link| link.tenant == tenant && link.shares_node) {
+        for key in state.copies.matching(|_, copy| copy.role == Role::PairedKeeper(link) && copy.is_whole()) {
+            state.cx.links.send(link, &ObjectRecord::Refuse(key.name));
+            lose_partner(state, link, key, OFFER_WAIT_MS);
         }
     }
 }
 
-/// Ends the long pauses of searches that have failed: there is a new peer, or this daemon drains.
-pub(super) fn retry_soon(Parts { cx, copies, .. }: &mut Parts) {
-    for key in copies.matching(|_, copy| copy.keeping.search().is_some_and(|search| search.failed_rounds > 0)) {
-        let Some(copy) = copies.get_mut(key) else { continue };
-        let Keeping::Alone(search) = &mut copy.keeping else { continue };
+/// Shortens the pauses of the searches that have failed so far, because there is a new peer, or this daemon drains.
+pub(super) fn retry_soon(state: &mut State) {
+    let State { cx, copies, .. } = state;
+    for (key, copy) in copies.iter_mut() {
+        let Role::LoneKeeper(partner_search) = &mut copy.role else { continue };
+        if partner_search.failed_rounds == 0 {
+            continue;
+        }
         if cx.is_draining {
-            search.failed_rounds = if cx.is_spare(key, &copy.description) { 0 } else { 1 };
+            // The backoff starts over, and a spare object that was given up gets one more round.
+            partner_search.failed_rounds = if cx.is_spare(key, &copy.description) { 0 } else { 1 };
         }
-        if search.asked.is_none() {
-            search.next_at = search.next_at.min(cx.time.now.after(ROUND_MS));
+        if partner_search.asked.is_none() {
+            partner_search.next_at = partner_search.next_at.min(cx.time.now.after(RETRY_MS));
         }
     }
 }
 
-pub(super) fn handle_leaving(parts: &mut Parts, link: StreamId) {
-    parts.cx.links.set_leaving(link);
-    // A copy that is still arriving confirms first, and looks for another partner then.
-    for key in parts.copies.matching(|_, copy| copy.is_whole()) {
-        lose_partner(parts, link, key, LISTEN_MS);
+/// A peer says that it drains.
+pub(super) fn handle_leaving(state: &mut State, link: StreamId) {
+    state.cx.links.set_leaving(link);
+    // A copy that is still arriving keeps this partner until it is whole. `pair` then looks for another.
+    for key in state.copies.matching(|_, copy| copy.is_whole()) {
+        lose_partner(state, link, key, OFFER_WAIT_MS);
     }
 }
 
-/// Whether an accepted object that is not spare may have no other whole copy than this one.
-pub(super) fn is_only_copy(cx: &Context, key: Key, copy: &LocalCopy) -> bool {
-    copy.is_whole() && !copy.is_provisional && copy.keeping.search().is_some() && !cx.is_spare(key, &copy.description)
+/// Whether this may be the only whole copy of an object that was accepted and is not spare.
+pub(super) fn is_only_copy(cx: &Context, key: ObjectKey, copy: &LocalCopy) -> bool {
+    let is_lone_keeper = matches!(copy.role, Role::LoneKeeper(_));
+    is_lone_keeper && copy.is_whole() && !copy.is_provisional && !cx.is_spare(key, &copy.description)
 }

@@ -1,33 +1,44 @@
-//! The links to peers, and everything that is to be sent.
+//! The engine has no sessions of its own. It knows a peer only as a *link*: one stream for each tenant, which the node
+//! opens and closes. This module has the open links, and collects the commands that the engine returns to the node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::events::{Command, Key, Peers, StreamId};
+use super::events::{Command, Peers, StreamId};
+use super::key::ObjectKey;
 use crate::config::MAX_PEERS;
 use crate::identity::{Incarnation, TenantId};
 use crate::object::ObjectRecord;
 
-/// Daemons that are remembered for a false piece. The oldest is forgotten.
-const MAX_DISTRUSTED: usize = 4 * MAX_PEERS;
+/// How many banned daemons are remembered. The oldest is forgotten.
+const MAX_BANNED: usize = 4 * MAX_PEERS;
 
-/// A stream to a peer. There is one for each tenant.
+/// What is known about the peer at the other end of a link.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
     pub(super) tenant: TenantId,
     pub(super) daemon: Incarnation,
+    /// Whether the peer runs on this daemon's Kubernetes node.
     pub(super) shares_node: bool,
+    /// Whether the peer has version 0.4 or later, and so understands leases and roll calls.
     pub(super) knows_leases: bool,
+    pub(super) drain: DrainReports,
+}
+
+/// What the two ends of a link have told each other about their drains.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct DrainReports {
     /// The peer drains, and takes on nothing new.
-    pub(super) is_leaving: bool,
-    /// Of how many objects it has the only copy, while it drains.
-    pub(super) only_copies: u32,
-    /// What it was told of that about this daemon.
-    told_only_copies: u32,
+    is_leaving: bool,
+    /// Of how many objects the peer has the only copy.
+    pub(super) peer_only_copies: u32,
+    /// The same figure for this daemon, as the peer was last told it.
+    own_only_copies: u32,
 }
 
 impl Link {
-    pub(super) fn new(tenant: TenantId, daemon: Incarnation, shares_node: bool, knows_leases: bool) -> Self {
-        Self { tenant, daemon, shares_node, knows_leases, is_leaving: false, only_copies: 0, told_only_copies: 0 }
+    /// Whether the peer drains.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.drain.is_leaving
     }
 }
 
@@ -35,7 +46,8 @@ impl Link {
 pub(super) struct Links {
     peers: Peers,
     links: BTreeMap<StreamId, Link>,
-    distrusted: VecDeque<Incarnation>,
+    /// The daemons that have sent a false piece, newest first.
+    banned: VecDeque<Incarnation>,
     commands: Vec<Command>,
 }
 
@@ -48,19 +60,22 @@ impl Links {
         self.peers = peers;
     }
 
+    /// Whether any peer is configured, connected or not.
     pub(super) fn has_peers(&self) -> bool {
         self.peers.count > 0
     }
 
+    /// Whether a new object needs its second keeper on another Kubernetes node.
     pub(super) fn excludes_own_node(&self) -> bool {
         self.peers.excludes_own_node
     }
 
     /// The links of a tenant to peers that don't drain.
     pub(super) fn staying(&self, tenant: TenantId) -> Vec<StreamId> {
-        self.matching(|link| link.tenant == tenant && !link.is_leaving)
+        self.matching(|link| link.tenant == tenant && !link.is_leaving())
     }
 
+    /// Whether peers are configured, but each is disconnected or drains.
     pub(super) fn is_cut_off(&self, tenant: TenantId) -> bool {
         self.has_peers() && self.staying(tenant).is_empty()
     }
@@ -74,49 +89,60 @@ impl Links {
         let links = || self.links.values().filter(|link| link.tenant == tenant);
         let daemons: BTreeSet<Incarnation> = links().map(|link| link.daemon).collect();
         let has_all = !self.peers.is_any_missing && daemons.len() == self.peers.count;
-        has_all && links().all(|link| link.knows_leases && !link.is_leaving)
+        has_all && links().all(|link| link.knows_leases && !link.is_leaving())
     }
 
-    /// False if the daemon has sent a false piece: its records are ignored.
+    /// Adds a link, unless its daemon is banned. Returns whether there is a new link now.
     pub(super) fn insert(&mut self, id: StreamId, link: Link) -> bool {
-        !self.distrusted.contains(&link.daemon) && self.links.insert(id, link).is_none()
+        if self.banned.contains(&link.daemon) {
+            return false;
+        }
+        let replaced = self.links.insert(id, link);
+        replaced.is_none()
     }
 
     pub(super) fn remove(&mut self, id: StreamId) -> Option<Link> {
         self.links.remove(&id)
     }
 
+    /// None if the stream is not a link.
     pub(super) fn get(&self, id: StreamId) -> Option<Link> {
         self.links.get(&id).copied()
     }
 
+    pub(super) fn matching(&self, matches: impl Fn(&Link) -> bool) -> Vec<StreamId> {
+        self.links.iter().filter(|(_, link)| matches(link)).map(|(id, _)| *id).collect()
+    }
+
     pub(super) fn set_leaving(&mut self, id: StreamId) {
-        self.links.entry(id).and_modify(|link| link.is_leaving = true);
+        if let Some(link) = self.links.get_mut(&id) {
+            link.drain.is_leaving = true;
+        }
     }
 
     pub(super) fn set_only_copies(&mut self, id: StreamId, count: u32) {
-        self.links.entry(id).and_modify(|link| link.only_copies = count);
+        if let Some(link) = self.links.get_mut(&id) {
+            link.drain.peer_only_copies = count;
+        }
     }
 
     /// Tells the peers of how many objects this daemon has the only copy, if that has changed. They outlive it, and can
     /// report the loss.
-    pub(super) fn tell_only_copies(&mut self, keys: &[Key]) {
+    pub(super) fn tell_only_copies(&mut self, only_copies: &[ObjectKey]) {
         for (id, link) in &mut self.links {
-            let count = u32::try_from(keys.iter().filter(|key| key.0 == link.tenant).count()).unwrap_or(u32::MAX);
-            if std::mem::replace(&mut link.told_only_copies, count) != count {
+            let count = only_copies.iter().filter(|key| key.tenant == link.tenant).count();
+            let count = u32::try_from(count).unwrap_or(u32::MAX);
+            if link.drain.own_only_copies != count {
+                link.drain.own_only_copies = count;
                 self.commands.push(Command::Send(*id, ObjectRecord::OnlyCopies(count).encode()));
             }
         }
     }
 
-    /// Refuses further links to a daemon.
-    pub(super) fn distrust(&mut self, daemon: Incarnation) {
-        self.distrusted.push_front(daemon);
-        self.distrusted.truncate(MAX_DISTRUSTED);
-    }
-
-    pub(super) fn matching(&self, matches: impl Fn(&Link) -> bool) -> Vec<StreamId> {
-        self.links.iter().filter(|(_, link)| matches(link)).map(|(id, _)| *id).collect()
+    /// Refuses further links to a daemon's process.
+    pub(super) fn ban(&mut self, daemon: Incarnation) {
+        self.banned.push_front(daemon);
+        self.banned.truncate(MAX_BANNED);
     }
 
     /// Sends a record to a peer or a client.
@@ -127,7 +153,12 @@ impl Links {
     }
 
     /// Sends a record to all peers of a tenant.
-    pub(super) fn broadcast(&mut self, tenant: TenantId, except: Option<StreamId>, record: &ObjectRecord) {
+    pub(super) fn broadcast(&mut self, tenant: TenantId, record: &ObjectRecord) {
+        self.broadcast_except(tenant, None, record);
+    }
+
+    /// Sends a record to all peers of a tenant but the one that it came from, if any.
+    pub(super) fn broadcast_except(&mut self, tenant: TenantId, except: Option<StreamId>, record: &ObjectRecord) {
         for id in self.matching(|link| link.tenant == tenant) {
             if Some(id) != except {
                 self.send(id, record);

@@ -1,17 +1,20 @@
-//! A client's search for an object, from its request to an offer or the certainty that there is none.
+//! A client needs a quick answer both when an object exists and when it does not, and "not found" must be true. So a
+//! lookup widens in steps: it searches among the peers, then in the whole mesh, and then takes a census, which can
+//! prove that no daemon has the object. Only if some daemon is out of reach does it wait for its timeout.
 
-use super::events::Key;
-use super::parts::Parts;
-use super::search::MAX_HOPS;
+use super::census::{OwnAnswer, Question};
+use super::key::ObjectKey;
+use super::search::{MAX_HOPS, PEERS_ONLY};
+use super::state::State;
 use crate::object::{CensusId, Counted, Offer, Subject};
 use crate::status::{Refusal, Rejection, Status};
 use crate::time::Millis;
 
 /// How long only the peers are asked for an object, before the whole mesh is.
-const NEARBY_MS: u64 = 20;
+const PEERS_ONLY_MS: u64 = 20;
 /// When the first census begins. An object that exists has usually been offered by then.
-const CENSUS_MS: u64 = 100;
-/// If no daemon has offered an object after so long, there is none, although some daemon is missing.
+const FIRST_CENSUS_MS: u64 = 100;
+/// When a lookup ends without an offer or a complete census.
 const TIMEOUT_MS: u64 = 5_000;
 
 pub(super) const NO_PEER: Rejection =
@@ -21,64 +24,93 @@ pub(super) const fn unavailable(message: &'static str) -> Rejection {
     Rejection::retry_after(Status::Unavailable, message, 500)
 }
 
-/// The state of a lookup.
-#[derive(Debug)]
-pub(super) enum Finding {
-    Pending,
-    Found(Box<Offer>),
-    /// No daemon has it.
-    Absent,
-    /// No daemon within reach has it, and some daemon is missing.
-    Unseen,
+/// What a client will do with the object that it looks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    /// It changes all copies. A daemon that is cut off would change only its own, so it waits for a peer.
+    Change,
 }
 
+/// What a lookup has found so far.
+#[derive(Debug)]
+pub(super) enum LookupResult {
+    Pending,
+    Found(Box<Offer>),
+    /// No daemon has the object.
+    Absent,
+    /// No daemon within reach has it, but some daemon is out of reach.
+    NotWithinReach,
+}
+
+/// A client's search for an object.
 #[derive(Debug)]
 pub(super) struct Lookup {
-    pub(super) key: Key,
+    pub(super) key: ObjectKey,
     pub(super) began_at: Millis,
     census: Option<CensusId>,
     /// How long after the beginning the next census is due. It doubles with each one.
-    census_after_ms: u64,
-    /// The last census has counted a copy.
-    is_counted: bool,
+    next_census_ms: u64,
+    /// Whether the last census has counted a copy, of which no offer has arrived yet.
+    has_counted_copy: bool,
 }
 
 impl Lookup {
-    pub(super) fn new(key: Key, now: Millis) -> Self {
-        Self { key, began_at: now, census: None, census_after_ms: CENSUS_MS, is_counted: false }
+    pub(super) fn new(key: ObjectKey, now: Millis) -> Self {
+        Self { key, began_at: now, census: None, next_census_ms: FIRST_CENSUS_MS, has_counted_copy: false }
     }
 
-    /// `needs_peer` is for a request that would change only this daemon's copy, if no peer heard of it.
-    pub(super) fn advance(&mut self, parts: &mut Parts, needs_peer: bool) -> Result<Finding, Refusal> {
+    pub(super) fn advance(&mut self, state: &mut State, access: Access) -> Result<LookupResult, Refusal> {
+        let waits_for_peer = access == Access::Change && state.cx.links.is_cut_off(self.key.tenant);
+        if !waits_for_peer && let Some(offer) = state.offer(self.key) {
+            return Ok(LookupResult::Found(Box::new(offer)));
+        }
+        let is_proven_absent = self.poll_census(state);
+        if is_proven_absent || !state.cx.links.has_peers() {
+            return Ok(LookupResult::Absent);
+        }
+        let waited_ms = state.cx.time.now.since(self.began_at);
+        if waited_ms >= TIMEOUT_MS {
+            return self.time_out(state);
+        }
+        self.ask(state, waited_ms);
+        Ok(LookupResult::Pending)
+    }
+
+    /// Takes the result of the census, if it has ended. Returns whether it proves that no daemon has the object.
+    fn poll_census(&mut self, state: &mut State) -> bool {
+        let Some(census) = self.census else { return false };
+        let copies = state.censuses.poll_result(census);
+        if copies.state == Counted::Pending {
+            return false;
+        }
+        self.census = None;
+        self.has_counted_copy = copies.found > 0;
+        copies.found == 0 && copies.state == Counted::All
+    }
+
+    /// Repeats the search, and begins a census if one is due and could be complete.
+    fn ask(&mut self, state: &mut State, waited_ms: u64) {
+        let State { cx, search, censuses, .. } = state;
         let key = self.key;
-        let is_cut_off = parts.cx.links.is_cut_off(self.key.0);
-        if let Some(offer) = parts.offer(key).filter(|_| !(is_cut_off && needs_peer)) {
-            return Ok(Finding::Found(Box::new(offer)));
+        let hops = if waited_ms < PEERS_ONLY_MS { PEERS_ONLY } else { MAX_HOPS };
+        search.ask(cx, key, hops);
+        let is_census_due = self.census.is_none() && waited_ms >= self.next_census_ms;
+        if is_census_due && cx.links.reaches_all_peers(key.tenant) {
+            self.next_census_ms = 2 * waited_ms;
+            self.census = Some(censuses.begin(cx, Question { key, subject: Subject::Copy }, OwnAnswer::No));
         }
-        let Parts { cx, search, censuses, .. } = parts;
-        if let Some(census) = self.census.take_if(|census| censuses.tally(*census).state != Counted::Pending) {
-            let tally = censuses.tally(census);
-            censuses.end(census);
-            self.is_counted = tally.found > 0;
-            if tally.found == 0 && tally.state == Counted::All {
-                return Ok(Finding::Absent);
-            }
+    }
+
+    fn time_out(&self, state: &State) -> Result<LookupResult, Refusal> {
+        let peers = state.cx.links.staying(self.key.tenant);
+        if peers.is_empty() {
+            return Err(NO_PEER.into());
         }
-        let waited_ms = cx.time.now.since(self.began_at);
-        if !cx.links.has_peers() || waited_ms >= TIMEOUT_MS {
-            let have_denied = cx.links.staying(key.0).into_iter().all(|link| search.is_denied_by(key, link));
-            return match (is_cut_off, have_denied && !self.is_counted || !cx.links.has_peers()) {
-                (true, _) => Err(NO_PEER.into()),
-                (false, false) => Err(unavailable("a peer that may have the object doesn't answer").into()),
-                (false, true) if cx.links.has_peers() => Ok(Finding::Unseen),
-                (false, true) => Ok(Finding::Absent),
-            };
+        let all_have_denied = peers.iter().all(|link| state.search.is_denied_by(self.key, *link));
+        if !all_have_denied || self.has_counted_copy {
+            return Err(unavailable("a peer that may have the object doesn't answer").into());
         }
-        search.ask(cx, key, if waited_ms < NEARBY_MS { 0 } else { MAX_HOPS });
-        if self.census.is_none() && waited_ms >= self.census_after_ms && cx.links.reaches_all_peers(key.0) {
-            self.census_after_ms = 2 * waited_ms;
-            self.census = Some(censuses.begin(cx, (key, Subject::Copy), false));
-        }
-        Ok(Finding::Pending)
+        Ok(LookupResult::NotWithinReach)
     }
 }

@@ -1,4 +1,5 @@
-//! Finds out that no daemon has the object of a value any more.
+//! A value whose object no daemon has any more can never be read, and its source must write it again. This module finds
+//! such losses.
 //!
 //! Nothing is asked while nothing happens. An object becomes a *suspect* at the daemons that see a reason:
 //!
@@ -9,15 +10,16 @@
 //! | a copy was dropped | the daemon that had it, for that object |
 //! | a value has arrived | each daemon whose incarnation is below those of its peers, for its object |
 //!
-//! Suspects are looked for in rounds of roll calls, until they are found or no value names them. An object is lost if two
-//! complete roll calls in a row have missed it. One is not enough: a copy may move from a daemon that has not answered yet
-//! to one that has.
+//! Suspects are looked for in rounds of roll calls, until they are found or no value names them. An object is lost if
+//! two complete roll calls in a row have missed it. One is not enough: B may answer that it has no copy, and A may then
+//! hand its copy to B before it answers the same.
 
 use std::collections::BTreeMap;
 
-use super::events::{Key, Naming};
-use super::parts::Parts;
-use super::roll_call::Attendance;
+use super::events::Naming;
+use super::key::ObjectKey;
+use super::roll_call::{Roll, RollCallResult};
+use super::state::State;
 use crate::identity::Incarnation;
 use crate::object::{CensusId, MAX_CALLED};
 use crate::time::Millis;
@@ -25,22 +27,28 @@ use crate::time::Millis;
 /// The pause before a round. Suspects gather meanwhile.
 const PAUSE_MS: u64 = 1_000;
 
-/// The search for the suspects.
+/// A roll call that is under way.
 #[derive(Debug)]
-pub(super) struct Losses {
+struct PendingCall {
+    id: CensusId,
+    suspects: Vec<Naming>,
+}
+
+/// Looks for the suspects, one roll call at a time.
+#[derive(Debug)]
+pub(super) struct LossDetector {
     daemon: Incarnation,
     next_round_at: Option<Millis>,
     /// The suspects of this round that have not been called yet, sorted by tenant.
     queue: Vec<Naming>,
-    /// The roll call that is under way, and its suspects.
-    call: Option<(CensusId, Vec<Naming>)>,
+    call: Option<PendingCall>,
     /// The suspects that a complete roll call of this round has missed.
-    missed: BTreeMap<Key, Naming>,
-    /// The same for the round before.
-    missed_before: BTreeMap<Key, Naming>,
+    missed: BTreeMap<ObjectKey, Naming>,
+    /// Those that the previous round has missed.
+    missed_before: BTreeMap<ObjectKey, Naming>,
 }
 
-impl Losses {
+impl LossDetector {
     pub(super) fn new(daemon: Incarnation) -> Self {
         Self {
             daemon,
@@ -52,72 +60,90 @@ impl Losses {
         }
     }
 
-    /// A value has arrived, whose object may have been lost before. Every daemon gets the value, so a few look.
-    pub(super) fn handle_named(&self, parts: &mut Parts, key: Key) {
-        let lower_peers = parts.cx.links.matching(|link| link.tenant == key.0 && link.daemon < self.daemon);
+    /// A value has arrived, and its object may have been lost already. Every daemon gets the value, so it is enough
+    /// that those look whose incarnation is below those of their peers.
+    pub(super) fn handle_named(&self, state: &mut State, key: ObjectKey) {
+        let lower_peers = state.cx.links.matching(|link| link.tenant == key.tenant && link.daemon < self.daemon);
         if lower_peers.is_empty() {
-            parts.cx.names.suspect(key);
+            state.cx.named.suspect(key);
         }
     }
 
-    /// Goes on with the search. Returns the objects that are lost. They stay suspects for as long as a value names them.
-    pub(super) fn advance(&mut self, parts: &mut Parts) -> Vec<Naming> {
-        let mut lost = Vec::new();
+    /// Goes on with the roll calls. Returns the objects that are lost. They stay suspects for as long as a value names
+    /// them.
+    pub(super) fn advance(&mut self, state: &mut State) -> Vec<Naming> {
         if self.call.is_none() {
-            self.begin_round(parts);
-            self.call_next(parts);
+            self.begin_round_if_due(state);
+            self.call_next(state);
         }
-        while let Some(attendance) = self.call.as_ref().and_then(|(id, _)| parts.roll_calls.poll_result(*id)) {
-            lost.extend(self.conclude(parts, &attendance));
-            self.call_next(parts);
+        let mut lost = Vec::new();
+        while let Some(call) = &mut self.call {
+            let Some(result) = state.roll_calls.poll_result(call.id) else { break };
+            let suspects = std::mem::take(&mut call.suspects);
+            self.call = None;
+            let newly_lost = self.judge(state, suspects, &result);
+            lost.extend(newly_lost);
+            self.call_next(state);
         }
         lost
     }
 
-    /// Fills the queue, if the pause is over.
-    fn begin_round(&mut self, Parts { cx, copies, .. }: &mut Parts) {
-        if !cx.names.has_suspects() {
+    /// Fills the queue, if there are suspects and the pause is over.
+    fn begin_round_if_due(&mut self, state: &mut State) {
+        let State { cx, copies, .. } = state;
+        if !cx.named.has_suspects() {
             self.next_round_at = None;
             self.missed.clear();
             self.missed_before.clear();
             return;
         }
-        if cx.time.now < *self.next_round_at.get_or_insert(cx.time.now.after(PAUSE_MS)) {
+        let round_at = *self.next_round_at.get_or_insert(cx.time.now.after(PAUSE_MS));
+        if cx.time.now < round_at {
             return;
         }
         self.next_round_at = None;
         self.missed_before = std::mem::take(&mut self.missed);
-        let elsewhere = cx.names.take_suspects().into_iter().filter(|key| copies.whole(*key).is_none());
-        self.queue = elsewhere.filter_map(|key| cx.names.naming(key)).collect();
+        let suspects = cx.named.take_suspects();
+        let not_here = suspects.into_iter().filter(|key| copies.whole(*key).is_none());
+        self.queue = not_here.filter_map(|key| cx.named.latest_naming(key)).collect();
     }
 
-    /// Begins the roll call for the next suspects of one tenant. Those for which it can't be complete wait for a later round.
-    fn call_next(&mut self, Parts { cx, copies, roll_calls, .. }: &mut Parts) {
-        while let Some(tenant) = self.queue.last().map(|suspect| suspect.tenant) {
-            let count = self.queue.iter().rev().take(MAX_CALLED).take_while(|suspect| suspect.tenant == tenant).count();
+    /// Begins the roll call for the next suspects of one tenant. If it could not be complete, they wait for a later
+    /// round.
+    fn call_next(&mut self, state: &mut State) {
+        let State { cx, copies, roll_calls, .. } = state;
+        while let Some(&Naming { tenant, .. }) = self.queue.last() {
+            let of_tenant = self.queue.iter().rev().take_while(|suspect| suspect.tenant == tenant);
+            let count = of_tenant.take(MAX_CALLED).count();
             let suspects = self.queue.split_off(self.queue.len() - count);
             if cx.is_settled(tenant) {
                 let names = suspects.iter().map(|suspect| suspect.name).collect();
-                self.call = Some((roll_calls.begin(cx, copies, tenant, names), suspects));
+                let id = roll_calls.begin(cx, copies, Roll { tenant, names });
+                self.call = Some(PendingCall { id, suspects });
                 return;
             }
             for suspect in suspects {
-                cx.names.suspect(suspect.key());
+                cx.named.suspect(suspect.into());
             }
         }
     }
 
-    /// Ends the roll call that was under way. Returns the objects that are lost.
-    fn conclude(&mut self, parts: &mut Parts, attendance: &Attendance) -> Vec<Naming> {
+    /// Notes the suspects that a roll call has not found. Returns those that are lost.
+    fn judge(&mut self, state: &mut State, suspects: Vec<Naming>, result: &RollCallResult) -> Vec<Naming> {
         let mut lost = Vec::new();
-        let Some((_, suspects)) = self.call.take() else { return lost };
-        for suspect in suspects.into_iter().filter(|suspect| !attendance.found.contains(&suspect.name)) {
-            parts.cx.names.suspect(suspect.key());
-            if attendance.is_complete {
-                self.missed.insert(suspect.key(), suspect);
-                if self.missed_before.get(&suspect.key()) == Some(&suspect) {
-                    lost.push(suspect);
-                }
+        for suspect in suspects {
+            if result.found.contains(&suspect.name) {
+                continue;
+            }
+            let key = ObjectKey::from(suspect);
+            state.cx.named.suspect(key);
+            if !result.is_complete {
+                continue;
+            }
+            self.missed.insert(key, suspect);
+            // Both misses must be for the same naming, since a newer value may have brought the object back.
+            if self.missed_before.get(&key) == Some(&suspect) {
+                lost.push(suspect);
             }
         }
         lost

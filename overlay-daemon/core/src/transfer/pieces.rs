@@ -1,28 +1,34 @@
-//! A set of an object's pieces.
+//! An object may have millions of pieces, and a daemon tracks for each peer which of them that has. So a set of pieces
+//! is a bitfield, as in BitTorrent, and sets are compared 64 pieces at a time.
 
 use std::ops::Range;
 
-/// One bit for each piece.
+/// A set of an object's pieces.
 #[derive(Clone, Debug)]
 pub(super) struct PieceSet {
+    /// Bit `b` of word `w` stands for piece `64 * w + b`.
     words: Vec<u64>,
+    /// How many pieces the object has.
     pieces: u32,
     first_missing: u32,
 }
 
 impl PieceSet {
-    /// None of so many pieces.
+    /// The empty set, for an object with this many pieces.
     pub(super) fn new(pieces: u32) -> Self {
         Self { words: vec![0; pieces.div_ceil(u64::BITS) as usize], pieces, first_missing: 0 }
     }
 
     pub(super) fn contains(&self, index: u32) -> bool {
-        self.word(index / u64::BITS) >> (index % u64::BITS) & 1 == 1
+        let bit = 1 << (index % u64::BITS);
+        self.word(index / u64::BITS) & bit != 0
     }
 
-    /// Adds pieces, as far as they exist.
+    /// Adds pieces. It ignores those beyond the end of the object.
     pub(super) fn insert(&mut self, range: Range<u32>) {
-        for index in range.start.max(self.first_missing)..range.end.min(self.pieces) {
+        let start = range.start.max(self.first_missing);
+        let end = range.end.min(self.pieces);
+        for index in start..end {
             self.words[(index / u64::BITS) as usize] |= 1 << (index % u64::BITS);
         }
         while self.contains(self.first_missing) {
@@ -30,7 +36,7 @@ impl PieceSet {
         }
     }
 
-    /// The number of pieces if none is missing.
+    /// The lowest index that is not in the set. For a full set, that is the number of pieces.
     pub(super) fn first_missing(&self) -> u32 {
         self.first_missing
     }
@@ -39,28 +45,38 @@ impl PieceSet {
         self.first_missing == self.pieces
     }
 
-    /// The bits of 64 pieces.
+    /// The bits of the 64 pieces from `64 * number` on.
     pub(super) fn word(&self, number: u32) -> u64 {
         self.words.get(number as usize).copied().unwrap_or(0)
     }
 
     pub(super) fn ranges(&self) -> Vec<Range<u32>> {
-        ranges((0..self.pieces).filter(|index| self.contains(*index)))
+        to_ranges((0..self.pieces).filter(|index| self.contains(*index)))
     }
 }
 
-/// The pieces within `range` whose bits are set in the words that `word` returns, in ascending order.
+/// The pieces of a computed set that are within `range`, in ascending order. `word` computes what [`PieceSet::word`]
+/// would return for that set.
 pub(super) fn select(range: Range<u32>, word: impl Fn(u32) -> u64) -> impl Iterator<Item = u32> {
-    let numbers = range.start / u64::BITS..range.end.div_ceil(u64::BITS);
-    let of_word = move |number| {
-        let rests = std::iter::successors(Some(word(number)), |bits| Some(bits & bits.wrapping_sub(1)));
-        rests.take_while(|bits| *bits != 0).map(move |bits| number * u64::BITS + bits.trailing_zeros())
-    };
-    numbers.flat_map(of_word).filter(move |index| range.contains(index))
+    let word_numbers = range.start / u64::BITS..range.end.div_ceil(u64::BITS);
+    let pieces_of = move |number| set_bits(word(number)).map(move |bit| number * u64::BITS + bit);
+    word_numbers.flat_map(pieces_of).filter(move |index| range.contains(index))
 }
 
-/// Joins ascending indexes.
-pub(super) fn ranges(indexes: impl IntoIterator<Item = u32>) -> Vec<Range<u32>> {
+/// The positions of the bits that are set in a word, from the lowest on.
+fn set_bits(mut word: u64) -> impl Iterator<Item = u32> {
+    std::iter::from_fn(move || {
+        if word == 0 {
+            return None;
+        }
+        let lowest = word.trailing_zeros();
+        word &= !(1 << lowest);
+        Some(lowest)
+    })
+}
+
+/// Joins consecutive indexes into ranges: 1, 2, 3 and 7 become `1..4` and `7..8`.
+pub(super) fn to_ranges(indexes: impl IntoIterator<Item = u32>) -> Vec<Range<u32>> {
     let mut ranges: Vec<Range<u32>> = Vec::new();
     for index in indexes {
         match ranges.last_mut() {

@@ -1,141 +1,176 @@
-//! Fetches an object from its first piece to its last. Each piece is verified before it is stored or passed on.
+//! Fetches an object, from its first piece to its last. `swarm` picks the pieces, and this module exchanges the
+//! records.
+//!
+//! A daemon can read only from its peers, and the nearest whole copy may be several hops away. So it asks the peer on
+//! the way there to *relay* the object, that is, to fetch it too. That peer does the same, and the pieces flow down the
+//! chain. Each daemon verifies a piece before it stores it or passes it on.
 
 use std::ops::Range;
 
 use super::context::STOPPING;
-use super::events::{Key, StreamId};
-use super::parts::Parts;
+use super::events::StreamId;
+use super::key::ObjectKey;
 use super::search::MAX_HOPS;
-use super::swarm::Fetch;
+use super::state::State;
 use crate::object::{Description, MAX_RANGES, ObjectRecord};
 use crate::status::{Refusal, Rejection, Status};
 
 /// The most objects that are fetched at the same time. Further ones are passed through.
 const MAX_FETCHES: usize = 32;
-/// After so long without a new piece, the object is searched for again, and another peer is asked to relay it.
+/// After this time without a new piece, the object is searched for again, and another peer is asked to relay it.
 const STALLED_MS: u64 = 1_000;
-/// After so long without a new piece, a transfer is given up.
+/// After this time without a new piece, a transfer is given up.
 pub(super) const ABANDONED_MS: u64 = 20_000;
 
-/// What came of a piece.
+/// What came of a piece from a peer.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Arrival {
-    /// It was stored, or nobody waited for it.
-    Handled,
-    /// It is true, and clients may wait for it.
-    Passing,
+pub(super) enum PieceOutcome {
+    /// Nobody waited for it.
+    Ignored,
+    Stored,
+    /// It was wanted for a pass-through. Waiting peers have been sent it, and clients may still wait for it.
+    PassedThrough,
+    /// It does not match its proof.
     False,
 }
 
-/// Whether there is a copy, or one more object may be fetched.
-pub(super) fn may_fetch(parts: &Parts, key: Key) -> bool {
-    parts.copies.get(key).is_some() || parts.copies.iter().filter(|(_, copy)| !copy.is_whole()).count() < MAX_FETCHES
+/// Whether there is a copy already, or one more object may be fetched.
+pub(super) fn may_fetch(state: &State, key: ObjectKey) -> bool {
+    if state.copies.contains(key) {
+        return true;
+    }
+    let fetches = state.copies.iter().filter(|(_, copy)| !copy.is_whole()).count();
+    fetches < MAX_FETCHES
 }
 
 /// Begins to fetch an object, unless there is a copy.
-pub(super) fn start(parts: &mut Parts, key: Key, description: &Description) -> Result<(), Refusal> {
-    if parts.copies.get(key).is_some() {
+pub(super) fn start(state: &mut State, key: ObjectKey, description: &Description) -> Result<(), Refusal> {
+    if state.copies.contains(key) {
         return Ok(());
     }
-    if parts.cx.is_draining {
+    if state.cx.is_draining {
         return Err(STOPPING.into());
     }
-    if !may_fetch(parts, key) {
+    if !may_fetch(state, key) {
         return Err(Rejection::retry_after(Status::Unavailable, "the daemon fetches too many objects", 500).into());
     }
-    parts.copies.add_empty(&mut parts.cx, key, description)?;
-    parts.cx.links.broadcast(key.0, None, &ObjectRecord::Have(key.1, Vec::new()));
-    ask_for_relay(parts, key);
+    state.copies.add_empty(&mut state.cx, key, description)?;
+    // An empty Have joins the swarm. Peers answer it with their pieces, or with a stripe.
+    state.cx.links.broadcast(key.tenant, &ObjectRecord::Have(key.name, Vec::new()));
+    ask_for_relay(state, key);
     Ok(())
 }
 
-/// Asks the nearest peer that has not been asked yet to fetch an object too.
-fn ask_for_relay(Parts { cx, copies, search, .. }: &mut Parts, key: Key) {
-    let (Some(fetch), now) = (copies.fetch_mut(key), cx.time.now) else { return };
-    if fetch.relays.values().any(|at| now.since(*at) < STALLED_MS) {
+/// Asks the nearest peer that has not been asked yet to relay an object, unless another was asked just now.
+fn ask_for_relay(state: &mut State, key: ObjectKey) {
+    let now = state.cx.time.now;
+    let Some(fetch) = state.copies.fetch_mut(key) else { return };
+    if fetch.relays.values().any(|asked_at| now.since(*asked_at) < STALLED_MS) {
         return;
     }
-    match search.nearest(key, |link| !fetch.relays.contains_key(&link)) {
-        Some(link) => {
-            fetch.relays.insert(link, now);
-            cx.links.send(link, &ObjectRecord::Relay(key.1));
-        }
-        None => fetch.relays.retain(|_, at| now.since(*at) < 2 * STALLED_MS),
+    if let Some(link) = state.search.nearest(key, |link| !fetch.relays.contains_key(&link)) {
+        fetch.relays.insert(link, now);
+        state.cx.links.send(link, &ObjectRecord::Relay(key.name));
+    } else {
+        // Every peer with a route has been asked, so the earlier ones may be asked again.
+        fetch.relays.retain(|_, asked_at| now.since(*asked_at) < 2 * STALLED_MS);
     }
 }
 
-pub(super) fn handle_relay(parts: &mut Parts, link: StreamId, key: Key) {
-    // The way to the object does not lead back through the peer that asks.
-    parts.search.forget_answer(key, link);
-    let Some(offer) = parts.offer(key).filter(|_| !parts.cx.is_draining) else { return };
-    if start(parts, key, &offer.description).is_err() {
-        // The peer may read any piece, as from a whole copy, and this daemon passes it through.
-        parts.cx.links.send(link, &ObjectRecord::Stripe { name: key.1, remainder: 0, readers: 1 });
+/// A peer asks this daemon to relay an object.
+pub(super) fn handle_relay(state: &mut State, link: StreamId, key: ObjectKey) {
+    // The route to the object must not lead back through the peer that asks.
+    state.search.forget_route(key, link);
+    if state.cx.is_draining {
+        return;
+    }
+    let Some(offer) = state.offer(key) else { return };
+    let started = start(state, key, &offer.description);
+    if started.is_err() {
+        // This daemon acts as a seed with a single stripe, and passes through whatever the peer requests.
+        state.cx.links.send(link, &ObjectRecord::Stripe { name: key.name, remainder: 0, readers: 1 });
     }
 }
 
-/// A peer fetches an object. Returns false if this daemon does not.
-pub(super) fn handle_have(parts: &mut Parts, link: StreamId, key: Key, ranges: Vec<Range<u32>>) -> bool {
-    let Some(fetch) = parts.copies.fetch_mut(key) else { return false };
-    if fetch.handle_have(link, ranges) {
-        tell_pieces(parts, link, key);
+/// A peer announces pieces of an object that this daemon fetches too. If that peer is new, it is told the same.
+pub(super) fn handle_have(state: &mut State, link: StreamId, key: ObjectKey, ranges: Vec<Range<u32>>) {
+    let Some(fetch) = state.copies.fetch_mut(key) else { return };
+    let is_new_peer = !fetch.knows_peer(link);
+    fetch.handle_have(link, ranges);
+    if is_new_peer {
+        announce_all_pieces(state, link, key);
     }
-    true
 }
 
 /// Tells a peer that this daemon fetches an object, and what it has of it.
-pub(super) fn tell_pieces(parts: &mut Parts, link: StreamId, key: Key) {
-    let Some(mut ranges) = parts.copies.fetch_mut(key).map(|fetch| fetch.ranges()) else { return };
+pub(super) fn announce_all_pieces(state: &mut State, link: StreamId, key: ObjectKey) {
+    let Some(fetch) = state.copies.fetch_mut(key) else { return };
+    let mut ranges = fetch.ranges();
     ranges.truncate(MAX_RANGES);
-    parts.cx.links.send(link, &ObjectRecord::Have(key.1, ranges));
+    state.cx.links.send(link, &ObjectRecord::Have(key.name, ranges));
 }
 
-pub(super) fn handle_piece(parts: &mut Parts, link: StreamId, key: Key, piece: &ObjectRecord) -> Arrival {
-    let Parts { cx, copies, passages, .. } = parts;
-    let &ObjectRecord::Piece { index, ref proof, ref bytes, .. } = piece else { return Arrival::Handled };
-    let is_passing = passages.wants(key, index);
-    let is_fetched = |fetch: &mut Fetch| fetch.handle_answer(link, index) || is_passing && !fetch.has(index);
-    let is_true = if copies.fetch_mut(key).is_some_and(is_fetched) {
-        copies.add_piece(cx, key, index, (proof, bytes))
-    } else if let Some(layout) = passages.layout(key).filter(|_| is_passing) {
+/// Verifies a piece from a peer, and gives it to the fetch and the pass-through that wait for it.
+pub(super) fn handle_piece(state: &mut State, link: StreamId, key: ObjectKey, piece: &ObjectRecord) -> PieceOutcome {
+    let State { cx, copies, pass_throughs, .. } = state;
+    let &ObjectRecord::Piece { index, ref proof, ref bytes, .. } = piece else { return PieceOutcome::Ignored };
+    let is_for_pass_through = pass_throughs.is_wanted(key, index);
+    let mut is_for_fetch = false;
+    if let Some(fetch) = copies.fetch_mut(key) {
+        let was_requested = fetch.end_request(link, index);
+        is_for_fetch = (was_requested || is_for_pass_through) && !fetch.has(index);
+    }
+
+    let is_verified = if is_for_fetch {
+        copies.add_piece(cx, key, index, proof, bytes)
+    } else if is_for_pass_through && let Some(layout) = pass_throughs.layout(key) {
         layout.verify(index, proof, bytes).is_some()
     } else {
-        return Arrival::Handled;
+        return PieceOutcome::Ignored;
     };
-    if !is_true {
-        return Arrival::False;
+    if !is_verified {
+        return PieceOutcome::False;
     }
     cx.totals.received_bytes += bytes.len() as u64;
-    if !is_passing {
-        return Arrival::Handled;
+    if !is_for_pass_through {
+        return PieceOutcome::Stored;
     }
-    passages.handle_piece(cx, key, index, piece);
-    Arrival::Passing
+    pass_throughs.forward(cx, key, index, piece);
+    PieceOutcome::PassedThrough
 }
 
-/// Announces what has arrived, and asks for more. Returns the copies that have become whole.
-pub(super) fn advance(parts: &mut Parts) -> Vec<Key> {
-    let keys = parts.copies.matching(|_, copy| !copy.is_whole());
-    let now = parts.cx.time.now;
-    let mut whole = Vec::new();
-    for &key in &keys {
-        let Some(copy) = parts.copies.get_mut(key) else { continue };
-        whole.extend(copy.fetch.take_if(|fetch| fetch.is_complete()).map(|_| key));
-        let Some(fetch) = &mut copy.fetch else { continue };
-        for (link, ranges) in fetch.poll_news() {
-            parts.cx.links.send(link, &ObjectRecord::Have(key.1, ranges));
-        }
-        for (link, ranges) in fetch.poll_reads(keys.len(), now) {
-            parts.cx.links.send(link, &ObjectRecord::Read(key.1, ranges));
-        }
-        match fetch.stalled_ms(now) {
-            ABANDONED_MS.. => parts.copies.remove(&mut parts.cx, key),
-            STALLED_MS.. => {
-                parts.search.ask(&mut parts.cx, key, MAX_HOPS);
-                ask_for_relay(parts, key);
-            }
-            _ => {}
+/// Goes on with all fetches. Returns the copies that have become whole.
+pub(super) fn advance(state: &mut State) -> Vec<ObjectKey> {
+    let fetching = state.copies.matching(|_, copy| !copy.is_whole());
+    let mut completed = Vec::new();
+    for &key in &fetching {
+        let Some(copy) = state.copies.get_mut(key) else { continue };
+        if copy.fetch.as_ref().is_some_and(|fetch| fetch.is_complete()) {
+            copy.fetch = None;
+            completed.push(key);
+        } else {
+            advance_fetch(state, key, fetching.len());
         }
     }
-    whole
+    completed
+}
+
+/// Announces the pieces that have arrived, requests more, and deals with a stall. `fetches` is the number of all
+/// fetches.
+fn advance_fetch(state: &mut State, key: ObjectKey, fetches: usize) {
+    let now = state.cx.time.now;
+    let Some(fetch) = state.copies.fetch_mut(key) else { return };
+    for announcement in fetch.poll_announcements() {
+        state.cx.links.send(announcement.link, &ObjectRecord::Have(key.name, announcement.ranges));
+    }
+    for request in fetch.poll_requests(fetches, now) {
+        state.cx.links.send(request.link, &ObjectRecord::Read(key.name, request.ranges));
+    }
+    let stalled_ms = fetch.stalled_ms(now);
+    if stalled_ms >= ABANDONED_MS {
+        state.copies.remove(&mut state.cx, key);
+    } else if stalled_ms >= STALLED_MS {
+        state.search.ask(&mut state.cx, key, MAX_HOPS);
+        ask_for_relay(state, key);
+    }
 }

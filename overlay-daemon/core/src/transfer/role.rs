@@ -1,80 +1,80 @@
-//! Whether a copy is kept, and with whom.
+//! No daemon knows all copies of an object. So each copy has a role of its own, which says whether the daemon may drop
+//! it, and which peer is its *partner*: the other of the two keepers. `keepers` and `audit` change the roles:
 //!
 //! | From | When | To |
 //! | --- | --- | --- |
-//! | any | a client puts it | `Alone`, asking the partner if there was one |
-//! | `No` | a link ends, the daemon starts, or the cache is about to expire | `Unsure` |
-//! | `Unsure` | a keeper answers, or none does | `No`, or `Alone` |
-//! | `No`, `Unsure`, `Alone` | a peer sends Keep. Kept follows once the copy is whole | `With` |
-//! | `Alone` | a peer sends Kept | `With` |
-//! | `With` | the partner drains, drops its copy, its link ends, or one on another node appears | `Alone` |
-//! | `Alone`, `With` | the one that was asked, or the partner, sends Release | `No` |
+//! | any | a client puts the object | `LoneKeeper`, which first asks its former partner |
+//! | `Cache` | a link ends, the daemon starts, or the cache is about to expire | `UnauditedCache` |
+//! | `UnauditedCache` | a keeper answers the audit | `Cache` |
+//! | `UnauditedCache` | no keeper answers it | `LoneKeeper` |
+//! | any but `PairedKeeper` | a peer sends Keep. The answer Kept follows once the copy is whole | `PairedKeeper` |
+//! | `LoneKeeper` | a peer sends Kept | `PairedKeeper` |
+//! | `PairedKeeper` | the partner drains or drops its copy, or its link ends | `LoneKeeper` |
+//! | `PairedKeeper` | the partner shares this node, and a peer on another node appears | `LoneKeeper` |
+//! | either keeper | the partner, or the peer that was asked to be it, sends Release | `Cache` |
 
 use std::collections::BTreeSet;
 
 use super::events::StreamId;
 use crate::time::Millis;
 
-/// How long a keeper that has lost its partner listens before it chooses another: a peer with a copy needs no
-/// transfer.
-pub(super) const LISTEN_MS: u64 = 250;
-/// The same after a link has ended. If only its token has expired, the partner is back within a second.
-pub(super) const RETURN_MS: u64 = 1_500;
+/// How long a keeper that has lost its partner waits for offers before it asks a peer. One that has a copy already
+/// needs no transfer.
+pub(super) const OFFER_WAIT_MS: u64 = 250;
+/// How long it waits if the partner's link has ended. If only a token has expired, the link is back within a second.
+pub(super) const RECONNECT_WAIT_MS: u64 = 1_500;
 
 /// The role of a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Keeping {
-    /// It is a cache.
-    No,
-    /// It is a cache that stays until an audit has shown that its keepers exist.
-    Unsure,
-    /// It is kept, and lacks its second keeper.
-    Alone(PartnerSearch),
-    /// It is kept together with this peer.
-    With(StreamId),
+pub(super) enum Role {
+    /// The copy may be evicted.
+    Cache,
+    /// The copy may be the last one, so it stays until an audit has shown that a keeper exists.
+    UnauditedCache,
+    /// This daemon keeps the object, and looks for a partner.
+    LoneKeeper(PartnerSearch),
+    /// This daemon keeps the object together with the peer at this link.
+    PairedKeeper(StreamId),
 }
 
-/// The search for a second keeper.
+/// The search for a partner. It goes in rounds, and each round asks every peer once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PartnerSearch {
-    /// The peer that was asked and hasn't answered.
+    /// The peer that was asked and has not answered.
     pub(super) asked: Option<StreamId>,
-    /// When the next one is asked.
+    /// When the next peer is asked.
     pub(super) next_at: Millis,
-    /// The first one is asked sooner, once all have said whether they have the object.
-    pub(super) is_looking_up: bool,
-    /// Peers that were asked in this round.
+    /// Whether it waits only until every peer has said whether it has the object. The wait may then end before
+    /// `next_at`.
+    pub(super) awaits_offers: bool,
+    /// The peers that were asked in this round.
     pub(super) tried: BTreeSet<StreamId>,
-    /// Rounds in which no peer took it.
+    /// How many rounds have ended without a partner.
     pub(super) failed_rounds: u32,
-    /// How often a peer was busy.
-    pub(super) postponed: u32,
+    /// How often a peer has answered that it is busy.
+    pub(super) busy_answers: u32,
 }
 
-impl Keeping {
-    pub(super) fn alone_until(next_at: Millis) -> Self {
-        Self::Alone(PartnerSearch { next_at, ..PartnerSearch::default() })
+impl Role {
+    /// A keeper that asks the first peer at this time.
+    pub(super) fn lone_keeper(next_at: Millis) -> Self {
+        Self::LoneKeeper(PartnerSearch { next_at, ..PartnerSearch::default() })
     }
 
     pub(super) fn is_keeper(&self) -> bool {
-        !matches!(self, Self::No | Self::Unsure)
+        matches!(self, Self::LoneKeeper(_) | Self::PairedKeeper(_))
     }
 
-    pub(super) fn search(&self) -> Option<&PartnerSearch> {
-        if let Self::Alone(search) = self { Some(search) } else { None }
+    pub(super) fn partner_search(&self) -> Option<&PartnerSearch> {
+        if let Self::LoneKeeper(search) = self { Some(search) } else { None }
     }
 
     /// The peer that is the partner, or was asked to be.
     pub(super) fn partner(&self) -> Option<StreamId> {
-        if let Self::With(partner) = self { Some(*partner) } else { self.search()?.asked }
-    }
-
-    /// A peer can't be the partner, or not any longer.
-    pub(super) fn lose(&mut self, link: StreamId, listen_ms: u64, now: Millis) {
         match self {
-            Self::With(partner) if *partner == link => *self = Self::alone_until(now.after(listen_ms)),
-            Self::Alone(search) if search.asked == Some(link) => (search.asked, search.next_at) = (None, now),
-            Self::No | Self::Unsure | Self::Alone(_) | Self::With(_) => {}
+            Self::PairedKeeper(partner) => Some(*partner),
+            Self::LoneKeeper(search) => search.asked,
+            Self::Cache | Self::UnauditedCache => None,
         }
     }
 }

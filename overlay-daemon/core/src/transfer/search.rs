@@ -1,203 +1,264 @@
-//! Finds an object by asking peers, who ask theirs. There is one request for each name, however many ask. Requests and
-//! answers expire within seconds, so nothing of the way is kept (I-1).
+//! No daemon has an index of where objects are (I-1). So a daemon finds an object by flooding: it sends Find to its
+//! peers, which pass it on to theirs for a number of hops.
+//!
+//! Offers travel back along the same links, and each hop adds one to their distance. So every daemon on the way learns
+//! which of its peers is nearest to a whole copy. A daemon has one query for each object, however many ask for it.
+//! Queries and offers expire within seconds, so no stale route remains.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::context::Context;
-use super::copies::Copies;
-use super::events::{Key, StreamId};
+use super::copies::{Copies, LocalCopy};
+use super::events::StreamId;
+use super::key::ObjectKey;
 use crate::identity::TenantId;
 use crate::object::{Description, ObjectRecord, Offer, Subject};
 use crate::time::Millis;
 
-/// How far a request goes: half way round a ring of 100 daemons, and a little more. Larger meshes are no rings.
+/// The hops of a query that the peers don't pass on.
+pub(super) const PEERS_ONLY: u8 = 0;
+/// The hops of a query for the whole mesh: half way round a ring of 100 daemons, and a little more. Larger meshes are
+/// not rings.
 pub(super) const MAX_HOPS: u8 = 64;
-/// How long a request stays open, and an answer holds.
+/// How long a query stays open, and an offer holds.
 const VALID_MS: u16 = 3_000;
-/// How often a request is repeated while somebody waits.
+/// How often a query is repeated while somebody waits.
 const REPEAT_MS: u64 = 1_000;
-/// The most open requests. Further ones of peers are not passed on until they are repeated.
-const MAX_REQUESTS: usize = 1_024;
+/// The most open queries. Further ones of peers are not passed on until they are repeated.
+const MAX_QUERIES: usize = 1_024;
 
 /// What a peer has offered.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Answer {
-    /// Hops from the peer to a whole copy.
+pub(super) struct Route {
+    pub(super) link: StreamId,
+    /// The hops from the peer to a whole copy. It is 0 if the peer has one itself.
     pub(super) distance: u8,
+    /// Whether the peer is a keeper.
     pub(super) is_keeper: bool,
-    until: Millis,
+    expires_at: Millis,
 }
 
-/// A peer that has asked.
+impl Route {
+    /// Whether it is worth passing on after `previous`, because it is shorter or lasts much longer.
+    fn improves_on(self, previous: Self) -> bool {
+        self.distance < previous.distance || self.expires_at.since(previous.expires_at) >= REPEAT_MS / 2
+    }
+}
+
+/// A peer that has sent Find.
 #[derive(Debug)]
 struct Asker {
-    until: Millis,
-    /// The answer that was last passed on to it.
-    told: Option<Answer>,
+    expires_at: Millis,
+    /// The route that was last passed on to it.
+    told: Option<Route>,
 }
 
-/// An open request.
+#[derive(Clone, Copy, Debug)]
+struct SentFind {
+    at: Millis,
+    hops: u8,
+}
+
+/// The search for one object.
 #[derive(Debug, Default)]
-struct Request {
-    /// When it was last sent, and for how many hops.
-    sent: Option<(Millis, u8)>,
+struct Query {
+    last_sent: Option<SentFind>,
     askers: BTreeMap<StreamId, Asker>,
-    answers: BTreeMap<StreamId, Answer>,
+    routes: BTreeMap<StreamId, Route>,
+    /// What the offers have said about the object, merged.
     description: Option<Description>,
     /// The peers that have said that they have no copy, and until when that holds.
-    lacking: BTreeMap<StreamId, Millis>,
+    denials: BTreeMap<StreamId, Millis>,
 }
 
-impl Request {
-    fn nearest(&self, may_use: impl Fn(StreamId) -> bool) -> Option<(StreamId, Answer)> {
-        let usable = self.answers.iter().map(|(link, answer)| (*link, *answer)).filter(|(link, _)| may_use(*link));
-        usable.min_by_key(|(_, answer)| (answer.distance, std::cmp::Reverse(answer.until)))
+impl Query {
+    /// The shortest route over a link that `may_use` allows. Among equals, it is the one that lasts longest.
+    fn best_route(&self, may_use: impl Fn(StreamId) -> bool) -> Option<Route> {
+        let usable = self.routes.values().copied().filter(|route| may_use(route.link));
+        usable.min_by_key(|route| (route.distance, Reverse(route.expires_at)))
     }
 
-    /// What this daemon can offer because of an answer.
-    fn offer(&self, answer: Answer, now: Millis) -> Option<Offer> {
+    /// What this daemon can offer because it knows a route.
+    fn offer_via(&self, route: Route, now: Millis) -> Option<Offer> {
         let description = self.description.clone()?;
-        let valid_ms = u16::try_from(answer.until.since(now)).ok()?;
-        Some(Offer { description, distance: answer.distance + 1, is_keeper: false, valid_ms })
+        let valid_ms = u16::try_from(route.expires_at.since(now)).ok()?;
+        Some(Offer { description, distance: route.distance + 1, is_keeper: false, valid_ms })
     }
 
-    /// Tells each asker of the best answer that is not its own, if that is nearer or much newer than what it was told.
-    fn pass_on_answers(&mut self, cx: &mut Context) {
+    /// Offers each asker the best route that does not lead back through it, if that improves on what it was told.
+    fn answer_askers(&mut self, cx: &mut Context) {
+        if cx.is_draining {
+            return;
+        }
         let mut askers = std::mem::take(&mut self.askers);
-        for (link, asker) in askers.iter_mut().filter(|_| !cx.is_draining) {
-            let Some((_, best)) = self.nearest(|other| other != *link) else { continue };
-            let is_news = |told: Answer| best.distance < told.distance || best.until.since(told.until) >= REPEAT_MS / 2;
-            if let Some(offer) = self.offer(best, cx.time.now).filter(|_| asker.told.is_none_or(is_news)) {
-                asker.told = Some(best);
-                cx.links.send(*link, &ObjectRecord::Offer(offer));
+        for (&link, asker) in &mut askers {
+            let Some(route) = self.best_route(|other| other != link) else { continue };
+            let is_news = asker.told.is_none_or(|told| route.improves_on(told));
+            if is_news && let Some(offer) = self.offer_via(route, cx.time.now) {
+                asker.told = Some(route);
+                cx.links.send(link, &ObjectRecord::Offer(offer));
             }
         }
         self.askers = askers;
     }
 
-    fn send(&mut self, cx: &mut Context, key: Key, hops: u8, repeat_ms: u64) {
-        if self.sent.is_none_or(|(at, sent_hops)| hops > sent_hops || cx.time.now.since(at) >= repeat_ms) {
-            self.sent = Some((cx.time.now, hops));
-            cx.links.broadcast(key.0, None, &ObjectRecord::Find(key.1, hops));
+    /// Sends Find to all peers, unless one with at least as many hops was sent within `repeat_ms`.
+    fn send_if_due(&mut self, cx: &mut Context, key: ObjectKey, hops: u8, repeat_ms: u64) {
+        let now = cx.time.now;
+        let is_due = self.last_sent.is_none_or(|sent| hops > sent.hops || now.since(sent.at) >= repeat_ms);
+        if is_due {
+            self.last_sent = Some(SentFind { at: now, hops });
+            cx.links.broadcast(key.tenant, &ObjectRecord::Find(key.name, hops));
         }
+    }
+
+    fn expire(&mut self, now: Millis) {
+        self.askers.retain(|_, asker| now < asker.expires_at);
+        self.denials.retain(|_, expires_at| now < *expires_at);
+        self.routes.retain(|_, route| now < route.expires_at);
+    }
+
+    fn is_open(&self, now: Millis) -> bool {
+        let was_just_sent = self.last_sent.is_some_and(|sent| now.since(sent.at) < VALID_MS.into());
+        was_just_sent || !self.askers.is_empty()
     }
 }
 
-/// The open requests.
+/// What a daemon offers of its own whole copy.
+fn offer_of(copy: &LocalCopy) -> Offer {
+    Offer { description: copy.description.clone(), distance: 0, is_keeper: copy.role.is_keeper(), valid_ms: VALID_MS }
+}
+
+/// The open queries.
 #[derive(Debug, Default)]
-pub(super) struct Search(BTreeMap<Key, Request>);
+pub(super) struct Search {
+    queries: BTreeMap<ObjectKey, Query>,
+}
 
 impl Search {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.queries.is_empty()
     }
 
-    pub(super) fn answer(&self, key: Key, link: StreamId) -> Option<Answer> {
-        self.0.get(&key)?.answers.get(&link).copied()
+    /// What a peer has offered.
+    pub(super) fn route(&self, key: ObjectKey, link: StreamId) -> Option<Route> {
+        self.queries.get(&key)?.routes.get(&link).copied()
     }
 
     /// Whether a peer has said that it has no copy.
-    pub(super) fn is_denied_by(&self, key: Key, link: StreamId) -> bool {
-        self.0.get(&key).is_some_and(|request| request.lacking.contains_key(&link))
+    pub(super) fn is_denied_by(&self, key: ObjectKey, link: StreamId) -> bool {
+        self.queries.get(&key).is_some_and(|query| query.denials.contains_key(&link))
     }
 
-    pub(super) fn has_heard_from(&self, key: Key, link: StreamId) -> bool {
-        self.is_denied_by(key, link) || self.answer(key, link).is_some()
+    pub(super) fn has_heard_from(&self, key: ObjectKey, link: StreamId) -> bool {
+        self.is_denied_by(key, link) || self.route(key, link).is_some()
     }
 
     /// The peer that is nearest to a whole copy, of those that `may_use` allows.
-    pub(super) fn nearest(&self, key: Key, may_use: impl Fn(StreamId) -> bool) -> Option<StreamId> {
-        Some(self.0.get(&key)?.nearest(may_use)?.0)
+    pub(super) fn nearest(&self, key: ObjectKey, may_use: impl Fn(StreamId) -> bool) -> Option<StreamId> {
+        let route = self.queries.get(&key)?.best_route(may_use)?;
+        Some(route.link)
     }
 
     /// The nearest whole copy that is known, here or elsewhere.
-    pub(super) fn offer(&self, cx: &Context, copies: &Copies, key: Key) -> Option<Offer> {
+    pub(super) fn offer(&self, cx: &Context, copies: &Copies, key: ObjectKey) -> Option<Offer> {
         if let Some(copy) = copies.whole(key) {
-            let description = copy.description.clone();
-            let is_keeper = copy.keeping.is_keeper();
-            return Some(Offer { description, distance: 0, is_keeper, valid_ms: VALID_MS });
+            return Some(offer_of(copy));
         }
-        let request = self.0.get(&key)?;
-        request.offer(request.nearest(|_| true)?.1, cx.time.now).filter(|offer| cx.is_alive(key, &offer.description))
+        let query = self.queries.get(&key)?;
+        let route = query.best_route(|_| true)?;
+        let offer = query.offer_via(route, cx.time.now)?;
+        cx.is_alive(key, &offer.description).then_some(offer)
     }
 
-    /// Asks the peers, unless they have just been asked as much.
-    pub(super) fn ask(&mut self, cx: &mut Context, key: Key, hops: u8) {
-        self.0.entry(key).or_default().send(cx, key, hops, REPEAT_MS);
+    /// Searches for an object. Callers may repeat this at any rate, since it sends Find only when that is due.
+    pub(super) fn ask(&mut self, cx: &mut Context, key: ObjectKey, hops: u8) {
+        let query = self.queries.entry(key).or_default();
+        query.send_if_due(cx, key, hops, REPEAT_MS);
     }
 
-    /// A new link hears the open requests.
+    /// Sends the open queries to a new link.
     pub(super) fn handle_link(&self, cx: &mut Context, link: StreamId, tenant: TenantId) {
-        let sent = self.0.iter().filter_map(|(key, request)| Some((key, request.sent?.1)));
-        for (key, hops) in sent.filter(|(key, _)| key.0 == tenant) {
-            cx.links.send(link, &ObjectRecord::Find(key.1, hops));
+        for (key, query) in self.queries.iter().filter(|(key, _)| key.tenant == tenant) {
+            if let Some(sent) = query.last_sent {
+                cx.links.send(link, &ObjectRecord::Find(key.name, sent.hops));
+            }
         }
     }
 
-    /// A peer has just got a whole copy, so it is asked again if nobody has offered one.
-    pub(super) fn handle_done(&self, cx: &mut Context, link: StreamId, key: Key) {
-        if self.0.get(&key).is_some_and(|request| request.answers.is_empty()) {
-            cx.links.send(link, &ObjectRecord::Find(key.1, 0));
+    /// A peer has just got a whole copy. If a query still has no route, that peer is asked again.
+    pub(super) fn handle_done(&self, cx: &mut Context, link: StreamId, key: ObjectKey) {
+        if self.queries.get(&key).is_some_and(|query| query.routes.is_empty()) {
+            cx.links.send(link, &ObjectRecord::Find(key.name, PEERS_ONLY));
         }
     }
 
-    pub(super) fn handle_find(&mut self, cx: &mut Context, copies: &Copies, link: StreamId, (key, hops): (Key, u8)) {
-        if let Some(offer) = copies.whole(key).and_then(|_| self.offer(cx, copies, key)) {
-            return cx.links.send(link, &ObjectRecord::Offer(offer));
+    pub(super) fn handle_find(&mut self, cx: &mut Context, copies: &Copies, link: StreamId, key: ObjectKey, hops: u8) {
+        if let Some(copy) = copies.whole(key) {
+            cx.links.send(link, &ObjectRecord::Offer(offer_of(copy)));
+            return;
         }
-        cx.links.send(link, &ObjectRecord::NotHere(key.1));
-        let fits = self.0.len() < MAX_REQUESTS || self.0.contains_key(&key);
-        let Some(hops) = hops.min(MAX_HOPS).checked_sub(1).filter(|_| fits) else { return };
-        let request = self.0.entry(key).or_default();
-        request.askers.insert(link, Asker { until: cx.time.now.after(VALID_MS.into()), told: None });
-        // Sooner than it is repeated, since repetitions arrive unevenly.
-        request.send(cx, key, hops, REPEAT_MS / 2);
-        request.pass_on_answers(cx);
+        cx.links.send(link, &ObjectRecord::NotHere(key.name));
+        let has_room = self.queries.len() < MAX_QUERIES || self.queries.contains_key(&key);
+        if hops == PEERS_ONLY || !has_room {
+            return;
+        }
+        let query = self.queries.entry(key).or_default();
+        query.askers.insert(link, Asker { expires_at: cx.time.now.after(VALID_MS.into()), told: None });
+        // A repetition may arrive a little early, and must still be passed on. So half the interval is enough here.
+        query.send_if_due(cx, key, hops.min(MAX_HOPS) - 1, REPEAT_MS / 2);
+        query.answer_askers(cx);
     }
 
-    pub(super) fn handle_not_here(&mut self, link: StreamId, key: Key, now: Millis) {
-        if let Some(request) = self.0.get_mut(&key) {
-            request.lacking.insert(link, now.after(VALID_MS.into()));
+    pub(super) fn handle_not_here(&mut self, link: StreamId, key: ObjectKey, now: Millis) {
+        if let Some(query) = self.queries.get_mut(&key) {
+            query.denials.insert(link, now.after(VALID_MS.into()));
         }
     }
 
-    pub(super) fn handle_offer(&mut self, cx: &mut Context, link: StreamId, key: Key, offer: &Offer) {
-        let is_usable = offer.distance <= MAX_HOPS && cx.is_alive(key, &offer.description);
-        let Some(request) = self.0.get_mut(&key).filter(|_| is_usable) else { return };
-        let until = cx.time.now.after(offer.valid_ms.min(VALID_MS).into());
-        request.answers.insert(link, Answer { distance: offer.distance, is_keeper: offer.is_keeper, until });
-        request.description.get_or_insert_with(|| offer.description.clone()).merge(&offer.description);
-        request.pass_on_answers(cx);
+    pub(super) fn handle_offer(&mut self, cx: &mut Context, link: StreamId, key: ObjectKey, offer: &Offer) {
+        if offer.distance > MAX_HOPS || !cx.is_alive(key, &offer.description) {
+            return;
+        }
+        let Some(query) = self.queries.get_mut(&key) else { return };
+        let expires_at = cx.time.now.after(offer.valid_ms.min(VALID_MS).into());
+        query.routes.insert(link, Route { link, distance: offer.distance, is_keeper: offer.is_keeper, expires_at });
+        let description = query.description.get_or_insert_with(|| offer.description.clone());
+        description.merge(&offer.description);
+        query.answer_askers(cx);
     }
 
-    /// The lifetime of an object was lengthened.
-    pub(super) fn lengthen(&mut self, key: Key, subject: Subject) {
-        if let Some(description) = self.0.get_mut(&key).and_then(|request| request.description.as_mut()) {
+    /// A census has lengthened the lifetime of an object. Later offers name the new one.
+    pub(super) fn lengthen(&mut self, key: ObjectKey, subject: Subject) {
+        if let Some(query) = self.queries.get_mut(&key)
+            && let Some(description) = &mut query.description
+        {
             description.lengthen(subject);
         }
     }
 
-    pub(super) fn forget_answer(&mut self, key: Key, link: StreamId) {
-        self.0.get_mut(&key).map(|request| request.answers.remove(&link));
+    pub(super) fn forget_route(&mut self, key: ObjectKey, link: StreamId) {
+        if let Some(query) = self.queries.get_mut(&key) {
+            query.routes.remove(&link);
+        }
     }
 
-    pub(super) fn forget(&mut self, key: Key) {
-        self.0.remove(&key);
+    pub(super) fn forget(&mut self, key: ObjectKey) {
+        self.queries.remove(&key);
     }
 
     pub(super) fn remove_link(&mut self, link: StreamId) {
-        for request in self.0.values_mut() {
-            request.answers.remove(&link);
-            request.askers.remove(&link);
+        for query in self.queries.values_mut() {
+            query.routes.remove(&link);
+            query.askers.remove(&link);
         }
     }
 
     pub(super) fn expire(&mut self, now: Millis) {
-        self.0.retain(|_, request| {
-            request.askers.retain(|_, asker| now < asker.until);
-            request.lacking.retain(|_, until| now < *until);
-            request.answers.retain(|_, answer| now < answer.until);
-            !request.askers.is_empty() || request.sent.is_some_and(|(at, _)| now.since(at) < VALID_MS.into())
-        });
+        for query in self.queries.values_mut() {
+            query.expire(now);
+        }
+        self.queries.retain(|_, query| query.is_open(now));
     }
 }

@@ -1,100 +1,165 @@
-//! Sends peers the pieces that they ask for, in the order of their requests and within `cache.rate`.
+//! Objects share the network with messages, and must not crowd them out. So the pieces that peers request wait in one
+//! queue, and leave it in order and within `cache.rate`. This module also gives the readers of a whole copy their
+//! stripes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use super::events::{Key, StreamId};
-use super::parts::Parts;
-use crate::object::ObjectRecord;
+use super::copies::LocalCopy;
+use super::events::StreamId;
+use super::key::ObjectKey;
+use super::links::Links;
+use super::pass_through::Requester;
+use super::state::State;
+use crate::object::{Layout, ObjectRecord};
 use crate::time::Millis;
 
-/// Pieces that one link may wait for. More than an honest one asks for; further ones are ignored.
+/// How many pieces one link may wait for. An honest peer requests fewer, and further ones are ignored.
 const MAX_WAITING: usize = 128;
 /// How much unused time of the rate may be caught up with, in microseconds.
 const BURST_US: u64 = 100_000;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PieceRequest {
+    link: StreamId,
+    key: ObjectKey,
+    index: u32,
+}
+
 /// The pieces that peers wait for.
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
-    waiting: VecDeque<(StreamId, Key, u32)>,
-    counts: BTreeMap<StreamId, usize>,
-    /// When the rate allows the next one, in microseconds.
+    waiting: VecDeque<PieceRequest>,
+    /// How many of these each link has.
+    waiting_by_link: BTreeMap<StreamId, usize>,
+    /// When the rate allows the next piece, in microseconds.
     next_at_us: u64,
 }
 
 impl SendQueue {
-    pub(super) fn push(&mut self, link: StreamId, key: Key, ranges: Vec<Range<u32>>) {
-        let count = self.counts.entry(link).or_default();
-        for index in ranges.into_iter().flatten().take(MAX_WAITING - *count) {
-            // At a low rate, a peer asks again for what it still waits for.
-            if !self.waiting.contains(&(link, key, index)) {
+    /// Queues the pieces that a peer requests.
+    pub(super) fn push(&mut self, link: StreamId, key: ObjectKey, ranges: Vec<Range<u32>>) {
+        let count = self.waiting_by_link.entry(link).or_default();
+        let free_slots = MAX_WAITING - *count;
+        for index in ranges.into_iter().flatten().take(free_slots) {
+            let request = PieceRequest { link, key, index };
+            // At a low rate, a peer repeats a request that is still in the queue.
+            if !self.waiting.contains(&request) {
                 *count += 1;
-                self.waiting.push_back((link, key, index));
+                self.waiting.push_back(request);
             }
         }
     }
 
     pub(super) fn remove_link(&mut self, link: StreamId) {
-        self.waiting.retain(|(other, ..)| *other != link);
-        self.counts.remove(&link);
+        self.waiting.retain(|request| request.link != link);
+        self.waiting_by_link.remove(&link);
     }
 
+    /// When the next piece may be sent, if any waits.
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
-        (!self.waiting.is_empty()).then(|| Millis(self.next_at_us.div_ceil(1_000)))
+        if self.waiting.is_empty() {
+            return None;
+        }
+        Some(Millis(self.next_at_us.div_ceil(1_000)))
     }
 
-    /// Sends what the rate allows. A piece that is not here is passed through.
-    pub(super) fn advance(&mut self, parts: &mut Parts) {
-        let now = parts.cx.time.now;
-        while let Some((link, key, index)) = self.pop(now) {
-            let copy = parts.copies.get(key);
-            let known = copy.map(|copy| copy.description.layout).or_else(|| parts.passages.layout(key));
-            let Some(layout) = known.or_else(|| Some(parts.offer(key)?.description.layout)) else { continue };
-            let is_here = copy.is_some_and(|copy| copy.has(index));
-            let bytes = layout.piece(index).count() as u64;
-            // A piece that passes through is sent once, however often it is asked for meanwhile.
-            if is_here || !parts.passages.is_wanted_by(key, index, link) {
-                self.count(bytes, parts.cx.limits.bytes_per_second, now);
-            }
-            if !is_here {
-                parts.passages.want((key, layout), index, Some(link), now);
-            } else if let Some(piece) = parts.copies.read_piece(&mut parts.cx, key, index) {
-                parts.cx.totals.sent_bytes += bytes;
-                parts.cx.links.send(link, &piece);
-            }
+    /// Serves as many requests as the rate allows.
+    pub(super) fn advance(&mut self, state: &mut State) {
+        while let Some(request) = self.pop_due(state.cx.time.now) {
+            self.serve(state, request);
         }
     }
 
-    fn pop(&mut self, now: Millis) -> Option<(StreamId, Key, u32)> {
-        self.poll_timeout().filter(|at| *at <= now)?;
-        let next = self.waiting.pop_front()?;
-        self.counts.entry(next.0).and_modify(|count| *count -= 1);
-        Some(next)
+    fn pop_due(&mut self, now: Millis) -> Option<PieceRequest> {
+        if now < self.poll_timeout()? {
+            return None;
+        }
+        let request = self.waiting.pop_front()?;
+        if let Some(count) = self.waiting_by_link.get_mut(&request.link) {
+            *count -= 1;
+        }
+        Some(request)
     }
 
-    fn count(&mut self, bytes: u64, bytes_per_second: u64, now: Millis) {
-        let earliest = now.0.saturating_mul(1_000).saturating_sub(BURST_US);
-        self.next_at_us = self.next_at_us.max(earliest) + bytes * 1_000_000 / bytes_per_second.max(1);
+    /// Sends a piece that is here, and has any other passed through.
+    fn serve(&mut self, state: &mut State, PieceRequest { link, key, index }: PieceRequest) {
+        let Some(layout) = known_layout(state, key) else { return };
+        let State { cx, copies, pass_throughs, .. } = state;
+        let bytes = layout.piece(index).count() as u64;
+        if copies.get(key).is_some_and(|copy| copy.has(index)) {
+            self.charge(bytes, cx.limits.bytes_per_second, cx.time.now);
+            if let Some(piece) = copies.read_piece(cx, key, index) {
+                cx.totals.sent_bytes += bytes;
+                cx.links.send(link, &piece);
+            }
+        } else {
+            // The piece will be sent once, however often the peer requests it meanwhile.
+            if !pass_throughs.is_wanted_by(key, index, link) {
+                self.charge(bytes, cx.limits.bytes_per_second, cx.time.now);
+            }
+            pass_throughs.want(key, layout, index, Requester::Peer(link), cx.time.now);
+        }
+    }
+
+    /// Delays the next piece by the time that these bytes take at the rate.
+    fn charge(&mut self, bytes: u64, bytes_per_second: u64, now: Millis) {
+        let now_us = now.0.saturating_mul(1_000);
+        let starts_at_us = self.next_at_us.max(now_us.saturating_sub(BURST_US));
+        let duration_us = bytes * 1_000_000 / bytes_per_second.max(1);
+        self.next_at_us = starts_at_us + duration_us;
     }
 }
 
-/// A peer asks for pieces. Without a stripe, it passes them through, and is done once it has asked for the last one.
-pub(super) fn note_passer(parts: &mut Parts, link: StreamId, key: Key, ranges: &[Range<u32>]) {
-    let Some(copy) = parts.copies.get_mut(key).filter(|copy| !copy.readers.contains(&link)) else { return };
-    if ranges.last().is_some_and(|last| last.end >= copy.description.layout.pieces()) {
-        copy.passers.remove(&link);
+/// The layout of an object, from a copy, a pass-through or an offer.
+fn known_layout(state: &State, key: ObjectKey) -> Option<Layout> {
+    if let Some(copy) = state.copies.get(key) {
+        return Some(copy.description.layout);
+    }
+    if let Some(layout) = state.pass_throughs.layout(key) {
+        return Some(layout);
+    }
+    Some(state.offer(key)?.description.layout)
+}
+
+/// Notes a request from a peer that has no stripe, so that the copy is not evicted under it. Such a peer passes the
+/// pieces through, and never says that it is done. It counts as done once it has requested the last piece.
+pub(super) fn note_pass_through_reader(state: &mut State, link: StreamId, key: ObjectKey, ranges: &[Range<u32>]) {
+    let Some(copy) = state.copies.get_mut(key) else { return };
+    if copy.readers.contains(&link) {
+        return;
+    }
+    let requests_last_piece = ranges.last().is_some_and(|range| range.end >= copy.description.layout.pieces());
+    if requests_last_piece {
+        copy.pass_through_readers.remove(&link);
     } else {
-        copy.passers.insert(link, parts.cx.time.now);
+        copy.pass_through_readers.insert(link, state.cx.time.now);
     }
 }
 
-/// A peer begins or ends to read a whole copy, so the stripes are dealt anew.
-pub(super) fn set_reader(parts: &mut Parts, link: StreamId, key: Key, reads: bool) {
-    let Some(copy) = parts.copies.get_mut(key) else { return };
-    copy.passers.remove(&link);
-    let has_changed = if reads { copy.readers.insert(link) } else { copy.readers.remove(&link) };
+/// A peer begins to fetch an object of which this daemon may have a whole copy.
+pub(super) fn add_reader(state: &mut State, link: StreamId, key: ObjectKey) {
+    let Some(copy) = state.copies.get_mut(key) else { return };
+    copy.pass_through_readers.remove(&link);
+    let is_new = copy.readers.insert(link);
+    if is_new {
+        assign_stripes(&mut state.cx.links, key, copy);
+    }
+}
+
+/// A peer needs no more pieces of an object.
+pub(super) fn remove_reader(state: &mut State, link: StreamId, key: ObjectKey) {
+    let Some(copy) = state.copies.get_mut(key) else { return };
+    copy.pass_through_readers.remove(&link);
+    let was_reader = copy.readers.remove(&link);
+    if was_reader {
+        assign_stripes(&mut state.cx.links, key, copy);
+    }
+}
+
+fn assign_stripes(links: &mut Links, key: ObjectKey, copy: &LocalCopy) {
     let readers = u8::try_from(copy.readers.len()).unwrap_or(u8::MAX);
-    for (remainder, reader) in (0..readers).zip(&copy.readers).filter(|_| has_changed) {
-        parts.cx.links.send(*reader, &ObjectRecord::Stripe { name: key.1, remainder, readers });
+    for (remainder, reader) in (0..readers).zip(&copy.readers) {
+        links.send(*reader, &ObjectRecord::Stripe { name: key.name, remainder, readers });
     }
 }

@@ -1,73 +1,103 @@
-//! Which pieces of an object to read from which peer.
+//! Decides which pieces of an object to request from which peer.
 //!
-//! Peers that fetch the same object tell each other what they have, and read it from each other. A peer with
-//! a whole copy gives each of its readers another stripe, so that it sends each piece about once. Only pieces that a
-//! peer has are ever read from it, so no two daemons wait for each other.
+//! When many daemons fetch an object at once, its few whole copies would have to send it once for each of them. So, as
+//! in BitTorrent, daemons that fetch the same object tell each other which pieces they have, and read these from each
+//! other.
+//!
+//! Clients read in order, so pieces are not picked rarest first. Instead a *seed*, a peer with a whole copy, gives each
+//! of its readers another *stripe*. With three readers, the first reads pieces 0, 3, 6, … from the seed, the second
+//! 1, 4, 7, …, and the third 2, 5, 8, …. They get the rest from each other, so the seed sends each piece about once.
+//!
+//! A daemon requests only pieces that a peer already has, so no two daemons wait for each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::events::StreamId;
-use super::pieces::{PieceSet, ranges, select};
+use super::pieces::{PieceSet, select, to_ranges};
 use crate::time::Millis;
 
-/// How far beyond its first missing piece a daemon reads: 32 MiB. Its clients read in order meanwhile.
+/// How many pieces beyond its first missing one a daemon requests: 32 MiB. Its clients read in order meanwhile.
 const LOOKAHEAD: u32 = 512;
-/// Pieces that are under way from all peers together, and the bounds for each of them.
-const UNDER_WAY: usize = 32;
-const UNDER_WAY_PER_LINK: (usize, usize) = (4, 16);
-/// Objects with so few pieces are read without regard to stripes.
+/// How many requests may be in flight with all peers together.
+const MAX_IN_FLIGHT: usize = 32;
+/// The bounds of one peer's share of these.
+const MIN_PIPELINE: usize = 4;
+const MAX_PIPELINE: usize = 16;
+/// An object with no more pieces than this is read without regard to stripes.
 const SMALL_PIECES: u32 = 16;
-/// After so long with nothing to read, the other stripes count as out of reach. Each time, four times as many pieces
-/// are then read from whole copies.
+/// A fetch is starved if it has had nothing to request for this long.
 const STARVED_MS: u64 = 250;
-/// A piece that hasn't come after so long is read from another peer.
+/// A piece that has not come after this time is requested from another peer.
 const OVERDUE_MS: u64 = 2_000;
-/// After so long, the first one may be asked again.
+/// After this time, a request is forgotten, so that its peer may be asked again.
 const FORGOTTEN_MS: u64 = 8_000;
 
-/// A peer that has pieces.
-#[derive(Debug)]
-struct Supplier {
-    has: PieceSet,
-    /// The remainder and divisor of the pieces to read from it, if it has a whole copy.
-    stripe: Option<(u32, u32)>,
-    /// The pieces that it was asked for, and when.
-    asked: BTreeMap<u32, Millis>,
+/// The pieces whose index leaves `remainder` when it is divided by `readers`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stripe {
+    pub(super) remainder: u32,
+    pub(super) readers: u32,
 }
 
-impl Supplier {
-    fn is_slow(&self, now: Millis) -> bool {
-        self.asked.values().any(|at| now.since(*at) >= OVERDUE_MS)
+impl Stripe {
+    fn contains(self, index: u32) -> bool {
+        index % self.readers == self.remainder
     }
 }
 
-/// An object that is arriving.
+/// Pieces to announce to a peer, or to request from it.
+#[derive(Debug)]
+pub(super) struct PeerPieces {
+    pub(super) link: StreamId,
+    pub(super) ranges: Vec<Range<u32>>,
+}
+
+/// A peer that has the object, or fetches it too.
+#[derive(Debug)]
+struct SwarmPeer {
+    has: PieceSet,
+    /// The stripe that it has given this daemon, if it is a seed.
+    stripe: Option<Stripe>,
+    /// When each piece was requested that it has not sent yet.
+    requests: BTreeMap<u32, Millis>,
+}
+
+impl SwarmPeer {
+    fn has_overdue_request(&self, now: Millis) -> bool {
+        self.requests.values().any(|at| now.since(*at) >= OVERDUE_MS)
+    }
+}
+
+/// The download of one object.
 #[derive(Debug)]
 pub(super) struct Fetch {
+    /// How many pieces the object has.
     pieces: u32,
     have: PieceSet,
-    /// Pieces that peers haven't been told of.
-    untold: BTreeSet<u32>,
-    suppliers: BTreeMap<StreamId, Supplier>,
-    /// Pieces that are read from whole copies, whatever their stripe.
+    /// The pieces that have arrived since the last announcement.
+    unannounced: BTreeSet<u32>,
+    peers: BTreeMap<StreamId, SwarmPeer>,
+    /// The pieces that may be requested from a seed although they are not in its stripe.
     unstriped: Range<u32>,
-    /// When a piece last arrived or was under way.
-    busy_at: Millis,
+    /// Since when it has had nothing to request, although there is a seed.
+    idle_since: Millis,
+    /// When the last new piece arrived.
     progress_at: Millis,
-    /// The peers that were asked to relay it, and when.
+    /// When each peer was asked to relay the object.
     pub(super) relays: BTreeMap<StreamId, Millis>,
 }
 
 impl Fetch {
     pub(super) fn new(pieces: u32, now: Millis) -> Self {
+        let unstriped = if pieces <= SMALL_PIECES { 0..pieces } else { 0..0 };
         Self {
             pieces,
             have: PieceSet::new(pieces),
-            untold: BTreeSet::new(),
-            suppliers: BTreeMap::new(),
-            unstriped: 0..if pieces <= SMALL_PIECES { pieces } else { 0 },
-            busy_at: now,
+            unannounced: BTreeSet::new(),
+            peers: BTreeMap::new(),
+            unstriped,
+            idle_since: now,
             progress_at: now,
             relays: BTreeMap::new(),
         }
@@ -81,6 +111,7 @@ impl Fetch {
         self.have.first_missing()
     }
 
+    /// The pieces that have arrived.
     pub(super) fn ranges(&self) -> Vec<Range<u32>> {
         self.have.ranges()
     }
@@ -94,101 +125,153 @@ impl Fetch {
         now.since(self.progress_at)
     }
 
-    /// A peer has more pieces. Returns whether it is new.
-    pub(super) fn handle_have(&mut self, link: StreamId, ranges: Vec<Range<u32>>) -> bool {
-        let is_new = !self.suppliers.contains_key(&link);
-        let supplier = self.supplier(link);
-        ranges.into_iter().for_each(|range| supplier.has.insert(range));
-        is_new
+    pub(super) fn knows_peer(&self, link: StreamId) -> bool {
+        self.peers.contains_key(&link)
     }
 
-    /// A peer has all pieces. One that got them beside this daemon names no stripe.
-    pub(super) fn handle_whole(&mut self, link: StreamId, stripe: Option<(u32, u32)>) {
-        let supplier = self.supplier(link);
-        supplier.has.insert(0..u32::MAX);
-        supplier.stripe = stripe;
+    /// A peer announces pieces.
+    pub(super) fn handle_have(&mut self, link: StreamId, ranges: Vec<Range<u32>>) {
+        let peer = self.peer_mut(link);
+        for range in ranges {
+            peer.has.insert(range);
+        }
     }
 
-    fn supplier(&mut self, link: StreamId) -> &mut Supplier {
-        let new = || Supplier { has: PieceSet::new(self.pieces), stripe: None, asked: BTreeMap::new() };
-        self.suppliers.entry(link).or_insert_with(new)
+    /// A peer has all pieces. It names no stripe if it has only just finished its own fetch.
+    pub(super) fn handle_whole(&mut self, link: StreamId, stripe: Option<Stripe>) {
+        let peer = self.peer_mut(link);
+        peer.has.insert(0..u32::MAX);
+        peer.stripe = stripe;
+    }
+
+    /// Adds the peer if it is new.
+    fn peer_mut(&mut self, link: StreamId) -> &mut SwarmPeer {
+        let new_peer = || SwarmPeer { has: PieceSet::new(self.pieces), stripe: None, requests: BTreeMap::new() };
+        self.peers.entry(link).or_insert_with(new_peer)
     }
 
     pub(super) fn remove_link(&mut self, link: StreamId) {
-        self.suppliers.remove(&link);
+        self.peers.remove(&link);
         self.relays.remove(&link);
     }
 
-    /// A peer sent a piece. Returns whether it was asked for that, and it is still missing.
-    pub(super) fn handle_answer(&mut self, link: StreamId, index: u32) -> bool {
-        self.suppliers.get_mut(&link).and_then(|supplier| supplier.asked.remove(&index)).is_some() && !self.has(index)
+    /// Ends the request for a piece that a peer has sent. Returns whether there was one.
+    pub(super) fn end_request(&mut self, link: StreamId, index: u32) -> bool {
+        let Some(peer) = self.peers.get_mut(&link) else { return false };
+        let requested_at = peer.requests.remove(&index);
+        requested_at.is_some()
     }
 
-    /// A piece is verified and stored.
+    /// Notes that a piece is verified and stored.
     pub(super) fn insert(&mut self, index: u32, now: Millis) {
         self.have.insert(index..index + 1);
-        self.untold.insert(index);
-        (self.progress_at, self.busy_at) = (now, now);
+        self.unannounced.insert(index);
+        self.progress_at = now;
+        self.idle_since = now;
     }
 
-    /// The new pieces that each peer lacks.
-    pub(super) fn poll_news(&mut self) -> Vec<(StreamId, Vec<Range<u32>>)> {
-        let untold = std::mem::take(&mut self.untold);
-        let lacking = |other: &Supplier| ranges(untold.iter().copied().filter(|index| !other.has.contains(*index)));
-        let news = self.suppliers.iter().map(|(link, supplier)| (*link, lacking(supplier)));
-        news.filter(|(_, ranges)| !ranges.is_empty()).collect()
+    /// The new pieces to announce to each peer. A peer is told only of those that it lacks.
+    pub(super) fn poll_announcements(&mut self) -> Vec<PeerPieces> {
+        let mut announcements = Vec::new();
+        for (&link, peer) in &self.peers {
+            let lacking = self.unannounced.iter().copied().filter(|index| !peer.has.contains(*index));
+            let ranges = to_ranges(lacking);
+            if !ranges.is_empty() {
+                announcements.push(PeerPieces { link, ranges });
+            }
+        }
+        self.unannounced.clear();
+        announcements
     }
 
-    /// The pieces to read from each peer now. So many `fetches` share the links.
-    pub(super) fn poll_reads(&mut self, fetches: usize, now: Millis) -> Vec<(StreamId, Vec<Range<u32>>)> {
-        let mut under_way = BTreeSet::<u32>::new();
-        for supplier in self.suppliers.values_mut() {
-            supplier.asked.retain(|_, at| now.since(*at) < FORGOTTEN_MS);
-            under_way
-                .extend(supplier.asked.iter().filter(|(_, at)| now.since(**at) < OVERDUE_MS).map(|(index, _)| index));
+    /// The pieces to request from each peer now. `fetches` is the number of all fetches, which share the links.
+    pub(super) fn poll_requests(&mut self, fetches: usize, now: Millis) -> Vec<PeerPieces> {
+        for peer in self.peers.values_mut() {
+            peer.requests.retain(|_, at| now.since(*at) < FORGOTTEN_MS);
         }
-        self.notice_starvation(under_way.is_empty(), now);
-        let (min, max) = UNDER_WAY_PER_LINK;
-        let window = ((UNDER_WAY / self.suppliers.len().max(1)).clamp(min, max) / fetches).max(1);
-        let mut free: Vec<_> = self.suppliers.iter().filter(|(_, supplier)| !supplier.is_slow(now)).collect();
-        free.sort_by_key(|(_, supplier)| supplier.asked.len());
-        let fellows: Vec<_> =
-            free.iter().filter(|(_, other)| other.stripe.is_none()).map(|(_, other)| &other.has).collect();
-        let mut reads = Vec::new();
-        for (link, supplier) in free {
-            let wanted = self.wanted_of(supplier, &fellows).filter(|index| !under_way.contains(index));
-            let chosen: Vec<u32> = wanted.take(window.saturating_sub(supplier.asked.len())).collect();
-            under_way.extend(&chosen);
-            reads.extend((!chosen.is_empty()).then(|| (*link, ranges(chosen))));
+        let in_flight = self.in_flight(now);
+        let has_seed = self.peers.values().any(|peer| peer.stripe.is_some());
+        if in_flight.is_empty() && has_seed {
+            self.widen_if_starved(now);
+        } else {
+            self.idle_since = now;
         }
-        for (link, ranges) in &reads {
-            self.supplier(*link).asked.extend(ranges.iter().cloned().flatten().map(|index| (index, now)));
+
+        let requests = self.pick_pieces(in_flight, self.pipeline_depth(fetches), now);
+        for request in &requests {
+            let peer = self.peer_mut(request.link);
+            for index in request.ranges.iter().cloned().flatten() {
+                peer.requests.insert(index, now);
+            }
         }
-        reads
+        requests
     }
 
-    /// The missing pieces that may be read from a peer. `fellows` is what those without a stripe have.
-    fn wanted_of(&self, supplier: &Supplier, fellows: &[&PieceSet]) -> impl Iterator<Item = u32> {
-        let stripe = supplier.stripe.filter(|_| !fellows.is_empty());
-        let preferred = if stripe.is_some() { fellows } else { &[] };
-        let word = move |number| {
-            let elsewhere = preferred.iter().fold(self.have.word(number), |bits, other| bits | other.word(number));
-            supplier.has.word(number) & !elsewhere
+    /// The pieces that are requested and not overdue.
+    fn in_flight(&self, now: Millis) -> BTreeSet<u32> {
+        let requests = self.peers.values().flat_map(|peer| &peer.requests);
+        requests.filter(|(_, at)| now.since(**at) < OVERDUE_MS).map(|(index, _)| *index).collect()
+    }
+
+    /// The readers of the other stripes may be out of reach. So a starved fetch takes its next pieces from a seed
+    /// whatever their stripe, and four times as many each time.
+    fn widen_if_starved(&mut self, now: Millis) {
+        if now.since(self.idle_since) < STARVED_MS {
+            return;
+        }
+        let previous_count = self.unstriped.end - self.unstriped.start;
+        let count = previous_count.max(SMALL_PIECES).saturating_mul(4);
+        let first = self.have.first_missing();
+        self.unstriped = first..first.saturating_add(count);
+        self.idle_since = now;
+    }
+
+    /// How many requests of this fetch one peer may have at a time.
+    fn pipeline_depth(&self, fetches: usize) -> usize {
+        let share = MAX_IN_FLIGHT / self.peers.len().max(1);
+        let for_all_fetches = share.clamp(MIN_PIPELINE, MAX_PIPELINE);
+        (for_all_fetches / fetches).max(1)
+    }
+
+    /// Fills the pipeline of each peer that answers in time. The peer with the fewest requests gets the first pieces.
+    fn pick_pieces(&self, mut in_flight: BTreeSet<u32>, pipeline_depth: usize, now: Millis) -> Vec<PeerPieces> {
+        let mut responsive: Vec<_> = self.peers.iter().filter(|(_, peer)| !peer.has_overdue_request(now)).collect();
+        responsive.sort_by_key(|(_, peer)| peer.requests.len());
+        let leechers: Vec<&SwarmPeer> =
+            responsive.iter().map(|(_, peer)| *peer).filter(|peer| peer.stripe.is_none()).collect();
+
+        let mut requests = Vec::new();
+        for (&link, peer) in responsive {
+            let free_slots = pipeline_depth.saturating_sub(peer.requests.len());
+            let unrequested = self.wanted_from(peer, &leechers).filter(|index| !in_flight.contains(index));
+            let picked: Vec<u32> = unrequested.take(free_slots).collect();
+            if !picked.is_empty() {
+                in_flight.extend(&picked);
+                requests.push(PeerPieces { link, ranges: to_ranges(picked) });
+            }
+        }
+        requests
+    }
+
+    /// The missing pieces that may be requested from a peer, in ascending order.
+    ///
+    /// `leechers` are the peers that have named no stripe. While there are any, a seed is asked only for the pieces of
+    /// its stripe that none of them has.
+    fn wanted_from(&self, peer: &SwarmPeer, leechers: &[&SwarmPeer]) -> impl Iterator<Item = u32> {
+        let stripe = if leechers.is_empty() { None } else { peer.stripe };
+        let preferred_peers = if stripe.is_some() { leechers } else { &[] };
+        let wanted_word = move |number| {
+            let mut wanted = peer.has.word(number) & !self.have.word(number);
+            for other in preferred_peers {
+                wanted &= !other.has.word(number);
+            }
+            wanted
+        };
+        let is_allowed = move |index: &u32| match stripe {
+            Some(stripe) => stripe.contains(*index) || self.unstriped.contains(index),
+            None => true,
         };
         let first = self.have.first_missing();
-        select(first..first.saturating_add(LOOKAHEAD), word).filter(move |index| {
-            stripe.is_none_or(|(remainder, readers)| index % readers == remainder || self.unstriped.contains(index))
-        })
-    }
-
-    fn notice_starvation(&mut self, is_idle: bool, now: Millis) {
-        if !is_idle || self.suppliers.values().all(|supplier| supplier.stripe.is_none()) {
-            self.busy_at = now;
-        } else if now.since(self.busy_at) >= STARVED_MS {
-            let first = self.have.first_missing();
-            let count = self.unstriped.end - self.unstriped.start;
-            self.unstriped = first..first.saturating_add(count.max(SMALL_PIECES).saturating_mul(4));
-            self.busy_at = now;
-        }
+        select(first..first.saturating_add(LOOKAHEAD), wanted_word).filter(is_allowed)
     }
 }

@@ -1,4 +1,4 @@
-//! Meshes of engines in virtual time, with restarts, disks that fail, and members that lie.
+//! These tests run meshes of engines in virtual time, with restarts, disks that fail, and members that lie.
 
 mod mesh;
 mod memory_disk;

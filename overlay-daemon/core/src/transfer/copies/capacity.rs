@@ -1,26 +1,35 @@
-//! Finds capacity for an object. Caches and spare objects make way, the least recently used first. What else is kept,
-//! and what is fetched or being read, stays. So does a cache that is being audited.
+//! Memory and disk are limited, so a new object may have to evict others.
+//!
+//! Caches and spare objects are evicted, the least recently used first. A copy stays if it is kept and not spare, if it
+//! is being fetched or read, or if it is a cache that awaits its audit. Nothing is evicted for an object that would
+//! exceed the limits anyway.
 
 use bytes::Bytes;
 
-use super::store::{Body, Capacity, MAX_OBJECTS, Medium};
-use super::{Copies, LocalCopy};
+use super::Copies;
+use super::local_copy::LocalCopy;
+use super::store::{Body, MAX_OBJECTS, Medium, Space};
 use crate::object::PIECE_BYTES;
 use crate::status::{Refusal, Rejection, Status};
 use crate::transfer::context::Context;
-use crate::transfer::events::{Key, Warning};
-use crate::transfer::role::Keeping;
+use crate::transfer::events::Warning;
+use crate::transfer::key::ObjectKey;
+use crate::transfer::role::Role;
 
-/// The longest time to retry that a refusal names. Readers may finish, and objects be removed, before any expires.
+/// The bounds of the time after which a refusal says to retry. The upper one is short, since readers may finish, and
+/// objects may be removed, long before any expires.
+const MIN_RETRY_MS: u64 = 1_000;
 const MAX_RETRY_MS: u64 = 30_000;
-/// A cache that a peer has read within this time stays.
-const READ_MS: u64 = 2_000;
-/// A spare object stays for so long after a peer has passed a piece of it through: as long as a client may pause.
-const PASSING_MS: u64 = 60_000;
+/// A cache that peers fetch stays for this long after its last use.
+const CACHE_READ_MS: u64 = 2_000;
+/// A spare object stays for this long after a peer has passed a piece of it through. A client may pause as long.
+const PASS_THROUGH_READ_MS: u64 = 60_000;
 /// An object goes to the first of these that has the capacity.
 const MEDIA: [Medium; 2] = [Medium::Disk, Medium::Memory];
 
 const TOO_LARGE: Rejection = Rejection::new(Status::PayloadTooLarge, "the object is too large");
+const WRITE_FAILED: Rejection =
+    Rejection::retry_after(Status::Unavailable, "the daemon cannot write to its disk: see its log", 5_000);
 pub(super) const VOLUME_FULL: Rejection = Rejection::retry_after(
     Status::QuotaExhausted,
     "the daemon has no room for the object: its volume is full or has failed, see its log. It must be larger than \
@@ -28,37 +37,94 @@ pub(super) const VOLUME_FULL: Rejection = Rejection::retry_after(
     5_000,
 );
 
+/// What it takes to find some more space.
+struct EvictionPlan {
+    victims: Vec<ObjectKey>,
+    /// The space that is lacking even after the victims are gone.
+    shortfall: Space,
+}
+
+impl EvictionPlan {
+    fn is_enough(&self) -> bool {
+        self.shortfall.is_zero()
+    }
+}
+
+/// The limits that an object runs into, in the words of a refusal.
+struct LimitText {
+    /// The limits with their sizes.
+    limits: String,
+    /// The settings that raise them.
+    settings: &'static str,
+}
+
+impl LimitText {
+    /// `disk_shortfall` is what the object would lack if it were stored on the disk.
+    fn new(limit: Space, disk_shortfall: Space) -> Self {
+        const MEMORY_SETTINGS: &str = "cache.memory and limits.memory";
+        let mib = |bytes: u64| bytes.div_ceil(1 << 20);
+        let memory = format!("{} MiB of cache.memory", mib(limit.memory));
+        if limit.disk == 0 {
+            Self { limits: memory, settings: MEMORY_SETTINGS }
+        } else if disk_shortfall.disk == 0 {
+            Self { limits: format!("{memory}, which holds the hashes of all objects"), settings: MEMORY_SETTINGS }
+        } else {
+            Self { limits: format!("{memory} or {} MiB of storage.size", mib(limit.disk)), settings: "storage.size" }
+        }
+    }
+}
+
 impl Copies {
-    /// The bytes that objects take in memory, and on the disk.
-    pub(in crate::transfer) fn used(&self) -> (u64, u64) {
-        (self.store.used().memory, self.store.used().disk)
+    pub(in crate::transfer) fn used_memory_bytes(&self) -> u64 {
+        self.store.used().memory
     }
 
-    /// About the size of the largest object that fits now.
+    pub(in crate::transfer) fn used_disk_bytes(&self) -> u64 {
+        self.store.used().disk
+    }
+
+    /// About the size of the largest object that fits now, if all that may be evicted is.
     pub(in crate::transfer) fn capacity(&self, cx: &Context) -> u64 {
-        let staying = self.evictable(cx).into_iter().fold(self.store.used(), |used, (_, freed)| used.minus(freed));
-        let free = Capacity::limit(&cx.limits).minus(staying);
-        if free.objects == 0 { 0 } else { free.memory.max(free.disk).min(cx.limits.max_object_bytes) }
+        let mut staying = self.store.used();
+        for (_, copy) in self.evictable(cx) {
+            staying = staying.minus(copy.body.space());
+        }
+        let free = Space::limit(&cx.limits).minus(staying);
+        if free.objects == 0 {
+            return 0;
+        }
+        free.memory.max(free.disk).min(cx.limits.max_object_bytes)
     }
 
     /// Whether [`Self::allocate`] would succeed, and evict nothing.
-    pub(in crate::transfer) fn has_unused(&self, cx: &Context, size: u64) -> bool {
-        let mut choices = MEDIA.into_iter().map(|medium| self.choose_evicted(cx, Capacity::of(medium, size)));
-        choices.find(|(_, lacking)| lacking.is_nothing()).is_some_and(|(evicted, _)| evicted.is_empty())
+    pub(in crate::transfer) fn fits_without_eviction(&self, cx: &Context, size: u64) -> bool {
+        for medium in MEDIA {
+            let plan = self.plan_eviction(cx, Space::of(medium, size));
+            if plan.is_enough() {
+                return plan.victims.is_empty();
+            }
+        }
+        false
     }
 
-    /// A body for so many bytes.
+    /// Makes a body for this many bytes, and evicts other copies if it must.
     pub(in crate::transfer) fn allocate(&mut self, cx: &mut Context, size: u64) -> Result<Body, Refusal> {
-        MEDIA.into_iter().find_map(|medium| self.allocate_on(cx, medium, size)).ok_or_else(|| self.refusal(cx, size))
+        for medium in MEDIA {
+            if let Some(body) = self.allocate_on(cx, medium, size) {
+                return Ok(body);
+            }
+        }
+        Err(self.refusal(cx, size))
     }
 
     fn allocate_on(&mut self, cx: &mut Context, medium: Medium, size: u64) -> Option<Body> {
         let mut body = self.store.create(medium);
-        if self.grow(cx, &mut body, size) {
-            return Some(body);
+        let has_grown = self.grow(cx, &mut body, size);
+        if !has_grown {
+            self.release(body);
+            return None;
         }
-        self.release(body);
-        None
+        Some(body)
     }
 
     pub(in crate::transfer) fn release(&mut self, body: Body) {
@@ -70,124 +136,159 @@ impl Copies {
         &mut self,
         cx: &mut Context,
         body: &mut Body,
-        (index, piece): (u32, Bytes),
+        index: u32,
+        piece: Bytes,
     ) -> Result<(), Refusal> {
         let size = u64::from(index) * PIECE_BYTES + piece.len() as u64;
-        let mut written = Ok(());
-        if size > body.size() && !self.grow(cx, body, size) {
-            let other = if body.medium() == Medium::Disk { Medium::Memory } else { Medium::Disk };
-            // Each piece is counted in one of the two bodies only.
-            let mut old = self.store.forget(body);
-            let Some(new) = self.allocate_on(cx, other, size) else {
-                self.release(old);
-                return Err(self.refusal(cx, size));
-            };
-            *body = new;
-            written = self.store.move_pieces(&mut old, body);
-            self.release(old);
+        if size > body.size() {
+            let has_grown = self.grow(cx, body, size);
+            if !has_grown {
+                self.move_to_other_medium(cx, body, size)?;
+            }
         }
-        written.and_then(|()| self.store.write(body, index, piece)).map_err(|error| {
-            cx.warnings.push(Warning::Disk(error.to_string()));
-            Rejection::retry_after(Status::Unavailable, "the daemon cannot write to its disk: see its log", 5_000)
-                .into()
-        })
+        self.store.write(body, index, piece).map_err(|error| report_write_error(cx, &error))
     }
 
-    /// Extends a body to so many bytes. Returns false if they don't fit.
+    /// Moves a body to the other medium, and extends it there to this many bytes. If they don't fit, it is left empty.
+    fn move_to_other_medium(&mut self, cx: &mut Context, body: &mut Body, size: u64) -> Result<(), Refusal> {
+        let other_medium = match body.medium() {
+            Medium::Disk => Medium::Memory,
+            Medium::Memory => Medium::Disk,
+        };
+        // The old body stops counting first, or the object would need its space twice.
+        let mut old_body = self.store.take_uncounted(body);
+        let Some(new_body) = self.allocate_on(cx, other_medium, size) else {
+            self.release(old_body);
+            return Err(self.refusal(cx, size));
+        };
+        *body = new_body;
+        let moved = self.store.move_pieces(&mut old_body, body);
+        self.release(old_body);
+        moved.map_err(|error| report_write_error(cx, &error))
+    }
+
+    /// Extends a body to this many bytes. Returns false if they don't fit.
     fn grow(&mut self, cx: &mut Context, body: &mut Body, size: u64) -> bool {
         if size > cx.limits.max_object_bytes {
             return false;
         }
-        let (evicted, lacking) = self.choose_evicted(cx, Capacity::of(body.medium(), size).minus(body.capacity()));
-        if !lacking.is_nothing() {
+        let additional = Space::of(body.medium(), size).minus(body.space());
+        let plan = self.plan_eviction(cx, additional);
+        if !plan.is_enough() {
             return false;
         }
-        evicted.into_iter().for_each(|key| self.remove(cx, key));
+        self.evict(cx, plan);
         // The volume may be fuller than the limits say.
         while let Err(error) = self.store.grow(body, size) {
-            if !self.evict_from_disk(cx, None) {
+            let Some(victim) = self.next_victim_on_disk(cx, None) else {
                 cx.warnings.push(Warning::VolumeFull(error.to_string()));
                 return false;
-            }
+            };
+            self.remove(cx, victim);
         }
         true
     }
 
-    /// Evicts one copy that is on the disk. Returns whether there was any.
-    pub(super) fn evict_from_disk(&mut self, cx: &mut Context, except: Option<Key>) -> bool {
-        let found = self.evictable(cx).into_iter().find(|(key, freed)| freed.disk > 0 && Some(*key) != except);
-        found.map(|(key, _)| self.remove(cx, key)).is_some()
-    }
-
     /// Evicts the copies that exceed lowered limits.
     pub(in crate::transfer) fn shrink_to_limits(&mut self, cx: &mut Context) {
-        self.choose_evicted(cx, Capacity::default()).0.into_iter().for_each(|key| self.remove(cx, key));
+        let plan = self.plan_eviction(cx, Space::default());
+        self.evict(cx, plan);
     }
 
-    /// The copies to evict for more capacity, and what is lacking even then.
-    fn choose_evicted(&self, cx: &Context, more: Capacity) -> (Vec<Key>, Capacity) {
-        let mut lacking = self.store.used().plus(more).minus(Capacity::limit(&cx.limits));
-        let mut evicted = Vec::new();
-        for (key, freed) in if lacking.is_nothing() { Vec::new() } else { self.evictable(cx) } {
-            if lacking.minus(freed) != lacking {
-                lacking = lacking.minus(freed);
-                evicted.push(key);
+    fn evict(&mut self, cx: &mut Context, plan: EvictionPlan) {
+        for victim in plan.victims {
+            self.remove(cx, victim);
+        }
+    }
+
+    /// The copy on the disk that is next to be evicted.
+    pub(super) fn next_victim_on_disk(&self, cx: &Context, except: Option<ObjectKey>) -> Option<ObjectKey> {
+        let evictable = self.evictable(cx);
+        let (victim, _) = evictable.iter().find(|(key, copy)| copy.body.space().disk > 0 && Some(*key) != except)?;
+        Some(*victim)
+    }
+
+    /// Chooses the copies to evict so that `additional` space fits within the limits.
+    fn plan_eviction(&self, cx: &Context, additional: Space) -> EvictionPlan {
+        let shortfall = self.store.used().plus(additional).minus(Space::limit(&cx.limits));
+        let mut plan = EvictionPlan { victims: Vec::new(), shortfall };
+        if plan.is_enough() {
+            return plan;
+        }
+        for (key, copy) in self.evictable(cx) {
+            // A copy is spared if it frees nothing that is lacking, as one in memory when only the disk is full.
+            let shortfall_without_copy = plan.shortfall.minus(copy.body.space());
+            if shortfall_without_copy != plan.shortfall {
+                plan.shortfall = shortfall_without_copy;
+                plan.victims.push(key);
             }
         }
-        (evicted, lacking)
+        plan
     }
 
-    fn evictable(&self, cx: &Context) -> Vec<(Key, Capacity)> {
-        let mut copies: Vec<_> = self.iter().filter(|(key, copy)| makes_way(cx, *key, copy)).collect();
-        copies.retain(|(key, copy)| copy.is_whole() && !self.pinned.contains(key));
+    /// The copies that may be evicted, the least recently used first.
+    fn evictable(&self, cx: &Context) -> Vec<(ObjectKey, &LocalCopy)> {
+        let mut copies: Vec<_> = self.iter().filter(|(key, copy)| self.is_evictable(cx, *key, copy)).collect();
         copies.sort_by_key(|(_, copy)| copy.used_at);
-        copies.into_iter().map(|(key, copy)| (key, copy.body.capacity())).collect()
+        copies
     }
 
-    /// Names the limit because of which an object of at least this size does not fit.
+    fn is_evictable(&self, cx: &Context, key: ObjectKey, copy: &LocalCopy) -> bool {
+        if !copy.is_whole() || self.pinned.contains(&key) {
+            return false;
+        }
+        let now = cx.time.now;
+        let is_fetched_by_peer = !copy.readers.is_empty();
+        if copy.role == Role::Cache {
+            // A cache's readers can turn to a keeper, so it waits for them only while they make progress.
+            return !is_fetched_by_peer || now.since(copy.used_at) >= CACHE_READ_MS;
+        }
+        // The readers of any other copy may have nobody else to turn to.
+        let is_passed_through = copy.pass_through_readers.values().any(|at| now.since(*at) < PASS_THROUGH_READ_MS);
+        !is_fetched_by_peer && !is_passed_through && cx.is_spare(key, &copy.description)
+    }
+
+    /// Explains why an object of at least this size does not fit, and what to do about it.
     pub(in crate::transfer) fn refusal(&self, cx: &Context, size: u64) -> Refusal {
         if size > cx.limits.max_object_bytes {
             return Refusal(TOO_LARGE, format!(": cache.maxObjectSize is {} bytes", cx.limits.max_object_bytes));
         }
-        let limit = Capacity::limit(&cx.limits);
-        let needs = MEDIA.map(|medium| Capacity::of(medium, size));
-        let mib = |bytes: u64| bytes.div_ceil(1 << 20);
-        let memory = format!("{} MiB of cache.memory", mib(limit.memory));
-        let names = |[on_disk, _]: [Capacity; 2]| match (limit.disk, on_disk.disk) {
-            (0, _) => (memory.clone(), "cache.memory and limits.memory"),
-            (_, 0) => (format!("{memory}, which holds the hashes of all objects"), "cache.memory and limits.memory"),
-            (disk, _) => (format!("{memory} or {} MiB of storage.size", mib(disk)), "storage.size"),
-        };
-        let beyond_empty = needs.map(|need| need.minus(limit));
-        if !beyond_empty.iter().any(|lacking| lacking.is_nothing()) {
-            let (limits, raise) = names(beyond_empty);
-            return Refusal(TOO_LARGE, format!(": with its hashes, it doesn't fit into {limits}. Raise {raise}"));
+        let limit = Space::limit(&cx.limits);
+        let on_disk = Space::of(Medium::Disk, size);
+        let in_memory = Space::of(Medium::Memory, size);
+        let fits_alone = on_disk.minus(limit).is_zero() || in_memory.minus(limit).is_zero();
+        if !fits_alone {
+            let LimitText { limits, settings } = LimitText::new(limit, on_disk.minus(limit));
+            return Refusal(TOO_LARGE, format!(": with its hashes, it doesn't fit into {limits}. Raise {settings}"));
         }
-        let lacking = needs.map(|need| self.choose_evicted(cx, need).1);
-        if lacking[0].is_nothing() {
+
+        let shortfall = self.plan_eviction(cx, on_disk).shortfall;
+        if shortfall.is_zero() {
+            // The limits allow the object, so it is the volume that has refused it.
             return VOLUME_FULL.into();
         }
-        let kept = self.copies.values().filter(|copy| copy.keeping.is_keeper());
-        let expiry_ms = kept.map(|copy| copy.description.expires_at_ms.saturating_sub(cx.time.unix_ms)).min();
-        let retry_ms = expiry_ms.unwrap_or(0).clamp(1_000, MAX_RETRY_MS);
-        let (limits, remedy) = match names(lacking) {
-            _ if lacking[0].objects > 0 => (format!("its limit of {MAX_OBJECTS} objects"), "add daemons".to_owned()),
-            (limits, raise) => (limits, format!("raise {raise}")),
+        let rejection =
+            Rejection::retry_after(Status::QuotaExhausted, "the daemon has no room for the object", self.retry_ms(cx));
+        let detail = |limits: &str, remedy: &str| {
+            format!(" beside the others in {limits}. Remove some, wait until they expire, or {remedy}")
         };
-        Refusal(
-            Rejection::retry_after(Status::QuotaExhausted, "the daemon has no room for the object", retry_ms),
-            format!(" beside the others in {limits}. Remove some, wait until they expire, or {remedy}"),
-        )
+        if shortfall.objects > 0 {
+            return Refusal(rejection, detail(&format!("its limit of {MAX_OBJECTS} objects"), "add daemons"));
+        }
+        let LimitText { limits, settings } = LimitText::new(limit, shortfall);
+        Refusal(rejection, detail(&limits, &format!("raise {settings}")))
+    }
+
+    /// When a refused client should try again: about when the next kept object expires.
+    fn retry_ms(&self, cx: &Context) -> u64 {
+        let kept = self.copies.values().filter(|copy| copy.role.is_keeper());
+        let next_expiry_ms = kept.map(|copy| copy.description.expires_at_ms).min().unwrap_or(0);
+        next_expiry_ms.saturating_sub(cx.time.unix_ms).clamp(MIN_RETRY_MS, MAX_RETRY_MS)
     }
 }
 
-/// Whether a copy may be evicted, as far as its role and the peers that read it are concerned.
-fn makes_way(cx: &Context, key: Key, copy: &LocalCopy) -> bool {
-    let now = cx.time.now;
-    if copy.keeping == Keeping::No {
-        return copy.readers.is_empty() || now.since(copy.used_at) >= READ_MS;
-    }
-    // A cache's readers can turn to a keeper. A keeper's readers may have nobody else.
-    let is_read = !copy.readers.is_empty() || copy.passers.values().any(|at| now.since(*at) < PASSING_MS);
-    !is_read && cx.is_spare(key, &copy.description)
+/// Logs the error, and returns what the client is told.
+fn report_write_error(cx: &mut Context, error: &std::io::Error) -> Refusal {
+    cx.warnings.push(Warning::Disk(error.to_string()));
+    WRITE_FAILED.into()
 }

@@ -1,4 +1,5 @@
-//! Objects on a disk. Each has a number and two files: its bytes, and a manifest that is written once they are whole.
+//! Objects on a disk must survive a restart, and a crash at any moment must not change one. Each object has a number
+//! and two files: its bytes, and a manifest that is written once they are whole.
 //!
 //! Nothing depends on the order in which writes reach the disk. A manifest has a checksum, and each piece is verified
 //! whenever it is read. So a crash may cost this copy of an object, but never changes it.
@@ -30,7 +31,7 @@ pub trait Disk: std::fmt::Debug + Send {
     fn allocate(&mut self, file: u64, offsets: Range<u64>) -> io::Result<()>;
     /// Writes a piece.
     fn write(&mut self, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Reads a piece. Any error but [`io::ErrorKind::WouldBlock`] costs the copy.
+    /// Reads a piece. After any error but [`io::ErrorKind::WouldBlock`], the copy is dropped.
     fn read(&mut self, file: u64, offsets: Range<u64>) -> io::Result<Bytes>;
     /// Writes or replaces the manifest.
     fn save(&mut self, file: u64, manifest: &[u8]) -> io::Result<()>;
@@ -43,38 +44,61 @@ pub trait Disk: std::fmt::Debug + Send {
 #[error("has format {0}, and this daemon reads format {FORMAT}: run a later version, or empty the folder")]
 pub struct LaterFormat(u16);
 
+/// The part of a manifest that can change.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct SavedState {
+    pub(super) is_keeper: bool,
+    pub(super) description: Description,
+}
+
 /// What a manifest says.
 pub(super) struct Manifest {
     pub(super) tenant: TenantId,
-    pub(super) is_kept: bool,
-    pub(super) description: Description,
+    pub(super) state: SavedState,
     pub(super) tree: Tree,
 }
 
 impl Manifest {
-    pub(super) fn encode(tenant: TenantId, is_kept: bool, description: &Description, tree: &Tree) -> Vec<u8> {
-        let format = FORMAT.to_be_bytes();
-        let tenant = tenant.0.to_be_bytes();
-        let mut out = [MAGIC, &format, &tenant, &[is_kept.into()], &description.encode(), tree.hashes()].concat();
-        out.extend(description.encode_lease());
-        out.extend_from_slice(blake3::hash(&out).as_bytes());
+    pub(super) fn encode(tenant: TenantId, state: &SavedState, tree: &Tree) -> Vec<u8> {
+        let mut out = MAGIC.to_vec();
+        out.extend(FORMAT.to_be_bytes());
+        out.extend(tenant.0.to_be_bytes());
+        out.push(state.is_keeper.into());
+        out.extend_from_slice(&state.description.encode());
+        out.extend_from_slice(tree.hashes());
+        out.extend(state.description.encode_lease());
+        let checksum = blake3::hash(&out);
+        out.extend_from_slice(checksum.as_bytes());
         out
     }
 
-    /// None if it is damaged.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Result<Self, LaterFormat>> {
-        let (content, _) = bytes.split_last_chunk::<32>().filter(|(content, sum)| blake3::hash(content) == **sum)?;
-        let mut from = Bytes::copy_from_slice(content.strip_prefix(MAGIC)?);
-        let format = from.try_get_u16().ok()?;
-        if format != FORMAT {
-            return Some(Err(LaterFormat(format)));
+    /// Returns None if the manifest is damaged.
+    pub(super) fn decode(bytes: &[u8]) -> Result<Option<Self>, LaterFormat> {
+        let Some(mut content) = verified_content(bytes) else { return Ok(None) };
+        match content.try_get_u16() {
+            Ok(FORMAT) => Ok(Self::decode_fields(content)),
+            Ok(format) => Err(LaterFormat(format)),
+            Err(_) => Ok(None),
         }
+    }
+
+    fn decode_fields(mut from: Bytes) -> Option<Self> {
         let tenant = TenantId(from.try_get_u128().ok()?);
-        let is_kept = from.try_get_u8().ok()? == 1;
+        let is_keeper = from.try_get_u8().ok()? == 1;
         let mut description = Description::decode(&mut from)?;
+        // The tree takes as many bytes as it has hashes, and the lease follows them.
         let tree = Tree::with_hashes(description.layout, from.to_vec());
         from.advance(tree.hashes().len().min(from.len()));
         description.lease = Lease::decode(&mut from);
-        Some(Ok(Self { tenant, is_kept, description, tree }))
+        Some(Self { tenant, state: SavedState { is_keeper, description }, tree })
     }
+}
+
+/// What is between the magic and the checksum of a manifest, if both are right.
+fn verified_content(manifest: &[u8]) -> Option<Bytes> {
+    let (content, checksum) = manifest.split_last_chunk::<32>()?;
+    if blake3::hash(content) != *checksum {
+        return None;
+    }
+    content.strip_prefix(MAGIC).map(Bytes::copy_from_slice)
 }

@@ -1,4 +1,5 @@
-//! The bytes of objects, in memory or on the disk, and how much capacity they take.
+//! The bytes of an object are in memory or on the disk, and the rest of the engine should not care where. The store
+//! reads and writes both kinds of body, and counts the space that they take. `capacity` decides what fits.
 
 use std::io;
 use std::ops::Range;
@@ -24,15 +25,15 @@ pub(super) enum Medium {
     Memory,
 }
 
-/// An amount of each thing that objects take.
+/// An amount of each resource that objects take: bytes of memory, bytes of the disk, and slots for objects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Capacity {
+pub(super) struct Space {
     pub(super) memory: u64,
     pub(super) disk: u64,
     pub(super) objects: u64,
 }
 
-impl Capacity {
+impl Space {
     /// What an object takes. Its hashes are always in memory.
     pub(super) fn of(medium: Medium, size: u64) -> Self {
         let entries = OBJECT_BYTES + size.div_ceil(PIECE_BYTES) * PIECE_ENTRY_BYTES;
@@ -50,12 +51,12 @@ impl Capacity {
         self.combine(other, u64::saturating_add)
     }
 
-    /// What exceeds `other`.
+    /// The difference in each resource, and 0 where `other` has more.
     pub(super) fn minus(self, other: Self) -> Self {
         self.combine(other, u64::saturating_sub)
     }
 
-    pub(super) fn is_nothing(self) -> bool {
+    pub(super) fn is_zero(self) -> bool {
         self == Self::default()
     }
 
@@ -68,15 +69,16 @@ impl Capacity {
     }
 }
 
-/// The bytes of one object. Its capacity is taken until [`Store::release`].
+/// The bytes of one object. Its space is taken until [`Store::release`].
 #[derive(Debug)]
 #[must_use]
 pub(in crate::transfer) struct Body {
     /// The number of its file, or none if it is in memory.
     file: Option<u64>,
+    /// Its pieces, if it is in memory.
     pieces: Vec<Bytes>,
     size: u64,
-    capacity: Capacity,
+    space: Space,
 }
 
 impl Body {
@@ -88,84 +90,96 @@ impl Body {
         if self.file.is_some() { Medium::Disk } else { Medium::Memory }
     }
 
-    /// The bytes for which it has the capacity.
+    /// How many bytes it has room for.
     pub(super) fn size(&self) -> u64 {
         self.size
     }
 
-    pub(super) fn capacity(&self) -> Capacity {
-        self.capacity
+    pub(super) fn space(&self) -> Space {
+        self.space
     }
 }
 
-/// Reads and writes bodies, and counts their capacity. What fits is decided in `capacity`.
+/// Reads and writes bodies, and counts their space.
 #[derive(Debug)]
 pub(super) struct Store {
     disk: Option<Box<dyn Disk>>,
-    next_file: u64,
-    used: Capacity,
+    last_file: u64,
+    used: Space,
 }
 
 impl Store {
     pub(super) fn new(disk: Option<Box<dyn Disk>>) -> Self {
-        Self { disk, next_file: 0, used: Capacity::default() }
+        Self { disk, last_file: 0, used: Space::default() }
     }
 
-    pub(super) fn used(&self) -> Capacity {
+    pub(super) fn used(&self) -> Space {
         self.used
     }
 
-    /// An empty body.
+    /// Makes an empty body.
     pub(super) fn create(&mut self, medium: Medium) -> Body {
-        self.next_file = self.next_file.wrapping_add(1);
-        let file = (medium == Medium::Disk).then_some(self.next_file);
-        Body { file, pieces: Vec::new(), size: 0, capacity: Capacity::default() }
+        self.last_file = self.last_file.wrapping_add(1);
+        let file = (medium == Medium::Disk).then_some(self.last_file);
+        Body { file, pieces: Vec::new(), size: 0, space: Space::default() }
     }
 
-    /// The body in a file from before the start.
+    /// Makes a body of a file that was on the disk at the start.
     pub(super) fn adopt(&mut self, file: u64, size: u64) -> Body {
-        let capacity = Capacity::of(Medium::Disk, size);
-        (self.next_file, self.used) = (self.next_file.max(file), self.used.plus(capacity));
-        Body { file: Some(file), pieces: Vec::new(), size, capacity }
+        let space = Space::of(Medium::Disk, size);
+        self.last_file = self.last_file.max(file);
+        self.used = self.used.plus(space);
+        Body { file: Some(file), pieces: Vec::new(), size, space }
     }
 
+    /// Extends a body to this many bytes, whatever the limits say.
     pub(super) fn grow(&mut self, body: &mut Body, size: u64) -> io::Result<()> {
-        match self.file(body) {
+        match self.disk_file(body) {
             Some((disk, file)) => disk.allocate(file, body.size..size)?,
-            None => body.pieces.resize(slot(size.next_multiple_of(PIECE_BYTES)), Bytes::new()),
+            None => body.pieces.resize(piece_index(size.next_multiple_of(PIECE_BYTES)), Bytes::new()),
         }
-        let capacity = Capacity::of(body.medium(), size);
-        self.used = self.used.minus(body.capacity).plus(capacity);
-        (body.size, body.capacity) = (size, capacity);
+        let space = Space::of(body.medium(), size);
+        self.used = self.used.minus(body.space).plus(space);
+        body.size = size;
+        body.space = space;
         Ok(())
     }
 
     pub(super) fn write(&mut self, body: &mut Body, index: u32, piece: Bytes) -> io::Result<()> {
-        match self.file(body) {
+        match self.disk_file(body) {
             Some((disk, file)) => disk.write(file, u64::from(index) * PIECE_BYTES, &piece)?,
-            None => *body.pieces.get_mut(index as usize).ok_or(io::ErrorKind::InvalidInput)? = piece,
+            None => {
+                let stored = body.pieces.get_mut(index as usize).ok_or(io::ErrorKind::InvalidInput)?;
+                *stored = piece;
+            }
         }
         Ok(())
     }
 
-    pub(super) fn read(&mut self, body: &Body, piece: Range<u64>) -> io::Result<Bytes> {
-        match self.file(body) {
-            Some((disk, file)) => disk.read(file, piece),
-            None => Ok(body.pieces.get(slot(piece.start)).ok_or(io::ErrorKind::InvalidInput)?.clone()),
+    pub(super) fn read(&mut self, body: &Body, offsets: Range<u64>) -> io::Result<Bytes> {
+        match self.disk_file(body) {
+            Some((disk, file)) => disk.read(file, offsets),
+            None => Ok(body.pieces.get(piece_index(offsets.start)).ok_or(io::ErrorKind::InvalidInput)?.clone()),
         }
     }
 
-    /// Takes the bytes out of `body`, and counts their capacity as free.
-    pub(super) fn forget(&mut self, body: &mut Body) -> Body {
-        self.used = self.used.minus(std::mem::take(&mut body.capacity));
-        std::mem::replace(body, self.create(Medium::Memory))
+    /// Takes the bytes out of `body`, which is left empty. From now on, their space counts as free.
+    pub(super) fn take_uncounted(&mut self, body: &mut Body) -> Body {
+        self.used = self.used.minus(body.space);
+        body.space = Space::default();
+        let empty = self.create(Medium::Memory);
+        std::mem::replace(body, empty)
     }
 
-    /// Moves the pieces of a body that has only whole ones.
+    /// Moves all pieces from one body to another. Each must have the full size, as in an upload that has not ended.
     pub(super) fn move_pieces(&mut self, from: &mut Body, to: &mut Body) -> io::Result<()> {
-        for (index, start) in (0..).zip((0..from.size).step_by(CHUNK_BYTES)) {
-            let piece = self.read(from, start..start + PIECE_BYTES)?;
-            from.pieces.get_mut(slot(start)).map(std::mem::take);
+        let offsets = (0..from.size).step_by(CHUNK_BYTES);
+        for (index, offset) in (0..).zip(offsets) {
+            let piece = self.read(from, offset..offset + PIECE_BYTES)?;
+            // A piece in memory is freed as soon as it has moved.
+            if let Some(stored) = from.pieces.get_mut(piece_index(offset)) {
+                *stored = Bytes::new();
+            }
             self.write(to, index, piece)?;
         }
         Ok(())
@@ -173,21 +187,27 @@ impl Store {
 
     /// Writes the manifest of a body on the disk.
     pub(super) fn save(&mut self, file: u64, manifest: &[u8]) -> io::Result<()> {
-        self.disk.as_mut().map_or(Ok(()), |disk| disk.save(file, manifest))
+        match &mut self.disk {
+            Some(disk) => disk.save(file, manifest),
+            None => Ok(()),
+        }
     }
 
+    /// Frees the space of a body, and removes its files.
     pub(super) fn release(&mut self, body: Body) {
-        self.used = self.used.minus(body.capacity);
-        if let Some((disk, file)) = self.file(&body) {
+        self.used = self.used.minus(body.space);
+        if let Some((disk, file)) = self.disk_file(&body) {
             disk.remove(file);
         }
     }
 
-    fn file(&mut self, body: &Body) -> Option<(&mut Box<dyn Disk>, u64)> {
+    /// The disk and the number of a body's file, unless the body is in memory.
+    fn disk_file(&mut self, body: &Body) -> Option<(&mut Box<dyn Disk>, u64)> {
         self.disk.as_mut().zip(body.file)
     }
 }
 
-fn slot(offset: u64) -> usize {
+/// The index of the piece that contains this offset.
+fn piece_index(offset: u64) -> usize {
     usize::try_from(offset / PIECE_BYTES).unwrap_or(usize::MAX)
 }

@@ -1,6 +1,6 @@
-//! What has no room.
+//! A daemon stays within its limits: it evicts caches, passes pieces through, or refuses and names the limit.
 
-use super::mesh::{LIMITS, Mesh, code};
+use super::mesh::{LIMITS, Mesh, Rejected, Shape, code};
 use crate::config::ObjectLimits;
 use crate::control::Put;
 use crate::object::{ObjectName, ObjectRecord};
@@ -10,18 +10,18 @@ const SMALL: ObjectLimits = ObjectLimits { memory_bytes: 1 << 20, max_object_byt
 
 #[test]
 fn refusals_name_the_limit() {
-    let mut mesh = Mesh::new((2, 6), 1, SMALL);
+    let mut mesh = Mesh::new(Shape::mesh(2), 1, SMALL);
     let name = mesh.put(0, 600_000);
     let before = mesh.stats(0);
-    for (size, is_announced, want, limit) in [
+    for (size, is_announced, expected_code, limit) in [
         (500_000, true, 429, "1 MiB of cache.memory"),
         (500_000, false, 429, "1 MiB of cache.memory"),
         (1 << 20, true, 413, "1 MiB of cache.memory"),
         (3 << 20, true, 413, "cache.maxObjectSize is 2097152"),
     ] {
         let put = Put { size: is_announced.then_some(size as u64), ..Put::default() };
-        let (code, text) = mesh.try_put(0, size, put).unwrap_err();
-        assert!(code == want && text.contains(limit), "{size}: {code} {text}");
+        let Rejected { code, text } = mesh.try_put(0, size, put).unwrap_err();
+        assert!(code == expected_code && text.contains(limit), "{size}: {code} {text}");
     }
     mesh.try_put(0, 600_000, Put { size: Some(600_000), ..Put::default() }).expect("a repetition needs no room");
     assert_eq!(mesh.stats(0), before);
@@ -32,12 +32,12 @@ fn refusals_name_the_limit() {
 
 #[test]
 fn caches_make_way_and_kept_objects_do_not() {
-    let mut mesh = Mesh::new((5, 6), 1, SMALL);
+    let mut mesh = Mesh::new(Shape::mesh(5), 1, SMALL);
     let first = mesh.put(0, 600_000);
     mesh.get(0..5, first);
     let free = |mesh: &Mesh| (0..5).find(|member| mesh.stats(*member).kept == 0).unwrap();
     let second = mesh.put(free(&mesh), 600_001);
-    let (code, text) = mesh.try_put(free(&mesh), 600_002, Put::default()).unwrap_err();
+    let Rejected { code, text } = mesh.try_put(free(&mesh), 600_002, Put::default()).unwrap_err();
     assert!(code == 429 && text.contains("second copy"), "{code} {text}");
     for name in [first, second, first] {
         mesh.get([free(&mesh)], name);
@@ -48,34 +48,41 @@ fn caches_make_way_and_kept_objects_do_not() {
 fn pieces_pass_through_daemons_that_are_full() {
     // Which of the daemons are full, in the order of their distance from the keepers.
     for full in [2..3, 2..4, 2..6, 6..8, 2..8] {
-        let mut mesh = Mesh::new((8, 2), 1, LIMITS);
+        let mut mesh = Mesh::new(Shape::ring(8), 1, LIMITS);
         let name = mesh.put(0, 3_000_000);
+        let mut distances = Vec::new();
+        for member in 0..8 {
+            distances.push(mesh.request(member, Purpose::Has(name)).unwrap().distance);
+        }
         let mut by_distance = Vec::from_iter(0..8);
-        by_distance.sort_by_cached_key(|member| mesh.request(*member, Purpose::Has(name)).unwrap().distance);
-        by_distance[full.clone()].iter().for_each(|member| mesh.tell(*member, 1, Event::Limits(SMALL)));
-        assert!(mesh.get([by_distance[7]], name) < 500, "{full:?}");
+        by_distance.sort_by_key(|member| distances[*member]);
+        for &member in &by_distance[full.clone()] {
+            mesh.tell(member, 1, Event::Limits(SMALL));
+        }
+        let elapsed_ms = mesh.get([by_distance[7]], name);
+        assert!(elapsed_ms < 500, "{full:?}");
         let clients = [0, 20, 0].map(|first| mesh.open_at(by_distance[6], name, first));
         assert_eq!(clients.map(|id| code(mesh.answer(id))), [200; 3]);
         mesh.get(0..8, name);
         assert!(by_distance[full].iter().all(|member| mesh.stats(*member).memory_bytes == 0));
         mesh.run(11_000);
-        assert!((0..8).all(|member| mesh.engine(member).parts.passages.is_empty()), "I-1");
+        assert!((0..8).all(|member| mesh.engine(member).state.pass_throughs.is_empty()), "I-1");
     }
 }
 
 #[test]
 fn an_object_of_unknown_size_may_be_repeated_at_a_full_daemon() {
-    let mut mesh = Mesh::new((2, 6), 1, SMALL);
+    let mut mesh = Mesh::new(Shape::mesh(2), 1, SMALL);
     assert_eq!(mesh.put(0, 900_000), mesh.put(0, 900_000));
     assert_eq!(code(mesh.try_put(0, 899_999, Put::default())), 429);
 }
 
 #[test]
 fn an_upload_that_is_wrong_or_abandoned_leaves_nothing() {
-    let mut mesh = Mesh::new((1, 6), 1, SMALL);
+    let mut mesh = Mesh::new(Shape::mesh(1), 1, SMALL);
     let data = || ObjectRecord::Data("abc".into());
     let done = |bytes: &[u8]| ObjectRecord::Done(ObjectName::of(bytes));
-    for (size, records, want) in [
+    for (size, records, expected_code) in [
         (None, vec![data(), done(b"abd")], 400),
         (Some(4), vec![data(), done(b"abc")], 400),
         (Some(2), vec![data()], 400),
@@ -85,7 +92,10 @@ fn an_upload_that_is_wrong_or_abandoned_leaves_nothing() {
         (Some(500_000), vec![], 503),
     ] {
         let id = mesh.open(0, Purpose::Put(Put { size, ..Put::default() }));
-        records.iter().for_each(|record| mesh.tell(0, 1, Event::Record(id, record.encode())));
-        assert_eq!((code(mesh.answer(id)), mesh.stats(0).memory_bytes), (want, 0), "{records:?}");
+        for record in &records {
+            mesh.tell(0, 1, Event::Record(id, record.encode()));
+        }
+        assert_eq!(code(mesh.answer(id)), expected_code, "{records:?}");
+        assert_eq!(mesh.stats(0).memory_bytes, 0, "{records:?}");
     }
 }

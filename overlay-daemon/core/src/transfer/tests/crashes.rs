@@ -1,45 +1,63 @@
-//! What a crash or a full disk leaves.
+//! A crash or a full disk may cost a copy, but never changes an object or breaks a promise.
 
-use super::mesh::{LIMITS, Mesh, code, content};
+use super::memory_disk::Files;
+use super::mesh::{LIMITS, Mesh, Rejected, Shape, code, content};
 use crate::config::ObjectLimits;
 use crate::control::Put;
 use crate::identity::Incarnation;
+use crate::object::ObjectName;
 use crate::time::Time;
 use crate::transfer::{Engine, Purpose};
 
 const ON_DISK: ObjectLimits = ObjectLimits { memory_bytes: 100_000, disk_bytes: 1 << 30, ..LIMITS };
 
-/// Either file may end at any byte, or have zeros from there on.
+/// Lets a file end at a byte, or have zeros from there on.
+fn damage_from(file: &mut Vec<u8>, at: usize) {
+    if at.is_multiple_of(2) {
+        file[at..].fill(0);
+    } else {
+        file.truncate(at);
+    }
+}
+
+fn restart_with(mesh: &mut Mesh, files: Files) {
+    mesh.kill(0);
+    *mesh.disks[0].files() = files;
+    mesh.start(0);
+}
+
+#[track_caller]
+fn assert_no_trace(mesh: &mut Mesh, name: ObjectName) {
+    assert_ne!(code(mesh.request(0, Purpose::Get(name))), 200);
+    assert!(mesh.disks[0].files().bytes.is_empty());
+    assert_eq!(mesh.stats(0).disk_bytes, 0);
+}
+
 #[test]
 fn a_crash_at_any_byte_leaves_the_whole_object_or_none() {
-    let mut mesh = Mesh::new((1, 6), 1, ON_DISK);
+    let mut mesh = Mesh::new(Shape::mesh(1), 1, ON_DISK);
     let name = mesh.put(0, 131_100);
     let intact = mesh.disks[0].files().clone();
-    let manifest = (0..intact.manifests[&1].len()).map(|at| (true, at));
-    for (is_manifest, at) in manifest.chain((0..131_100).rev().step_by(997).map(|at| (false, at))) {
+    for at in 0..intact.manifests[&1].len() {
         let mut files = intact.clone();
-        let file = if is_manifest { &mut files.manifests } else { &mut files.bytes }.get_mut(&1).unwrap();
-        if at % 2 == 0 {
-            file[at..].fill(0)
-        } else {
-            file.truncate(at)
-        }
-        mesh.kill(0);
-        *mesh.disks[0].files() = files;
-        mesh.start(0);
-        assert_ne!(code(mesh.request(0, Purpose::Get(name))), 200);
-        assert!(mesh.disks[0].files().bytes.is_empty() && mesh.stats(0).disk_bytes == 0);
+        damage_from(files.manifests.get_mut(&1).unwrap(), at);
+        restart_with(&mut mesh, files);
+        assert_no_trace(&mut mesh, name);
     }
-    mesh.kill(0);
-    *mesh.disks[0].files() = intact;
-    mesh.start(0);
+    for at in (0..131_100).rev().step_by(997) {
+        let mut files = intact.clone();
+        damage_from(files.bytes.get_mut(&1).unwrap(), at);
+        restart_with(&mut mesh, files);
+        assert_no_trace(&mut mesh, name);
+    }
+    restart_with(&mut mesh, intact);
     mesh.get([0], name);
     assert_eq!(mesh.keepers(name), [0]);
 }
 
 #[test]
 fn a_keeper_replaces_its_damaged_copy_although_nobody_reads_it() {
-    let mut mesh = Mesh::new((2, 6), 1, ON_DISK);
+    let mut mesh = Mesh::new(Shape::mesh(2), 1, ON_DISK);
     let name = mesh.put(0, 6_000_000);
     mesh.kill(0);
     mesh.disks[0].files().bytes.get_mut(&1).unwrap()[5] ^= 1;
@@ -51,13 +69,15 @@ fn a_keeper_replaces_its_damaged_copy_although_nobody_reads_it() {
 
 #[test]
 fn a_put_that_fails_leaves_the_last_copy() {
-    let mut mesh = Mesh::new((3, 6), 1, LIMITS);
+    let mut mesh = Mesh::new(Shape::mesh(3), 1, LIMITS);
     let name = mesh.put(0, 100_000);
     let keepers = mesh.keepers(name);
-    let reader = (0..3).find(|member| !keepers.contains(member)).unwrap();
+    let reader = mesh.non_keeper(name);
     mesh.get([reader], name);
     let put = mesh.send_object(reader, &content(100_000), Put::default());
-    keepers.iter().for_each(|member| mesh.kill(*member));
+    for member in &keepers {
+        mesh.kill(*member);
+    }
     assert_eq!(code(mesh.answer(put)), 503);
     mesh.run(2_000);
     mesh.get([reader], name);
@@ -65,9 +85,10 @@ fn a_put_that_fails_leaves_the_last_copy() {
 
 #[test]
 fn a_disk_that_fails_accepts_nothing_and_recovers() {
-    let mut mesh = Mesh::new((2, 6), 1, ON_DISK);
+    let mut mesh = Mesh::new(Shape::mesh(2), 1, ON_DISK);
     mesh.disks[0].files().fails_writes = true;
-    assert_eq!([0, 1].map(|member| code(mesh.try_put(member, 200_000, Put::default()))), [503, 429]);
+    assert_eq!(code(mesh.try_put(0, 200_000, Put::default())), 503);
+    assert_eq!(code(mesh.try_put(1, 200_000, Put::default())), 429);
     assert_eq!(mesh.sum(|stats| stats.disk_bytes), 0);
     mesh.disks[0].files().fails_writes = false;
     mesh.put(1, 200_000);
@@ -76,37 +97,36 @@ fn a_disk_that_fails_accepts_nothing_and_recovers() {
 #[test]
 fn nothing_is_promised_that_a_full_volume_would_forget() {
     for full in 0..2 {
-        let mut mesh = Mesh::new((2, 6), 1, ON_DISK);
+        let mut mesh = Mesh::new(Shape::mesh(2), 1, ON_DISK);
         let name = mesh.put(0, 200_000);
         let week = Put { ttl_ms: Some(7 * 86_400_000), ..Put::default() };
         mesh.disks[full].files().fails_manifests = true;
         for size in [200_000, 200_001] {
-            let (code, text) = mesh.try_put(0, size, week.clone()).unwrap_err();
+            let Rejected { code, text } = mesh.try_put(0, size, week.clone()).unwrap_err();
             assert!(code == 429 && text.contains("storage.size"), "{full}, {size}: {code} {text}");
         }
         assert_eq!(code(mesh.request(0, Purpose::Extend(name, 8 * 86_400_000))), 503);
         mesh.run(1_000);
-        (0..2).for_each(|member| mesh.kill(member));
-        (0..2).for_each(|member| mesh.start(member));
+        mesh.crash_and_restart(0..2);
         assert_eq!(mesh.keepers(name), [0, 1], "what was accepted before stays");
     }
 }
 
 #[test]
 fn an_object_stays_on_the_disk_when_it_is_put_again_and_goes_there_whatever_its_size() {
-    let mut mesh = Mesh::new((2, 6), 1, ObjectLimits { memory_bytes: 8 << 20, disk_bytes: 1 << 20, ..LIMITS });
+    let mut mesh = Mesh::new(Shape::mesh(2), 1, ObjectLimits { memory_bytes: 8 << 20, disk_bytes: 1 << 20, ..LIMITS });
     let on_disk = [mesh.put(0, 700_000), mesh.put(0, 0), mesh.put(0, 100)];
     let before = mesh.stats(0);
     for (member, size) in [(0, None), (0, Some(700_000)), (1, None)] {
         mesh.try_put(member, 700_000, Put { size, ..Put::default() }).unwrap();
     }
     assert_eq!(mesh.stats(0), before);
-    let in_memory = mesh.put(0, 2_000_000); // it begins on the disk
+    // This upload begins on the disk, and moves when it outgrows that.
+    let in_memory = mesh.put(0, 2_000_000);
     mesh.get(0..2, in_memory);
     assert_eq!(mesh.stats(0).disk_bytes, before.disk_bytes);
     assert_eq!(mesh.stats(0).memory_bytes, mesh.stats(1).memory_bytes);
-    (0..2).for_each(|member| mesh.kill(member));
-    (0..2).for_each(|member| mesh.start(member));
+    mesh.crash_and_restart(0..2);
     assert!(on_disk.iter().all(|name| mesh.keepers(*name) == [0, 1]));
 }
 

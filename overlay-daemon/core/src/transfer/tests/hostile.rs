@@ -1,8 +1,9 @@
-//! Members that send false or endless data, and pieces that are lost, reordered or repeated (G-1).
+//! An object arrives intact although members send false or endless data, and pieces are lost, reordered or repeated
+//! (G-1).
 
 use proptest::prelude::*;
 
-use super::mesh::{LIMITS, Mesh};
+use super::mesh::{Delayed, LIMITS, Mesh, Shape, at_once};
 use crate::backoff::Jitter;
 use crate::object::{ObjectRecord, Offer};
 
@@ -10,13 +11,14 @@ const SIZE: usize = 3_000_000;
 
 /// Everybody gets an object, although one of its keepers does this to the pieces that it sends.
 fn despite(seed: u64, change: fn(ObjectRecord) -> Vec<ObjectRecord>) -> Mesh {
-    let mut mesh = Mesh::new((12, 4), seed, LIMITS);
+    let mut mesh = Mesh::new(Shape { members: 12, fanout: 4 }, seed, LIMITS);
     let name = mesh.put(0, SIZE);
     mesh.tamper = Some(Box::new(move |from, record| match record {
-        ObjectRecord::Piece { .. } if from == 0 => change(record).into_iter().map(|record| (0, record)).collect(),
-        record => vec![(0, record)],
+        ObjectRecord::Piece { .. } if from == 0 => change(record).into_iter().flat_map(at_once).collect(),
+        record => at_once(record),
     }));
-    mesh.get(mesh.peers[0].clone().into_iter().take(1).map(|member| member as usize), name);
+    let first_peer = *mesh.peers[0].first().unwrap() as usize;
+    mesh.get([first_peer], name);
     mesh.get(0..12, name);
     assert_eq!(mesh.sum(|stats| stats.received_bytes), 11 * SIZE as u64);
     mesh
@@ -33,7 +35,8 @@ fn a_false_piece_stops_at_the_first_hop_and_its_sender_is_not_asked_again() {
         });
         assert!(mesh.sum(|stats| stats.false_pieces) > 0);
         for member in 0..12 {
-            assert!(mesh.stats(member as usize).false_pieces <= mesh.peers[0].contains(&member).into());
+            let max_false_pieces = if mesh.peers[0].contains(&member) { 1 } else { 0 };
+            assert!(mesh.stats(member as usize).false_pieces <= max_false_pieces);
         }
     }
 }
@@ -53,13 +56,15 @@ fn a_member_that_withholds_pieces_or_sends_endless_others_stops_nobody() {
 
 #[test]
 fn a_false_size_takes_no_room() {
-    let mut mesh = Mesh::new((5, 6), 1, LIMITS);
+    let mut mesh = Mesh::new(Shape::mesh(5), 1, LIMITS);
     let name = mesh.put(0, SIZE);
     mesh.tamper = Some(Box::new(|from, mut record| {
         if let (0, ObjectRecord::Offer(Offer { description, .. })) = (from, &mut record) {
             description.layout.size = 200 << 20;
         }
-        vec![(if from == 0 { 0 } else { 5 }, record)]
+        // The false offer arrives first.
+        let delay_ms = if from == 0 { 0 } else { 5 };
+        vec![Delayed { delay_ms, record }]
     }));
     mesh.get(0..5, name);
     assert_eq!(mesh.sum(|stats| stats.memory_bytes), 5 * mesh.stats(0).memory_bytes);
@@ -70,18 +75,25 @@ proptest! {
 
     #[test]
     fn pieces_that_are_lost_reordered_or_repeated_make_the_same_object(seed: u64, size in 0..SIZE, mut losses in 0..3) {
-        let mut mesh = Mesh::new((6, 4), seed, LIMITS);
+        let mut mesh = Mesh::new(Shape { members: 6, fanout: 4 }, seed, LIMITS);
         let mut random = Jitter::new(seed);
         mesh.tamper = Some(Box::new(move |_, record| match record {
             ObjectRecord::Piece { .. } if losses > 0 && random.below(30) == 0 => {
                 losses -= 1;
                 Vec::new()
             }
-            ObjectRecord::Piece { .. } => (0..=random.below(3)).map(|_| (random.below(50), record.clone())).collect(),
-            record => vec![(0, record)],
+            ObjectRecord::Piece { .. } => {
+                let mut copies = Vec::new();
+                for _ in 0..=random.below(3) {
+                    copies.push(Delayed { delay_ms: random.below(50), record: record.clone() });
+                }
+                copies
+            }
+            record => at_once(record),
         }));
         let name = mesh.put(0, size);
         mesh.get(0..6, name);
-        prop_assert_eq!((mesh.sum(|stats| stats.received_bytes), mesh.sum(|stats| stats.false_pieces)), (5 * size as u64, 0));
+        prop_assert_eq!(mesh.sum(|stats| stats.received_bytes), 5 * size as u64);
+        prop_assert_eq!(mesh.sum(|stats| stats.false_pieces), 0);
     }
 }

@@ -1,32 +1,36 @@
 //! What is accepted is kept, until its lifetime ends or it is removed.
 
-use super::mesh::{LIMITS, Mesh, code, content};
+use super::mesh::{LIMITS, Mesh, Shape, at_once, code, content};
 use crate::config::ObjectLimits;
 use crate::control::Put;
 use crate::object::{ObjectName, ObjectRecord};
 use crate::transfer::Purpose;
 
+/// Puts twelve objects of different sizes, at one member after the other.
 fn put_many(mesh: &mut Mesh, members: usize) -> Vec<ObjectName> {
-    (0..12).map(|number| mesh.put(number % members, 60_000 * number)).collect()
+    let mut names = Vec::new();
+    for number in 0..12 {
+        names.push(mesh.put(number % members, 60_000 * number));
+    }
+    names
 }
 
 #[test]
 fn a_put_is_answered_once_two_daemons_have_it() {
-    let mut mesh = Mesh::new((3, 6), 1, LIMITS);
+    let mut mesh = Mesh::new(Shape::mesh(3), 1, LIMITS);
     let name = mesh.put(0, 3_000_000);
     assert_eq!(mesh.keepers(name).len(), 2);
     mesh.disconnect(0);
     assert_eq!(code(mesh.try_put(0, 10, Put::default())), 503);
     assert_eq!(mesh.stats(0).kept, 1, "what was refused takes no room");
-    Mesh::new((1, 6), 1, LIMITS).put(0, 10);
+    Mesh::new(Shape::mesh(1), 1, LIMITS).put(0, 10);
 }
 
 /// A mesh whose members are on these nodes.
 fn on_nodes(nodes: &[usize], seed: u64) -> Mesh {
-    let mut mesh = Mesh::new((nodes.len() as u32, 6), seed, LIMITS);
+    let mut mesh = Mesh::new(Shape::mesh(nodes.len() as u32), seed, LIMITS);
     mesh.nodes = nodes.to_vec();
-    (0..nodes.len()).for_each(|member| mesh.kill(member));
-    (0..nodes.len()).for_each(|member| mesh.start(member));
+    mesh.crash_and_restart(0..nodes.len());
     mesh.run(100);
     mesh
 }
@@ -41,7 +45,8 @@ fn assert_kept_on_two_nodes(mesh: &Mesh, names: &[ObjectName]) {
 
 #[test]
 fn the_keepers_of_an_object_are_on_two_nodes_through_restarts() {
-    for (seed, nodes) in (0..8).zip([&[0, 0, 1, 1, 2][..], &[0, 0, 1]].into_iter().cycle()) {
+    for seed in 0..8 {
+        let nodes: &[usize] = if seed % 2 == 0 { &[0, 0, 1, 1, 2] } else { &[0, 0, 1] };
         let mut mesh = on_nodes(nodes, seed);
         let names = put_many(&mut mesh, nodes.len());
         assert_kept_on_two_nodes(&mesh, &names);
@@ -58,19 +63,24 @@ fn the_keepers_of_an_object_are_on_two_nodes_through_restarts() {
 
 #[test]
 fn a_node_that_is_cut_off_accepts_an_object_only_in_a_mesh_on_two_nodes() {
-    for (nodes, status) in [([0, 0, 1, 1], None), ([0, 0, 1, 2], Some(503))] {
+    for (nodes, status) in [([0, 0, 1, 1], 200), ([0, 0, 1, 2], 503)] {
         let mut mesh = on_nodes(&nodes, 1);
-        (2..4).for_each(|member| mesh.disconnect(member));
-        assert_eq!(mesh.try_put(0, 10, Put::default()).err().map(|(status, _)| status), status);
+        for member in 2..4 {
+            mesh.disconnect(member);
+        }
+        assert_eq!(code(mesh.try_put(0, 10, Put::default())), status);
     }
 }
 
 #[test]
 fn rolling_restarts_without_a_pause_lose_nothing() {
-    for (seed, (members, fanout)) in (0..12).zip([(2, 6), (3, 6), (6, 2), (12, 6)].into_iter().cycle()) {
-        let mut mesh = Mesh::new((members, fanout), seed, LIMITS);
-        let names = put_many(&mut mesh, members as usize);
-        for member in (0..members as usize).cycle().take(2 * members as usize) {
+    let shapes = [Shape::mesh(2), Shape::mesh(3), Shape::ring(6), Shape::mesh(12)];
+    for seed in 0..12 {
+        let shape = shapes[seed as usize % shapes.len()];
+        let members = shape.members as usize;
+        let mut mesh = Mesh::new(shape, seed, LIMITS);
+        let names = put_many(&mut mesh, members);
+        for member in (0..members).cycle().take(2 * members) {
             mesh.drain(&[member]);
             let least = if members == 2 { 1 } else { 2 };
             assert!(names.iter().all(|name| mesh.keepers(*name).len() >= least), "seed {seed}, member {member}");
@@ -84,7 +94,7 @@ fn rolling_restarts_without_a_pause_lose_nothing() {
 #[test]
 fn a_mesh_that_shrinks_at_once_loses_nothing() {
     for seed in 0..6 {
-        let mut mesh = Mesh::new((7, 6), seed, LIMITS);
+        let mut mesh = Mesh::new(Shape::mesh(7), seed, LIMITS);
         let names = put_many(&mut mesh, 7);
         mesh.drain(&[2, 3, 4, 5, 6]);
         mesh.run(3_000);
@@ -98,22 +108,21 @@ fn a_mesh_that_shrinks_at_once_loses_nothing() {
 #[test]
 fn kills_and_broken_links_neither_lose_nor_multiply_keepers() {
     for seed in 0..8 {
-        let mut mesh = Mesh::new((7, 6), seed, ObjectLimits { disk_bytes: (seed % 2) << 30, ..LIMITS });
+        let disk_bytes = if seed % 2 == 0 { 0 } else { 1 << 30 };
+        let mut mesh = Mesh::new(Shape::mesh(7), seed, ObjectLimits { disk_bytes, ..LIMITS });
         let names = put_many(&mut mesh, 7);
         for _ in 0..10 {
             let member = mesh.random.below(7) as usize;
             let away_ms = mesh.random.below(1_500);
             let is_killed = mesh.random.below(2) == 0;
             if is_killed {
-                mesh.kill(member)
+                mesh.kill(member);
+                mesh.run(away_ms);
+                mesh.start(member);
             } else {
-                mesh.disconnect(member)
-            }
-            mesh.run(away_ms);
-            if is_killed {
-                mesh.start(member)
-            } else {
-                mesh.connect(member)
+                mesh.disconnect(member);
+                mesh.run(away_ms);
+                mesh.connect(member);
             }
             mesh.run(3_000);
             assert_eq!(mesh.sum(|stats| stats.unpaired), 0, "seed {seed}");
@@ -126,10 +135,15 @@ fn kills_and_broken_links_neither_lose_nor_multiply_keepers() {
 #[test]
 fn the_same_object_may_be_put_everywhere_at_once() {
     for (members, seed) in (2..8).zip(0..) {
-        let mut mesh = Mesh::new((members, 6), seed, LIMITS);
+        let mut mesh = Mesh::new(Shape::mesh(members), seed, LIMITS);
         let bytes = content(200_000);
-        let puts = Vec::from_iter((0..members as usize).map(|member| mesh.send_object(member, &bytes, Put::default())));
-        puts.into_iter().for_each(|id| drop(mesh.answer(id).unwrap()));
+        let mut puts = Vec::new();
+        for member in 0..members as usize {
+            puts.push(mesh.send_object(member, &bytes, Put::default()));
+        }
+        for id in puts {
+            mesh.answer(id).unwrap();
+        }
         assert!(mesh.keepers(ObjectName::of(&bytes)).len() >= 2);
     }
 }
@@ -138,15 +152,17 @@ fn the_same_object_may_be_put_everywhere_at_once() {
 #[test]
 fn two_slow_puts_of_the_same_object_both_succeed() {
     for seed in 0..3 {
-        let mut mesh = Mesh::new((3, 6), seed, ObjectLimits { bytes_per_second: 1_000_000, ..LIMITS });
-        let puts = [0, 1].map(|member| mesh.send_object(member, &content(12_000_000), Put::default()));
-        assert_eq!(puts.map(|id| code(mesh.answer(id))), [200; 2]);
+        let mut mesh = Mesh::new(Shape::mesh(3), seed, ObjectLimits { bytes_per_second: 1_000_000, ..LIMITS });
+        let first = mesh.send_object(0, &content(12_000_000), Put::default());
+        let second = mesh.send_object(1, &content(12_000_000), Put::default());
+        assert_eq!(code(mesh.answer(first)), 200);
+        assert_eq!(code(mesh.answer(second)), 200);
     }
 }
 
 #[test]
 fn a_put_whose_client_leaves_is_not_kept() {
-    let mut mesh = Mesh::new((2, 6), 1, LIMITS);
+    let mut mesh = Mesh::new(Shape::mesh(2), 1, LIMITS);
     mesh.kill(1);
     let id = mesh.send_object(0, &content(10), Put::default());
     mesh.tell(0, 100, crate::transfer::Event::Closed(id));
@@ -157,13 +173,16 @@ fn a_put_whose_client_leaves_is_not_kept() {
 #[test]
 fn caches_end_before_the_lifetime_which_another_put_extends() {
     for again_at in 0..3 {
-        let mut mesh = Mesh::new((3, 6), 1, ObjectLimits { ttl_ms: 2_000, ..LIMITS });
+        let mut mesh = Mesh::new(Shape::mesh(3), 1, ObjectLimits { ttl_ms: 2_000, ..LIMITS });
         let put = |ttl_ms| Put { ttl_ms: Some(ttl_ms), ..Put::default() };
         let name = mesh.try_put(0, 100, put(5_000)).unwrap().description.layout.name;
         mesh.get(0..3, name);
         mesh.run(3_000);
-        assert_eq!((mesh.sum(|stats| stats.kept), mesh.sum(|stats| stats.cached)), (2, 0));
-        [10_000, 1_000].into_iter().for_each(|ttl_ms| drop(mesh.try_put(again_at, 100, put(ttl_ms)).unwrap()));
+        assert_eq!(mesh.sum(|stats| stats.kept), 2);
+        assert_eq!(mesh.sum(|stats| stats.cached), 0);
+        for ttl_ms in [10_000, 1_000] {
+            mesh.try_put(again_at, 100, put(ttl_ms)).unwrap();
+        }
         mesh.run(9_000);
         assert_eq!(mesh.keepers(name).len(), 2);
         mesh.run(5_000);
@@ -175,23 +194,24 @@ fn caches_end_before_the_lifetime_which_another_put_extends() {
 
 #[test]
 fn a_put_at_a_third_daemon_makes_no_more_keepers() {
-    let mut mesh = Mesh::new((7, 6), 1, LIMITS);
+    let mut mesh = Mesh::new(Shape::mesh(7), 1, LIMITS);
     let name = mesh.put(0, 100_000);
-    (0..7).for_each(|member| assert_eq!(mesh.put(member, 100_000), name));
+    for member in 0..7 {
+        assert_eq!(mesh.put(member, 100_000), name);
+    }
     assert_eq!(mesh.keepers(name).len(), 2);
 }
 
 #[test]
 fn an_extension_reaches_the_keepers_and_their_disks_without_a_transfer() {
-    let mut mesh = Mesh::new((12, 2), 1, ObjectLimits { disk_bytes: 1 << 30, ..LIMITS });
+    let mut mesh = Mesh::new(Shape::ring(12), 1, ObjectLimits { disk_bytes: 1 << 30, ..LIMITS });
     let name = mesh.try_put(0, 100_000, Put { ttl_ms: Some(2_000), ..Put::default() }).unwrap().description.layout.name;
-    let expiries =
-        [(6, 20_000), (0, 1_000)].map(|(at, ttl_ms)| mesh.request(at, Purpose::Extend(name, ttl_ms)).unwrap());
-    assert_eq!(expiries[0].description.expires_at_ms, expiries[1].description.expires_at_ms, "it is never shortened");
+    let extended = mesh.request(6, Purpose::Extend(name, 20_000)).unwrap();
+    let unchanged = mesh.request(0, Purpose::Extend(name, 1_000)).unwrap();
+    assert_eq!(extended.description.expires_at_ms, unchanged.description.expires_at_ms, "it is never shortened");
     assert_eq!(mesh.sum(|stats| stats.sent_bytes), 100_000);
     let keepers = mesh.keepers(name);
-    keepers.iter().for_each(|member| mesh.kill(*member));
-    keepers.iter().for_each(|member| mesh.start(*member));
+    mesh.crash_and_restart(keepers.iter().copied());
     mesh.run(19_000);
     assert_eq!(mesh.keepers(name), keepers);
     mesh.run(2_000);
@@ -201,18 +221,18 @@ fn an_extension_reaches_the_keepers_and_their_disks_without_a_transfer() {
 
 #[test]
 fn the_last_copy_is_kept_after_both_keepers_have_crashed() {
-    for (members, fanout) in [(3, 6), (7, 6), (12, 2)] {
-        let mut mesh = Mesh::new((members, fanout), 1, ObjectLimits { ttl_ms: 3_000, ..LIMITS });
+    for shape in [Shape::mesh(3), Shape::mesh(7), Shape::ring(12)] {
+        let members = shape.members as usize;
+        let mut mesh = Mesh::new(shape, 1, ObjectLimits { ttl_ms: 3_000, ..LIMITS });
         let name = mesh.put(0, 100_000);
         let keepers = mesh.keepers(name);
-        let last = members as usize / 2 + 1;
+        let last = members / 2 + 1;
         let reader = (0..=last).rev().find(|member| !keepers.contains(member)).unwrap();
         mesh.get([reader], name);
         // In a ring, the daemons on the way have caches too.
         let others =
-            Vec::from_iter((0..members as usize).filter(|it| *it != reader && mesh.stats(*it).memory_bytes > 0));
-        others.iter().for_each(|member| mesh.kill(*member));
-        others.iter().for_each(|member| mesh.start(*member));
+            Vec::from_iter((0..members).filter(|member| *member != reader && mesh.stats(*member).memory_bytes > 0));
+        mesh.crash_and_restart(others.iter().copied());
         mesh.run(10_000);
         assert_eq!(mesh.keepers(name).len(), 2, "{members}");
     }
@@ -220,33 +240,35 @@ fn the_last_copy_is_kept_after_both_keepers_have_crashed() {
 
 #[test]
 fn a_cache_whose_distant_keepers_have_crashed_does_not_expire() {
-    let mut mesh = Mesh::new((12, 2), 1, ObjectLimits { ttl_ms: 3_000, ..LIMITS });
+    let mut mesh = Mesh::new(Shape::ring(12), 1, ObjectLimits { ttl_ms: 3_000, ..LIMITS });
     let name = mesh.put(0, 100_000);
-    let reader = (0..12).max_by_key(|member| mesh.request(*member, Purpose::Has(name)).unwrap().distance).unwrap();
+    let reader = mesh.farthest_from(name, 0..12).member;
     for _ in 0..5 {
         mesh.get([reader], name);
         mesh.run(1_000);
     }
     assert_eq!(mesh.sum(|stats| stats.cached), 1, "the other caches have found the keepers, and expired");
-    mesh.keepers(name).into_iter().for_each(|member| mesh.kill(member));
+    for member in mesh.keepers(name) {
+        mesh.kill(member);
+    }
     mesh.run(5_000);
     assert!(mesh.keepers(name).contains(&reader));
 }
 
 #[test]
 fn an_object_that_a_census_has_counted_is_never_called_absent() {
-    let mut mesh = Mesh::new((12, 2), 1, LIMITS);
+    let mut mesh = Mesh::new(Shape::ring(12), 1, LIMITS);
     let name = mesh.put(0, 100_000);
     mesh.tamper = Some(Box::new(move |_, record| match record {
-        ObjectRecord::Offer(_) => vec![(0, ObjectRecord::NotHere(name))],
-        record => vec![(0, record)],
+        ObjectRecord::Offer(_) => at_once(ObjectRecord::NotHere(name)),
+        record => at_once(record),
     }));
     assert_eq!(code(mesh.request(6, Purpose::Has(name))), 503);
 }
 
 #[test]
 fn a_removal_reaches_a_keeper_that_was_away_and_allows_another_put() {
-    let mut mesh = Mesh::new((12, 4), 1, ObjectLimits { disk_bytes: 1 << 30, ..LIMITS });
+    let mut mesh = Mesh::new(Shape { members: 12, fanout: 4 }, 1, ObjectLimits { disk_bytes: 1 << 30, ..LIMITS });
     let name = mesh.put(0, 200_000);
     mesh.get(0..11, name);
     mesh.kill(0);

@@ -4,23 +4,24 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use super::mesh::{LIMITS, Mesh, code};
+use super::mesh::{LIMITS, Mesh, Shape, at_once, code};
 use crate::config::ObjectLimits;
 use crate::object::{Counted, ObjectName, ObjectRecord};
 use crate::transfer::Purpose;
 
 const SIZE: usize = 70_000;
-const SHAPES: [(u32, u32); 3] = [(3, 6), (5, 6), (12, 2)];
+const SHAPES: [Shape; 3] = [Shape::mesh(3), Shape::mesh(5), Shape::ring(12)];
 const DISK: ObjectLimits = ObjectLimits { disk_bytes: 1 << 30, ..LIMITS };
 
-/// A mesh in which all is well with one value.
-fn with_value(shape: (u32, u32), limits: ObjectLimits) -> (Mesh, ObjectName, Vec<usize>) {
-    let mut mesh = Mesh::new(shape, shape.0.into(), limits);
-    (0..shape.0 as usize).for_each(|member| mesh.load_values(member, &[]));
+/// A healthy mesh with one value, and the name of that value's object.
+fn with_value(shape: Shape, limits: ObjectLimits) -> (Mesh, ObjectName) {
+    let mut mesh = Mesh::new(shape, shape.members.into(), limits);
+    for member in 0..shape.members as usize {
+        mesh.load_values(member, &[]);
+    }
     let name = mesh.write(0, SIZE);
     mesh.run(3_000);
-    let keepers = mesh.keepers(name);
-    (mesh, name, keepers)
+    (mesh, name)
 }
 
 #[track_caller]
@@ -38,8 +39,11 @@ fn assert_nothing_lost(mesh: &mut Mesh) {
 #[test]
 fn a_loss_is_reported_once_the_crashed_keepers_are_back() {
     for shape in SHAPES {
-        let (mut mesh, name, keepers) = with_value(shape, LIMITS);
-        keepers.iter().for_each(|keeper| mesh.kill(*keeper));
+        let (mut mesh, name) = with_value(shape, LIMITS);
+        let keepers = mesh.keepers(name);
+        for keeper in &keepers {
+            mesh.kill(*keeper);
+        }
         assert_nothing_lost(&mut mesh);
         mesh.start(keepers[0]);
         assert_nothing_lost(&mut mesh);
@@ -50,7 +54,7 @@ fn a_loss_is_reported_once_the_crashed_keepers_are_back() {
 
 #[test]
 fn a_loss_is_reported_if_the_keepers_were_scaled_away() {
-    let (mut mesh, ..) = with_value((5, 6), LIMITS);
+    let (mut mesh, _) = with_value(Shape::mesh(5), LIMITS);
     let mut sizes = SIZE + 1..;
     let name = loop {
         let name = mesh.upload(4, sizes.next().unwrap());
@@ -60,7 +64,9 @@ fn a_loss_is_reported_if_the_keepers_were_scaled_away() {
     };
     mesh.set(name, None);
     mesh.run(3_000);
-    [3, 4].into_iter().for_each(|keeper| mesh.kill(keeper));
+    for keeper in [3, 4] {
+        mesh.kill(keeper);
+    }
     mesh.shrink(3);
     assert_found_lost(&mut mesh, name);
 }
@@ -68,7 +74,7 @@ fn a_loss_is_reported_if_the_keepers_were_scaled_away() {
 #[test]
 fn a_removal_is_reported_also_if_it_comes_before_the_value() {
     for shape in SHAPES {
-        let (mut mesh, name, _) = with_value(shape, LIMITS);
+        let (mut mesh, name) = with_value(shape, LIMITS);
         mesh.request(1, Purpose::Remove(name)).unwrap();
         assert_found_lost(&mut mesh, name);
         mesh.delete(name);
@@ -86,26 +92,32 @@ fn a_removal_is_reported_also_if_it_comes_before_the_value() {
 fn an_object_that_is_out_of_reach_is_unavailable_and_not_lost() {
     for shape in SHAPES {
         for fault in ["cut", "pause", "restart"] {
-            let (mut mesh, name, keepers) = with_value(shape, DISK);
-            let reader = (0..).find(|member| !keepers.contains(member)).unwrap();
+            let (mut mesh, name) = with_value(shape, DISK);
+            let keepers = mesh.keepers(name);
+            let reader = mesh.non_keeper(name);
             for keeper in &keepers {
                 match fault {
                     "cut" => mesh.disconnect(*keeper),
-                    "pause" => drop(mesh.paused.insert(*keeper)),
+                    "pause" => {
+                        mesh.paused.insert(*keeper);
+                    }
                     _ => mesh.kill(*keeper),
                 }
             }
             // Each daemon has a reason to look for it.
-            mesh.running().into_iter().for_each(|member| mesh.load_values(member, &[name]));
+            for member in mesh.running() {
+                mesh.load_values(member, &[name]);
+            }
             assert_eq!(code(mesh.request(reader, Purpose::Get(name))), 503, "{fault} in {shape:?}");
-            if fault != "pause" && shape.0 == 5 {
+            if fault != "pause" && shape.members == 5 {
                 assert_eq!(code(mesh.request(reader, Purpose::Claim(name))), 404, "a writer can upload it again");
             }
             assert_nothing_lost(&mut mesh);
             mesh.paused.clear();
-            for keeper in keepers.iter().filter(|_| fault != "pause") {
-                mesh.kill(*keeper);
-                mesh.start(*keeper);
+            if fault != "pause" {
+                for &keeper in &keepers {
+                    mesh.crash_and_restart([keeper]);
+                }
             }
             assert_nothing_lost(&mut mesh);
             assert!(mesh.is_readable(reader, name));
@@ -115,14 +127,15 @@ fn an_object_that_is_out_of_reach_is_unavailable_and_not_lost() {
 
 #[test]
 fn one_roll_call_that_misses_an_object_is_not_believed() {
-    let (mut mesh, name, keepers) = with_value((3, 6), LIMITS);
-    let asker = (0..).find(|member| !keepers.contains(member)).unwrap();
+    let (mut mesh, name) = with_value(Shape::mesh(3), LIMITS);
+    let asker = mesh.non_keeper(name);
+    // All answers to the first roll call say that nobody has the object.
     let mut first = None;
     mesh.tamper = Some(Box::new(move |_, record| match record {
         ObjectRecord::Present(id, ..) if *first.get_or_insert(id) == id => {
-            vec![(0, ObjectRecord::Present(id, Counted::All, Vec::new()))]
+            at_once(ObjectRecord::Present(id, Counted::All, Vec::new()))
         }
-        record => vec![(0, record)],
+        record => at_once(record),
     }));
     mesh.load_values(asker, &[name]);
     assert_nothing_lost(&mut mesh);
@@ -130,7 +143,8 @@ fn one_roll_call_that_misses_an_object_is_not_believed() {
 
 #[test]
 fn nothing_is_reported_while_a_daemon_of_version_0_3_may_have_the_object() {
-    let (mut mesh, name, keepers) = with_value((5, 6), LIMITS);
+    let (mut mesh, name) = with_value(Shape::mesh(5), LIMITS);
+    let keepers = mesh.keepers(name);
     for keeper in keepers {
         mesh.older.insert(keeper);
         mesh.disconnect(keeper);
@@ -142,12 +156,14 @@ fn nothing_is_reported_while_a_daemon_of_version_0_3_may_have_the_object() {
 
 #[test]
 fn thousands_of_values_cost_a_few_records_after_a_fault_and_none_otherwise() {
-    let (mut mesh, name, _) = with_value((5, 6), LIMITS);
+    let (mut mesh, name) = with_value(Shape::mesh(5), LIMITS);
     let calls = Rc::new(Cell::new(0));
     let counter = Rc::clone(&calls);
     mesh.tamper = Some(Box::new(move |_, record| {
-        counter.set(counter.get() + u32::from(matches!(record, ObjectRecord::RollCall(..))));
-        vec![(0, record)]
+        if matches!(record, ObjectRecord::RollCall(..)) {
+            counter.set(counter.get() + 1);
+        }
+        at_once(record)
     }));
     mesh.run(120_000);
     assert_eq!(calls.get(), 0);

@@ -1,6 +1,6 @@
-//! Objects that only a former value kept make way, and no others do.
+//! A keeper evicts an object that it kept only for a former value, and no other.
 
-use super::mesh::{LIMITS, Mesh, code, content};
+use super::mesh::{LIMITS, Mesh, Shape, at_once, code, content};
 use crate::config::ObjectLimits;
 use crate::control::Put;
 use crate::object::{LEASE_MS, ObjectName, ObjectRecord};
@@ -12,8 +12,10 @@ const MEMORY: ObjectLimits = ObjectLimits { memory_bytes: 1_000_000, ..LIMITS };
 const DISK: ObjectLimits = ObjectLimits { memory_bytes: 100_000, disk_bytes: 1_000_000, ..LIMITS };
 
 fn mesh(members: u32, limits: ObjectLimits) -> Mesh {
-    let mut mesh = Mesh::new((members, 6), members.into(), limits);
-    (0..members as usize).for_each(|member| mesh.load_values(member, &[]));
+    let mut mesh = Mesh::new(Shape::mesh(members), members.into(), limits);
+    for member in 0..members as usize {
+        mesh.load_values(member, &[]);
+    }
     mesh
 }
 
@@ -38,12 +40,15 @@ fn one_key_is_rewritten_without_a_refusal() {
     for (members, limits) in [(1, MEMORY), (2, MEMORY), (3, MEMORY), (3, DISK), (9, MEMORY)] {
         let mut mesh = mesh(members, limits);
         let other_key = mesh.write(0, SIZE);
-        let mut value = None;
+        let mut previous = None;
         for number in 1..=40 {
-            let [writer, reader] = [0; 2].map(|_| mesh.random.below(members.into()) as usize);
+            let writer = mesh.random.below(members.into()) as usize;
+            let reader = mesh.random.below(members.into()) as usize;
             let name = mesh.upload(writer, SIZE + number);
-            mesh.set(name, value.replace(name));
-            assert!(mesh.is_readable(reader, name) && mesh.is_readable(reader, other_key));
+            mesh.set(name, previous);
+            previous = Some(name);
+            assert!(mesh.is_readable(reader, name));
+            assert!(mesh.is_readable(reader, other_key));
             mesh.run(5);
         }
         mesh.run(3_000);
@@ -59,10 +64,12 @@ fn one_key_is_rewritten_without_a_refusal() {
 fn the_least_recently_used_goes_first_and_the_others_allow_a_rollback() {
     let mut mesh = mesh(2, MEMORY);
     let [first, second, third] = [1, 2, 3].map(|number| mesh.write(0, SIZE + number));
-    [first, second, third].into_iter().for_each(|name| mesh.delete(name));
+    for name in [first, second, third] {
+        mesh.delete(name);
+    }
     mesh.get(0..2, first);
     mesh.write(0, SIZE + 4);
-    assert_eq!([first, second, third].map(|name| mesh.repeat(1, &Purpose::Claim(name))), [200, 404, 200]);
+    assert_eq!([first, second, third].map(|name| mesh.request_with_retries(1, &Purpose::Claim(name))), [200, 404, 200]);
     assert_stays(&mut mesh, first);
     mesh.set(first, None);
     mesh.delete(first);
@@ -75,25 +82,29 @@ fn a_rollback_gives_the_last_copy_a_second_keeper() {
         let mut mesh = mesh(4, MEMORY);
         let name = mesh.write(0, SIZE);
         let keepers = mesh.keepers(name);
-        let reader = (0..4).find(|member| !keepers.contains(member)).unwrap();
+        let reader = mesh.non_keeper(name);
         if is_cache {
             mesh.get([reader], name);
         }
         mesh.delete(name);
-        for keeper in &keepers[..1 + usize::from(is_cache)] {
+        // The last copy is the cache if both keepers evict theirs, and otherwise that of the second keeper.
+        let evicting = if is_cache { &keepers[..2] } else { &keepers[..1] };
+        for keeper in evicting {
             mesh.tell(*keeper, 1, Event::Limits(ObjectLimits { memory_bytes: 1, ..MEMORY }));
             mesh.tell(*keeper, 500, Event::Limits(MEMORY));
         }
         mesh.run(5_000);
-        assert_eq!(mesh.keepers(name).len(), usize::from(!is_cache));
-        assert_eq!(mesh.repeat(reader, &Purpose::Claim(name)), 200);
+        assert_eq!(mesh.keepers(name).len(), 2 - evicting.len());
+        assert_eq!(mesh.request_with_retries(reader, &Purpose::Claim(name)), 200);
         assert_eq!(mesh.keepers(name).len(), 2);
     }
 }
 
 #[test]
 fn lifetimes_from_put_and_extend_stay_until_they_end() {
-    let put = |mesh: &mut Mesh| drop(mesh.try_put(1, SIZE, Put { ttl_ms: Some(60_000), ..Put::default() }).unwrap());
+    let put = |mesh: &mut Mesh| {
+        mesh.try_put(1, SIZE, Put { ttl_ms: Some(60_000), ..Put::default() }).unwrap();
+    };
     for case in ["put before", "put after", "extend"] {
         let (mut mesh, _) = nearly_full(MEMORY);
         if case == "put before" {
@@ -133,7 +144,7 @@ fn an_upload_awaits_its_own_value_although_another_one_with_that_content_ends() 
 
 #[test]
 fn an_upload_makes_way_once_its_write_has_lost_at_any_daemon() {
-    let mut mesh = Mesh::new((8, 2), 1, MEMORY);
+    let mut mesh = Mesh::new(Shape::ring(8), 1, MEMORY);
     for number in 0..20 {
         let name = mesh.upload(0, SIZE + number);
         mesh.tell(4, 1, Event::Superseded(vec![(mesh.tenant, name)]));
@@ -204,7 +215,7 @@ fn a_download_that_has_begun_ends() {
         let mut mesh = mesh(3, ObjectLimits { memory_bytes: 4_000_000, ..LIMITS });
         let name = mesh.write(0, LARGE);
         let keepers = mesh.keepers(name);
-        let reader = (0..3).find(|member| !keepers.contains(member)).unwrap();
+        let reader = mesh.non_keeper(name);
         mesh.tell(reader, 1, Event::Limits(ObjectLimits { memory_bytes: reader_memory, ..LIMITS }));
         let download = mesh.open(reader, Purpose::Get(name));
         mesh.until("it has begun", 1_000, |mesh| mesh.stats(reader).received_bytes > 0);
@@ -233,14 +244,15 @@ fn former_objects_are_handed_over_where_there_is_room_and_hold_no_drain_up() {
         mesh.start(member);
         mesh.run(100);
     }
-    assert_eq!(mesh.repeat(0, &Purpose::Claim(name)), 200);
+    assert_eq!(mesh.request_with_retries(0, &Purpose::Claim(name)), 200);
 
     let (mut mesh, _) = nearly_full(MEMORY);
     let name = mesh.write(0, SIZE);
     mesh.delete(name);
     mesh.tell(1, 1, Event::Limits(ObjectLimits { memory_bytes: 700_000, ..MEMORY }));
     mesh.run(1_000);
-    assert_eq!((mesh.keepers(name), mesh.stats(0).unpaired), (vec![0], 0));
+    assert_eq!(mesh.keepers(name), [0]);
+    assert_eq!(mesh.stats(0).unpaired, 0);
     mesh.drain(&[0]);
     mesh.run(10);
     assert_eq!(mesh.stats(1).abandoned, 0);
@@ -256,10 +268,12 @@ fn a_peer_of_version_0_3_is_sent_no_lease_and_keeps_the_whole_lifetime() {
         assert_eq!(record.encode(), record.encode_without_lease());
         assert!(!matches!(record, ObjectRecord::RollCall(..)));
         // It ignores the kinds that it does not know.
-        if matches!(record, ObjectRecord::Lease(..)) { Vec::new() } else { vec![(0, record)] }
+        if matches!(record, ObjectRecord::Lease(..)) { Vec::new() } else { at_once(record) }
     }));
     let names = [1, 2, 3].map(|number| mesh.write(0, SIZE + number));
     assert_eq!(code(mesh.request(0, Purpose::Claim(names[0]))), 200);
-    names.into_iter().for_each(|name| mesh.delete(name));
+    for name in names {
+        mesh.delete(name);
+    }
     assert_eq!(code(mesh.try_upload(1, SIZE + 4)), 429);
 }

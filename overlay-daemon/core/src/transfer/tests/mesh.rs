@@ -1,6 +1,8 @@
-//! The simulator: engines, the links between them, and their clients.
+//! Most decisions about objects involve several daemons, so the tests run whole meshes of engines in virtual time. The
+//! mesh stands in for the nodes: it opens links, carries records with a delay, and plays the clients.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -13,6 +15,7 @@ use crate::identity::{Incarnation, TenantId};
 use crate::object::{ObjectName, ObjectRecord, Offer, WINDOW_PIECES};
 use crate::time::{Millis, Time};
 use crate::topology;
+use crate::transfer::key::ObjectKey;
 use crate::transfer::{Command, Disk, Engine, Event, ObjectStats, Peers, Purpose, StreamId};
 
 pub(super) const LIMITS: ObjectLimits = ObjectLimits {
@@ -23,21 +26,75 @@ pub(super) const LIMITS: ObjectLimits = ObjectLimits {
     bytes_per_second: 20_000_000,
 };
 
-/// What becomes of a record that a member sends: any number of records, each with a further delay.
-pub(super) type Tamper = Box<dyn FnMut(usize, ObjectRecord) -> Vec<(u64, ObjectRecord)>>;
-/// The offer that answers a client, or the code and text of its rejection.
-pub(super) type Answer = Result<Offer, (u16, String)>;
+/// The size of a mesh, and how many peers each member has.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shape {
+    pub(super) members: u32,
+    pub(super) fanout: u32,
+}
+
+impl Shape {
+    /// The default fanout. Up to seven members are all peers of each other.
+    pub(super) const fn mesh(members: u32) -> Self {
+        Self { members, fanout: 6 }
+    }
+
+    pub(super) const fn ring(members: u32) -> Self {
+        Self { members, fanout: 2 }
+    }
+}
+
+/// A record that arrives this much later than its link would deliver it.
+pub(super) struct Delayed {
+    pub(super) delay_ms: u64,
+    pub(super) record: ObjectRecord,
+}
+
+/// Gets a member and a record that it sends, and returns what arrives instead.
+pub(super) type Tamper = Box<dyn FnMut(usize, ObjectRecord) -> Vec<Delayed>>;
+
+/// What a [`Tamper`] returns to let a record arrive without a further delay.
+pub(super) fn at_once(record: ObjectRecord) -> Vec<Delayed> {
+    vec![Delayed { delay_ms: 0, record }]
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Rejected {
+    pub(super) code: u16,
+    pub(super) text: String,
+}
+
+/// How a client's request has ended.
+pub(super) type Answer = Result<Offer, Rejected>;
+
+/// A member, and its distance in hops from the nearest whole copy of an object.
+pub(super) struct Farthest {
+    pub(super) member: usize,
+    pub(super) distance: u8,
+}
 
 #[derive(Default)]
 struct Client {
     offer: Option<Offer>,
     answer: Option<Answer>,
     /// The first piece that it reads.
-    first: u32,
+    first_piece: u32,
+}
+
+/// A member that runs.
+struct Process {
+    incarnation: Incarnation,
+    engine: Engine,
+}
+
+#[derive(Clone, Copy)]
+struct Link {
+    ends: [usize; 2],
+    delay_ms: u64,
 }
 
 pub(super) struct Mesh {
-    engines: BTreeMap<usize, (Incarnation, Engine)>,
+    engines: BTreeMap<usize, Process>,
     pub(super) limits: ObjectLimits,
     pub(super) disks: Vec<MemoryDisk>,
     pub(super) peers: Vec<BTreeSet<u32>>,
@@ -49,9 +106,9 @@ pub(super) struct Mesh {
     pub(super) paused: BTreeSet<usize>,
     /// The objects that some member has reported as lost.
     pub(super) lost: BTreeSet<ObjectName>,
-    /// The ends of each link, and its delay.
-    links: BTreeMap<StreamId, ([usize; 2], u64)>,
+    links: BTreeMap<StreamId, Link>,
     clients: BTreeMap<StreamId, Client>,
+    /// The events that each member gets at each time.
     events: BTreeMap<(Millis, usize), Vec<Event>>,
     pub(super) tamper: Option<Tamper>,
     /// The tenant of new clients. Links carry 0 and 1.
@@ -68,12 +125,16 @@ pub(super) fn content(size: usize) -> Bytes {
     bytes.into()
 }
 
+/// The status code of an answer.
 pub(super) fn code(answer: Answer) -> u16 {
-    answer.map_or_else(|(code, _)| code, |_| 200)
+    match answer {
+        Ok(_) => 200,
+        Err(rejected) => rejected.code,
+    }
 }
 
 impl Mesh {
-    pub(super) fn new((members, fanout): (u32, u32), seed: u64, limits: ObjectLimits) -> Self {
+    pub(super) fn new(Shape { members, fanout }: Shape, seed: u64, limits: ObjectLimits) -> Self {
         let mut mesh = Self {
             engines: BTreeMap::new(),
             limits,
@@ -92,7 +153,9 @@ impl Mesh {
             now: Millis(1_000),
             streams: 0,
         };
-        (0..members as usize).for_each(|member| mesh.start(member));
+        for member in 0..members as usize {
+            mesh.start(member);
+        }
         mesh
     }
 
@@ -105,58 +168,73 @@ impl Mesh {
         StreamId { session: self.streams, corr_id: 1 }
     }
 
+    /// Gives a member an event after a delay.
     pub(super) fn tell(&mut self, member: usize, delay_ms: u64, event: Event) {
         self.events.entry((self.now.after(delay_ms), member)).or_default().push(event);
     }
 
+    /// Starts a member with what is on its disk, and connects it.
     pub(super) fn start(&mut self, member: usize) {
         let disk: Box<dyn Disk> = Box::new(self.disks[member].clone());
-        let daemon = Incarnation(self.random.below(u64::MAX));
-        let mut engine = Engine::new((daemon, self.peers[member].len()), self.limits, Some(disk), self.time());
+        let incarnation = Incarnation(self.random.below(u64::MAX));
+        let mut engine = Engine::new((incarnation, self.peers[member].len()), self.limits, Some(disk), self.time());
         let manifests = self.disks[member].files().manifests.clone();
+        // As in the daemon, a file without a manifest is removed at the start.
         self.disks[member].files().bytes.retain(|file, _| manifests.contains_key(file));
-        manifests.iter().for_each(|(file, manifest)| engine.load(*file, manifest).unwrap());
-        self.engines.insert(member, (daemon, engine));
+        for (file, manifest) in &manifests {
+            engine.load(*file, manifest).unwrap();
+        }
+        self.engines.insert(member, Process { incarnation, engine });
         self.tell_peers(member);
         self.connect(member);
     }
 
     fn tell_peers(&mut self, member: usize) {
         let excludes_own_node = self.nodes.iter().collect::<BTreeSet<_>>().len() >= 3;
-        self.tell(
-            member,
-            1,
-            Event::Peers(Peers { count: self.peers[member].len(), excludes_own_node, is_any_missing: false }),
-        );
+        let peers = Peers { count: self.peers[member].len(), excludes_own_node, is_any_missing: false };
+        self.tell(member, 1, Event::Peers(peers));
     }
 
     /// Plans the mesh for fewer members, whose last ones have stopped.
     pub(super) fn shrink(&mut self, members: u32) {
         self.peers = topology::plan(members, 6);
-        (0..members as usize).for_each(|member| self.tell_peers(member));
+        for member in 0..members as usize {
+            self.tell_peers(member);
+        }
     }
 
+    /// Opens the links between a member and those of its peers that run.
     pub(super) fn connect(&mut self, member: usize) {
-        for other in self.peers[member].clone().into_iter().map(|other| other as usize) {
-            let Some((theirs, own)) = self.engines.get(&other).map(|other| (other.0, self.engines[&member].0)) else {
-                continue;
-            };
-            for tenant in [0, 1].map(TenantId) {
-                let link = self.new_stream();
-                let shares_node = self.nodes[member] == self.nodes[other];
-                self.links.insert(link, ([member, other], 1 + self.random.below(2)));
-                let knows_leases = !self.older.contains(&member) && !self.older.contains(&other);
-                for (end, daemon) in [(member, theirs), (other, own)] {
-                    self.tell(end, 1, Event::Opened(link, tenant, Purpose::Link { daemon, shares_node, knows_leases }));
-                }
+        for peer in self.peers[member].clone() {
+            let peer = peer as usize;
+            if self.engines.contains_key(&peer) {
+                self.open_link(member, peer, TenantId(0));
+                self.open_link(member, peer, TenantId(1));
             }
         }
     }
 
+    fn open_link(&mut self, member: usize, peer: usize, tenant: TenantId) {
+        let id = self.new_stream();
+        let delay_ms = 1 + self.random.below(2);
+        self.links.insert(id, Link { ends: [member, peer], delay_ms });
+        let shares_node = self.nodes[member] == self.nodes[peer];
+        let knows_leases = !self.older.contains(&member) && !self.older.contains(&peer);
+        for (end, other_end) in [(member, peer), (peer, member)] {
+            let daemon = self.engines[&other_end].incarnation;
+            self.tell(end, 1, Event::Opened(id, tenant, Purpose::Link { daemon, shares_node, knows_leases }));
+        }
+    }
+
+    /// Closes all links of a member.
     pub(super) fn disconnect(&mut self, member: usize) {
-        for (link, (ends, _)) in self.links.clone().into_iter().filter(|(_, (ends, _))| ends.contains(&member)) {
-            self.links.remove(&link);
-            ends.into_iter().for_each(|end| self.tell(end, 1, Event::Closed(link)));
+        for (id, link) in self.links.clone() {
+            if link.ends.contains(&member) {
+                self.links.remove(&id);
+                for end in link.ends {
+                    self.tell(end, 1, Event::Closed(id));
+                }
+            }
         }
     }
 
@@ -166,14 +244,32 @@ impl Mesh {
         self.events.retain(|(_, to), _| *to != member);
     }
 
-    /// Stops members at the same time, each once it has drained.
+    /// Kills all these members, and then starts them again.
+    pub(super) fn crash_and_restart(&mut self, members: impl IntoIterator<Item = usize>) {
+        let members = Vec::from_iter(members);
+        for &member in &members {
+            self.kill(member);
+        }
+        for &member in &members {
+            self.start(member);
+        }
+    }
+
+    /// Lets members drain at the same time, and stops each once it has drained.
     pub(super) fn drain(&mut self, members: &[usize]) {
-        members.iter().for_each(|member| self.tell(*member, 1, Event::Drain));
-        self.until("the drain ends", 20_000, |mesh| {
-            let is_drained = |member: &usize| mesh.engines.contains_key(member) && !mesh.stats(*member).delays_drain;
-            members.iter().copied().find(is_drained).into_iter().for_each(|member| mesh.kill(member));
-            !members.iter().any(|member| mesh.engines.contains_key(member))
-        });
+        for &member in members {
+            self.tell(member, 1, Event::Drain);
+        }
+        let deadline = self.now.after(20_000);
+        let mut draining = members.to_vec();
+        while !draining.is_empty() {
+            assert!(self.now < deadline, "the drain of {draining:?} does not end");
+            self.run(1);
+            if let Some(index) = draining.iter().position(|member| !self.stats(*member).delays_drain) {
+                let drained = draining.remove(index);
+                self.kill(drained);
+            }
+        }
     }
 
     /// Stops a member as a kubelet does: after its drain, or at the end of this time.
@@ -186,13 +282,14 @@ impl Mesh {
     }
 
     pub(super) fn engine(&self, member: usize) -> &Engine {
-        &self.engines[&member].1
+        &self.engines[&member].engine
     }
 
     pub(super) fn stats(&self, member: usize) -> ObjectStats {
         self.engine(member).stats()
     }
 
+    /// Adds up a figure over the running members.
     pub(super) fn sum(&self, figure: fn(ObjectStats) -> u64) -> u64 {
         self.engines.keys().map(|member| figure(self.stats(*member))).sum()
     }
@@ -203,140 +300,192 @@ impl Mesh {
 
     /// The members that keep a whole copy.
     pub(super) fn keepers(&self, name: ObjectName) -> Vec<usize> {
-        let keeps = |member: &usize| {
-            self.engine(*member).parts.copies.whole((self.tenant, name)).is_some_and(|copy| copy.keeping.is_keeper())
-        };
+        let key = ObjectKey { tenant: self.tenant, name };
+        let keeps =
+            |member: &usize| self.engine(*member).state.copies.whole(key).is_some_and(|copy| copy.role.is_keeper());
         self.engines.keys().copied().filter(keeps).collect()
+    }
+
+    /// The first member that does not keep a whole copy.
+    pub(super) fn non_keeper(&self, name: ObjectName) -> usize {
+        let keepers = self.keepers(name);
+        (0..self.peers.len()).find(|member| !keepers.contains(member)).unwrap()
+    }
+
+    /// Asks these members how far away an object is. Returns the last of those that are farthest.
+    pub(super) fn farthest_from(&mut self, name: ObjectName, members: Range<usize>) -> Farthest {
+        let mut farthest = Farthest { member: members.start, distance: 0 };
+        for member in members {
+            let distance = self.request(member, Purpose::Has(name)).unwrap().distance;
+            if distance >= farthest.distance {
+                farthest = Farthest { member, distance };
+            }
+        }
+        farthest
     }
 
     pub(super) fn run(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now = self.now.after(1);
             for member in 0..self.peers.len() {
-                let time = self.time();
-                let events = self.events.remove(&(self.now, member));
-                if self.paused.contains(&member) {
-                    self.events.entry((self.now.after(1), member)).or_default().splice(..0, events.unwrap_or_default());
-                    continue;
-                }
-                let Some((_, engine)) = self.engines.get_mut(&member) else { continue };
-                if events.is_some() || engine.poll_timeout().is_some_and(|at| at <= time.now) {
-                    let outcome = engine.handle(events.unwrap_or_default(), time);
-                    assert!(outcome.stats.memory_bytes <= self.limits.memory_bytes);
-                    assert!(outcome.stats.disk_bytes <= self.limits.disk_bytes);
-                    self.lost.extend(outcome.lost.iter().map(|naming| naming.name));
-                    outcome.commands.into_iter().for_each(|command| self.carry_out(member, command));
-                }
+                self.step(member);
             }
         }
     }
 
-    pub(super) fn until(&mut self, what: &str, max_ms: u64, mut is_done: impl FnMut(&mut Self) -> bool) {
-        let done = (0..max_ms).any(|_| {
-            self.run(1);
-            is_done(self)
-        });
-        assert!(done, "not within {max_ms} ms: {what}");
+    /// Lets a member handle the events and the timeout of this millisecond.
+    fn step(&mut self, member: usize) {
+        let time = self.time();
+        let events = self.events.remove(&(self.now, member));
+        if self.paused.contains(&member) {
+            let next_events = self.events.entry((self.now.after(1), member)).or_default();
+            next_events.splice(..0, events.unwrap_or_default());
+            return;
+        }
+        let Some(Process { engine, .. }) = self.engines.get_mut(&member) else { return };
+        let is_timeout_due = engine.poll_timeout().is_some_and(|at| at <= time.now);
+        if events.is_none() && !is_timeout_due {
+            return;
+        }
+        let outcome = engine.handle(events.unwrap_or_default(), time);
+        assert!(outcome.stats.memory_bytes <= self.limits.memory_bytes);
+        assert!(outcome.stats.disk_bytes <= self.limits.disk_bytes);
+        self.lost.extend(outcome.lost.iter().map(|naming| naming.name));
+        for command in outcome.commands {
+            self.carry_out(member, command);
+        }
     }
 
-    fn carry_out(&mut self, from: usize, command: Command) {
-        match command {
-            Command::Send(id, payload) if self.clients.contains_key(&id) => self.read(from, id, payload),
-            Command::Send(link, payload) => {
-                let Some(&([a, b], delay_ms)) = self.links.get(&link) else { return };
-                let Some(tamper) = &mut self.tamper else {
-                    return self.tell(a + b - from, delay_ms, Event::Record(link, payload));
-                };
-                for (more_ms, record) in tamper(from, ObjectRecord::decode(payload).unwrap()) {
-                    self.tell(a + b - from, delay_ms + more_ms, Event::Record(link, record.encode()));
-                }
+    /// Runs for at least a millisecond, until `is_done`. That must not take longer than `max_ms`.
+    pub(super) fn until(&mut self, what: &str, max_ms: u64, is_done: impl Fn(&Self) -> bool) {
+        for _ in 0..max_ms {
+            self.run(1);
+            if is_done(self) {
+                return;
             }
+        }
+        panic!("not within {max_ms} ms: {what}");
+    }
+
+    fn carry_out(&mut self, member: usize, command: Command) {
+        match command {
+            Command::Send(id, payload) if self.clients.contains_key(&id) => self.send_to_client(member, id, payload),
+            Command::Send(id, payload) => self.send_to_peer(member, id, payload),
             Command::Finish(id, payload) => {
                 let Some(ObjectRecord::Offer(offer)) = ObjectRecord::decode(payload) else { panic!("no offer") };
                 self.clients.get_mut(&id).unwrap().answer = Some(Ok(offer));
             }
             Command::Reject(id, rejection, detail) => {
-                let answer = Err((rejection.status.code(), rejection.message.to_owned() + &detail));
-                self.clients.get_mut(&id).unwrap().answer.get_or_insert(answer);
+                let rejected = Rejected { code: rejection.status.code(), text: rejection.message.to_owned() + &detail };
+                self.clients.get_mut(&id).unwrap().answer.get_or_insert(Err(rejected));
             }
         }
     }
 
-    /// A client reads an object in order. Every piece that it is served must verify (I-4).
-    fn read(&mut self, at: usize, id: StreamId, payload: Bytes) {
-        let client = self.clients.get_mut(&id).unwrap();
-        let (read, next) = match ObjectRecord::decode(payload).unwrap() {
-            ObjectRecord::Offer(offer) => {
-                client.offer = Some(offer);
-                (client.first, client.first)
-            }
-            ObjectRecord::Piece { index, proof, bytes, .. } => {
-                assert!(client.offer.as_ref().unwrap().description.layout.verify(index, &proof, &bytes).is_some());
-                (index + 1, index + WINDOW_PIECES)
-            }
-            _ => return,
+    fn send_to_peer(&mut self, sender: usize, id: StreamId, payload: Bytes) {
+        let Some(&link) = self.links.get(&id) else { return };
+        let receiver = if link.ends[0] == sender { link.ends[1] } else { link.ends[0] };
+        let Some(tamper) = &mut self.tamper else {
+            self.tell(receiver, link.delay_ms, Event::Record(id, payload));
+            return;
         };
-        let layout = client.offer.as_ref().unwrap().description.layout;
-        let wanted = next..layout.pieces().min(read + WINDOW_PIECES);
-        if read == layout.pieces() {
-            client.answer = client.offer.clone().map(Ok);
-            self.tell(at, 1, Event::Closed(id));
-        } else if !wanted.is_empty() {
-            self.tell(at, 1, Event::Record(id, ObjectRecord::Read(layout.name, vec![wanted]).encode()));
+        for Delayed { delay_ms, record } in tamper(sender, ObjectRecord::decode(payload).unwrap()) {
+            self.tell(receiver, link.delay_ms + delay_ms, Event::Record(id, record.encode()));
         }
     }
 
-    pub(super) fn open(&mut self, at: usize, purpose: Purpose) -> StreamId {
+    /// Plays a client that reads an object in order, and keeps its window full. Every piece must verify (I-4).
+    fn send_to_client(&mut self, member: usize, id: StreamId, payload: Bytes) {
+        let client = self.clients.get_mut(&id).unwrap();
+        let record = ObjectRecord::decode(payload).unwrap();
+        if let ObjectRecord::Offer(offer) = &record {
+            client.offer = Some(offer.clone());
+        }
+        // An upload only gets credit, which the clients here ignore.
+        let Some(offer) = client.offer.clone() else { return };
+        let layout = offer.description.layout;
+        let first_missing = match &record {
+            ObjectRecord::Piece { index, proof, bytes, .. } => {
+                assert!(layout.verify(*index, proof, bytes).is_some());
+                index + 1
+            }
+            _ => client.first_piece,
+        };
+        if first_missing == layout.pieces() {
+            client.answer = Some(Ok(offer));
+            self.tell(member, 1, Event::Closed(id));
+            return;
+        }
+        // The offer opens the whole window, and each piece moves it on by one.
+        let window_end = first_missing + WINDOW_PIECES;
+        let first_unrequested = if matches!(record, ObjectRecord::Offer(_)) { first_missing } else { window_end - 1 };
+        let wanted = first_unrequested..window_end.min(layout.pieces());
+        if !wanted.is_empty() {
+            self.tell(member, 1, Event::Record(id, ObjectRecord::Read(layout.name, vec![wanted]).encode()));
+        }
+    }
+
+    /// Opens a client's stream at a member, without waiting for anything.
+    pub(super) fn open(&mut self, member: usize, purpose: Purpose) -> StreamId {
         let id = self.new_stream();
         self.clients.insert(id, Client::default());
-        self.tell(at, 1, Event::Opened(id, self.tenant, purpose));
+        self.tell(member, 1, Event::Opened(id, self.tenant, purpose));
         id
     }
 
-    /// Gets an object from this piece on.
-    pub(super) fn open_at(&mut self, at: usize, name: ObjectName, first: u32) -> StreamId {
-        let id = self.open(at, Purpose::Get(name));
-        self.clients.get_mut(&id).unwrap().first = first;
+    /// Begins to get an object from this piece on.
+    pub(super) fn open_at(&mut self, member: usize, name: ObjectName, first_piece: u32) -> StreamId {
+        let id = self.open(member, Purpose::Get(name));
+        self.clients.get_mut(&id).unwrap().first_piece = first_piece;
         id
     }
 
+    /// Runs until a client has its answer.
     pub(super) fn answer(&mut self, id: StreamId) -> Answer {
         self.until("a client is answered", 120_000, |mesh| mesh.clients[&id].answer.is_some());
         self.clients[&id].answer.clone().unwrap()
     }
 
-    pub(super) fn request(&mut self, at: usize, purpose: Purpose) -> Answer {
-        let id = self.open(at, purpose);
+    pub(super) fn request(&mut self, member: usize, purpose: Purpose) -> Answer {
+        let id = self.open(member, purpose);
         self.answer(id)
     }
 
-    pub(super) fn send_object(&mut self, at: usize, bytes: &Bytes, put: Put) -> StreamId {
-        self.send_for(at, bytes, Purpose::Put(put))
+    /// Begins a put, without waiting for anything.
+    pub(super) fn send_object(&mut self, member: usize, bytes: &Bytes, put: Put) -> StreamId {
+        self.send_for(member, bytes, Purpose::Put(put))
     }
 
-    pub(super) fn send_for(&mut self, at: usize, bytes: &Bytes, purpose: Purpose) -> StreamId {
-        let id = self.open(at, purpose);
+    /// Opens a stream, and sends all pieces of an object on it.
+    pub(super) fn send_for(&mut self, member: usize, bytes: &Bytes, purpose: Purpose) -> StreamId {
+        let id = self.open(member, purpose);
         let pieces = bytes.chunks(CHUNK_BYTES).map(|piece| ObjectRecord::Data(bytes.slice_ref(piece)));
         for record in pieces.chain([ObjectRecord::Done(ObjectName::of(bytes))]) {
-            self.tell(at, 1, Event::Record(id, record.encode()));
+            self.tell(member, 1, Event::Record(id, record.encode()));
         }
         id
     }
 
-    pub(super) fn try_put(&mut self, at: usize, size: usize, put: Put) -> Answer {
-        let id = self.send_object(at, &content(size), put);
+    /// Puts the [`content`] of this size, and waits for the answer.
+    pub(super) fn try_put(&mut self, member: usize, size: usize, put: Put) -> Answer {
+        let id = self.send_object(member, &content(size), put);
         self.answer(id)
     }
 
-    pub(super) fn put(&mut self, at: usize, size: usize) -> ObjectName {
-        self.try_put(at, size, Put::default()).unwrap().description.layout.name
+    pub(super) fn put(&mut self, member: usize, size: usize) -> ObjectName {
+        self.try_put(member, size, Put::default()).unwrap().description.layout.name
     }
 
     /// These members get an object at once. Returns the milliseconds until the last has it.
     pub(super) fn get(&mut self, members: impl IntoIterator<Item = usize>, name: ObjectName) -> u64 {
         let start = self.now;
-        let clients: Vec<StreamId> = members.into_iter().map(|member| self.open(member, Purpose::Get(name))).collect();
-        clients.into_iter().for_each(|id| drop(self.answer(id).unwrap()));
+        let mut clients = Vec::new();
+        for member in members {
+            clients.push(self.open(member, Purpose::Get(name)));
+        }
+        for id in clients {
+            self.answer(id).unwrap();
+        }
         self.now.since(start)
     }
 }

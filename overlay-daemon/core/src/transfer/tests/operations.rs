@@ -1,6 +1,6 @@
 //! Planned operations and single crashes lose no object, also with slow links and little capacity.
 
-use super::mesh::{LIMITS, Mesh, code};
+use super::mesh::{LIMITS, Mesh, Shape, code};
 use crate::config::ObjectLimits;
 use crate::control::Put;
 use crate::object::ObjectName;
@@ -15,26 +15,35 @@ fn fill(mesh: &mut Mesh, percent: u64) -> Vec<ObjectName> {
     let members = mesh.peers.len() as u64;
     let mut names = Vec::new();
     while mesh.sum(|stats| stats.memory_bytes) * 100 < TIGHT.memory_bytes * members * percent {
-        let at = mesh.random.below(members) as usize;
+        let member = mesh.random.below(members) as usize;
         let size = mesh.random.below(300_000) as usize;
-        names.extend(mesh.try_put(at, size, Put::default()).map(|offer| offer.description.layout.name));
+        if let Ok(offer) = mesh.try_put(member, size, Put::default()) {
+            names.push(offer.description.layout.name);
+        }
     }
     assert!(names.len() >= 3);
     names
 }
 
-/// What the operator waits for before it stops a daemon. Returns false if that does not come.
+/// Waits until all objects of a member have two keepers, as the operator's gate does before it stops a daemon. Returns
+/// false if that does not happen within 20 s.
 fn passes_gate(mesh: &mut Mesh, member: usize) -> bool {
-    (0..200).any(|_| {
+    for _ in 0..200 {
         mesh.run(100);
-        mesh.stats(member).unpaired == 0
-    })
+        if mesh.stats(member).unpaired == 0 {
+            return true;
+        }
+    }
+    false
 }
 
 #[track_caller]
 fn assert_readable_everywhere(mesh: &mut Mesh, names: &[ObjectName], case: &str) {
     for member in 0..mesh.peers.len() {
-        let clients = Vec::from_iter(names.iter().map(|name| mesh.open(member, Purpose::Get(*name))));
+        let mut clients = Vec::new();
+        for name in names {
+            clients.push(mesh.open(member, Purpose::Get(*name)));
+        }
         for id in clients {
             assert_eq!(mesh.answer(id).err(), None, "{case}, at {member}");
         }
@@ -43,8 +52,11 @@ fn assert_readable_everywhere(mesh: &mut Mesh, names: &[ObjectName], case: &str)
 
 #[test]
 fn restarts_behind_the_gate_and_single_crashes_lose_nothing() {
-    for (seed, (members, fanout)) in (0..16).zip([(2, 6), (3, 6), (5, 6), (8, 2)].into_iter().cycle()) {
-        let mut mesh = Mesh::new((members, fanout), seed, TIGHT);
+    let shapes = [Shape::mesh(2), Shape::mesh(3), Shape::mesh(5), Shape::ring(8)];
+    for seed in 0..16 {
+        let shape = shapes[seed as usize % shapes.len()];
+        let members = shape.members;
+        let mut mesh = Mesh::new(shape, seed, TIGHT);
         let case = format!("seed {seed}");
         let names = fill(&mut mesh, 55);
         let mut waited = 0;
@@ -70,8 +82,9 @@ fn restarts_behind_the_gate_and_single_crashes_lose_nothing() {
 
 #[test]
 fn scaling_down_behind_the_gate_ends_where_the_capacity_does() {
-    for (seed, percent) in (0..4).zip([20, 70].into_iter().cycle()) {
-        let mut mesh = Mesh::new((7, 6), seed, TIGHT);
+    for seed in 0..4 {
+        let percent = if seed % 2 == 0 { 20 } else { 70 };
+        let mut mesh = Mesh::new(Shape::mesh(7), seed, TIGHT);
         let mut members = 7;
         let names = fill(&mut mesh, percent);
         while members > 2 && passes_gate(&mut mesh, members - 1) {
@@ -86,7 +99,7 @@ fn scaling_down_behind_the_gate_ends_where_the_capacity_does() {
 
 #[test]
 fn peers_count_what_a_daemon_takes_with_it() {
-    let mut mesh = Mesh::new((2, 6), 1, TIGHT);
+    let mut mesh = Mesh::new(Shape::mesh(2), 1, TIGHT);
     let name = mesh.put(0, 900_000);
     mesh.kill(1);
     mesh.start(1);

@@ -1,4 +1,4 @@
-//! What writers and the engine of values do to a mesh of objects' engines.
+//! These meshes have no values. The methods here play the writers, and send the events that the engine of values would.
 
 use super::mesh::{Answer, Mesh, code, content};
 use crate::control::Put;
@@ -7,15 +7,15 @@ use crate::transfer::{Event, Naming, Purpose};
 
 impl Mesh {
     /// Uploads content for a value. Each size is another object.
-    pub(super) fn try_upload(&mut self, at: usize, size: usize) -> Answer {
+    pub(super) fn try_upload(&mut self, member: usize, size: usize) -> Answer {
         let put = Put { size: Some(size as u64), ..Put::default() };
-        let id = self.send_for(at, &content(size), Purpose::Upload(put));
+        let id = self.send_for(member, &content(size), Purpose::Upload(put));
         self.answer(id)
     }
 
     #[track_caller]
-    pub(super) fn upload(&mut self, at: usize, size: usize) -> ObjectName {
-        self.try_upload(at, size).unwrap().description.layout.name
+    pub(super) fn upload(&mut self, member: usize, size: usize) -> ObjectName {
+        self.try_upload(member, size).unwrap().description.layout.name
     }
 
     /// Values that name these objects reach a member.
@@ -24,19 +24,23 @@ impl Mesh {
         self.tell(member, 1, Event::Named(namings.collect()));
     }
 
+    /// The last value that names an object ends at a member.
     pub(super) fn unname_at(&mut self, member: usize, name: ObjectName) {
         self.tell(member, 1, Event::Unnamed(vec![(self.tenant, name)]));
     }
 
-    /// A value reaches all members, in place of one that named another object.
+    /// A value that names an object reaches all members. It may replace a value that named the object `replaced`.
     pub(super) fn set(&mut self, name: ObjectName, replaced: Option<ObjectName>) {
         for member in self.running() {
             self.name_at(member, &[name]);
-            replaced.into_iter().for_each(|replaced| self.unname_at(member, replaced));
+            if let Some(replaced) = replaced {
+                self.unname_at(member, replaced);
+            }
         }
         self.run(1);
     }
 
+    /// The value that names an object ends at all members.
     pub(super) fn delete(&mut self, name: ObjectName) {
         for member in self.running() {
             self.unname_at(member, name);
@@ -46,8 +50,8 @@ impl Mesh {
 
     /// Uploads content, and sets a new key to it.
     #[track_caller]
-    pub(super) fn write(&mut self, at: usize, size: usize) -> ObjectName {
-        let name = self.upload(at, size);
+    pub(super) fn write(&mut self, member: usize, size: usize) -> ObjectName {
+        let name = self.upload(member, size);
         self.set(name, None);
         name
     }
@@ -58,14 +62,14 @@ impl Mesh {
         self.tell(member, 1, Event::ValuesLoaded);
     }
 
-    pub(super) fn is_readable(&mut self, at: usize, name: ObjectName) -> bool {
-        code(self.request(at, Purpose::Get(name))) == 200
+    pub(super) fn is_readable(&mut self, member: usize, name: ObjectName) -> bool {
+        code(self.request(member, Purpose::Get(name))) == 200
     }
 
-    /// Asks again after 503, as a client does.
-    pub(super) fn repeat(&mut self, at: usize, purpose: &Purpose) -> u16 {
+    /// Makes a request, and repeats it after 503 as a client does. Returns the last code.
+    pub(super) fn request_with_retries(&mut self, member: usize, purpose: &Purpose) -> u16 {
         for _ in 0..10 {
-            match code(self.request(at, purpose.clone())) {
+            match code(self.request(member, purpose.clone())) {
                 503 => self.run(500),
                 code => return code,
             }

@@ -1,0 +1,69 @@
+//! All that a daemon knows about one of its copies. Only `copies` touches the bytes and the hashes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::disk::SavedState;
+use super::store::{Body, Medium};
+use crate::object::{Description, Tree};
+use crate::time::Millis;
+use crate::transfer::events::StreamId;
+use crate::transfer::role::Role;
+use crate::transfer::swarm::Fetch;
+
+/// A copy of an object, whole or not.
+#[derive(Debug)]
+pub(in crate::transfer) struct LocalCopy {
+    pub(in crate::transfer) description: Description,
+    pub(in crate::transfer) role: Role,
+    /// None once the copy is whole.
+    pub(in crate::transfer) fetch: Option<Box<Fetch>>,
+    /// Whether its `put` still waits for an answer, and no peer relies on it. It is then dropped if its client leaves.
+    pub(in crate::transfer) is_provisional: bool,
+    /// The peers that fetch it from here, each with a stripe.
+    pub(in crate::transfer) readers: BTreeSet<StreamId>,
+    /// The peers that only pass its pieces through, and when each last requested one.
+    pub(in crate::transfer) pass_through_readers: BTreeMap<StreamId, Millis>,
+    /// For a cache, when a keeper was last known to exist.
+    pub(in crate::transfer) audited_at: Option<Millis>,
+    pub(super) tree: Tree,
+    pub(super) body: Body,
+    /// When a piece was last read or written.
+    pub(super) used_at: Millis,
+    /// What its manifest says.
+    pub(super) saved: Option<SavedState>,
+    /// The pieces below this index were on the disk at the start, and the scrub has not verified them yet.
+    pub(super) unscrubbed: u32,
+}
+
+impl LocalCopy {
+    /// A whole cache.
+    pub(super) fn new(description: Description, tree: Tree, body: Body, now: Millis) -> Self {
+        Self {
+            description,
+            role: Role::Cache,
+            fetch: None,
+            is_provisional: false,
+            readers: BTreeSet::new(),
+            pass_through_readers: BTreeMap::new(),
+            audited_at: None,
+            tree,
+            body,
+            used_at: now,
+            saved: None,
+            unscrubbed: 0,
+        }
+    }
+
+    pub(in crate::transfer) fn is_whole(&self) -> bool {
+        self.fetch.is_none()
+    }
+
+    pub(in crate::transfer) fn is_on_disk(&self) -> bool {
+        self.body.medium() == Medium::Disk
+    }
+
+    /// Whether a piece is here.
+    pub(in crate::transfer) fn has(&self, index: u32) -> bool {
+        index < self.description.layout.pieces() && self.fetch.as_ref().is_none_or(|fetch| fetch.has(index))
+    }
+}

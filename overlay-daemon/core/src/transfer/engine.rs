@@ -1,0 +1,385 @@
+//! The entry to this module. The engine passes each event to the protocol that it belongs to. After a batch of events
+//! it lets every protocol advance once, so that many events together cause few records.
+
+use bytes::Bytes;
+
+use super::audit::Audits;
+use super::census::{Censuses, OwnAnswer, Question};
+use super::clients::Clients;
+use super::context::Context;
+use super::copies::{Copies, Disk, LaterFormat};
+use super::events::{Command, Event, Naming, ObjectStats, Peers, Purpose, StreamId, Warning};
+use super::key::ObjectKey;
+use super::links::{DrainReports, Link};
+use super::losses::LossDetector;
+use super::pass_through::PassThroughs;
+use super::receive::{self, PieceOutcome};
+use super::role::{OFFER_WAIT_MS, RECONNECT_WAIT_MS};
+use super::roll_call::{Roll, RollCalls};
+use super::search::Search;
+use super::send::{self, SendQueue};
+use super::state::State;
+use super::swarm::Stripe;
+use super::{keepers, leases, stats};
+use crate::config::ObjectLimits;
+use crate::identity::{Incarnation, TenantId};
+use crate::object::{CensusId, ObjectRecord, Subject};
+use crate::time::{Millis, Time};
+
+/// How often deadlines are checked while a client or a fetch waits.
+const BUSY_TICK_MS: u64 = 20;
+/// How often they are checked otherwise.
+const IDLE_TICK_MS: u64 = 250;
+
+/// The result of a call of [`Engine::handle`].
+#[derive(Debug)]
+pub struct Outcome {
+    /// What the node is to do, in this order.
+    pub commands: Vec<Command>,
+    /// The objects that no daemon has, each with the last value that had named it when the search began. They are
+    /// reported again for as long as a value names them.
+    pub lost: Vec<Naming>,
+    /// What to log.
+    pub warnings: Vec<Warning>,
+    /// The state afterwards.
+    pub stats: ObjectStats,
+}
+
+/// The objects of one daemon. Call [`Self::load`] for what is on the disk, then [`Self::handle`] whenever there are
+/// events or [`Self::poll_timeout`] is due.
+#[derive(Debug)]
+pub struct Engine {
+    pub(super) state: State,
+    send_queue: SendQueue,
+    audits: Audits,
+    loss_detector: LossDetector,
+    clients: Clients,
+    ticked_at: Millis,
+    /// Whether pieces from before the start may still have to be verified.
+    is_scrubbing: bool,
+}
+
+impl Engine {
+    /// An engine without objects and links, for the process `daemon` with this many configured peers.
+    #[must_use]
+    pub fn new(
+        (daemon, peers): (Incarnation, usize),
+        limits: ObjectLimits,
+        disk: Option<Box<dyn Disk>>,
+        time: Time,
+    ) -> Self {
+        let has_disk = disk.is_some();
+        let state = State {
+            cx: Context::new(Peers { count: peers, ..Peers::default() }, limits, time),
+            copies: Copies::new(disk),
+            search: Search::default(),
+            censuses: Censuses::new(daemon),
+            roll_calls: RollCalls::new(daemon),
+            pass_throughs: PassThroughs::default(),
+        };
+        Self {
+            state,
+            send_queue: SendQueue::default(),
+            audits: Audits::default(),
+            loss_detector: LossDetector::new(daemon),
+            clients: Clients::default(),
+            ticked_at: time.now,
+            is_scrubbing: has_disk,
+        }
+    }
+
+    /// Adds an object that is on the disk at the start. Its files are removed if the manifest is damaged.
+    ///
+    /// # Errors
+    /// A later version wrote it.
+    pub fn load(&mut self, file: u64, manifest: &[u8]) -> Result<(), LaterFormat> {
+        self.state.copies.load(file, manifest, self.state.cx.time.now)
+    }
+
+    /// Handles events, and whatever is due. Many events at once cost fewer records than one at a time.
+    pub fn handle(&mut self, events: impl IntoIterator<Item = Event>, time: Time) -> Outcome {
+        self.state.cx.time = time;
+        if time.now.since(self.ticked_at) >= BUSY_TICK_MS {
+            self.tick(time.now);
+        }
+        for event in events {
+            self.handle_event(event);
+        }
+
+        let state = &mut self.state;
+        let completed = receive::advance(state);
+        for key in completed {
+            keepers::handle_whole(state, key);
+        }
+        self.send_queue.advance(state);
+        self.audits.advance(state);
+        keepers::find_partners(state);
+        self.clients.advance(state);
+        state.pass_throughs.advance(&mut state.cx, &mut state.search);
+        let lost = self.loss_detector.advance(state);
+        if state.cx.is_draining {
+            let only_copies = state.copies.matching(|key, copy| keepers::is_only_copy(&state.cx, key, copy));
+            state.cx.links.tell_only_copies(&only_copies);
+        }
+
+        let commands = state.cx.links.take_commands();
+        let warnings = std::mem::take(&mut state.cx.warnings);
+        Outcome { commands, lost, warnings, stats: self.stats() }
+    }
+
+    pub(super) fn stats(&self) -> ObjectStats {
+        stats::compute(&self.state, &self.clients)
+    }
+
+    /// Does the periodic work.
+    fn tick(&mut self, now: Millis) {
+        self.ticked_at = now;
+        leases::renew(&mut self.state);
+        let State { cx, copies, search, censuses, roll_calls, pass_throughs } = &mut self.state;
+        search.expire(now);
+        censuses.expire(now);
+        roll_calls.expire(now);
+        pass_throughs.expire(now);
+        copies.expire(cx);
+        copies.shrink_to_limits(cx);
+        if self.is_scrubbing {
+            self.is_scrubbing = copies.scrub(cx);
+        }
+    }
+
+    /// When [`Self::handle`] has something to do next. It is None in a daemon that has nothing to do with objects.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Millis> {
+        let next_tick = self.tick_interval_ms().map(|interval_ms| self.ticked_at.after(interval_ms));
+        [next_tick, self.send_queue.poll_timeout()].into_iter().flatten().min()
+    }
+
+    fn tick_interval_ms(&self) -> Option<u64> {
+        let State { cx, copies, search, censuses, roll_calls, pass_throughs } = &self.state;
+        let is_fetching = copies.iter().any(|(_, copy)| !copy.is_whole());
+        if is_fetching || self.is_scrubbing || !self.clients.is_empty() {
+            return Some(BUSY_TICK_MS);
+        }
+        let has_nothing_to_expire = copies.is_empty()
+            && search.is_empty()
+            && censuses.is_empty()
+            && roll_calls.is_empty()
+            && pass_throughs.is_empty();
+        if has_nothing_to_expire && !cx.named.has_suspects() {
+            return None;
+        }
+        Some(IDLE_TICK_MS)
+    }
+
+    fn handle_event(&mut self, event: Event) {
+        let state = &mut self.state;
+        match event {
+            Event::Opened(id, tenant, Purpose::Link { daemon, shares_node, knows_leases }) => {
+                let link = Link { tenant, daemon, shares_node, knows_leases, drain: DrainReports::default() };
+                self.handle_link_opened(id, link);
+            }
+            Event::Opened(id, tenant, purpose) => self.clients.open(state, id, tenant, purpose),
+            Event::Record(id, payload) => self.handle_payload(id, payload),
+            Event::Closed(id) if state.cx.links.get(id).is_some() => self.remove_link(id),
+            Event::Closed(id) => self.clients.handle_closed(state, id),
+            Event::Limits(limits) => state.cx.limits = limits,
+            Event::Peers(peers) => state.cx.links.set_peers(peers),
+            Event::Named(namings) => {
+                for naming in namings {
+                    leases::handle_named(state, naming);
+                    self.loss_detector.handle_named(state, naming.into());
+                }
+            }
+            Event::Unnamed(objects) => {
+                for (tenant, name) in objects {
+                    leases::handle_unnamed(state, ObjectKey { tenant, name });
+                }
+            }
+            Event::Superseded(objects) => {
+                for (tenant, name) in objects {
+                    leases::announce_superseded(state, ObjectKey { tenant, name });
+                }
+            }
+            Event::ValuesLoaded => {
+                leases::handle_values_loaded(state);
+                leases::renew(state);
+            }
+            Event::Drain => {
+                state.cx.is_draining = true;
+                for link in state.cx.links.matching(|_| true) {
+                    state.cx.links.send(link, &ObjectRecord::Leaving);
+                }
+                keepers::retry_soon(state);
+            }
+        }
+    }
+
+    /// Adds a link, and tells its peer all that it may have missed.
+    fn handle_link_opened(&mut self, id: StreamId, link: Link) {
+        let state = &mut self.state;
+        let is_added = state.cx.links.insert(id, link);
+        if !is_added || state.cx.is_draining {
+            state.cx.links.send(id, &ObjectRecord::Leaving);
+        }
+        if !is_added {
+            return;
+        }
+        for (key, at_ms) in state.cx.removals.of(link.tenant) {
+            state.cx.links.send(id, &ObjectRecord::Remove(key.name, at_ms));
+        }
+        state.search.handle_link(&mut state.cx, id, link.tenant);
+        for key in state.copies.matching(|key, copy| key.tenant == link.tenant && !copy.is_whole()) {
+            receive::announce_all_pieces(state, id, key);
+        }
+        if !link.shares_node {
+            keepers::split_pairs_on_own_node(state, link.tenant);
+        }
+        keepers::retry_soon(state);
+    }
+
+    fn handle_payload(&mut self, id: StreamId, payload: Bytes) {
+        let Some(link) = self.state.cx.links.get(id) else {
+            self.clients.handle_record(&mut self.state, id, payload);
+            return;
+        };
+        // A peer's record that cannot be decoded is ignored, since a later version may have more kinds.
+        if let Some(record) = ObjectRecord::decode(payload) {
+            self.handle_peer_record(id, link.tenant, record);
+        }
+    }
+
+    fn handle_peer_record(&mut self, link: StreamId, tenant: TenantId, record: ObjectRecord) {
+        let state = &mut self.state;
+        let State { cx, copies, search, censuses, roll_calls, .. } = state;
+        let key = |name| ObjectKey { tenant, name };
+        match record {
+            // Finding objects.
+            ObjectRecord::Find(name, hops) => search.handle_find(cx, copies, link, key(name), hops),
+            ObjectRecord::Offer(offer) => search.handle_offer(cx, link, key(offer.description.layout.name), &offer),
+            ObjectRecord::NotHere(name) => search.handle_not_here(link, key(name), cx.time.now),
+            ObjectRecord::Census(id, name, subject) => {
+                self.handle_census(link, id, Question { key: key(name), subject })
+            }
+            ObjectRecord::Tally(id, answer) => censuses.handle_answer(cx, link, id, answer),
+            ObjectRecord::RollCall(id, names) => roll_calls.handle_call(cx, copies, link, id, Roll { tenant, names }),
+            ObjectRecord::Present(id, counted, names) => roll_calls.handle_answer(cx, link, id, counted, names),
+
+            // Moving pieces.
+            ObjectRecord::Relay(name) => receive::handle_relay(state, link, key(name)),
+            ObjectRecord::Have(name, _) if copies.whole(key(name)).is_some() => {
+                send::add_reader(state, link, key(name))
+            }
+            ObjectRecord::Have(name, ranges) => receive::handle_have(state, link, key(name), ranges),
+            ObjectRecord::Stripe { name, remainder, readers } => {
+                if let Some(fetch) = copies.fetch_mut(key(name)) {
+                    fetch.handle_whole(link, Some(Stripe { remainder: remainder.into(), readers: readers.into() }));
+                }
+            }
+            ObjectRecord::Read(name, ranges) => {
+                keepers::handle_read(state, link, key(name));
+                send::note_pass_through_reader(state, link, key(name), &ranges);
+                self.send_queue.push(link, key(name), ranges);
+            }
+            ObjectRecord::Piece { name, index, .. } => self.handle_piece(link, key(name), index, &record),
+            ObjectRecord::Done(name) => self.handle_done(link, key(name)),
+            ObjectRecord::Gone(name) => {
+                keepers::handle_dropped(state, link, key(name));
+                self.forget_peer_copy(link, key(name), OFFER_WAIT_MS);
+            }
+
+            // Keeping objects.
+            ObjectRecord::Keep(description) => {
+                keepers::handle_keep(state, link, key(description.layout.name), &description);
+            }
+            ObjectRecord::Kept(name) => keepers::handle_kept(state, link, key(name)),
+            ObjectRecord::Refuse(name) => keepers::lose_partner(state, link, key(name), OFFER_WAIT_MS),
+            ObjectRecord::Busy(name) => keepers::handle_busy(state, link, key(name)),
+            ObjectRecord::Release(name) => keepers::handle_release(state, link, key(name)),
+            ObjectRecord::Lease(name, lease) => leases::handle_lease(state, link, key(name), lease),
+            ObjectRecord::Leaving => keepers::handle_leaving(state, link),
+            ObjectRecord::OnlyCopies(count) => cx.links.set_only_copies(link, count),
+            ObjectRecord::Remove(name, at_ms) => state.remove_everywhere(key(name), at_ms, Some(link)),
+
+            // Only daemons of version 0.2 send NoRoom. The fetch then stalls, and turns to another peer.
+            ObjectRecord::NoRoom(_) => {}
+            // These belong on the streams of clients.
+            ObjectRecord::Credit(_) | ObjectRecord::Data(_) | ObjectRecord::Capacity(_) | ObjectRecord::Holding(_) => {}
+        }
+    }
+
+    fn handle_census(&mut self, link: StreamId, id: CensusId, question: Question) {
+        let state = &mut self.state;
+        let is_new = !state.censuses.is_open(id);
+        let own_answer = if is_new { state.answer_census(question) } else { OwnAnswer::No };
+        if is_new && question.subject == Subject::Superseded {
+            leases::handle_superseded(state, question.key);
+        }
+        state.censuses.handle_census(&mut state.cx, link, id, question, own_answer);
+    }
+
+    fn handle_piece(&mut self, link: StreamId, key: ObjectKey, index: u32, piece: &ObjectRecord) {
+        match receive::handle_piece(&mut self.state, link, key, piece) {
+            PieceOutcome::Ignored | PieceOutcome::Stored => {}
+            PieceOutcome::PassedThrough => self.clients.handle_passing_piece(&mut self.state, key, index, piece),
+            PieceOutcome::False => self.ban(link),
+        }
+    }
+
+    /// A peer has got the last piece of an object. It needs no more, and can now supply all.
+    fn handle_done(&mut self, link: StreamId, key: ObjectKey) {
+        let state = &mut self.state;
+        if let Some(fetch) = state.copies.fetch_mut(key) {
+            fetch.handle_whole(link, None);
+        }
+        if !state.copies.contains(key) {
+            state.search.handle_done(&mut state.cx, link, key);
+        }
+        send::remove_reader(state, link, key);
+    }
+
+    /// A peer has sent a false piece. Until it restarts, it is no part of any transfer.
+    fn ban(&mut self, link: StreamId) {
+        let cx = &mut self.state.cx;
+        let Some(Link { daemon, .. }) = cx.links.get(link) else { return };
+        cx.totals.false_pieces += 1;
+        cx.warnings.push(Warning::FalsePiece(daemon));
+        cx.links.ban(daemon);
+        for id in cx.links.matching(|link| link.daemon == daemon) {
+            // Without Leaving, the peer would go on counting on this daemon as its partner.
+            self.state.cx.links.send(id, &ObjectRecord::Leaving);
+            self.remove_link(id);
+        }
+    }
+
+    /// Stops relying on a peer for an object. If it was the partner, the search for another begins after `wait_ms`.
+    fn forget_peer_copy(&mut self, link: StreamId, key: ObjectKey, wait_ms: u64) {
+        let state = &mut self.state;
+        state.search.forget_route(key, link);
+        state.pass_throughs.handle_gone(link, key);
+        if let Some(fetch) = state.copies.fetch_mut(key) {
+            fetch.remove_link(link);
+        }
+        send::remove_reader(state, link, key);
+        keepers::lose_partner(state, link, key, wait_ms);
+    }
+
+    fn remove_link(&mut self, id: StreamId) {
+        let state = &mut self.state;
+        let Some(link) = state.cx.links.remove(id) else { return };
+        let abandoned = link.drain.peer_only_copies;
+        if abandoned > 0 {
+            state.cx.totals.abandoned += u64::from(abandoned);
+            state.cx.warnings.push(Warning::Abandoned(abandoned));
+        }
+        self.send_queue.remove_link(id);
+        state.search.remove_link(id);
+        state.censuses.remove_link(&mut state.cx, id);
+        state.roll_calls.remove_link(&mut state.cx, id);
+        state.pass_throughs.remove_link(id);
+        state.cx.named.suspect_all_of(link.tenant);
+        self.audits.restart(state);
+        for key in state.copies.keys() {
+            self.forget_peer_copy(id, key, RECONNECT_WAIT_MS);
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! An object's name is the hash of its bytes, so two tenants can have objects of the same name. They must not see each
+//! other's, so the engine finds everything by tenant and name.
+
+use super::events::Naming;
+use crate::identity::TenantId;
+use crate::object::ObjectName;
+
+/// An object of a tenant. Keys sort by tenant first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ObjectKey {
+    pub(super) tenant: TenantId,
+    pub(super) name: ObjectName,
+}
+
+impl From<Naming> for ObjectKey {
+    fn from(naming: Naming) -> Self {
+        Self { tenant: naming.tenant, name: naming.name }
+    }
+}

@@ -1,0 +1,83 @@
+//! One step of a protocol often touches several parts of the engine. A `get`, for example, searches, adds a copy and
+//! sends records. So the protocols, such as `receive`, `keepers` and `client`, are functions over this shared state.
+
+use super::census::{Censuses, OwnAnswer, Question};
+use super::context::{Context, MAX_SKEW_MS};
+use super::copies::Copies;
+use super::events::StreamId;
+use super::key::ObjectKey;
+use super::pass_through::PassThroughs;
+use super::role::Role;
+use super::roll_call::RollCalls;
+use super::search::Search;
+use crate::object::{ObjectRecord, Offer, Subject};
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) cx: Context,
+    pub(super) copies: Copies,
+    pub(super) search: Search,
+    pub(super) censuses: Censuses,
+    pub(super) roll_calls: RollCalls,
+    pub(super) pass_throughs: PassThroughs,
+}
+
+impl State {
+    /// The nearest whole copy that is known, here or elsewhere.
+    pub(super) fn offer(&self, key: ObjectKey) -> Option<Offer> {
+        self.search.offer(&self.cx, &self.copies, key)
+    }
+
+    /// Removes an object from the mesh, unless it was put after `at_ms`. `from` is the peer that has passed the removal
+    /// on, and None if a client asks for it.
+    pub(super) fn remove_everywhere(&mut self, key: ObjectKey, at_ms: u64, from: Option<StreamId>) {
+        let Self { cx, copies, search, .. } = self;
+        if at_ms > cx.time.unix_ms + MAX_SKEW_MS {
+            return;
+        }
+        let is_new = cx.removals.insert(key, at_ms);
+        if is_new {
+            search.forget(key);
+            cx.links.broadcast_except(key.tenant, from, &ObjectRecord::Remove(key.name, at_ms));
+        }
+        if copies.get(key).is_some_and(|copy| copy.description.put_at_ms <= at_ms) {
+            copies.remove(cx, key);
+        }
+    }
+
+    /// Answers the question of a census for this daemon. If the census lengthens a lifetime, it does that first.
+    pub(super) fn answer_census(&mut self, question: Question) -> OwnAnswer {
+        let is_counted = match question.subject {
+            Subject::Copy => self.copies.whole(question.key).is_some(),
+            Subject::Keeper | Subject::NearbyKeeper => self.keeps_accepted_copy(question.key),
+            Subject::Extension(_) | Subject::Claim(_) => {
+                let is_lengthened = self.lengthen(question);
+                is_lengthened && self.keeps_accepted_copy(question.key)
+            }
+            Subject::Superseded => false,
+        };
+        if is_counted { OwnAnswer::Yes } else { OwnAnswer::No }
+    }
+
+    fn keeps_accepted_copy(&self, key: ObjectKey) -> bool {
+        self.copies.whole(key).is_some_and(|copy| copy.role.is_keeper() && !copy.is_provisional)
+    }
+
+    /// Lengthens the lifetime of an object. Returns false if the new one is impossible, or cannot be saved.
+    fn lengthen(&mut self, Question { key, subject }: Question) -> bool {
+        let Self { cx, copies, search, .. } = self;
+        if !subject.expiry_ms().is_some_and(|at_ms| cx.is_possible_expiry(at_ms)) {
+            return false;
+        }
+        search.lengthen(key, subject);
+        if let Some(copy) = copies.get_mut(key) {
+            // Keepers may evict the object of a former value, so this cache may be its last copy.
+            let was_for_former_value = copy.description.lease.is_some() && !cx.named.contains(key);
+            if copy.role == Role::Cache && was_for_former_value {
+                copy.role = Role::UnauditedCache;
+            }
+            copy.description.lengthen(subject);
+        }
+        copies.save(cx, key)
+    }
+}

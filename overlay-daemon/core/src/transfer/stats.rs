@@ -1,0 +1,50 @@
+//! The shell needs figures for its metrics and its memory budget, and must know when a drain may end. They are computed
+//! from the copies each time, so that no counter can drift from the truth.
+
+use super::clients::Clients;
+use super::context::Context;
+use super::copies::LocalCopy;
+use super::events::ObjectStats;
+use super::keepers;
+use super::key::ObjectKey;
+use super::role::Role;
+use super::state::State;
+
+pub(super) fn compute(state: &State, clients: &Clients) -> ObjectStats {
+    let State { cx, copies, .. } = state;
+    let mut stats = ObjectStats {
+        memory_bytes: copies.used_memory_bytes(),
+        disk_bytes: copies.used_disk_bytes(),
+        delays_drain: !clients.is_empty() || awaits_handover(state),
+        ..cx.totals
+    };
+    for (key, copy) in copies.iter() {
+        if copy.role.is_keeper() {
+            stats.kept += 1;
+        } else {
+            stats.cached += 1;
+        }
+        if is_unpaired(cx, key, copy) {
+            stats.unpaired += 1;
+        }
+    }
+    stats
+}
+
+/// Whether an accepted object should be whole at two keepers, and is not.
+fn is_unpaired(cx: &Context, key: ObjectKey, copy: &LocalCopy) -> bool {
+    let lacks_second_copy = match copy.role {
+        Role::Cache | Role::UnauditedCache => false,
+        Role::LoneKeeper(_) => !copy.is_provisional,
+        Role::PairedKeeper(_) => !copy.is_whole(),
+    };
+    lacks_second_copy && cx.links.has_peers() && !cx.is_spare(key, &copy.description)
+}
+
+/// Whether this daemon keeps an object that a peer may still take over.
+fn awaits_handover(state: &State) -> bool {
+    let State { cx, copies, .. } = state;
+    let keeps_any = copies.iter().any(|(key, copy)| copy.role.is_keeper() && !keepers::is_given_up(cx, key, copy));
+    let is_last_to_leave = cx.is_draining && cx.links.matching(|link| !link.is_leaving()).is_empty();
+    keeps_any && !is_last_to_leave
+}

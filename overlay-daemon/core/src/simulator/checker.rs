@@ -151,8 +151,8 @@ impl Checker {
         }
     }
 
-    /// The application resumes at a position that is only a time, which it saved at `saved_at`. That time is wrong by the
-    /// drift of its clock.
+    /// The application resumes at a position that is only a time, which it saved at `saved_at`. That time is wrong by
+    /// the drift of its clock.
     pub(super) fn handle_drift(&mut self, drift: Drift, saved_at: u64, now: u64) {
         if drift.back_ms > 0 {
             let skipped_until = now.min(saved_at + drift.back_ms);

@@ -1,5 +1,5 @@
-//! The client library needs tokio, so it cannot run here. This module mirrors its session with a daemon: dialing, HELLO,
-//! one stream at a time, and pings, with the timeouts of the library's `timeouts.rs`.
+//! The client library needs tokio, so it cannot run here. This module mirrors its session with a daemon: dialing,
+//! HELLO, one stream at a time, and pings, with the timeouts of the library's `timeouts.rs`.
 
 use bytes::Bytes;
 

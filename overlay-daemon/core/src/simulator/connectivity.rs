@@ -1,9 +1,9 @@
 //! A subscription must stop saying that it is current when messages could be accepted where its daemon cannot hear of
 //! them. This module works out from the real faults since when that has been so.
 //!
-//! Accepting a message takes two daemons: its origin, and a peer that confirms it. If five daemons are cut into three and
-//! two, each side can accept messages, so each is a blind spot of the other. If one daemon is cut off alone, it is no
-//! blind spot of the other four, since nobody can confirm its messages.
+//! Accepting a message takes two daemons: its origin, and a peer that confirms it. If five daemons are cut into three
+//! and two, each side can accept messages, so each is a blind spot of the other. If one daemon is cut off alone, it is
+//! no blind spot of the other four, since nobody can confirm its messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! A `Node` expects that its shell has checked certificates and tokens. The simulator has no cryptography, so it derives
-//! the results from a host's address: its name, its identity, and a token that allows everything.
+//! A `Node` expects that its shell has checked certificates and tokens. The simulator has no cryptography, so it
+//! derives the results from a host's address: its name, its identity, and a token that allows everything.
 
 use super::network::{Host, MAX_DAEMONS};
 use crate::grant::{Claims, Grant, LOCAL_SUBJECT, ObjectRights, Principal, SignedBy, TokenKey, ValueRights};

@@ -1,5 +1,5 @@
-//! A [`Node`] has no sockets and no clock, so it needs a shell. This one connects it to the simulated network, dials its
-//! peers, and stops it in the same steps as the daemon's `src/run/daemon.rs`.
+//! A [`Node`] has no sockets and no clock, so it needs a shell. This one connects it to the simulated network, dials
+//! its peers, and stops it in the same steps as the daemon's `src/run/daemon.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -50,8 +50,8 @@ impl Dialer {
         }
     }
 
-    /// Takes a new connection, and returns the deadline for the answer to HELLO. Returns None if this dialer did not ask
-    /// for the connection, because it has replaced the one that did.
+    /// Takes a new connection, and returns the deadline for the answer to HELLO. Returns None if this dialer did not
+    /// ask for the connection, because it has replaced the one that did.
     pub(super) fn handle_connected(&mut self, socket: Socket, now: u64) -> Option<u64> {
         let deadline = self.dialing_until.take()?;
         self.next_dial_at = deadline;

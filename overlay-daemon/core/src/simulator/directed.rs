@@ -8,6 +8,8 @@ use super::world::{At, World};
 use crate::counts::Cause;
 
 const SEED: u64 = 1;
+/// The default fanout. Up to seven members are all peers of each other.
+pub(super) const FANOUT: u32 = 6;
 pub(super) const NEWS: &[&str] = &["news"];
 
 /// Two applications with the same topics. The first uses the library, and the second a sidecar.
@@ -15,7 +17,7 @@ pub(super) type ApplicationPair = [ApplicationId; 2];
 
 /// Five daemons that are all peers of each other, and are not started yet.
 pub(super) fn five(gaps: Gaps) -> World {
-    World::new(Random::new(SEED), 5, 6, gaps)
+    World::new(Random::new(SEED), 5, FANOUT, gaps)
 }
 
 pub(super) fn started(mut world: World) -> World {

@@ -9,7 +9,8 @@ use super::process_set::ProcessSet;
 /// Bytes that a log needs for a message besides its payload, at most.
 const ENTRY_BYTES: u64 = 1_024;
 
-/// Why the mesh may be unable to deliver a message. A gap covers only the messages that have such a cause when it comes.
+/// Why the mesh may be unable to deliver a message. A gap covers only the messages that have such a cause when it
+/// comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
     /// It is older than the retention.
@@ -27,8 +28,8 @@ pub(super) enum Loss {
 pub(super) enum Exemption {
     /// Both holders have ended, and nobody has heard of either.
     UnheardHolders,
-    /// Both holders have ended, and nobody has heard of one whose predecessor drained. To the survivors, that looks like
-    /// a restart and a single crash.
+    /// Both holders have ended, and nobody has heard of one whose predecessor drained. To the survivors, that looks
+    /// like a restart and a single crash.
     UnheardSuccessor,
     /// The application resumed at a time, and its clock had been set back past the message.
     ClockSetBack,

@@ -1,5 +1,5 @@
-//! A [`Follower`] decides what a subscription delivers, but has no session. A feed gives it one, as the client library's
-//! `driver.rs` does, and replaces that session when it ends or its daemon is of no use.
+//! A [`Follower`] decides what a subscription delivers, but has no session. A feed gives it one, as the client
+//! library's `driver.rs` does, and replaces that session when it ends or its daemon is of no use.
 
 use super::clock::Clock;
 use super::connection::{Connection, Notice, Settings};
@@ -24,7 +24,8 @@ pub(super) struct Feed {
     buffer: Option<Buffer<MessageIndex>>,
     /// Whether any daemon has accepted the subscription.
     pub(super) has_started: bool,
-    /// When it last heard from a daemon while it was current. At first, it is when the feed was opened for new messages.
+    /// When it last heard from a daemon while it was current. At first, it is when the feed was opened for new
+    /// messages.
     pub(super) last_current_at: u64,
 }
 

@@ -91,7 +91,8 @@ fn a_new_daemon_does_not_spread_old_messages_that_it_has_given_up() {
 fn cuts_shorter_than_the_retention_cause_no_gap_unless_a_publisher_moves() {
     let total = run_seeds(0..15, |seed| {
         let mut scene = RandomScene::new(seed, Gaps::AfterMoves, |_| {});
-        // The cuts last 70 s at most. That leaves enough of the retention to dial again, and for an application to be away.
+        // The cuts last 70 s at most. That leaves enough of the retention to dial again, and for an application to be
+        // away.
         let rounds = scene.world.random().within(1..4);
         for _ in 0..rounds {
             scene.run_clients(0..5_000);

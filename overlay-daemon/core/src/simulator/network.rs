@@ -332,7 +332,8 @@ impl Network {
         Delivery { host: dial.from, input: Input::Connected { socket, to, caller: dial.caller } }
     }
 
-    /// Writes frames. Returns whether the socket has taken them at once. If an open one has not, [`Input::Sent`] follows.
+    /// Writes frames. Returns whether the socket has taken them at once. If an open one has not, [`Input::Sent`]
+    /// follows.
     pub(super) fn send(&mut self, socket: Socket, frames: impl IntoIterator<Item = Frame>, heard: ProcessSet) -> bool {
         if !self.is_open(socket) {
             return false;

@@ -47,13 +47,13 @@ struct PendingMessage {
 pub(super) struct Publisher {
     connection: Connection,
     topic: &'static str,
-    /// Identifies it to the mesh, which keeps the messages of one nonce in order.
+    /// Its identity in the mesh, which keeps the messages of one nonce in order.
     nonce: u64,
     pub(super) workload: Option<Workload>,
     /// When the workload's next message is due.
     next_message_at: u64,
     last_accepted: Option<LastMessage>,
-    /// The oldest message is first.
+    /// The messages that have no answer yet, oldest first.
     pending: VecDeque<PendingMessage>,
     /// How many of the pending messages were sent in this session.
     in_flight: usize,

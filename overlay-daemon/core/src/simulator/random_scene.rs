@@ -1,5 +1,6 @@
-//! The faults that lose messages are those that nobody thought of. So the random scenarios of `modes.rs` draw everything
-//! from their seed: the mesh, its clients, the faults, and what the clients do meanwhile. This module has their steps.
+//! The faults that lose messages are those that nobody thought of. So the random scenarios of `modes.rs` draw
+//! everything from their seed: the mesh, its clients, the faults, and what the clients do meanwhile. This module has
+//! their steps.
 
 use std::ops::Range;
 

@@ -1,10 +1,11 @@
-//! A daemon that is planned but does not run yet looks like one that is cut off. So scaling could make subscribers doubt
-//! for no reason, or hide a real partition. These scenarios add and remove several daemons at once, as the operator does.
+//! A daemon that is planned but does not run yet looks like one that is cut off. So scaling could make subscribers
+//! doubt for no reason, or hide a real partition. These scenarios add and remove several daemons at once, as the
+//! operator does.
 
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use super::directed::{NEWS, assert_cause, assert_got, started, subscribe};
+use super::directed::{FANOUT, NEWS, assert_cause, assert_got, started, subscribe};
 use super::ledger::Gaps;
 use super::network::{Host, MAX_DAEMONS};
 use super::publisher::{SMALL, Workload};
@@ -15,6 +16,7 @@ use crate::counts::Cause;
 /// Sessions with former peers outlast the recovery by this much. A scenario that scales waits this long before it
 /// finishes, since the mesh must be idle then.
 pub(super) const LINGER_MS: u64 = 6_000;
+/// The members of a mesh before it grows from three to five, and the added ones.
 const OLD: &[Host] = &[0, 1, 2];
 const NEW: &[Host] = &[3, 4];
 
@@ -55,15 +57,16 @@ fn rolling_restart(world: &mut World) {
 }
 
 /// Scales or restarts a mesh three times, and asserts that its applications were current throughout.
-fn operate(seed: u64) {
+fn scale_at_random(seed: u64) {
     const SIZES: Range<u64> = 2..MAX_DAEMONS as u64 - 2;
     let mut random = Random::new(seed);
     let members = random.pick(&[2, 3, 3, 5, 8]);
-    let mut world = started(World::new(random, members, 6, Gaps::Never));
+    let mut world = started(World::new(random, members, FANOUT, Gaps::Never));
     let mut applications = subscribe(&mut world, NEWS, At::First(0)).to_vec();
     applications.extend(subscribe(&mut world, NEWS, At::First(1)));
     let workload = Workload { every_ms: 1_000, large_one_in: 12, sends_once: false };
     world.add_publisher("news", At::First(members - 1), Some(workload));
+    // Each subscription was in doubt while it began, which does not count.
     for id in &applications {
         world.application(*id).causes.clear();
     }
@@ -87,7 +90,7 @@ fn operate(seed: u64) {
 
 #[test]
 fn scaling_by_any_number_and_restarts_make_no_reader_doubt() {
-    for_each_seed(0..8, operate);
+    for_each_seed(0..8, scale_at_random);
 }
 
 #[test]
@@ -98,24 +101,24 @@ fn rare_orders_of_scaling_make_no_reader_doubt() {
     ];
     for (seed, order) in seeds {
         eprintln!("{order}");
-        operate(seed);
+        scale_at_random(seed);
     }
 }
 
 fn mesh_of(members: usize, gaps: Gaps) -> World {
-    started(World::new(Random::new(1), members, 6, gaps))
+    started(World::new(Random::new(1), members, FANOUT, gaps))
 }
 
 #[test]
 fn newcomers_that_are_cut_off_accept_nothing_and_cause_no_doubt() {
-    for old in [1, 3] {
-        let new = [old, old + 1];
-        let mut world = mesh_of(old, Gaps::Never);
+    for old_members in [1, 3] {
+        let new = [old_members, old_members + 1];
+        let mut world = mesh_of(old_members, Gaps::Never);
         let applications = subscribe(&mut world, NEWS, At::Only(0));
-        world.announce_newcomers(old + 2);
-        world.cut(&OLD[..old], &new);
+        world.announce_newcomers(old_members + 2);
+        world.cut(&OLD[..old_members], &new);
         world.start_all();
-        let publisher = world.add_publisher("news", At::Only(old), None);
+        let publisher = world.add_publisher("news", At::Only(old_members), None);
         for _ in 0..6 {
             world.send(publisher, SMALL);
             world.run(12_000);

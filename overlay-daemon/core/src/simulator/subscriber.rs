@@ -1,5 +1,5 @@
-//! An application subscribes through the library or through a sidecar, and the promise must hold either way. This module
-//! simulates both kinds of process.
+//! An application subscribes through the library or through a sidecar, and the promise must hold either way. This
+//! module simulates both kinds of process.
 //!
 //! With the library, each subscription has a feed of its own. A sidecar has one *live* feed with the topics of all its
 //! applications, which read its buffer. An application that resumes at a position before that buffer gets a feed of its

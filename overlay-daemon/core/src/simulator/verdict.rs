@@ -1,5 +1,6 @@
-//! A message is checked only while a subscription says that it is current, so a scenario that ended during a fault would
-//! leave messages unchecked. Each scenario therefore ends all faults, and requires that the mesh recovers and goes quiet.
+//! A message is checked only while a subscription says that it is current, so a scenario that ended during a fault
+//! would leave messages unchecked. Each scenario therefore ends all faults, and requires that the mesh recovers and
+//! goes quiet.
 
 use super::audit::CATCH_UP_MS;
 use super::coverage::Coverage;

@@ -71,12 +71,6 @@ pub struct Naming {
     pub number: u64,
 }
 
-impl Naming {
-    pub(crate) fn key(self) -> (TenantId, ObjectName) {
-        (self.tenant, self.name)
-    }
-}
-
 /// What the node tells the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {

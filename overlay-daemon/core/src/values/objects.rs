@@ -151,7 +151,7 @@ mod tests {
         let events = update(&mut objects, &[(0, &a), (0, &b), (1, &a)]);
         assert_eq!(events, [Event::Named(vec![naming(0, 1, 1), naming(0, 1, 2), naming(1, 1, 3)])]);
         assert_eq!(update(&mut objects, &[(0, &b), (0, &c), (1, &a)]), [Event::Named(vec![naming(0, 2, 4)])]);
-        let unnamed = vec![naming(0, 1, 0).key(), naming(1, 1, 0).key()];
+        let unnamed = vec![(TENANTS[0], ObjectName([1; 32])), (TENANTS[1], ObjectName([1; 32]))];
         assert_eq!(update(&mut objects, &[(0, &c)]), [Event::Unnamed(unnamed)]);
     }
 

@@ -13,9 +13,9 @@ mod objects;
 mod values;
 mod files;
 mod prometheus;
+mod tutorial;
 mod named_applications;
 mod network_policy;
-mod tutorial;
 mod rotation;
 
 use std::process::ExitCode;
@@ -73,6 +73,8 @@ const CASES: &[Case<World>] = &[
     ("prometheus_scrapes_daemons_and_operators", prometheus::scrapes_daemons_and_operators),
     ("prometheus_answers_dashboard_and_alerts", prometheus::answers_dashboard_and_alerts),
     ("deletion_removes_every_object", path::deletion_removes_every_object),
+    ("tutorial_changes_a_file_in_a_pod", tutorial::changes_a_file_in_a_pod),
+    // From here on, the operator manages only chosen namespaces.
     (
         "named_applications_each_may_do_only_what_its_entry_says",
         named_applications::each_may_do_only_what_its_entry_says,
@@ -85,7 +87,6 @@ const CASES: &[Case<World>] = &[
         "network_policy_it_admits_every_connection_and_nothing_else",
         network_policy::it_admits_every_connection_and_nothing_else,
     ),
-    ("tutorial_changes_a_file_in_a_pod", tutorial::changes_a_file_in_a_pod),
     ("rotation_no_message_is_lost", rotation::no_message_is_lost),
     ("rotation_leaked_keys_are_useless_at_once", rotation::leaked_keys_are_useless_at_once),
     ("helm_uninstall_keeps_crd_meshes_and_keys", path::helm_uninstall_keeps_crd_meshes_and_keys),

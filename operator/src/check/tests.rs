@@ -153,7 +153,11 @@ fn each_fault_is_one_finding() {
         (|f| serve(f, "overlay_peers_configured 2\noverlay_peers_connected 1"), Warning, "in parts"),
         (|f| f.workloads.as_mut().unwrap().secrets = Ok(Vec::new()), Warning, "mesh-sidecar, mesh-token"),
         (|f| serve_values(f, "overlay_value_bytes 1048000"), Warning, "shop/mesh: ValuesFull"),
-        (|f| serve_values(f, "overlay_value_unknown_sources 1"), Warning, "spec.values.sources or configMaps is unknown"),
+        (
+            |f| serve_values(f, "overlay_value_unknown_sources 1"),
+            Warning,
+            "spec.values.sources or configMaps is unknown",
+        ),
         (|f| serve_values(f, "overlay_values_lost_contents 1"), Warning, "large value is lost"),
         (lose_values, Warning, "before 1970-01-02T00:00:00Z may be lost"),
         (report_full, Warning, "shop/mesh: ValuesFull"),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::checker::Checker;
 use super::clock::{Drift, Jump};
-use super::ledger::{Ledger, MessageIndex};
+use super::ground_truth::{GroundTruth, MessageIndex};
 use super::network::Network;
 use crate::counts::Cause;
 use crate::subscriber::{Doubt, Item, Position, Reader};
@@ -97,18 +97,24 @@ impl Application {
     }
 
     /// Takes its first position, from a feed that was last up to date at `up_to_date_at`.
-    pub(super) fn begin(&mut self, position: &Position, up_to_date_at: u64, network: &Network, ledger: &mut Ledger) {
+    pub(super) fn begin(
+        &mut self,
+        position: &Position,
+        up_to_date_at: u64,
+        network: &Network,
+        truth: &mut GroundTruth,
+    ) {
         trace!(network, "{} begins at {position:?}", self.checker.name);
         self.first_position = Some(self.save(position, network));
-        self.checker.handle_first_position(up_to_date_at, network.now, ledger);
-        self.handle_position(position, ledger);
+        self.checker.handle_first_position(up_to_date_at, network.now, truth);
+        self.handle_position(position, truth);
     }
 
     fn save(&self, position: &Position, network: &Network) -> SavedPosition {
         SavedPosition { text: checked_text(position), saved_at: network.now, subscribed_at: self.subscribed_at }
     }
 
-    pub(super) fn handle_position(&mut self, position: &Position, ledger: &Ledger) {
+    pub(super) fn handle_position(&mut self, position: &Position, truth: &GroundTruth) {
         let Some(first_position) = &self.first_position else { return };
         if position.counts.is_none() {
             return;
@@ -116,12 +122,12 @@ impl Application {
         if !first_position.has_counts() && self.cause() == Some(Cause::Isolated) {
             self.checker.handle_counts_from_isolated_daemon();
         } else {
-            self.checker.handle_counts(ledger);
+            self.checker.handle_counts(truth);
         }
     }
 
     /// Begins a subscription. Returns the position at which it resumes, or None if it has never had one.
-    pub(super) fn subscribe(&mut self, network: &Network, ledger: &mut Ledger) -> Option<Position> {
+    pub(super) fn subscribe(&mut self, network: &Network, truth: &mut GroundTruth) -> Option<Position> {
         self.subscribed_at = network.now;
         if self.rewinds {
             self.rewind();
@@ -129,7 +135,7 @@ impl Application {
         let saved = self.last_position.as_ref()?;
         let position: Position = saved.text.parse().unwrap();
         trace!(network, "{} resumes at {position:?}", self.checker.name);
-        ledger.coverage.resumptions += 1;
+        truth.coverage.resumptions += 1;
         if !saved.has_counts() {
             let drift = Drift::of(&self.clock_jumps, saved.subscribed_at);
             self.checker.handle_drift(drift, saved.saved_at, network.now);
@@ -152,27 +158,27 @@ impl Application {
     }
 
     /// Ends its subscription at this position.
-    pub(super) fn leave(&mut self, position: &Position, away_ms: u64, network: &Network, ledger: &mut Ledger) {
+    pub(super) fn leave(&mut self, position: &Position, away_ms: u64, network: &Network, truth: &mut GroundTruth) {
         trace!(network, "{} leaves", self.checker.name);
         self.last_position = self.has_begun().then(|| self.save(position, network));
-        self.checker.handle_end(network.now, ledger);
+        self.checker.handle_end(network.now, truth);
         self.source = Source::Away { returns_at: network.now.saturating_add(away_ms) };
         self.planned_leave = None;
     }
 
-    pub(super) fn handle_item(&mut self, item: Item<MessageIndex>, network: &Network, ledger: &mut Ledger) {
+    pub(super) fn handle_item(&mut self, item: Item<MessageIndex>, network: &Network, truth: &mut GroundTruth) {
         trace!(network, "{} gets {item:?}", self.checker.name);
         match item {
             Item::Message { body: index, serial, .. } => {
                 // A message comes without its serial if it has overtaken another.
                 if serial.is_none() {
-                    self.checker.handle_overtaking(ledger.messages[index].topic);
+                    self.checker.handle_overtaking(truth.messages[index].topic);
                 }
-                self.checker.handle_message(index, network.now, ledger);
+                self.checker.handle_message(index, network.now, truth);
             }
             Item::Gap { missed, topic } => {
                 let topic = topic.map(|topic| topic.as_str().to_owned());
-                self.checker.handle_gap(topic, missed.into(), network.now, ledger);
+                self.checker.handle_gap(topic, missed.into(), network.now, truth);
             }
         }
         if let Some(plan) = &mut self.planned_leave {
@@ -185,7 +191,7 @@ impl Application {
         self.planned_leave.filter(|plan| plan.after_items == 0)
     }
 
-    pub(super) fn handle_doubt(&mut self, doubt: Option<Doubt>, network: &Network, ledger: &mut Ledger) {
+    pub(super) fn handle_doubt(&mut self, doubt: Option<Doubt>, network: &Network, truth: &mut GroundTruth) {
         let cause_before = self.cause();
         self.doubt = doubt;
         if self.cause() != cause_before {
@@ -194,9 +200,9 @@ impl Application {
         match self.cause() {
             Some(cause) => {
                 self.causes.insert(cause);
-                self.checker.handle_not_current(network.now, ledger);
+                self.checker.handle_not_current(network.now, truth);
             }
-            None => self.checker.handle_current(network.now, ledger),
+            None => self.checker.handle_current(network.now, truth),
         }
     }
 }

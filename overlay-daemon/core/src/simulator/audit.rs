@@ -6,7 +6,7 @@
 
 use super::application::checked_text;
 use super::connectivity::Connectivity;
-use super::ledger::{CURRENT_MS, Ledger};
+use super::ground_truth::{CURRENT_MS, GroundTruth};
 use super::network::Host;
 use super::subscriber::Subscriber;
 
@@ -23,7 +23,7 @@ pub(super) struct Audit<'a> {
     /// The size of the mesh.
     pub(super) members: usize,
     pub(super) connectivity: &'a Connectivity,
-    pub(super) ledger: &'a mut Ledger,
+    pub(super) truth: &'a mut GroundTruth,
 }
 
 impl Audit<'_> {
@@ -31,7 +31,7 @@ impl Audit<'_> {
     pub(super) fn check(&mut self, subscriber: &mut Subscriber) {
         for index in 0..subscriber.applications.len() {
             let Some(feed) = subscriber.applications[index].feed() else { continue };
-            subscriber.applications[index].checker.check_completeness(self.now, self.ledger);
+            subscriber.applications[index].checker.check_completeness(self.now, self.truth);
 
             let application = &subscriber.applications[index];
             let connection = &subscriber.feeds[&feed].connection;
@@ -44,18 +44,18 @@ impl Audit<'_> {
             let must_notice_silence = connection.received_at + CURRENT_MS <= now;
             if must_notice_silence || daemon.is_some_and(|daemon| self.must_notice_blind_spot(daemon)) {
                 assert!(!is_current, "{now}: {name} at daemon {daemon:?} is still current");
-                self.ledger.coverage.not_current += 1;
+                self.truth.coverage.not_current += 1;
             }
             if self.connectivity.is_settled(now) && application.subscribed_at + CATCH_UP_MS <= now {
                 assert!(is_current, "{now}: {name} at daemon {daemon:?} is not current: {:?}", application.doubt);
-                self.ledger.coverage.current += 1;
+                self.truth.coverage.current += 1;
                 self.check_settled_position(subscriber, index);
             }
         }
     }
 
     fn must_notice_blind_spot(&self, daemon: Host) -> bool {
-        self.connectivity.blind_since(daemon).is_some_and(|since| self.ledger.noticed_by(since) <= self.now)
+        self.connectivity.blind_since(daemon).is_some_and(|since| self.truth.noticed_by(since) <= self.now)
     }
 
     fn check_settled_position(&mut self, subscriber: &Subscriber, index: usize) {
@@ -64,7 +64,7 @@ impl Audit<'_> {
         if self.members == 5 {
             let name = &subscriber.applications[index].checker.name;
             assert!(bytes <= MAX_SETTLED_POSITION_BYTES, "{}: {name} has {bytes} bytes: {position:?}", self.now);
-            self.ledger.coverage.short_positions += 1;
+            self.truth.coverage.short_positions += 1;
         }
     }
 }

@@ -5,7 +5,7 @@ use super::application::UNTIL_RESUMED;
 use super::directed::{
     ApplicationPair, NEWS, assert_cause, assert_got, assert_got_with_gap, five, leave_both, started, subscribe,
 };
-use super::ledger::{Gaps, MessageIndex};
+use super::ground_truth::{Gaps, MessageIndex};
 use super::network::{Crash, Host};
 use super::publisher::{LARGE, SMALL, Workload};
 use super::world::{At, World};
@@ -270,7 +270,7 @@ fn an_ack_that_comes_late_from_a_paused_daemon_accepts_nothing_that_is_lost() {
         world.run(200);
         world.crash(0, Crash::Machine);
         let coverage = world.finish();
-        assert_eq!(coverage.delivered, 2 * world.ledger.accepted.len() as u64, "after {paused_ms} ms");
+        assert_eq!(coverage.delivered, 2 * world.truth.accepted.len() as u64, "after {paused_ms} ms");
         assert!(far.iter().all(|id| world.application(*id).checker.missed() == 0));
     }
 }
@@ -294,13 +294,13 @@ fn a_small_message_that_overtakes_a_large_one_before_their_origin_crashes_causes
         world.run(crash_after_ms);
         world.crash(0, Crash::Process);
         world.run(20_000);
-        let is_accepted = |index: MessageIndex| world.ledger.messages[index].accepted_at.is_some();
+        let is_accepted = |index: MessageIndex| world.truth.messages[index].accepted_at.is_some();
         if is_accepted(small) && !is_accepted(large) {
             overtaken += 1;
         }
         world.assert_current();
         let coverage = world.finish();
-        assert_eq!(coverage.delivered, 2 * world.ledger.accepted.len() as u64);
+        assert_eq!(coverage.delivered, 2 * world.truth.accepted.len() as u64);
     }
     assert!(overtaken > 0);
 }

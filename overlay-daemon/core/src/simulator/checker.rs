@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock::Drift;
 use super::excuses::Exemption;
-use super::ledger::{DELAY_MS, Gaps, Ledger, Message, MessageIndex};
+use super::ground_truth::{DELAY_MS, Gaps, GroundTruth, Message, MessageIndex};
 use super::process_set::ProcessSet;
 
 /// What the first position of an application means for the checks.
@@ -63,7 +63,7 @@ pub(super) struct Checker {
     pub(super) gaps: Vec<Gap>,
     /// The messages that these gaps cover.
     reported: BTreeSet<MessageIndex>,
-    /// How many of [`Ledger::accepted`] have been checked.
+    /// How many of [`GroundTruth::accepted`] have been checked.
     checked: usize,
     subscription: Subscription,
     beginning: Option<Beginning>,
@@ -109,12 +109,12 @@ impl Checker {
     }
 
     /// The application gets its first position, from a feed that was last up to date at `up_to_date_at`.
-    pub(super) fn handle_first_position(&mut self, up_to_date_at: u64, now: u64, ledger: &mut Ledger) {
-        let undisturbed_until = ledger.disturbed_since.unwrap_or(now);
+    pub(super) fn handle_first_position(&mut self, up_to_date_at: u64, now: u64, truth: &mut GroundTruth) {
+        let undisturbed_until = truth.disturbed_since.unwrap_or(now);
         let history_until = undisturbed_until.min(up_to_date_at).saturating_sub(DELAY_MS);
         self.beginning = Some(Beginning { at: now, history_until, known_holders: ProcessSet::ALL });
         let is_own_history = |message: &&Message| self.topics.contains(&message.topic) && self.is_history(message);
-        ledger.coverage.history += ledger.messages.iter().filter(is_own_history).count() as u64;
+        truth.coverage.history += truth.messages.iter().filter(is_own_history).count() as u64;
     }
 
     fn is_history(&self, message: &Message) -> bool {
@@ -124,10 +124,10 @@ impl Checker {
     }
 
     /// The application has a position with counts. Only the first such position matters.
-    pub(super) fn handle_counts(&mut self, ledger: &Ledger) {
+    pub(super) fn handle_counts(&mut self, truth: &GroundTruth) {
         if !self.has_counts {
             self.has_counts = true;
-            self.narrow_history(ledger);
+            self.narrow_history(truth);
         }
     }
 
@@ -144,9 +144,9 @@ impl Checker {
         }
     }
 
-    fn narrow_history(&mut self, ledger: &Ledger) {
+    fn narrow_history(&mut self, truth: &GroundTruth) {
         let Some(beginning) = &mut self.beginning else { return };
-        if ledger.disturbed_since.is_some() {
+        if truth.disturbed_since.is_some() {
             beginning.known_holders = beginning.known_holders.intersection(self.heard_by_daemon);
         }
     }
@@ -180,10 +180,10 @@ impl Checker {
         self.ambiguous_topics.clone_from(&self.overtaking_topics);
     }
 
-    pub(super) fn handle_message(&mut self, index: MessageIndex, now: u64, ledger: &mut Ledger) {
-        self.check_completeness(now, ledger);
+    pub(super) fn handle_message(&mut self, index: MessageIndex, now: u64, truth: &mut GroundTruth) {
+        self.check_completeness(now, truth);
         let name = &self.name;
-        let message = &ledger.messages[index];
+        let message = &truth.messages[index];
         assert!(self.topics.contains(&message.topic), "{now}: {name} gets a foreign message: {index} {message:?}");
         assert!(!self.is_history(message), "{now}: {name} gets history: {index} {message:?}");
         let is_new = self.subscription.delivered.insert(index);
@@ -193,26 +193,26 @@ impl Checker {
         self.delivered.insert(index);
     }
 
-    pub(super) fn handle_gap(&mut self, topic: Option<String>, missed: u64, now: u64, ledger: &mut Ledger) {
-        self.check_completeness(now, ledger);
+    pub(super) fn handle_gap(&mut self, topic: Option<String>, missed: u64, now: u64, truth: &mut GroundTruth) {
+        self.check_completeness(now, truth);
         let gap = Gap { at: now, topic, missed };
-        assert!(self.has_cause(&gap, ledger), "{now}: {} gets a gap without a cause: {gap:?}", self.name);
+        assert!(self.has_cause(&gap, truth), "{now}: {} gets a gap without a cause: {gap:?}", self.name);
         assert!(self.topics.iter().any(|topic| gap.concerns(topic)), "{now}: {} gets a foreign {gap:?}", self.name);
-        ledger.coverage.gaps += 1;
+        truth.coverage.gaps += 1;
         if missed > 0 {
-            ledger.coverage.counted_gaps += 1;
+            truth.coverage.counted_gaps += 1;
         }
-        for (index, message) in ledger.messages.iter().enumerate() {
+        for (index, message) in truth.messages.iter().enumerate() {
             let is_lacking = gap.concerns(message.topic) && !self.delivered.contains(&index);
-            if is_lacking && ledger.loss(index, now).is_some() {
+            if is_lacking && truth.loss(index, now).is_some() {
                 self.reported.insert(index);
             }
         }
         self.gaps.push(gap);
     }
 
-    fn has_cause(&self, gap: &Gap, ledger: &Ledger) -> bool {
-        if ledger.allows_gap(|topic| self.topics.contains(&topic) && gap.concerns(topic)) {
+    fn has_cause(&self, gap: &Gap, truth: &GroundTruth) -> bool {
+        if truth.allows_gap(|topic| self.topics.contains(&topic) && gap.concerns(topic)) {
             return true;
         }
         if gap.missed > 0 {
@@ -221,75 +221,75 @@ impl Checker {
         // After a cut, a message that had overtaken another can come again behind its successors. A gap then comes in
         // its place, which is a limit of the promise.
         let is_ambiguous = gap.topic.as_deref().is_some_and(|topic| self.ambiguous_topics.contains(topic));
-        (is_ambiguous && ledger.gaps == Gaps::AfterMoves) || self.subscription.asks_too_early
+        (is_ambiguous && truth.gaps == Gaps::AfterMoves) || self.subscription.asks_too_early
     }
 
     /// The subscription says that it is current.
-    pub(super) fn handle_current(&mut self, now: u64, ledger: &mut Ledger) {
-        self.check_completeness(now, ledger);
+    pub(super) fn handle_current(&mut self, now: u64, truth: &mut GroundTruth) {
+        self.check_completeness(now, truth);
         self.is_current = true;
-        self.narrow_history(ledger);
-        self.check_completeness(now, ledger);
+        self.narrow_history(truth);
+        self.check_completeness(now, truth);
     }
 
     /// The subscription says that it is not current.
-    pub(super) fn handle_not_current(&mut self, now: u64, ledger: &mut Ledger) {
-        self.check_completeness(now, ledger);
+    pub(super) fn handle_not_current(&mut self, now: u64, truth: &mut GroundTruth) {
+        self.check_completeness(now, truth);
         self.is_current = false;
     }
 
     /// If the subscription says that it is current, checks the accepted messages that are old enough by now.
-    pub(super) fn check_completeness(&mut self, now: u64, ledger: &mut Ledger) {
+    pub(super) fn check_completeness(&mut self, now: u64, truth: &mut GroundTruth) {
         let Some(beginning) = self.beginning else { return };
         if !self.is_current {
             return;
         }
-        while let Some(&index) = ledger.accepted.get(self.checked) {
-            let message = &ledger.messages[index];
-            if ledger.noticed_by(message.accepted_at.unwrap()) >= now {
+        while let Some(&index) = truth.accepted.get(self.checked) {
+            let message = &truth.messages[index];
+            if truth.noticed_by(message.accepted_at.unwrap()) >= now {
                 return;
             }
             self.checked += 1;
             let is_owed = self.topics.contains(&message.topic) && message.sent_at.unwrap() > beginning.at;
             if is_owed {
-                self.check_owed_message(index, now, ledger);
+                self.check_owed_message(index, now, truth);
             }
         }
     }
 
-    fn check_owed_message(&self, index: MessageIndex, now: u64, ledger: &mut Ledger) {
+    fn check_owed_message(&self, index: MessageIndex, now: u64, truth: &mut GroundTruth) {
         if self.delivered.contains(&index) {
-            ledger.coverage.delivered += 1;
+            truth.coverage.delivered += 1;
             return;
         }
         if self.reported.contains(&index) {
-            ledger.coverage.reported += 1;
+            truth.coverage.reported += 1;
             return;
         }
-        let message = &ledger.messages[index];
+        let message = &truth.messages[index];
         let may_be_skipped = message.sent_at.unwrap() <= self.may_skip_until;
         let clock_exemption = may_be_skipped.then_some(Exemption::ClockSetBack);
-        let Some(exemption) = ledger.exemption(index, self.heard).or(clock_exemption) else {
+        let Some(exemption) = truth.exemption(index, self.heard).or(clock_exemption) else {
             panic!("{now}: {} is current, and lacks {index} {message:?}. Its gaps: {:?}", self.name, self.gaps);
         };
         if super::trace_level() > 0 {
             eprintln!("{now:>7} {} may lack message {index}: {exemption:?}", self.name);
         }
-        ledger.coverage.exempt += 1;
+        truth.coverage.exempt += 1;
     }
 
     /// The subscription ends. Checks the counts of its gaps, for each topic and for all topics together.
-    pub(super) fn handle_end(&mut self, now: u64, ledger: &mut Ledger) {
-        self.handle_not_current(now, ledger);
+    pub(super) fn handle_end(&mut self, now: u64, truth: &mut GroundTruth) {
+        self.handle_not_current(now, truth);
         for topic in self.topics {
-            self.check_gap_counts(&[*topic], now, ledger);
+            self.check_gap_counts(&[*topic], now, truth);
         }
-        self.check_gap_counts(self.topics, now, ledger);
+        self.check_gap_counts(self.topics, now, truth);
         self.subscription = Subscription { first_gap: self.gaps.len(), ..Subscription::default() };
     }
 
     /// Checks that the subscription's gaps within these topics never count more messages than the application lacks.
-    fn check_gap_counts(&self, topics: &[&str], now: u64, ledger: &Ledger) {
+    fn check_gap_counts(&self, topics: &[&str], now: u64, truth: &GroundTruth) {
         let gaps = &self.gaps[self.subscription.first_gap..];
         let mut missed = 0;
         for gap in gaps {
@@ -299,16 +299,16 @@ impl Checker {
             };
             if is_within_topics {
                 missed += gap.missed;
-                let lost = self.count_lacking(topics, gap.at, ledger);
+                let lost = self.count_lacking(topics, gap.at, truth);
                 assert!(missed <= lost, "{now}: {} is told of {missed} losses, but has {lost}: {gaps:?}", self.name);
             }
         }
     }
 
     /// How many messages on these topics the application lacks, of those that were sent by a certain time.
-    fn count_lacking(&self, topics: &[&str], sent_by: u64, ledger: &Ledger) -> u64 {
+    fn count_lacking(&self, topics: &[&str], sent_by: u64, truth: &GroundTruth) -> u64 {
         let mut lacking = 0;
-        for (index, message) in ledger.messages.iter().enumerate() {
+        for (index, message) in truth.messages.iter().enumerate() {
             let was_sent = topics.contains(&message.topic) && message.sent_at.is_some_and(|at| at <= sent_by);
             if was_sent && !self.delivered.contains(&index) && !self.is_history(message) {
                 lacking += 1;
@@ -341,33 +341,33 @@ impl Checker {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ledger::Retention;
+    use super::super::ground_truth::Retention;
     use super::*;
     use crate::message::MessageId;
 
     const RETENTION: Retention = Retention { ms: 30_000, ..Retention::UNLIMITED };
 
     /// An application that began at 0, and lacks a message that two daemons accepted at 10 s.
-    fn lacking_one() -> (Checker, Ledger) {
-        let mut ledger = Ledger::new(Gaps::Allowed);
+    fn lacking_one() -> (Checker, GroundTruth) {
+        let mut truth = GroundTruth::new(Gaps::Allowed);
         for daemon in [0, 1] {
-            let process = ledger.handle_start(daemon, RETENTION);
-            ledger.heard_by_survivors.add(process);
+            let process = truth.handle_start(daemon, RETENTION);
+            truth.heard_by_survivors.add(process);
         }
         let mut checker = Checker::new("it".to_owned(), &["news"]);
-        checker.handle_first_position(0, 0, &mut ledger);
-        let index = ledger.add_message("news", 1, 16);
-        ledger.handle_sent(index, 10_000);
-        ledger.handle_confirmed(MessageId([0; 32]), 0, Some(1));
-        ledger.handle_accepted(index, MessageId([0; 32]), 10_000);
-        (checker, ledger)
+        checker.handle_first_position(0, 0, &mut truth);
+        let index = truth.add_message("news", 1, 16);
+        truth.handle_sent(index, 10_000);
+        truth.handle_confirmed(MessageId([0; 32]), 0, Some(1));
+        truth.handle_accepted(index, MessageId([0; 32]), 10_000);
+        (checker, truth)
     }
 
     fn reported_by_gap_at(at: u64) -> u64 {
-        let (mut checker, mut ledger) = lacking_one();
-        checker.handle_gap(None, 0, at, &mut ledger);
-        checker.handle_current(60_000, &mut ledger);
-        ledger.coverage.reported
+        let (mut checker, mut truth) = lacking_one();
+        checker.handle_gap(None, 0, at, &mut truth);
+        checker.handle_current(60_000, &mut truth);
+        truth.coverage.reported
     }
 
     #[test]
@@ -382,10 +382,10 @@ mod tests {
     }
 
     fn exempt_after_clock_was_set_back(back_ms: u64) -> u64 {
-        let (mut checker, mut ledger) = lacking_one();
+        let (mut checker, mut truth) = lacking_one();
         checker.handle_drift(Drift { back_ms, ahead_ms: 0 }, 5_000, 20_000);
-        checker.handle_current(60_000, &mut ledger);
-        ledger.coverage.exempt
+        checker.handle_current(60_000, &mut truth);
+        truth.coverage.exempt
     }
 
     #[test]

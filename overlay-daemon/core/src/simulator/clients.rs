@@ -2,7 +2,7 @@
 
 use super::application::{Application, Source};
 use super::connection::{Connection, Settings};
-use super::ledger::MessageIndex;
+use super::ground_truth::MessageIndex;
 use super::network::{Host, MAX_DAEMONS};
 use super::publisher::{Publisher, Workload};
 use super::subscriber::Subscriber;
@@ -42,7 +42,7 @@ impl World {
     /// Gives a publisher a message, without waiting for anything.
     pub(super) fn send(&mut self, host: Host, size: usize) -> MessageIndex {
         let publisher = self.publishers.get_mut(&host).unwrap();
-        let index = publisher.publish(size, &self.network, &mut self.ledger);
+        let index = publisher.publish(size, &self.network, &mut self.truth);
         self.wake(host);
         index
     }
@@ -51,7 +51,7 @@ impl World {
     pub(super) fn publish(&mut self, publisher: Host, count: usize, size: usize) {
         for _ in 0..count {
             let index = self.send(publisher, size);
-            self.run_until("a message is accepted", |world| world.ledger.messages[index].accepted_at.is_some());
+            self.run_until("a message is accepted", |world| world.truth.messages[index].accepted_at.is_some());
         }
     }
 
@@ -96,7 +96,7 @@ impl World {
     /// Ends the subscription of an application. It resumes after `away_ms`.
     pub(super) fn leave(&mut self, id: ApplicationId, away_ms: u64) {
         let subscriber = self.subscribers.get_mut(&id.host).unwrap();
-        subscriber.leave(id.index, away_ms, &self.network, &mut self.ledger);
+        subscriber.leave(id.index, away_ms, &self.network, &mut self.truth);
         self.wake(id.host);
     }
 

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::daemon::{Daemon, Stage};
-use super::ledger::{CURRENT_MS, Ledger, RECOVERY_MS};
+use super::ground_truth::{CURRENT_MS, GroundTruth, RECOVERY_MS};
 use super::network::{Host, MAX_DAEMONS, Network};
 
 /// Daemons that could accept a message without a certain other daemon hearing of it.
@@ -119,10 +119,10 @@ pub(super) struct Connectivity {
 
 impl Connectivity {
     /// Takes a change of the daemons or of the network into account.
-    pub(super) fn update(&mut self, mesh: &MeshView, ledger: &mut Ledger) {
+    pub(super) fn update(&mut self, mesh: &MeshView, truth: &mut GroundTruth) {
         let now = mesh.network.now;
         // The daemons that were apart before this change have been so until now.
-        self.record_unreachable(now, ledger);
+        self.record_unreachable(now, truth);
         self.unreachable.clear();
         for host in 0..MAX_DAEMONS {
             let unheard = mesh.unheard_by(host);
@@ -135,24 +135,24 @@ impl Connectivity {
                 self.unreachable.push(Unreachable { from, to: host });
             }
         }
-        self.record_unreachable(now, ledger);
+        self.record_unreachable(now, truth);
         if mesh.has_faults || !self.unreachable.is_empty() {
-            ledger.disturbed_since.get_or_insert(now);
+            truth.disturbed_since.get_or_insert(now);
         }
         self.whole_since = mesh.is_whole().then_some(now);
     }
 
-    /// Tells the ledger that time has passed without a change.
-    pub(super) fn advance(&self, now: u64, ledger: &mut Ledger) {
-        self.record_unreachable(now, ledger);
+    /// Tells the ground truth that time has passed without a change.
+    pub(super) fn advance(&self, now: u64, truth: &mut GroundTruth) {
+        self.record_unreachable(now, truth);
         if self.is_settled(now) {
-            ledger.disturbed_since = None;
+            truth.disturbed_since = None;
         }
     }
 
-    fn record_unreachable(&self, now: u64, ledger: &mut Ledger) {
+    fn record_unreachable(&self, now: u64, truth: &mut GroundTruth) {
         for pair in &self.unreachable {
-            ledger.last_unreachable_at[pair.from][pair.to] = Some(now);
+            truth.last_unreachable_at[pair.from][pair.to] = Some(now);
         }
     }
 

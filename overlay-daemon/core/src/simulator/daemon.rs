@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::clock::Clock;
 use super::credentials::{daemon_name, grant, identity, is_daemon, principal};
 use super::dialer::{Dialer, HANDSHAKE_TIMEOUT_MS};
-use super::ledger::{Ledger, Retention};
+use super::ground_truth::{GroundTruth, Retention};
 use super::network::{Host, Input, Network, Socket};
 use super::process_set::ProcessSet;
 use crate::config::{
@@ -105,7 +105,7 @@ impl Daemon {
         config: DaemonConfig,
         peers: &PeersConfig,
         network: &mut Network,
-        ledger: &mut Ledger,
+        truth: &mut GroundTruth,
     ) -> Self {
         let clock = Clock::new(&mut network.random);
         let incarnation = Incarnation(network.random.within(1..u64::MAX));
@@ -115,7 +115,7 @@ impl Daemon {
             messages: config.gossip.dedupe_entries as usize,
             bytes: config.gossip.store_bytes,
         };
-        let own_process = ledger.handle_start(host, retention);
+        let own_process = truth.handle_start(host, retention);
 
         let drain = config.drain.clone();
         let mut node = Node::new(config, peers, identity(host), incarnation, clock.at(network.now).now);
@@ -191,7 +191,7 @@ impl Daemon {
         [next_stage, next_dial, node_timeout].into_iter().flatten().min()
     }
 
-    pub(super) fn handle(&mut self, input: Input, network: &mut Network, ledger: &mut Ledger) {
+    pub(super) fn handle(&mut self, input: Input, network: &mut Network, truth: &mut GroundTruth) {
         match input {
             Input::Connected { socket, to, .. } => self.handle_connected(socket, to, network),
             Input::DialFailed { caller: peer } => self.handle_dial_failed(peer, network),
@@ -209,15 +209,15 @@ impl Daemon {
             // This daemon has closed the socket meanwhile.
             Input::Accepted { .. } | Input::Frame { .. } | Input::Sent(_) | Input::Closed(_) => {}
         }
-        self.flush(network, ledger);
-        self.stop_if_drained(network, ledger);
+        self.flush(network, truth);
+        self.stop_if_drained(network, truth);
     }
 
-    fn stop_if_drained(&mut self, network: &mut Network, ledger: &mut Ledger) {
+    fn stop_if_drained(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let Stage::Draining { deadline } = self.stage else { return };
         if self.node.is_drained() || deadline <= network.now {
             self.node.handle_shutdown();
-            self.flush(network, ledger);
+            self.flush(network, truth);
             self.stage = Stage::Stopped;
         }
     }
@@ -296,22 +296,22 @@ impl Daemon {
     }
 
     /// Does what the node asks for, until it asks for nothing more.
-    fn flush(&mut self, network: &mut Network, ledger: &mut Ledger) {
+    fn flush(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         loop {
-            self.transmit(network, ledger);
+            self.transmit(network, truth);
             let Some(output) = self.node.poll_output() else { return };
             self.handle_output(output, network);
         }
     }
 
-    fn transmit(&mut self, network: &mut Network, ledger: &mut Ledger) {
+    fn transmit(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let now = self.clock.at(network.now).now;
         while let Some((session, frames)) = self.node.poll_transmit(now) {
             let socket = socket_of(session);
             for frame in &frames {
                 let receiver = self.remote_hosts[&socket];
                 self.trace_frame(receiver, frame, network);
-                self.record_frame(receiver, frame, ledger);
+                self.record_frame(receiver, frame, truth);
             }
             let is_taken = network.send(socket, frames, self.heard);
             if is_taken {
@@ -347,8 +347,8 @@ impl Daemon {
         trace!(network, "  {} > {receiver}: {text:.900}", self.host);
     }
 
-    /// Counts a frame for a peer, or tells the ledger who holds a message that a frame accepts.
-    fn record_frame(&mut self, receiver: Host, frame: &Frame, ledger: &mut Ledger) {
+    /// Counts a frame for a peer, or tells the ground truth who holds a message that a frame accepts.
+    fn record_frame(&mut self, receiver: Host, frame: &Frame, truth: &mut GroundTruth) {
         if is_daemon(receiver) {
             if frame.app == AppProto::CONTROL {
                 self.traffic.pings += 1;
@@ -357,7 +357,7 @@ impl Daemon {
             }
             self.traffic.bytes += frame.wire_len() as u64;
         } else if let Some(id) = accepted_message(frame) {
-            ledger.handle_confirmed(id, self.host, self.last_gossip_from);
+            truth.handle_confirmed(id, self.host, self.last_gossip_from);
         }
     }
 }

@@ -2,7 +2,7 @@
 //! This module has the meshes and the assertions that these scenarios share.
 
 use super::clients::ApplicationId;
-use super::ledger::Gaps;
+use super::ground_truth::Gaps;
 use super::random::Random;
 use super::world::{At, World};
 use crate::counts::Cause;

@@ -3,7 +3,7 @@
 //!
 //! A [`Loss`] excuses it if the application also got a gap. An [`Exemption`] excuses it without one.
 
-use super::ledger::{DELAY_MS, Gaps, Ledger, MessageIndex};
+use super::ground_truth::{DELAY_MS, Gaps, GroundTruth, MessageIndex};
 use super::process_set::ProcessSet;
 
 /// Bytes that a log needs for a message besides its payload, at most.
@@ -35,7 +35,7 @@ pub(super) enum Exemption {
     ClockSetBack,
 }
 
-impl Ledger {
+impl GroundTruth {
     /// Why a message that was sent may be lost by now.
     pub(super) fn loss(&self, index: MessageIndex, now: u64) -> Option<Loss> {
         let message = &self.messages[index];

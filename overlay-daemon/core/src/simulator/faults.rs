@@ -19,7 +19,7 @@ impl World {
         trace!(self.network, "daemon {host} has the peers {:?}", self.plan[host]);
         let config = self.configs[host].clone();
         let peers = peers_file(host, &self.plan[host], &self.newcomers);
-        let mut daemon = Daemon::start(host, config, &peers, &mut self.network, &mut self.ledger);
+        let mut daemon = Daemon::start(host, config, &peers, &mut self.network, &mut self.truth);
         if let Some(node) = self.nodes.get(host) {
             daemon.node.set_node(format!("node-{node}"));
         }
@@ -100,7 +100,7 @@ impl World {
         let is_silent = crash == Crash::Machine;
         trace!(self.network, "daemon {host} crashes, silently: {is_silent}");
         if is_silent {
-            self.ledger.handle_cut(self.network.now);
+            self.truth.handle_cut(self.network.now);
         }
         self.remove_daemon(host, crash);
     }
@@ -124,7 +124,7 @@ impl World {
         }
         trace!(self.network, "daemon {host} is paused");
         self.paused.entry(host).or_default();
-        self.ledger.handle_cut(self.network.now);
+        self.truth.handle_cut(self.network.now);
         self.network.pause(host);
         self.update_connectivity();
     }
@@ -163,7 +163,7 @@ impl World {
             }
         }
         self.is_cut = true;
-        self.ledger.handle_cut(self.network.now);
+        self.truth.handle_cut(self.network.now);
         self.update_connectivity();
     }
 

@@ -3,7 +3,7 @@
 
 use super::clock::Clock;
 use super::connection::{Connection, Notice, Settings};
-use super::ledger::MessageIndex;
+use super::ground_truth::MessageIndex;
 use super::network::{Input, Network};
 use super::publisher::index_of;
 use crate::record::VERSION;

@@ -30,7 +30,7 @@ mod network;
 
 // What really happened, and the checks of one application.
 mod coverage;
-mod ledger;
+mod ground_truth;
 mod excuses;
 mod checker;
 

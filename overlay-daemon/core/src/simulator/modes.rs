@@ -11,7 +11,7 @@
 use std::ops::Range;
 
 use super::coverage::Coverage;
-use super::ledger::Gaps;
+use super::ground_truth::Gaps;
 use super::network::MAX_DAEMONS;
 use super::random::for_each_seed;
 use super::random_scene::RandomScene;

@@ -2,7 +2,7 @@
 //! scenarios lose or cut off a whole node.
 
 use super::directed::{NEWS, assert_cause, assert_got, assert_got_with_gap, five, started, subscribe};
-use super::ledger::Gaps;
+use super::ground_truth::Gaps;
 use super::network::{Crash, Host};
 use super::publisher::SMALL;
 use super::world::{At, World};
@@ -45,7 +45,7 @@ fn a_node_that_is_cut_off_accepts_nothing_and_says_that_it_is_not_current() {
     world.cut(FIRST_NODE, OTHERS);
     world.send(publisher, SMALL);
     world.run(40_000);
-    assert_eq!(world.ledger.accepted.len(), 1);
+    assert_eq!(world.truth.accepted.len(), 1);
     assert_cause(&mut world, near, Some(Cause::Partition));
     assert_cause(&mut world, far, None);
     world.finish();
@@ -63,7 +63,7 @@ fn daemons_that_start_on_a_node_that_is_cut_off_accept_nothing() {
     world.run(1_000);
     world.send(publisher, SMALL);
     world.run(15_000);
-    assert_eq!(world.ledger.accepted.len(), 0);
+    assert_eq!(world.truth.accepted.len(), 0);
     assert_cause(&mut world, far, None);
     world.heal();
     world.run(15_000);
@@ -82,11 +82,11 @@ fn a_message_that_is_repeated_on_its_own_node_is_accepted_only_once_another_node
     world.move_client(publisher, 1);
     world.cut(&[publisher], &[0]);
     world.run(2_000);
-    assert_eq!(world.ledger.accepted.len(), 1);
+    assert_eq!(world.truth.accepted.len(), 1);
     world.heal();
     world.cut(&[publisher], &[0, 2, 3, 4]);
     world.run(7_000);
-    assert_eq!(world.ledger.accepted.len(), 2);
+    assert_eq!(world.truth.accepted.len(), 2);
 }
 
 #[test]
@@ -115,13 +115,13 @@ fn on_two_nodes_the_other_one_confirms_while_it_can() {
     world.cut(FIRST_NODE, OTHERS);
     world.send(publisher, SMALL);
     world.run(2_500);
-    assert_eq!(world.ledger.accepted.len(), 1, "it waits for the other node");
+    assert_eq!(world.truth.accepted.len(), 1, "it waits for the other node");
     world.run(1_000);
-    assert_eq!(world.ledger.accepted.len(), 2);
+    assert_eq!(world.truth.accepted.len(), 2);
     world.run(10_000);
     world.send(publisher, SMALL);
     world.run(500);
-    assert_eq!(world.ledger.accepted.len(), 3, "the other node is known to be out of reach");
+    assert_eq!(world.truth.accepted.len(), 3, "the other node is known to be out of reach");
     assert_cause(&mut world, far, Some(Cause::Partition));
     world.finish();
     assert_got(&mut world, far, 3);
@@ -140,7 +140,7 @@ fn a_tree_that_begins_on_its_own_node_still_reaches_another_one() {
         world.run(1_000);
         world.send(publisher, SMALL);
         world.run(1_000);
-        assert_eq!(world.ledger.accepted.len(), host + 1);
+        assert_eq!(world.truth.accepted.len(), host + 1);
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::connection::{Connection, Notice};
-use super::ledger::{Ledger, MessageIndex, PublisherMove};
+use super::ground_truth::{GroundTruth, MessageIndex, PublisherMove};
 use super::network::{Host, Input, Network};
 use crate::control::{LastMessage, Operation, json};
 use crate::frame::CHUNK_BYTES;
@@ -85,8 +85,8 @@ impl Publisher {
     }
 
     /// Queues a new message.
-    pub(super) fn publish(&mut self, size: usize, network: &Network, ledger: &mut Ledger) -> MessageIndex {
-        let index = ledger.add_message(self.topic, self.nonce, size);
+    pub(super) fn publish(&mut self, size: usize, network: &Network, truth: &mut GroundTruth) -> MessageIndex {
+        let index = truth.add_message(self.topic, self.nonce, size);
         self.pending.push_back(PendingMessage { index, size, deadline: network.now + GIVE_UP_MS });
         index
     }
@@ -114,21 +114,21 @@ impl Publisher {
         [self.leaves_at(), self.gives_up_at(), connection, next_message].into_iter().flatten().min()
     }
 
-    pub(super) fn handle(&mut self, input: Input, network: &mut Network, ledger: &mut Ledger) {
+    pub(super) fn handle(&mut self, input: Input, network: &mut Network, truth: &mut GroundTruth) {
         self.handle_deadlines(network);
-        self.run_workload(network, ledger);
+        self.run_workload(network, truth);
         let wants_session = self.wants_session();
         match self.connection.handle(input, wants_session, network) {
             Some(Notice::Established(_)) => self.start_stream(network),
             Some(Notice::Frame(frame)) => {
                 assert_eq!(frame.code, 200);
                 let id = MessageId(frame.payload[..].try_into().unwrap());
-                self.handle_accepted(id, network, ledger);
+                self.handle_accepted(id, network, truth);
             }
             Some(Notice::Lost) => self.in_flight = 0,
             Some(Notice::Started(_) | Notice::Pong(_) | Notice::Finished(_)) | None => {}
         }
-        self.transmit(network, ledger);
+        self.transmit(network, truth);
     }
 
     fn handle_deadlines(&mut self, network: &mut Network) {
@@ -141,7 +141,7 @@ impl Publisher {
         }
     }
 
-    fn run_workload(&mut self, network: &mut Network, ledger: &mut Ledger) {
+    fn run_workload(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let Some(workload) = self.workload else { return };
         if network.now < self.next_message_at {
             return;
@@ -149,7 +149,7 @@ impl Publisher {
         self.next_message_at = network.now + network.random.within(1..2 * workload.every_ms);
         let is_large = network.random.one_in(workload.large_one_in);
         let size = if is_large { network.random.pick(&[5_000, 30_000, LARGE]) } else { SMALL };
-        self.publish(size, network, ledger);
+        self.publish(size, network, truth);
     }
 
     fn start_stream(&mut self, network: &mut Network) {
@@ -165,10 +165,10 @@ impl Publisher {
         self.last_accepted.map_or(0, |last| last.number)
     }
 
-    fn handle_accepted(&mut self, id: MessageId, network: &mut Network, ledger: &mut Ledger) {
+    fn handle_accepted(&mut self, id: MessageId, network: &mut Network, truth: &mut GroundTruth) {
         let index = self.pending.pop_front().unwrap().index;
         trace!(network, "message {index} on {} is accepted by daemon {:?}", self.topic, self.last_daemon);
-        ledger.handle_accepted(index, id, network.now);
+        truth.handle_accepted(index, id, network.now);
         self.last_accepted = Some(LastMessage { number: self.accepted_count() + 1, id });
         self.in_flight -= 1;
         self.waiting_since = network.now;
@@ -186,16 +186,16 @@ impl Publisher {
         self.last_daemon = None;
     }
 
-    fn transmit(&mut self, network: &mut Network, ledger: &mut Ledger) {
+    fn transmit(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let Some(daemon) = self.connection.daemon() else { return };
         while self.in_flight < self.pending.len().min(MAX_IN_FLIGHT) {
-            self.record_daemon(daemon, network.now, ledger);
+            self.record_daemon(daemon, network.now, truth);
             if self.in_flight == 0 {
                 self.waiting_since = network.now;
             }
             let message = self.pending[self.in_flight];
             self.in_flight += 1;
-            ledger.handle_sent(message.index, network.now);
+            truth.handle_sent(message.index, network.now);
             let number = self.accepted_count() + self.in_flight as u64;
             for record in records(message, number) {
                 self.connection.send(record.encode(), network);
@@ -203,10 +203,10 @@ impl Publisher {
         }
     }
 
-    /// Tells the ledger if the last message went to another daemon than this one.
-    fn record_daemon(&mut self, daemon: Host, now: u64, ledger: &mut Ledger) {
+    /// Tells the ground truth if the last message went to another daemon than this one.
+    fn record_daemon(&mut self, daemon: Host, now: u64, truth: &mut GroundTruth) {
         if let Some(from) = self.last_daemon.filter(|last| *last != daemon) {
-            ledger.handle_move(PublisherMove { publisher: self.nonce, topic: self.topic, from, to: daemon, at: now });
+            truth.handle_move(PublisherMove { publisher: self.nonce, topic: self.topic, from, to: daemon, at: now });
         }
         self.last_daemon = Some(daemon);
     }

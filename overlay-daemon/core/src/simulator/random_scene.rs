@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use super::application::PlannedLeave;
-use super::ledger::{Gaps, RECOVERY_MS};
+use super::ground_truth::{Gaps, RECOVERY_MS};
 use super::network::{Crash, Host};
 use super::publisher::{SMALL, Workload};
 use super::random::Random;

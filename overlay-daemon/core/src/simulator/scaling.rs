@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::directed::{FANOUT, NEWS, assert_cause, assert_got, started, subscribe};
-use super::ledger::Gaps;
+use super::ground_truth::Gaps;
 use super::network::{Host, MAX_DAEMONS};
 use super::publisher::{SMALL, Workload};
 use super::random::{Random, for_each_seed};
@@ -124,7 +124,7 @@ fn newcomers_that_are_cut_off_accept_nothing_and_cause_no_doubt() {
             world.run(12_000);
             assert_cause(&mut world, applications, None);
         }
-        assert_eq!(world.ledger.accepted.len(), 0);
+        assert_eq!(world.truth.accepted.len(), 0);
         for host in new {
             assert!(world.daemons[&host].is_starting(world.now()), "daemon {host} is ready");
         }

@@ -12,7 +12,7 @@ use super::checker::Checker;
 use super::clock::{Clock, Jump};
 use super::connection::Settings;
 use super::feed::Feed;
-use super::ledger::Ledger;
+use super::ground_truth::GroundTruth;
 use super::network::{Host, Input, Network};
 use crate::identity::Topic;
 use crate::subscriber::{Item, Position, Read, Reader, Start};
@@ -96,9 +96,9 @@ impl Subscriber {
     }
 
     /// Ends the subscription of an application, if it has one.
-    pub(super) fn leave(&mut self, index: usize, away_ms: u64, network: &Network, ledger: &mut Ledger) {
+    pub(super) fn leave(&mut self, index: usize, away_ms: u64, network: &Network, truth: &mut GroundTruth) {
         if let Some(position) = self.position(index, network.now) {
-            self.applications[index].leave(&position, away_ms, network, ledger);
+            self.applications[index].leave(&position, away_ms, network, truth);
         }
     }
 
@@ -116,15 +116,15 @@ impl Subscriber {
         feeds.chain(applications).min()
     }
 
-    pub(super) fn handle(&mut self, input: Input, network: &mut Network, ledger: &mut Ledger) {
+    pub(super) fn handle(&mut self, input: Input, network: &mut Network, truth: &mut GroundTruth) {
         let owner = self.feeds.values().find(|feed| feed.connection.owns(&input));
         if let Some(number) = owner.map(|feed| feed.connection.number) {
-            self.drive_feed(number, input, network, ledger);
+            self.drive_feed(number, input, network, truth);
         } else if let Input::Connected { socket, .. } = input {
             // The feed that dialed has been closed meanwhile.
             network.close(socket);
         } else if let Input::Timeout = input {
-            self.handle_timeout(network, ledger);
+            self.handle_timeout(network, truth);
         }
         self.close_unused_feeds(network);
     }
@@ -133,16 +133,16 @@ impl Subscriber {
         self.feeds.keys().copied().collect()
     }
 
-    fn handle_timeout(&mut self, network: &mut Network, ledger: &mut Ledger) {
+    fn handle_timeout(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         for number in self.feed_numbers() {
-            self.drive_feed(number, Input::Timeout, network, ledger);
+            self.drive_feed(number, Input::Timeout, network, truth);
         }
         for index in 0..self.applications.len() {
             let is_due = self.subscribes_at(&self.applications[index]).is_some_and(|at| at <= network.now);
             if is_due && self.is_sidecar {
-                self.subscribe_at_sidecar(index, network, ledger);
+                self.subscribe_at_sidecar(index, network, truth);
             } else if is_due {
-                self.subscribe_with_library(index, network, ledger);
+                self.subscribe_with_library(index, network, truth);
             }
         }
     }
@@ -158,17 +158,17 @@ impl Subscriber {
         }
     }
 
-    fn subscribe_with_library(&mut self, index: usize, network: &Network, ledger: &mut Ledger) {
+    fn subscribe_with_library(&mut self, index: usize, network: &Network, truth: &mut GroundTruth) {
         let topics = self.applications[index].checker.topics;
-        let position = self.applications[index].subscribe(network, ledger);
+        let position = self.applications[index].subscribe(network, truth);
         let feed = self.open_feed(topics, position.map_or(Start::Now, Start::After), network);
         self.applications[index].source = Source::Library { feed };
     }
 
-    fn subscribe_at_sidecar(&mut self, index: usize, network: &Network, ledger: &mut Ledger) {
+    fn subscribe_at_sidecar(&mut self, index: usize, network: &Network, truth: &mut GroundTruth) {
         let unix_ms = self.clock.at(network.now).unix_ms;
         let topics = self.applications[index].checker.topics;
-        let position = self.applications[index].subscribe(network, ledger);
+        let position = self.applications[index].subscribe(network, truth);
 
         let live_buffer = self.feeds[&LIVE].buffer();
         let point_in_live_buffer = match &position {
@@ -188,50 +188,50 @@ impl Subscriber {
         trace!(network, "{} reads feed {number}", application.checker.name);
         application.checker.hear(feed.connection.heard);
         if !application.has_begun() {
-            application.begin(&reader.position(), feed.up_to_date_at(network.now), network, ledger);
+            application.begin(&reader.position(), feed.up_to_date_at(network.now), network, truth);
         }
-        application.handle_doubt(reader.doubt(), network, ledger);
+        application.handle_doubt(reader.doubt(), network, truth);
         application.source = Source::Sidecar { feed: number, reader };
-        self.read_buffer(index, network, ledger);
+        self.read_buffer(index, network, truth);
     }
 
     /// Gives a feed an input, and passes what comes of it to the applications.
-    fn drive_feed(&mut self, number: usize, input: Input, network: &mut Network, ledger: &mut Ledger) {
+    fn drive_feed(&mut self, number: usize, input: Input, network: &mut Network, truth: &mut GroundTruth) {
         let feed = self.feeds.get_mut(&number).unwrap();
         feed.handle(input, self.clock, network);
         if self.is_sidecar {
             feed.fill_buffer(self.clock.at(network.now));
             for index in 0..self.applications.len() {
-                self.read_buffer(index, network, ledger);
+                self.read_buffer(index, network, truth);
             }
         } else {
-            self.read_own_feed(number, network, ledger);
+            self.read_own_feed(number, network, truth);
         }
     }
 
     /// Lets an application that uses the library read all that its feed has.
-    fn read_own_feed(&mut self, number: usize, network: &Network, ledger: &mut Ledger) {
+    fn read_own_feed(&mut self, number: usize, network: &Network, truth: &mut GroundTruth) {
         let time = self.clock.at(network.now);
         let feed = self.feeds.get_mut(&number).unwrap();
         let owner = self.applications.iter_mut().find(|application| application.feed() == Some(number));
         let Some(application) = owner else { return };
         application.checker.hear(feed.connection.heard);
         if feed.has_started && !application.has_begun() {
-            application.begin(&feed.follower.position(time), network.now, network, ledger);
+            application.begin(&feed.follower.position(time), network.now, network, truth);
         }
         while let Some(item) = feed.poll_item(time) {
-            application.handle_item(item, network, ledger);
+            application.handle_item(item, network, truth);
             if let Some(plan) = application.due_leave() {
-                application.leave(&feed.follower.position(time), plan.away_ms, network, ledger);
+                application.leave(&feed.follower.position(time), plan.away_ms, network, truth);
                 return;
             }
         }
-        application.handle_doubt(feed.follower.doubt(), network, ledger);
-        application.handle_position(&feed.follower.position(time), ledger);
+        application.handle_doubt(feed.follower.doubt(), network, truth);
+        application.handle_position(&feed.follower.position(time), truth);
     }
 
     /// Lets an application of a sidecar read all that its feed's buffer has.
-    fn read_buffer(&mut self, index: usize, network: &Network, ledger: &mut Ledger) {
+    fn read_buffer(&mut self, index: usize, network: &Network, truth: &mut GroundTruth) {
         let application = &mut self.applications[index];
         let topics = application.checker.topics;
         let unix_ms = self.clock.at(network.now).unix_ms;
@@ -243,30 +243,30 @@ impl Subscriber {
             match reader.read(feed.buffer(), is_wanted, unix_ms) {
                 Read::Item(Item::Gap { topic: None, .. }) if is_live => {
                     // The live feed may have counted messages on topics that this application does not want.
-                    application.handle_item(Item::Gap { topic: None, missed: 0 }, network, ledger);
+                    application.handle_item(Item::Gap { topic: None, missed: 0 }, network, truth);
                 }
-                Read::Item(item) => application.handle_item(item, network, ledger),
+                Read::Item(item) => application.handle_item(item, network, truth),
                 Read::Doubt => {
                     let doubt = reader.doubt();
-                    application.handle_doubt(doubt, network, ledger);
+                    application.handle_doubt(doubt, network, truth);
                 }
                 Read::CaughtUp => {
                     let has_moved = !is_live && reader.move_to(self.feeds[&LIVE].buffer(), false);
                     if !has_moved {
                         let position = reader.position();
-                        application.handle_position(&position, ledger);
+                        application.handle_position(&position, truth);
                         return;
                     }
                     trace!(network, "{} moves to the live feed", application.checker.name);
                     *number = LIVE;
                 }
                 Read::Evicted => {
-                    self.leave(index, 0, network, ledger);
+                    self.leave(index, 0, network, truth);
                     return;
                 }
             }
             if let Some(plan) = application.due_leave() {
-                self.leave(index, plan.away_ms, network, ledger);
+                self.leave(index, plan.away_ms, network, truth);
                 return;
             }
         }

@@ -5,7 +5,7 @@
 use super::audit::CATCH_UP_MS;
 use super::coverage::Coverage;
 use super::daemon::{Stage, Traffic};
-use super::ledger::{CURRENT_MS, RECOVERY_MS};
+use super::ground_truth::{CURRENT_MS, RECOVERY_MS};
 use super::world::World;
 
 /// How long an idle mesh is watched. Each daemon pings its peers within this time.
@@ -14,12 +14,12 @@ const IDLE_MS: u64 = 11_000;
 impl World {
     /// Asserts that all applications that have had the time to catch up are current.
     pub(super) fn assert_current(&mut self) {
-        self.ledger.coverage.current += self.assert_states(true);
+        self.truth.coverage.current += self.assert_states(true);
     }
 
     /// Asserts that none of the applications that have had the time to catch up is current.
     pub(super) fn assert_not_current(&mut self) {
-        self.ledger.coverage.not_current += self.assert_states(false);
+        self.truth.coverage.not_current += self.assert_states(false);
     }
 
     /// Returns how many applications it has checked.
@@ -49,7 +49,7 @@ impl World {
         self.check_loss_counters();
 
         let now = self.now();
-        for message in &self.ledger.messages {
+        for message in &self.truth.messages {
             let is_checked = message.accepted_at.unwrap_or(0) + CURRENT_MS < now;
             assert!(is_checked, "{now}: a message was accepted too late to be checked: {message:?}");
         }
@@ -57,10 +57,10 @@ impl World {
             for application in &mut subscriber.applications {
                 let checker = &mut application.checker;
                 assert!(checker.is_current, "{now}: {} is not current at the end", checker.name);
-                checker.handle_end(now, &mut self.ledger);
+                checker.handle_end(now, &mut self.truth);
             }
         }
-        self.ledger.coverage
+        self.truth.coverage
     }
 
     /// Also stops the publishers' workloads, and brings back the applications that are away.
@@ -88,7 +88,7 @@ impl World {
         for (host, daemon) in &self.daemons {
             let traffic = daemon.traffic;
             assert!(traffic.others == 0 && traffic.pings > 0, "{}: idle daemon {host} sends {traffic:?}", self.now());
-            self.ledger.coverage.idle_pings += traffic.pings;
+            self.truth.coverage.idle_pings += traffic.pings;
         }
     }
 }

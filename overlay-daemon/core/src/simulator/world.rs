@@ -10,7 +10,7 @@ use std::ops::Range;
 use super::audit::Audit;
 use super::connectivity::{Connectivity, MeshView};
 use super::daemon::{Daemon, Stage, default_config};
-use super::ledger::{Gaps, Ledger};
+use super::ground_truth::{Gaps, GroundTruth};
 use super::network::{Crash, Delivery, Host, Input, MAX_DAEMONS, MAX_HOSTS, Network};
 use super::process_set::ProcessSet;
 use super::publisher::Publisher;
@@ -44,7 +44,7 @@ struct Timer {
 /// The network, the processes and the ground truth of one simulation.
 pub(super) struct World {
     pub(super) network: Network,
-    pub(super) ledger: Ledger,
+    pub(super) truth: GroundTruth,
     connectivity: Connectivity,
 
     pub(super) daemons: BTreeMap<Host, Daemon>,
@@ -77,7 +77,7 @@ impl World {
     pub(super) fn new(random: Random, members: usize, fanout: u32, gaps: Gaps) -> Self {
         let mut world = Self {
             network: Network::new(random),
-            ledger: Ledger::new(gaps),
+            truth: GroundTruth::new(gaps),
             connectivity: Connectivity::default(),
             daemons: BTreeMap::new(),
             publishers: BTreeMap::new(),
@@ -182,22 +182,22 @@ impl World {
     /// Lets the process of a host handle an input. Returns when its next timeout is due.
     fn step_process(&mut self, host: Host, input: Input) -> Option<u64> {
         let network = &mut self.network;
-        let ledger = &mut self.ledger;
+        let truth = &mut self.truth;
         if let Some(daemon) = self.daemons.get_mut(&host) {
-            daemon.handle(input, network, ledger);
-            ledger.heard_by_survivors.add(daemon.heard);
+            daemon.handle(input, network, truth);
+            truth.heard_by_survivors.add(daemon.heard);
             if daemon.stage == Stage::Stopped {
-                ledger.handle_drained(host);
+                truth.handle_drained(host);
                 // To the network, an exit is the same as the crash of a process.
                 self.remove_daemon(host, Crash::Process);
                 return None;
             }
             daemon.poll_timeout()
         } else if let Some(publisher) = self.publishers.get_mut(&host) {
-            publisher.handle(input, network, ledger);
+            publisher.handle(input, network, truth);
             publisher.poll_timeout()
         } else if let Some(subscriber) = self.subscribers.get_mut(&host) {
-            subscriber.handle(input, network, ledger);
+            subscriber.handle(input, network, truth);
             subscriber.poll_timeout()
         } else if let Some(client) = self.value_clients.get_mut(&host) {
             client.handle(input, network);
@@ -229,7 +229,7 @@ impl World {
         self.check_loss_counters();
         let Some(_ended) = self.daemons.remove(&host) else { return };
         trace!(self.network, "daemon {host} is gone");
-        self.ledger.handle_end(host);
+        self.truth.handle_end(host);
         self.paused.remove(&host);
         self.network.kill(host, crash);
         self.update_connectivity();
@@ -245,10 +245,10 @@ impl World {
             nodes: &self.nodes,
             has_faults: self.is_cut || !self.paused.is_empty(),
         };
-        self.connectivity.update(&mesh, &mut self.ledger);
-        self.ledger.heard_by_survivors = ProcessSet::EMPTY;
+        self.connectivity.update(&mesh, &mut self.truth);
+        self.truth.heard_by_survivors = ProcessSet::EMPTY;
         for daemon in self.daemons.values() {
-            self.ledger.heard_by_survivors.add(daemon.heard);
+            self.truth.heard_by_survivors.add(daemon.heard);
         }
     }
 
@@ -263,9 +263,9 @@ impl World {
 
     fn check(&mut self) {
         let now = self.now();
-        self.connectivity.advance(now, &mut self.ledger);
+        self.connectivity.advance(now, &mut self.truth);
         let mut audit =
-            Audit { now, members: self.plan.len(), connectivity: &self.connectivity, ledger: &mut self.ledger };
+            Audit { now, members: self.plan.len(), connectivity: &self.connectivity, truth: &mut self.truth };
         for subscriber in self.subscribers.values_mut() {
             audit.check(subscriber);
         }
@@ -273,7 +273,7 @@ impl World {
 
     /// Checks that no daemon counts a lost message, unless the scenario allows a gap.
     pub(super) fn check_loss_counters(&self) {
-        if self.ledger.allows_gap(|_| true) {
+        if self.truth.allows_gap(|_| true) {
             return;
         }
         for (host, daemon) in &self.daemons {

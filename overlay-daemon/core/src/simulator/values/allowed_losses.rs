@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 use crate::simulator::clock::UNIX_MS;
 use crate::simulator::daemon::Stage;
-use crate::simulator::ledger::{CURRENT_MS, RECOVERY_MS};
+use crate::simulator::ground_truth::{CURRENT_MS, RECOVERY_MS};
 use crate::simulator::network::Host;
 use crate::simulator::world::World;
 use crate::time::Millis;

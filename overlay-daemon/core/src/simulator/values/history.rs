@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::allowed_losses::AllowedLosses;
 use super::job::{Event, Job, JobKind, Observation, Outcome, REVOKED};
 use crate::simulator::clock::UNIX_MS;
-use crate::simulator::ledger::Ledger;
+use crate::simulator::ground_truth::GroundTruth;
 use crate::simulator::network::Host;
 use crate::values::{Entry, State, Unknown};
 
@@ -143,10 +143,10 @@ impl History {
     }
 
     /// Moves the time forward, and compares every watcher with the writes that become due.
-    pub(super) fn advance(&mut self, now: u64, ledger: &Ledger) {
+    pub(super) fn advance(&mut self, now: u64, truth: &GroundTruth) {
         self.now = now;
         while let Some(&index) = self.accepted.front() {
-            if ledger.noticed_by(self.writes[index].ended_at) >= now {
+            if truth.noticed_by(self.writes[index].ended_at) >= now {
                 return;
             }
             self.accepted.pop_front();

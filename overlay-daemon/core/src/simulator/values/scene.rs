@@ -10,7 +10,7 @@ use super::history::{History, MeshFacts};
 use super::job::{Job, Outcome, REVOKED};
 use crate::config::Values;
 use crate::simulator::connection::Connection;
-use crate::simulator::ledger::Gaps;
+use crate::simulator::ground_truth::Gaps;
 use crate::simulator::network::{Crash, Host, Network};
 use crate::simulator::random::Random;
 use crate::simulator::world::{At, World};
@@ -284,10 +284,10 @@ impl Scene {
         }
         observations.sort_by_key(|observation| observation.at);
         for observation in observations {
-            self.history.advance(observation.at, &self.world.ledger);
+            self.history.advance(observation.at, &self.world.truth);
             self.history.observe(observation, &self.allowed_losses);
         }
-        self.history.advance(self.world.now(), &self.world.ledger);
+        self.history.advance(self.world.now(), &self.world.truth);
     }
 
     /// Checks that new watchers at all daemons get the same entries. Returns their values.

@@ -18,7 +18,7 @@ pub(super) const RECOVERY_MS: u64 = 30_000;
 /// How long a message or a client may be on its way while the network is whole.
 pub(super) const DELAY_MS: u64 = 3_000;
 
-/// The index of a message in [`Ledger::messages`].
+/// The index of a message in [`GroundTruth::messages`].
 pub(super) type MessageIndex = usize;
 
 #[derive(Debug)]
@@ -75,7 +75,7 @@ pub(super) struct PublisherMove {
 }
 
 /// The ground truth of a simulation.
-pub(super) struct Ledger {
+pub(super) struct GroundTruth {
     pub(super) messages: Vec<Message>,
     /// The accepted messages, in the order in which their publishers got the answers.
     pub(super) accepted: Vec<MessageIndex>,
@@ -108,7 +108,7 @@ pub(super) struct Ledger {
     pub(super) coverage: Coverage,
 }
 
-impl Ledger {
+impl GroundTruth {
     pub(super) fn new(gaps: Gaps) -> Self {
         Self {
             messages: Vec::new(),

@@ -20,7 +20,7 @@ mod values;
 
 use formats::{CLIENT, FilePath, NAME, Name, PATH, QUIC_NEEDS_HYBRID, SOCKET_ADDRESS, TENANT};
 pub use table::ConfigError;
-use table::{Errors, Table};
+use table::{Errors, TomlTable};
 use transports::tor;
 
 /// The default of `observability.metrics` (C-6).
@@ -38,7 +38,7 @@ const MAX_CLIENTS: usize = 256;
 pub fn parse_daemon(text: &str) -> Result<DaemonConfig, Vec<ConfigError>> {
     let (mut errors, entries) = Errors::parse(text);
     let e = &mut errors;
-    let mut root = Table::root(&entries);
+    let mut root = TomlTable::root(&entries);
     let format = root.integer("format", FORMAT..=FORMAT, FORMAT, e);
     let overlay = overlay(root.table("overlay", e), e);
     // Other defaults depend on the profile. If it is invalid, any will do.
@@ -104,7 +104,7 @@ pub fn parse_peers_for(text: &str, daemon: Option<&DaemonConfig>) -> Result<Peer
     let may_use_quic = daemon.is_none_or(|daemon| daemon.tls.key_exchange == KeyExchange::RequireHybrid);
     let (mut errors, entries) = Errors::parse(text);
     let e = &mut errors;
-    let mut root = Table::root(&entries);
+    let mut root = TomlTable::root(&entries);
     let name = root.parsed("name", NAME, None, e).map(|Name(name)| name);
     let peers = peers::parse(&mut root, name.as_deref(), may_use_quic, e);
     let newcomers = peers::newcomers(&mut root, name.as_deref(), &peers, e);
@@ -113,7 +113,7 @@ pub fn parse_peers_for(text: &str, daemon: Option<&DaemonConfig>) -> Result<Peer
 }
 
 /// Parses `[overlay]`.
-fn overlay(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Overlay> {
+fn overlay(mut t: TomlTable<'_, '_>, e: &mut Errors<'_>) -> Option<Overlay> {
     let choices = [("Micronode", Profile::Micronode), ("Macronode", Profile::Macronode)];
     let profile = t.choice("profile", &choices, Profile::Micronode, e);
     let listen = t.parsed("listen", SOCKET_ADDRESS, Some(DEFAULT_LISTEN), e);
@@ -168,7 +168,7 @@ fn overlay(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Overlay> {
 /// Parses a limit of one session, which is at most the limit of the daemon. Its default is cut to that too, so
 /// that lowering the daemon's limit is enough.
 fn session_limit(
-    t: &mut Table<'_, '_>,
+    t: &mut TomlTable<'_, '_>,
     key: &'static str,
     default: u32,
     (total_key, total): (&str, Option<u32>),
@@ -183,7 +183,7 @@ fn session_limit(
 }
 
 /// Parses `[observability]`.
-fn observability(mut t: Table<'_, '_>, listen: Option<SocketAddr>, e: &mut Errors<'_>) -> Option<Observability> {
+fn observability(mut t: TomlTable<'_, '_>, listen: Option<SocketAddr>, e: &mut Errors<'_>) -> Option<Observability> {
     let metrics = t.parsed("metrics", SOCKET_ADDRESS, Some(DEFAULT_METRICS), e);
     if metrics.is_some() && metrics == listen && metrics.is_some_and(|address| address.port() != 0) {
         t.error("metrics", "must differ from overlay.listen", e);
@@ -203,7 +203,7 @@ fn observability(mut t: Table<'_, '_>, listen: Option<SocketAddr>, e: &mut Error
 }
 
 /// Parses `[tls]`. `quic` is whether QUIC sessions are accepted.
-fn tls(mut t: Table<'_, '_>, quic: bool, e: &mut Errors<'_>) -> Option<Tls> {
+fn tls(mut t: TomlTable<'_, '_>, quic: bool, e: &mut Errors<'_>) -> Option<Tls> {
     let certificate = path(&mut t, "certificate", e);
     let key = path(&mut t, "key", e);
     let ca = path(&mut t, "ca", e);
@@ -221,7 +221,7 @@ fn tls(mut t: Table<'_, '_>, quic: bool, e: &mut Errors<'_>) -> Option<Tls> {
 }
 
 /// Parses `[token]`.
-fn token(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Token> {
+fn token(mut t: TomlTable<'_, '_>, e: &mut Errors<'_>) -> Option<Token> {
     let keys = path(&mut t, "keys", e);
     let file = path(&mut t, "file", e);
     t.finish(e);
@@ -229,7 +229,7 @@ fn token(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Token> {
 }
 
 /// Parses `[unix]`.
-fn unix(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Unix> {
+fn unix(mut t: TomlTable<'_, '_>, e: &mut Errors<'_>) -> Option<Unix> {
     let socket = path(&mut t, "socket", e);
     let length = socket.as_ref().map_or(0, |socket| socket.as_os_str().len());
     if length > MAX_SOCKET_PATH {
@@ -242,7 +242,7 @@ fn unix(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Unix> {
 
 /// Parses `[gossip]`. Messages may have half of the `memory` budget, since queues and deliveries need the
 /// rest.
-fn gossip(mut t: Table<'_, '_>, profile: Profile, memory: Option<u64>, e: &mut Errors<'_>) -> Option<Gossip> {
+fn gossip(mut t: TomlTable<'_, '_>, profile: Profile, memory: Option<u64>, e: &mut Errors<'_>) -> Option<Gossip> {
     let d = Gossip::defaults(profile);
     let fanout = t.integer("fanout", bounds::FANOUT.range(), d.fanout, e);
     let lane_depth_frames = t.integer("lane_depth_frames", bounds::LANE_DEPTH.range(), d.lane_depth_frames, e);
@@ -266,7 +266,7 @@ fn gossip(mut t: Table<'_, '_>, profile: Profile, memory: Option<u64>, e: &mut E
 }
 
 /// Parses `[readiness]`. Defaults adapt to the values that are set, as in [`session_limit`].
-fn readiness(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Readiness> {
+fn readiness(mut t: TomlTable<'_, '_>, e: &mut Errors<'_>) -> Option<Readiness> {
     let d = Readiness::default();
     let min_peers = t.integer("min_peers", bounds::MIN_PEERS.range(), d.min_peers, e);
     let peer_loss_grace_ms = t.integer("peer_loss_grace_ms", bounds::GRACE_MS.range(), d.peer_loss_grace_ms, e);
@@ -297,7 +297,7 @@ fn readiness(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Readiness> {
 }
 
 /// Parses `[drain]`.
-fn drain(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Drain> {
+fn drain(mut t: TomlTable<'_, '_>, e: &mut Errors<'_>) -> Option<Drain> {
     let d = Drain::default();
     let delay_ms = t.integer("delay_ms", bounds::GRACE_MS.range(), d.delay_ms, e);
     let timeout_ms = t.integer("timeout_ms", bounds::GRACE_MS.range(), d.timeout_ms, e);
@@ -305,6 +305,6 @@ fn drain(mut t: Table<'_, '_>, e: &mut Errors<'_>) -> Option<Drain> {
     Some(Drain { delay_ms: delay_ms?, timeout_ms: timeout_ms? })
 }
 
-fn path(t: &mut Table<'_, '_>, key: &'static str, e: &mut Errors<'_>) -> Option<PathBuf> {
+fn path(t: &mut TomlTable<'_, '_>, key: &'static str, e: &mut Errors<'_>) -> Option<PathBuf> {
     t.parsed(key, PATH, None, e).map(|FilePath(path)| path)
 }

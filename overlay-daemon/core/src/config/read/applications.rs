@@ -1,12 +1,12 @@
 //! Parses `[[application]]`.
 
 use super::formats::CLIENT;
-use super::table::{Errors, Table};
+use super::table::{Errors, TomlTable};
 use crate::application::ApplicationName;
 use crate::config::{Application, MAX_APPLICATIONS, Overlay, bounds};
 use crate::identity::SpiffeId;
 
-pub(super) fn parse(root: &mut Table<'_, '_>, overlay: Option<&Overlay>, e: &mut Errors<'_>) -> Vec<Application> {
+pub(super) fn parse(root: &mut TomlTable<'_, '_>, overlay: Option<&Overlay>, e: &mut Errors<'_>) -> Vec<Application> {
     let mut list: Vec<Application> = Vec::new();
     let mut reserved = 0_u32;
     for mut t in root.tables("application", MAX_APPLICATIONS, e) {

@@ -2,10 +2,14 @@
 
 use super::super::{Cache, Gossip, Overlay, Storage, bounds};
 use super::formats::PATH;
-use super::table::{Errors, Table};
+use super::table::{Errors, TomlTable};
 
 /// Parses `[cache]`. The other sections are given if they are valid.
-pub(super) fn cache(mut t: Table<'_, '_>, others: Option<(&Overlay, &Gossip)>, e: &mut Errors<'_>) -> Option<Cache> {
+pub(super) fn cache(
+    mut t: TomlTable<'_, '_>,
+    others: Option<(&Overlay, &Gossip)>,
+    e: &mut Errors<'_>,
+) -> Option<Cache> {
     let memory_bytes = t.optional_integer("memory_bytes", bounds::CACHE_BYTES.range(), e);
     let max = others.map(|(overlay, gossip)| Cache::max_memory_bytes(overlay.memory_bytes, gossip.store_bytes));
     if let Some(max) = max.filter(|max| memory_bytes.flatten() > Some(*max)) {
@@ -25,7 +29,11 @@ pub(super) fn cache(mut t: Table<'_, '_>, others: Option<(&Overlay, &Gossip)>, e
 }
 
 /// Parses `[storage]`, which is optional.
-pub(super) fn storage(mut t: Table<'_, '_>, overlay: Option<&Overlay>, e: &mut Errors<'_>) -> Option<Option<Storage>> {
+pub(super) fn storage(
+    mut t: TomlTable<'_, '_>,
+    overlay: Option<&Overlay>,
+    e: &mut Errors<'_>,
+) -> Option<Option<Storage>> {
     let path = t.optional::<std::path::PathBuf>("path", PATH, e);
     let size_bytes = t.optional_integer("size_bytes", bounds::STORAGE_BYTES.range(), e);
     match (&path, size_bytes) {

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use super::formats::{Address, HOST_PORT, IDENTITY, NAME, Name, QUIC_NEEDS_HYBRID};
-use super::table::{self, Errors, Table};
+use super::table::{self, Errors, TomlTable};
 use super::transports::check_onion;
 use crate::config::peer_groups::{GROUPS_FORMAT, PLACEHOLDER};
 use crate::config::{FORMAT, MAX_PEERS, Peer};
@@ -14,7 +14,12 @@ use crate::transport::Transport;
 type Fields = (Option<Name>, Option<Address>, Option<SpiffeId>);
 
 /// Parses the peers of the daemon `own`.
-pub(super) fn parse(root: &mut Table<'_, '_>, own: Option<&str>, may_use_quic: bool, e: &mut Errors<'_>) -> Vec<Peer> {
+pub(super) fn parse(
+    root: &mut TomlTable<'_, '_>,
+    own: Option<&str>,
+    may_use_quic: bool,
+    e: &mut Errors<'_>,
+) -> Vec<Peer> {
     let format = root.integer("format", FORMAT..=GROUPS_FORMAT, FORMAT, e);
     let mut list: Vec<Peer> = Vec::new();
     for mut t in root.tables("peer", MAX_PEERS, e) {
@@ -47,7 +52,7 @@ pub(super) fn parse(root: &mut Table<'_, '_>, own: Option<&str>, may_use_quic: b
 
 /// Parses `newcomers`. Each is the daemon `own` or one of its `peers`.
 pub(super) fn newcomers(
-    root: &mut Table<'_, '_>,
+    root: &mut TomlTable<'_, '_>,
     own: Option<&str>,
     peers: &[Peer],
     e: &mut Errors<'_>,
@@ -64,7 +69,7 @@ pub(super) fn newcomers(
 }
 
 /// The peers of one entry: one, or one for each of its `ordinals`, up to the first that is invalid.
-fn fields(t: &mut Table<'_, '_>, format: Option<u32>, e: &mut Errors<'_>) -> Vec<Fields> {
+fn fields(t: &mut TomlTable<'_, '_>, format: Option<u32>, e: &mut Errors<'_>) -> Vec<Fields> {
     let ordinals = t.optional_list("ordinals", 1..=MAX_PEERS, |value| table::integer(value, &(0..=u32::MAX)), e);
     if ordinals == Some(None) {
         let name = t.parsed("name", NAME, None, e);
@@ -86,7 +91,7 @@ fn fields(t: &mut Table<'_, '_>, format: Option<u32>, e: &mut Errors<'_>) -> Vec
 }
 
 /// Parses what the field `key` is for one ordinal.
-fn checked<T: FromStr>(t: &Table<'_, '_>, key: &str, shape: &str, text: &str, e: &mut Errors<'_>) -> Option<T> {
+fn checked<T: FromStr>(t: &TomlTable<'_, '_>, key: &str, shape: &str, text: &str, e: &mut Errors<'_>) -> Option<T> {
     text.parse().map_err(|_| t.error(key, format!("must be {shape}, is {text:?}"), e)).ok()
 }
 

@@ -112,21 +112,21 @@ type Found<'a, 'i> = (usize, &'a DeValue<'i>);
 
 /// A table of the file. Getters return the default for a missing value. For an invalid one they add an error and
 /// return None.
-pub(super) struct Table<'a, 'i> {
+pub(super) struct TomlTable<'a, 'i> {
     path: String,
     line: usize,
     entries: Option<&'a DeTable<'i>>,
     known: Vec<&'static str>,
 }
 
-impl<'a, 'i> Table<'a, 'i> {
+impl<'a, 'i> TomlTable<'a, 'i> {
     /// The whole file.
     pub(super) fn root(entries: &'a DeTable<'i>) -> Self {
         Self { path: String::new(), line: 1, entries: Some(entries), known: Vec::new() }
     }
 
     /// The table `key`, or an empty one.
-    pub(super) fn table(&mut self, key: &'static str, errors: &mut Errors<'_>) -> Table<'a, 'i> {
+    pub(super) fn table(&mut self, key: &'static str, errors: &mut Errors<'_>) -> TomlTable<'a, 'i> {
         let path = self.field(key);
         let (line, entries) = match self.value(key, errors) {
             None => (1, None),
@@ -136,11 +136,11 @@ impl<'a, 'i> Table<'a, 'i> {
                 (line, None)
             }
         };
-        Table { path, line, entries, known: Vec::new() }
+        TomlTable { path, line, entries, known: Vec::new() }
     }
 
     /// The array of tables `key`, with at most `most` entries.
-    pub(super) fn tables(&mut self, key: &'static str, most: usize, errors: &mut Errors<'_>) -> Vec<Table<'a, 'i>> {
+    pub(super) fn tables(&mut self, key: &'static str, most: usize, errors: &mut Errors<'_>) -> Vec<TomlTable<'a, 'i>> {
         let mut tables = Vec::new();
         let Some((line, items)) = self.array(key, 0..=most, errors) else { return tables };
         for (index, item) in items.iter().enumerate() {
@@ -148,7 +148,7 @@ impl<'a, 'i> Table<'a, 'i> {
             let at = errors.line(item.span().start).max(line);
             match item.get_ref() {
                 DeValue::Table(entries) => {
-                    tables.push(Table { path, line: at, entries: Some(entries), known: Vec::new() });
+                    tables.push(TomlTable { path, line: at, entries: Some(entries), known: Vec::new() });
                 }
                 other => errors.push(at, path, wrong_type("a table", other)),
             }

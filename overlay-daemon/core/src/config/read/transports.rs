@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 
 use super::super::{Tor, tor as addresses};
 use super::formats::{Address, HOST_PORT, SOCKET_ADDRESS};
-use super::table::{Errors, Table};
+use super::table::{Errors, TomlTable};
 use crate::config::bounds;
 use crate::transport::Transport;
 
 /// Checks the address of an onion service, which only Tor reaches.
-pub(super) fn check_onion(table: &Table<'_, '_>, address: &str, transport: Transport, e: &mut Errors<'_>) {
+pub(super) fn check_onion(table: &TomlTable<'_, '_>, address: &str, transport: Transport, e: &mut Errors<'_>) {
     if !addresses::is_onion(address) {
         return;
     }
@@ -23,7 +23,7 @@ pub(super) fn check_onion(table: &Table<'_, '_>, address: &str, transport: Trans
 }
 
 /// Parses `[tor]`. `taken` has the other addresses that the daemon listens on.
-pub(super) fn tor(mut t: Table<'_, '_>, taken: [(&str, Option<SocketAddr>); 2], e: &mut Errors<'_>) -> Option<Tor> {
+pub(super) fn tor(mut t: TomlTable<'_, '_>, taken: [(&str, Option<SocketAddr>); 2], e: &mut Errors<'_>) -> Option<Tor> {
     let d = Tor::default();
     let socks = t.parsed("socks", HOST_PORT, Some(Address(d.socks)), e).map(|Address(address)| address);
     if socks.as_deref().is_some_and(addresses::is_onion) {

@@ -1,10 +1,10 @@
 //! Validates `[values]`.
 
 use super::super::{MAX_SOURCES, Overlay, Values, bounds};
-use super::table::{self, Errors, Table};
+use super::table::{self, Errors, TomlTable};
 
 /// Parses `[values]`. `overlay` is given if it is valid.
-pub(super) fn values(mut t: Table<'_, '_>, overlay: Option<&Overlay>, e: &mut Errors<'_>) -> Option<Values> {
+pub(super) fn values(mut t: TomlTable<'_, '_>, overlay: Option<&Overlay>, e: &mut Errors<'_>) -> Option<Values> {
     let memory_bytes = t.optional_integer("memory_bytes", bounds::VALUE_BYTES.range(), e);
     let max = overlay.map(|overlay| Values::max_memory_bytes(overlay.memory_bytes));
     if let Some(max) = max.filter(|max| memory_bytes.flatten() > Some(*max)) {

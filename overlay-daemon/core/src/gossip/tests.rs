@@ -66,7 +66,8 @@ fn a_calm_mesh_delivers_fast_and_once() {
                 assert!((mesh.copies - before) * 100 <= needed * 105, "{members}: {}", mesh.copies - before);
             }
         }
-        assert_eq!((late, mesh.accepted.len()), (0, 240), "{members}");
+        assert_eq!(late, 0, "{members}");
+        assert_eq!(mesh.accepted.len(), 240, "{members}");
         mesh.check_without_loss(1);
     }
 }

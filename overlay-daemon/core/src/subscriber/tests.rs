@@ -17,6 +17,7 @@ mod reading;
 
 const EPOCH: u64 = 1_700_000_000_000;
 
+/// The time `ms` milliseconds after the test began.
 fn at(ms: u64) -> Time {
     Time { now: Millis(ms), unix_ms: EPOCH + ms }
 }
@@ -29,15 +30,18 @@ fn serial(origin: u64, number: u64) -> Serial {
     Serial { origin: Incarnation(origin), number }
 }
 
+/// Counts from pairs of an origin and its number.
 fn counts(pairs: &[(u64, u64)]) -> Counts {
     pairs.iter().map(|(origin, number)| serial(*origin, *number)).collect()
 }
 
-fn exact(pairs: &[(u64, u64)]) -> Position {
+/// An exact position with these counts.
+fn exact_position(pairs: &[(u64, u64)]) -> Position {
     Position { unix_ms: EPOCH, last: None, counts: Some(counts(pairs)), is_exact: true }
 }
 
-fn last(number: u8) -> Option<(Incarnation, MessageId)> {
+/// The last message of a position: the daemon that has delivered it, and an id that is made from `number`.
+fn last_message(number: u8) -> Option<(Incarnation, MessageId)> {
     Some((Incarnation(1), MessageId([number; 32])))
 }
 

@@ -52,7 +52,8 @@ fn a_daemon_that_was_stopped_gets_everything_in_order() {
         mesh.run(60_000);
         let member = mesh.members[2].as_ref().unwrap();
         let numbers: Vec<u64> = member.received.iter().map(|(_, _, number, _)| *number).collect();
-        assert_eq!((numbers, member.gaps.len()), ((1..=150).collect(), 0));
+        assert_eq!(numbers, Vec::from_iter(1..=150));
+        assert_eq!(member.gaps.len(), 0);
     });
 }
 

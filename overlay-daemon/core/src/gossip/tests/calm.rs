@@ -5,14 +5,17 @@ use crate::gossip::message::OLD_MS;
 
 /// Publishes `count` messages, 50 a second. Returns the records without a message that members sent meanwhile.
 fn publish(mesh: &mut Mesh, publisher: &mut Publisher, count: usize, size: usize) -> u64 {
-    let others = |mesh: &Mesh| mesh.members.iter().flatten().map(|m| m.engine.stats().tx).sum::<u64>() - mesh.copies;
-    let before = others(mesh);
+    let records_without_message = |mesh: &Mesh| {
+        let all_records: u64 = mesh.members.iter().flatten().map(|member| member.engine.stats().tx).sum();
+        all_records - mesh.copies
+    };
+    let before = records_without_message(mesh);
     for _ in 0..count {
         mesh.publish(publisher, size);
         mesh.run(20);
         mesh.confirm(publisher);
     }
-    others(mesh) - before
+    records_without_message(mesh) - before
 }
 
 fn calm_mesh(seed: u64) -> (Mesh, Publisher) {
@@ -47,7 +50,8 @@ fn messages_get_past_a_daemon_that_freezes_in_a_calm_mesh() {
         mesh.run(OLD_MS);
         let others = mesh.members.iter().flatten().enumerate().filter(|(index, _)| *index != frozen);
         for (index, member) in others {
-            assert_eq!((member.received.len(), member.gaps.len()), (20 + count, 0), "{index}");
+            assert_eq!(member.received.len(), 20 + count, "{index}");
+            assert_eq!(member.gaps.len(), 0, "{index}");
         }
         assert!(mesh.slowest_ms < OLD_MS, "{} virtual ms", mesh.slowest_ms);
         assert!(mesh.members.iter().flatten().any(|member| member.engine.stats().grafts > 0), "nobody was behind it");

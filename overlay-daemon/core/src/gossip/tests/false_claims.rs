@@ -1,5 +1,7 @@
 //! One engine, and a link that says false things about the messages of others: their age, their number, and that they
 //! are gone.
+//!
+//! Codes such as G1 name rows of `tests/ATTACKS.md`.
 
 use super::scripted::*;
 use super::*;
@@ -13,9 +15,9 @@ fn g1_a_false_age_hides_no_message() {
     let mut test = Scripted::new(2);
     let mut chain = Chain::new(1);
     let pushed_at = test.now;
-    test.push_numbered(1, 1, &chain.next("1"));
+    test.push_numbered(LINK_B, 1, &chain.next("1"));
     test.run(1_000);
-    test.answer(0, vec![entry(2, u32::MAX, &chain.next("2"))]);
+    test.answer(LINK_A, vec![entry(2, u32::MAX, &chain.next("2"))]);
     assert_eq!(test.delivered().iter().map(|message| message.published_at).collect::<Vec<_>>(), [pushed_at; 2]);
 }
 
@@ -28,16 +30,16 @@ fn g1_a_false_number_is_never_delivered() {
         let mut chain = Chain::new(1);
         let messages = ["1", "2", "3"].map(|payload| chain.next(payload));
         for message in messages[..first].iter() {
-            test.push(1, message);
+            test.push(LINK_B, message);
         }
-        for previous in [messages[0].0.id(TENANT), MessageId([7; 32])] {
-            test.push(0, &chain.invent(u64::MAX, previous));
+        for previous in [id_of(&messages[0]), MessageId([7; 32])] {
+            test.push(LINK_A, &chain.invent(u64::MAX, previous));
         }
         for message in messages[first..].iter() {
-            test.push(1, message);
+            test.push(LINK_B, message);
         }
         test.run(20_000);
-        assert_eq!(test.numbers(), [1, 2, 3], "{first} true messages came first");
+        assert_eq!(test.delivered_numbers(), [1, 2, 3], "{first} true messages came first");
     }
 }
 
@@ -47,13 +49,13 @@ fn g1_a_false_number_is_never_delivered() {
 fn g1_an_invention_that_waited_does_not_turn_back() {
     let mut test = Scripted::new(2);
     let mut chain = Chain::new(1);
-    test.push(1, &chain.next("1"));
-    test.push(0, &chain.invent(5, MessageId([7; 32])));
+    test.push(LINK_B, &chain.next("1"));
+    test.push(LINK_A, &chain.invent(5, MessageId([7; 32])));
     for _ in 2..=20 {
         test.run(1_000);
-        test.push(1, &chain.next("next"));
+        test.push(LINK_B, &chain.next("next"));
     }
-    assert_eq!(test.numbers(), (1..=20).collect::<Vec<u64>>());
+    assert_eq!(test.delivered_numbers(), (1..=20).collect::<Vec<u64>>());
 }
 
 /// A link takes a number with an invention, or says that it is evicted. The checksum of an honest link reveals that,
@@ -64,18 +66,20 @@ fn g1_a_taken_number_hides_no_message() {
         let mut test = Scripted::new(2);
         let real = message(1);
         let count = |have, sum| vec![Item::Count(Count { origin: ORIGIN, have, sum, ..Count::default() })];
-        test.tell(1, count(0, 0));
+        test.tell(LINK_B, count(0, 0));
         if invents {
-            test.push_numbered(0, 1, &message(2));
+            test.push_numbered(LINK_A, 1, &message(2));
         } else {
-            test.offer(0, 1_000);
-            test.answer(0, vec![PageEntry::Evicted(Serial { origin: ORIGIN, number: 1_000 }, Vec::new())]);
+            test.offer(LINK_A, 1_000);
+            test.answer(LINK_A, vec![PageEntry::Evicted(Serial { origin: ORIGIN, number: 1_000 }, Vec::new())]);
         }
-        test.tell(1, count(1, u32::from_be_bytes(*real.0.id(TENANT).0.first_chunk().unwrap())));
+        let true_checksum = u32::from_be_bytes(*id_of(&real).0.first_chunk().unwrap());
+        test.tell(LINK_B, count(1, true_checksum));
         test.run(10);
-        assert_eq!(test.wants(1), [(0, 1)]);
-        test.answer(1, vec![entry(1, 0, &real)]);
+        assert_eq!(test.wants(LINK_B), [(0, 1)]);
+        test.answer(LINK_B, vec![entry(1, 0, &real)]);
         let last = test.delivered().pop().unwrap();
-        assert_eq!((last.id, last.label.serial.origin), (real.0.id(TENANT), test.engine.cx().daemon));
+        assert_eq!(last.id, id_of(&real));
+        assert_eq!(last.label.serial.origin, test.engine.cx().daemon);
     }
 }

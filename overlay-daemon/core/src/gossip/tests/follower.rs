@@ -1,4 +1,14 @@
 //! A subscription at a scripted engine, and what it is told.
+//!
+//! A [`Follower`] returns each message and each gap as a short text, so that a test can compare lists of them:
+//!
+//! | Text | Meaning |
+//! | --- | --- |
+//! | `3` | a message with this number of its origin |
+//! | `ahead` | a message that comes without a number, for example because an earlier number is missing |
+//! | `gap news` | a gap on this topic |
+//! | `gap *` | a gap on any topic |
+//! | `gap of 2` | a gap that says how many messages are missing |
 
 use super::scripted::Scripted;
 use super::*;
@@ -6,36 +16,63 @@ use crate::control::Follow;
 use crate::counts::{Cause, Counts};
 use crate::record::Reached;
 
+/// The process of the scripted engine itself.
 pub(super) const OWN: Incarnation = Incarnation(1);
+/// What a follower returns if it has got neither a message nor a gap.
+pub(super) const NOTHING: [&str; 0] = [];
 
 pub(super) fn counts(all: &[(Incarnation, u64)]) -> Counts {
     all.iter().map(|&(origin, number)| Serial { origin, number }).collect()
 }
 
+/// A request for the messages of the last `since_ms` milliseconds, on all topics.
+pub(super) fn history(since_ms: u64) -> Follow {
+    Follow { topics: vec!["*".parse().unwrap()], since_ms: Some(since_ms), ..Follow::default() }
+}
+
+/// The limits of one step of reading.
+pub(super) struct Budget {
+    /// How many frames the subscription's queue can take.
+    pub(super) frames: usize,
+    /// How many entries of the log the step may look at.
+    pub(super) lookups: u32,
+}
+
 pub(super) struct Follower {
     pub(super) cursor: Cursor,
+    /// The counts of its latest position.
     pub(super) counts: Option<Counts>,
     pub(super) is_exact: bool,
+    /// The cause of its doubt. None if it is current.
     pub(super) cause: Option<Cause>,
     /// Every position that it was told.
     pub(super) told: Vec<Reached>,
 }
 
 impl Follower {
-    pub(super) fn new(test: &mut Scripted, topic: &str, counts: Option<Counts>) -> Self {
-        Self::with(test, Follow { topics: vec![topic.parse().unwrap()], counts, ..Follow::default() })
+    /// A follower that wants only new messages.
+    pub(super) fn from_now(test: &mut Scripted, topic: &str) -> Self {
+        Self::with(test, Follow { topics: vec![topic.parse().unwrap()], ..Follow::default() })
+    }
+
+    /// A follower that resumes after a position, which is given as a number for each origin.
+    pub(super) fn resuming(test: &mut Scripted, topic: &str, position: &[(Incarnation, u64)]) -> Self {
+        let topics = vec![topic.parse().unwrap()];
+        Self::with(test, Follow { topics, counts: Some(counts(position)), ..Follow::default() })
     }
 
     pub(super) fn with(test: &mut Scripted, request: Follow) -> Self {
-        test.delivered();
+        test.discard_deliveries();
         let counts = request.counts.clone();
-        let (cursor, progress) = test.engine.subscribe(TENANT, request, true, test.now).unwrap();
+        let is_follower = true;
+        let (cursor, progress) = test.engine.subscribe(TENANT, request, is_follower, test.now).unwrap();
         let mut follower = Self { cursor, counts, is_exact: true, cause: None, told: Vec::new() };
         follower.handle(Record::Progress(progress));
         follower.told.clear();
         follower
     }
 
+    /// Handles a record. Returns its text if it is a message or a gap.
     fn handle(&mut self, record: Record) -> Option<String> {
         match record {
             Record::Numbered(label, _) => Some(label.serial.number.to_string()),
@@ -60,13 +97,19 @@ impl Follower {
         }
     }
 
+    /// Handles the records of a step. Returns its messages and gaps.
     pub(super) fn take(&mut self, step: Step) -> Vec<String> {
         let (Step::Send(events) | Step::Overflow(events)) = step else { return Vec::new() };
-        events.frames().filter_map(|(_, frame)| self.handle(Record::decode(frame).unwrap())).collect()
+        let mut seen = Vec::new();
+        for (_, frame) in events.frames() {
+            let text = self.handle(Record::decode(frame).unwrap());
+            seen.extend(text);
+        }
+        seen
     }
 
-    /// Offers it the new entries, each with capacity for so many frames. Returns its messages and gaps.
-    pub(super) fn offer(&mut self, test: &mut Scripted, capacity: usize) -> Vec<String> {
+    /// Offers it the new entries, each with `capacity` free frames in its queue. Returns its messages and gaps.
+    pub(super) fn offer_with_capacity(&mut self, test: &mut Scripted, capacity: usize) -> Vec<String> {
         let engine = &mut test.engine;
         let has_news = engine.poll_news();
         engine.review_cursor(&mut self.cursor, has_news, test.now);
@@ -80,18 +123,19 @@ impl Follower {
         seen
     }
 
-    /// Reads one step.
-    pub(super) fn step(&mut self, test: &Scripted, capacity: usize, mut lookups: u32) -> Vec<String> {
-        let step = test.engine.read(&mut self.cursor, capacity, &mut lookups, test.now);
+    /// Reads one step of the log. Returns its messages and gaps.
+    pub(super) fn step(&mut self, test: &Scripted, mut budget: Budget) -> Vec<String> {
+        let step = test.engine.read(&mut self.cursor, budget.frames, &mut budget.lookups, test.now);
         self.take(step)
     }
 
-    /// Pings, and returns its messages and gaps.
+    /// Asks for its position, as a ping does, and reads all that it can. Returns its messages and gaps.
     pub(super) fn read(&mut self, test: &mut Scripted) -> Vec<String> {
-        let mut seen = self.offer(test, usize::MAX);
+        let mut seen = self.offer_with_capacity(test, usize::MAX);
         self.cursor.request_progress();
         while self.cursor.needs_reading() {
-            match test.engine.read(&mut self.cursor, usize::MAX, &mut { u32::MAX }, test.now) {
+            let mut lookups = u32::MAX;
+            match test.engine.read(&mut self.cursor, usize::MAX, &mut lookups, test.now) {
                 Step::Waiting | Step::Done => break,
                 step => seen.extend(self.take(step)),
             }
@@ -99,6 +143,7 @@ impl Follower {
         seen
     }
 
+    /// The number that its position has for an origin. None if the position does not list that origin.
     pub(super) fn count(&self, origin: Incarnation) -> Option<u64> {
         self.counts.as_ref().filter(|counts| counts.lists(origin)).map(|counts| counts.get(origin))
     }

@@ -1,4 +1,6 @@
 //! One engine with links that follow the protocol's syntax and abuse its rules.
+//!
+//! Codes such as G1 name rows of `tests/ATTACKS.md`. Those with a hyphen name rows of `tests/REQUIREMENTS.md`.
 
 use super::scripted::*;
 use super::*;
@@ -10,10 +12,10 @@ use crate::record::{Contact, Count, Item, PageEntry, Range, Retirement, Row, Tab
 fn f10_counts_of_another_tenant_do_not_hide_the_message() {
     let mut test = Scripted::new(2);
     let numbered = Record::Numbered(label(1), records_of(&message(7))[0].encode());
-    test.receive_for(0, OTHER, numbered).unwrap();
-    test.offer(1, 1);
+    test.receive_for(LINK_A, OTHER, numbered).unwrap();
+    test.offer(LINK_B, 1);
     test.run(300);
-    assert_eq!(test.wants(1), [(0, 1)]);
+    assert_eq!(test.wants(LINK_B), [(0, 1)]);
 }
 
 /// G3, G5: every other link offers a message and stays silent. The one that has it is asked in its turn.
@@ -31,41 +33,42 @@ fn g5_every_link_is_asked_for_what_it_offers() {
 #[test]
 fn g5_a_slow_link_does_not_delay_the_others() {
     let mut test = Scripted::new(2);
-    for link in [0, 1] {
+    for link in [LINK_A, LINK_B] {
         test.offer(link, 1);
     }
     test.run(1_000);
-    assert_eq!((test.wants(0), test.wants(1)), (vec![(0, 1)], vec![(0, 1)]));
+    assert_eq!(test.wants(LINK_A), [(0, 1)]);
+    assert_eq!(test.wants(LINK_B), [(0, 1)]);
 }
 
 /// G5: a link offers messages that don't exist. It is asked less and less, and the other one first.
 #[test]
 fn g5_a_link_that_delivers_nothing_is_rarely_asked() {
     let mut test = Scripted::new(2);
-    test.offer(0, MAX_COUNT);
+    test.offer(LINK_A, MAX_COUNT);
     test.run(60_000);
-    assert!((5..20).contains(&test.wants(0).len()));
-    test.offer(1, 8);
+    assert!((5..20).contains(&test.wants(LINK_A).len()));
+    test.offer(LINK_B, 8);
     test.run(4_500);
-    assert_eq!(test.wants(1).first(), Some(&(0, 8)));
+    assert_eq!(test.wants(LINK_B).first(), Some(&(0, 8)));
 }
 
 /// G3: a new link with the index of a closed one has nothing of its state.
 #[test]
 fn g3_a_new_link_inherits_nothing_of_a_closed_one() {
     let mut test = Scripted::new(2);
-    test.offer(0, 5);
+    test.offer(LINK_A, 5);
     test.run(10_000);
-    test.engine.handle_link_down(test.links[0], &mut test.out);
-    assert_eq!(test.connect(peer(7), PeerVersion::Counting), test.links[0]);
+    test.engine.handle_link_down(test.links[LINK_A], &mut test.out);
+    assert_eq!(test.connect(peer(7), PeerVersion::Counting), test.links[LINK_A]);
     test.run(0);
-    test.sync(0, peer(7));
-    test.out.0.clear();
+    test.sync(LINK_A, peer(7));
+    test.out.records.clear();
     test.run(10_000);
-    assert_eq!(test.wants(0), []);
-    test.offer(0, 6);
+    assert_eq!(test.wants(LINK_A), []);
+    test.offer(LINK_A, 6);
     test.run(300);
-    assert_eq!(test.wants(0), [(5, 6)], "the first five were written off");
+    assert_eq!(test.wants(LINK_A), [(5, 6)], "the first five were written off");
 }
 
 /// G3, G10: a link that asks for everything again and again is sent what the log can hold three times a minute.
@@ -74,9 +77,9 @@ fn g10_a_log_is_read_three_times_a_minute() {
     let mut test = Scripted::new(2);
     test.configure(|config| config.store_bytes = 1 << 20);
     for n in 1..=20 {
-        test.push_numbered(0, n, &Chain::new(n.into()).next(vec![7; 40_000]));
+        test.push_numbered(LINK_A, n, &Chain::new(n.into()).next(vec![7; 40_000]));
     }
-    test.out.0.clear();
+    test.out.records.clear();
     let read = |test: &mut Scripted, link| {
         test.receive(link, Record::Want(vec![Range { origin: ORIGIN, after: 0, last: 20 }])).unwrap();
         test.sent(link).iter().map(|record| record.encode().len()).sum::<usize>()
@@ -97,12 +100,13 @@ fn g7_a_message_does_not_circulate() {
     for n in 0..9 {
         test.push_numbered(n % 3, 1 + n as u64, &message(1));
     }
-    let pushes = test.out.0.iter().filter(|(.., record)| matches!(record, Record::Numbered(..))).count();
-    assert_eq!((pushes, test.numbers()), (2, vec![1]));
+    let pushes = test.out.records.iter().filter(|(.., record)| matches!(record, Record::Numbered(..))).count();
+    assert_eq!(pushes, 2);
+    assert_eq!(test.delivered_numbers(), [1]);
     for n in 11..10_000 {
-        test.push_numbered(0, n, &message(1));
+        test.push_numbered(LINK_A, n, &message(1));
     }
-    assert!(test.numbers().is_empty());
+    assert!(test.delivered_numbers().is_empty());
     assert!(test.engine.cx().ledger(TENANT).unwrap().sequence(ORIGIN).unwrap().ahead().count() < 2_000);
 }
 
@@ -113,12 +117,12 @@ fn g1_false_chunks_do_not_block_a_message() {
     let message = Chain::new(1).next(vec![7; 70_000]);
     let false_chunk = |index, len| Record::Chunk(Chunk { hash: message.0.hash, index, bytes: vec![8; len].into() });
     for record in records_of(&message) {
-        test.receive(0, records_of(&message).remove(0)).unwrap();
-        test.receive(0, false_chunk(0, 65_536)).unwrap();
-        assert_eq!(test.receive(0, false_chunk(1, 4_464)), Err(Reason::Protocol));
-        test.receive(1, record).unwrap();
+        test.receive(LINK_A, records_of(&message).remove(0)).unwrap();
+        test.receive(LINK_A, false_chunk(0, 65_536)).unwrap();
+        assert_eq!(test.receive(LINK_A, false_chunk(1, 4_464)), Err(Reason::Protocol));
+        test.receive(LINK_B, record).unwrap();
     }
-    assert_eq!(test.numbers(), [1]);
+    assert_eq!(test.delivered_numbers(), [1]);
 }
 
 /// G-1: chunks may come in any order, and a message whose chunks stop coming is asked for again.
@@ -127,16 +131,17 @@ fn chunks_survive_reordering_and_loss() {
     let mut test = Scripted::new(1);
     let [first, second] = [1, 2].map(|n| records_of(&Chain::new(n).next(vec![7; 200_000])));
     for (number, records, order) in [(1, first, &[4, 2, 3, 1][..]), (2, second, &[1, 2, 4])] {
-        test.receive(0, Record::Numbered(label(number), records[0].encode())).unwrap();
+        test.receive(LINK_A, Record::Numbered(label(number), records[0].encode())).unwrap();
         for index in order.iter() {
-            test.receive(0, records[*index].clone()).unwrap();
+            test.receive(LINK_A, records[*index].clone()).unwrap();
         }
     }
-    test.offer(0, 2);
+    test.offer(LINK_A, 2);
     test.run(250);
-    assert_eq!((test.numbers(), test.wants(0)), (vec![1], vec![]), "its chunks may still come");
+    assert_eq!(test.delivered_numbers(), [1]);
+    assert_eq!(test.wants(LINK_A), [], "the chunks of the second may still come");
     test.run(500);
-    assert_eq!(test.wants(0), [(1, 2)]);
+    assert_eq!(test.wants(LINK_A), [(1, 2)]);
 }
 
 /// G1: links begin as many messages as they may and send no chunks. A link with a complete message still has capacity.
@@ -147,9 +152,9 @@ fn g1_unfinished_messages_leave_room_for_other_links() {
         test.receive(1 + n % 3, records_of(&Chain::new(n as u128).next(vec![7; 70_000])).remove(0)).unwrap();
     }
     assert!((48 * 70_000..49 * 70_000).contains(&test.engine.memory()));
-    test.push(0, &Chain::new(1 << 70).next(vec![9; 70_000]));
+    test.push(LINK_A, &Chain::new(1 << 70).next(vec![9; 70_000]));
     test.run(11_000);
-    assert_eq!(test.numbers(), [1]);
+    assert_eq!(test.delivered_numbers(), [1]);
     assert!(test.engine.memory() < 100_000);
 }
 
@@ -157,12 +162,15 @@ fn g1_unfinished_messages_leave_room_for_other_links() {
 #[test]
 fn m1_memory_for_seen_ids_is_bounded() {
     let mut test = Scripted::new(2);
-    test.configure(|config| (config.dedupe_entries, config.store_bytes) = (1_024, 1 << 20));
+    test.configure(|config| {
+        config.dedupe_entries = 1_024;
+        config.store_bytes = 1 << 20;
+    });
     let mut most = 0;
     for n in 1..=5_000 {
-        test.push(0, &message_on(&format!("{}{n}", "y".repeat(240)), n));
-        assert_eq!(test.numbers(), [1]);
-        test.out.0.clear();
+        test.push(LINK_A, &message_on(&format!("{}{n}", "y".repeat(240)), n));
+        assert_eq!(test.delivered_numbers(), [1]);
+        test.out.records.clear();
         most = most.max(test.engine.memory());
     }
     let flows = 5_000 * 450;
@@ -182,17 +190,16 @@ fn m1_tables_are_bounded() {
         let last = Serial { origin, number: 0 };
         let retirement = Retirement { entry, last, version: 1, generation: n, is_settled: false };
         let count = Count { origin, base: 1, have: 1, ..Count::default() };
-        test.tell(0, vec![Item::Retirement(retirement), Item::Count(count), Item::Row(row)]);
+        test.tell(LINK_A, vec![Item::Retirement(retirement), Item::Count(count), Item::Row(row)]);
         if n < 300 {
             let traces = topics(n).map(|topic| Trace { topic, number: 1, age_ms: 0 }).collect();
-            test.answer(0, vec![PageEntry::Evicted(Serial { origin, number: 1 }, traces)]);
+            test.answer(LINK_A, vec![PageEntry::Evicted(Serial { origin, number: 1 }, traces)]);
         }
     }
     let memory = test.engine.cx().ledger(TENANT).unwrap().memory();
     assert!((8 << 20..13 << 20).contains(&memory), "{memory}");
-    let label = crate::record::Label { serial: Serial { origin: Incarnation(5), number: 1 }, continues: false };
-    test.receive(1, Record::Numbered(label, records_of(&message(1))[0].encode())).unwrap();
-    assert_eq!(test.numbers(), [1]);
+    test.receive(LINK_B, numbered(Serial { origin: Incarnation(5), number: 1 }, &message(1))).unwrap();
+    assert_eq!(test.delivered_numbers(), [1]);
 }
 
 /// M1: a link invents thousands of origins that have one name, are each other's peers, and have lost many messages.
@@ -203,11 +210,15 @@ fn m1_invented_origins_cost_bounded_work() {
         for origin in (100..4_100).map(Incarnation) {
             let peers = vec![(Name(7), Contact::None); peers];
             let row = Row { peers, ..Row::new(origin, Name(7)) };
-            test.tell(0, vec![Item::Count(Count { origin, heard: 1_000, ..Count::default() }), Item::Row(row)]);
+            test.tell(LINK_A, vec![Item::Count(Count { origin, heard: 1_000, ..Count::default() }), Item::Row(row)]);
         }
         test.run(7_000);
         let losses = std::iter::from_fn(|| test.engine.poll_delivery()).count();
-        assert!(if peers == 0 { (4_000..6_000).contains(&losses) } else { test.engine.doubt().is_some() }, "{losses}");
+        if peers == 0 {
+            assert!((4_000..6_000).contains(&losses), "{losses}");
+        } else {
+            assert!(test.engine.doubt().is_some(), "{losses}");
+        }
     }
 }
 
@@ -215,9 +226,12 @@ fn m1_invented_origins_cost_bounded_work() {
 #[test]
 fn m1_messages_that_wait_are_bounded() {
     let mut test = Scripted::new(2);
-    test.configure(|config| (config.dedupe_entries, config.store_bytes) = (64, 1 << 20));
+    test.configure(|config| {
+        config.dedupe_entries = 64;
+        config.store_bytes = 1 << 20;
+    });
     for n in 0..1_500 {
-        test.push(0, &Chain::new(n % 500).invent(7, MessageId([1; 32])));
+        test.push(LINK_A, &Chain::new(n % 500).invent(7, MessageId([1; 32])));
     }
     assert!((1 << 16..=1 << 18).contains(&test.engine.sequencer().buffer().held_bytes()));
     test.run(11_000);
@@ -231,15 +245,15 @@ fn g1_a_flood_of_waiting_messages_reorders_nothing() {
     let mut test = Scripted::new(2);
     let mut chain = Chain::new(1);
     let messages = ["1", "2", "3"].map(|payload| chain.next(payload));
-    test.push(1, &messages[0]);
+    test.push(LINK_B, &messages[0]);
     for n in 2..300 {
         let mut chain = Chain { last: (MessageId([1; 32]), 7), ..Chain::new(n) };
-        test.push(0, &chain.next(vec![7; 60_000]));
+        test.push(LINK_A, &chain.next(vec![7; 60_000]));
     }
     for index in [2, 1] {
-        test.push(1, &messages[index]);
+        test.push(LINK_B, &messages[index]);
     }
-    assert_eq!(test.numbers(), [1, 2, 3]);
+    assert_eq!(test.delivered_numbers(), [1, 2, 3]);
 }
 
 /// G1: a link names this daemon as the origin of its messages. They don't count as published here, which would take the
@@ -251,12 +265,14 @@ fn g1_forwarded_messages_are_never_local() {
     let (envelope, payload) = message(1);
     let record = Record::Message { origin: Origin { daemon: own, time_ms: 0 }, envelope, payload };
     let label = crate::record::Label { serial: Serial { origin: own, number: 7 }, continues: false };
-    test.receive(0, Record::Numbered(label, record.encode())).unwrap();
+    test.receive(LINK_A, Record::Numbered(label, record.encode())).unwrap();
     let items = vec![Item::Count(Count { origin: own, have: 9, heard: 9, ..Count::default() })];
-    test.receive(0, Record::Table(Table { items, ..Table::default() })).unwrap();
+    test.receive(LINK_A, Record::Table(Table { items, ..Table::default() })).unwrap();
     test.run(10_000);
     let delivered = test.delivered().remove(0);
-    assert_eq!((delivered.source, delivered.label.serial.number, test.engine.doubt()), (Source::Forwarded, 1, None));
+    assert_eq!(delivered.source, Source::Forwarded);
+    assert_eq!(delivered.label.serial.number, 1);
+    assert_eq!(test.engine.doubt(), None);
 }
 
 /// G1: a link invents messages in a publisher's name, with the highest number, with a false number or with a false
@@ -276,12 +292,12 @@ fn g1_invented_messages_silence_nobody() {
                 invented.extend([chain.invent(number + 1, last), chain.invent(u64::MAX, last)]);
             }
             for message in invented.iter() {
-                test.push(0, message);
+                test.push(LINK_A, message);
             }
             test.run(pause_ms);
             let message = chain.next(vec![round]);
-            sent.push(message.0.id(TENANT));
-            for link in [1, 0] {
+            sent.push(id_of(&message));
+            for link in [LINK_B, LINK_A] {
                 test.push(link, &message);
             }
         }
@@ -298,11 +314,11 @@ fn g5_a_withheld_message_reorders_nothing() {
     let mut chain = Chain::new(1);
     let messages = ["1", "2", "3", "4", "5"].map(|payload| chain.next(payload));
     for number in [1, 5, 3] {
-        test.push_numbered(1, number, &messages[number as usize - 1]);
+        test.push_numbered(LINK_B, number, &messages[number as usize - 1]);
     }
-    test.offer(0, 5);
+    test.offer(LINK_A, 5);
     test.run(9_000);
-    assert_eq!(test.numbers(), [1]);
+    assert_eq!(test.delivered_numbers(), [1]);
     test.run(2_000);
-    assert_eq!(test.numbers(), [3, 5]);
+    assert_eq!(test.delivered_numbers(), [3, 5]);
 }

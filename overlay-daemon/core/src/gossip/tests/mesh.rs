@@ -58,6 +58,7 @@ pub(super) struct Member {
 /// A publisher: its last message on each topic, and whether the next one may follow.
 pub(super) struct Publisher {
     pub(super) id: PublisherId,
+    /// The member at which it publishes.
     pub(super) at: usize,
     pub(super) last: (MessageId, u64),
     pub(super) waiting: Option<(Envelope, Bytes)>,
@@ -89,6 +90,7 @@ pub(super) struct Mesh {
     pub(super) lies: bool,
     /// What hostile members invented in the name of publishers.
     pub(super) invented: Vec<(Envelope, Bytes)>,
+    /// How many copies of messages the members have read.
     pub(super) copies: u64,
     /// Bytes of all frames that members have read.
     pub(super) bytes: u64,
@@ -217,7 +219,7 @@ impl Mesh {
         self.start_since(member, None);
     }
 
-    /// Starts a daemon whose subscriber asks for so many milliseconds of history.
+    /// Starts a daemon whose subscriber asks for `since_ms` milliseconds of history.
     pub(super) fn start_since(&mut self, member: usize, since_ms: Option<u64>) {
         self.processes += 1;
         let process = Incarnation(self.processes);
@@ -478,7 +480,7 @@ impl Mesh {
         all_lost
     }
 
-    /// The same where nothing may be lost. Only hostile members may cause gaps then.
+    /// Runs [`Self::check`], and asserts that nothing is lost. Only hostile members may cause gaps then.
     pub(super) fn check_without_loss(&self, seed: u64) {
         assert_eq!(self.check(seed), 0, "seed {seed}: messages are lost");
         let gaps: Vec<_> = self.members.iter().flatten().map(|member| &member.gaps[..]).collect();

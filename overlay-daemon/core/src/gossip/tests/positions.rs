@@ -1,6 +1,6 @@
 //! One engine, and what it tells a follower: positions, gaps, and whether it is current.
 
-use super::follower::{Follower, OWN, counts};
+use super::follower::{Follower, NOTHING, OWN, counts};
 use super::scripted::*;
 use super::*;
 use crate::counts::{Cause, MAX_LISTED};
@@ -9,7 +9,7 @@ use crate::record::{Contact, Count, Item, PageEntry, Retirement, Row, Stage, Tra
 /// An engine with two links. [`ORIGIN`] runs, and is a peer of the first.
 pub(super) fn with_origin() -> Scripted {
     let mut test = Scripted::new(2);
-    let (origin, name) = peer(0);
+    let Peer { origin, name } = peer(LINK_A);
     let own = (Name(1), Contact::Live(OWN));
     let of_peer = Row {
         excluded_node: None,
@@ -20,65 +20,70 @@ pub(super) fn with_origin() -> Scripted {
         peers: vec![own, (Name(99), Contact::Live(ORIGIN))],
     };
     let row = Row { origin: ORIGIN, name: Name(99), peers: vec![(name, Contact::Live(origin))], ..of_peer.clone() };
-    test.tell(0, vec![Item::Count(Count { origin: ORIGIN, ..Count::default() }), Item::Row(of_peer), Item::Row(row)]);
+    test.tell(
+        LINK_A,
+        vec![Item::Count(Count { origin: ORIGIN, ..Count::default() }), Item::Row(of_peer), Item::Row(row)],
+    );
     test.run(1_000);
     test
 }
 
-/// The second link retires an origin with its own number `number`.
+/// The peer of [`LINK_B`] retires the origin of `last`. The retirement takes `number` in that peer's own sequence.
 pub(super) fn retirement(number: u64, last: Serial) -> Item {
-    let entry = Serial { origin: peer(1).0, number };
+    let entry = Serial { origin: peer(LINK_B).origin, number };
     Item::Retirement(Retirement { entry, last, version: 9, generation: number, is_settled: false })
 }
 
 #[test]
 fn a_position_stays_before_a_hole() {
     let mut test = with_origin();
-    let mut follower = Follower::new(&mut test, "*", None);
+    let mut follower = Follower::from_now(&mut test, "*");
     assert_eq!(follower.counts, Some(counts(&[(OWN, 0)])));
     for n in [1, 3] {
-        test.push_numbered(0, n, &message(n));
+        test.push_numbered(LINK_A, n, &message(n));
     }
     assert_eq!(follower.read(&mut test), ["1", "ahead"]);
-    assert_eq!((follower.count(ORIGIN), follower.is_exact), (Some(1), false));
-    assert_eq!(Follower::new(&mut test, "*", None).read(&mut test), ["ahead"], "its first position doesn't cover that");
-    test.push_numbered(0, 2, &message(2));
+    assert_eq!(follower.count(ORIGIN), Some(1));
+    assert!(!follower.is_exact);
+    assert_eq!(Follower::from_now(&mut test, "*").read(&mut test), ["ahead"], "its first position doesn't cover that");
+    test.push_numbered(LINK_A, 2, &message(2));
     assert_eq!(follower.read(&mut test), ["2"]);
-    assert_eq!((follower.count(ORIGIN), follower.is_exact), (Some(3), true));
+    assert_eq!(follower.count(ORIGIN), Some(3));
+    assert!(follower.is_exact);
     test.run(1_000);
     for (count, want) in [(0, &["1", "ahead", "2"][..]), (2, &["ahead"]), (3, &[]), (7, &[])] {
-        let mut resumed = Follower::new(&mut test, "*", Some(counts(&[(ORIGIN, count)])));
+        let mut resumed = Follower::resuming(&mut test, "*", &[(ORIGIN, count)]);
         assert_eq!(resumed.cause, Some(Cause::Behind));
         assert_eq!(resumed.read(&mut test), want, "{count}");
-        assert_eq!((resumed.count(ORIGIN), resumed.cause), (Some(count.max(3)), None));
+        assert_eq!(resumed.count(ORIGIN), Some(count.max(3)));
+        assert_eq!(resumed.cause, None);
     }
 }
 
 #[test]
 fn only_evicted_topics_have_a_gap() {
     let mut test = with_origin();
-    test.push_numbered(0, 1, &message_on("quiet", 1));
+    test.push_numbered(LINK_A, 1, &message_on("quiet", 1));
     for n in 2..=500 {
-        test.push_numbered(0, n, &message_on(&format!("busy.{n:059}"), n));
+        test.push_numbered(LINK_A, n, &message_on(&format!("busy.{n:059}"), n));
     }
-    test.run(121_000);
+    test.run(EVICTED_AFTER_MS);
     for (topic, count, want) in
         [("quiet", 0, &["gap quiet"][..]), ("quiet", 1, &[]), ("never", 0, &[]), ("busy.*", 1, &["gap *"])]
     {
-        let mut follower = Follower::new(&mut test, topic, Some(counts(&[(ORIGIN, count)])));
+        let mut follower = Follower::resuming(&mut test, topic, &[(ORIGIN, count)]);
         assert_eq!(follower.read(&mut test), want, "{topic} {count}");
         assert_eq!(follower.count(ORIGIN), Some(500));
     }
+
+    // With this many topics, the summary of the evicted messages has to forget the oldest ones.
     for n in 501..=900 {
-        test.push_numbered(0, n, &message_on(&format!("busy.{n:059}"), n));
+        test.push_numbered(LINK_A, n, &message_on(&format!("busy.{n:059}"), n));
     }
-    test.run(121_000);
+    test.run(EVICTED_AFTER_MS);
     for (count, want) in [(1, &["gap never"][..]), (400, &[])] {
-        assert_eq!(
-            Follower::new(&mut test, "never", Some(counts(&[(ORIGIN, count)]))).read(&mut test),
-            want,
-            "{count}"
-        );
+        let mut follower = Follower::resuming(&mut test, "never", &[(ORIGIN, count)]);
+        assert_eq!(follower.read(&mut test), want, "{count}");
     }
     assert_eq!(test.engine.stats().lost, 0);
 }
@@ -86,48 +91,49 @@ fn only_evicted_topics_have_a_gap() {
 #[test]
 fn what_one_peer_has_evicted_is_fetched_from_another() {
     let mut test = with_origin();
-    let mut follower = Follower::new(&mut test, "news", None);
+    let mut follower = Follower::from_now(&mut test, "news");
     let trace = |topic: &str, number| Trace { topic: topic.parse().ok(), number, age_ms: 0 };
     let evicted = |number, traces| PageEntry::Evicted(Serial { origin: ORIGIN, number }, traces);
-    for link in [0, 1] {
+    for link in [LINK_A, LINK_B] {
         test.offer(link, 3);
     }
     test.run(300);
-    assert_eq!(test.wants(0), [(0, 3)]);
-    test.answer(0, vec![evicted(2, vec![trace("news", 2)]), entry(3, 0, &message(3))]);
+    assert_eq!(test.wants(LINK_A), [(0, 3)]);
+    test.answer(LINK_A, vec![evicted(2, vec![trace("news", 2)]), entry(3, 0, &message(3))]);
     test.run(0);
-    assert_eq!((follower.read(&mut test), test.wants(1)), (vec![], vec![(0, 3)]));
-    test.answer(1, vec![evicted(1, vec![trace("other", 1)]), entry(2, 0, &message(2)), entry(3, 0, &message(3))]);
+    assert_eq!(follower.read(&mut test), NOTHING);
+    assert_eq!(test.wants(LINK_B), [(0, 3)]);
+    test.answer(LINK_B, vec![evicted(1, vec![trace("other", 1)]), entry(2, 0, &message(2)), entry(3, 0, &message(3))]);
     assert_eq!(follower.read(&mut test), ["2", "3"]);
-    test.offer(1, 6);
+    test.offer(LINK_B, 6);
     test.answer(
-        1,
+        LINK_B,
         vec![evicted(5, vec![trace("news", 4), trace("other", 1)]), PageEntry::Lost(ORIGIN, trace("other", 6))],
     );
     assert_eq!(follower.read(&mut test), ["gap news"]);
-    assert_eq!((follower.count(ORIGIN), test.engine.stats().lost), (Some(6), 3));
+    assert_eq!(follower.count(ORIGIN), Some(6));
+    assert_eq!(test.engine.stats().lost, 3);
 }
 
 #[test]
 fn what_the_log_has_before_an_evicted_range_is_still_delivered() {
     let mut test = with_origin();
     for n in [1, 2] {
-        test.push_numbered(0, n, &message(n));
+        test.push_numbered(LINK_A, n, &message(n));
     }
-    test.offer(0, 9);
+    test.offer(LINK_A, 9);
     let trace = Trace { topic: "news".parse().ok(), number: 9, age_ms: 0 };
-    test.answer(0, vec![PageEntry::Evicted(Serial { origin: ORIGIN, number: 9 }, vec![trace])]);
-    assert_eq!(Follower::new(&mut test, "*", Some(counts(&[(ORIGIN, 1)]))).read(&mut test), ["gap news", "2"]);
+    test.answer(LINK_A, vec![PageEntry::Evicted(Serial { origin: ORIGIN, number: 9 }, vec![trace])]);
+    assert_eq!(Follower::resuming(&mut test, "*", &[(ORIGIN, 1)]).read(&mut test), ["gap news", "2"]);
 }
 
 #[test]
 fn a_daemon_that_leaves_hands_over_what_is_ahead_of_a_hole() {
     let mut test = Scripted::new(2);
-    let origin = peer(0).0;
-    let label = crate::record::Label { serial: Serial { origin, number: 2 }, continues: false };
-    test.receive(0, Record::Numbered(label, records_of(&message(1))[0].encode())).unwrap();
+    let origin = peer(LINK_A).origin;
+    test.receive(LINK_A, numbered(Serial { origin, number: 2 }, &message(1))).unwrap();
     assert!(!test.engine.leave(test.now, &mut test.out));
-    test.tell(1, vec![Item::Count(Count { origin: OWN, have: 1, ..Count::default() })]);
+    test.tell(LINK_B, vec![Item::Count(Count { origin: OWN, have: 1, ..Count::default() })]);
     assert!(test.engine.leave(test.now, &mut test.out));
 }
 
@@ -135,68 +141,80 @@ fn a_daemon_that_leaves_hands_over_what_is_ahead_of_a_hole() {
 fn a_message_that_comes_after_its_successor_is_reported() {
     let mut test = with_origin();
     let mut chain = Chain::new(1);
-    let mut follower = Follower::new(&mut test, "news", None);
+    let mut follower = Follower::from_now(&mut test, "news");
     let messages = ["1", "2", "3"].map(|payload| chain.next(payload));
-    test.push_numbered(0, 3, &messages[2]);
+    test.push_numbered(LINK_A, 3, &messages[2]);
     test.run(11_000);
-    assert_eq!((follower.read(&mut test), follower.count(ORIGIN)), (vec!["ahead".to_owned()], None));
-    test.answer(0, vec![entry(1, 12_000, &messages[0]), entry(2, 12_000, &messages[1])]);
-    assert_eq!((follower.read(&mut test), follower.count(ORIGIN)), (vec!["gap news".to_owned()], Some(3)));
+    assert_eq!(follower.read(&mut test), ["ahead"]);
+    assert_eq!(follower.count(ORIGIN), None);
+    test.answer(LINK_A, vec![entry(1, 12_000, &messages[0]), entry(2, 12_000, &messages[1])]);
+    assert_eq!(follower.read(&mut test), ["gap news"]);
+    assert_eq!(follower.count(ORIGIN), Some(3));
 }
 
 #[test]
 fn a_retirement_is_passed_after_its_origin_and_then_stands_for_it() {
     let mut test = Scripted::new(2);
-    let author = peer(1).0;
-    let mut follower = Follower::new(&mut test, "*", None);
-    test.push_numbered(0, 1, &message(1));
-    test.tell(1, vec![retirement(1, Serial { origin: ORIGIN, number: 2 })]);
+    let author = peer(LINK_B).origin;
+    let mut follower = Follower::from_now(&mut test, "*");
+    test.push_numbered(LINK_A, 1, &message(1));
+    test.tell(LINK_B, vec![retirement(1, Serial { origin: ORIGIN, number: 2 })]);
     test.run(1_000);
-    assert_eq!((follower.read(&mut test).len(), follower.count(author)), (1, None));
-    test.push_numbered(0, 2, &message(2));
+    assert_eq!(follower.read(&mut test).len(), 1);
+    assert_eq!(follower.count(author), None);
+    test.push_numbered(LINK_A, 2, &message(2));
     test.run(1_000);
     follower.read(&mut test);
-    assert_eq!((follower.count(author), follower.count(ORIGIN)), (Some(1), Some(2)), "others may not know it yet");
+    assert_eq!(follower.count(author), Some(1));
+    assert_eq!(follower.count(ORIGIN), Some(2), "others may not know of the retirement yet");
     test.run(11_000);
     follower.read(&mut test);
     assert_eq!(follower.counts, Some(counts(&[(OWN, 0), (author, 1)])));
-    assert_eq!(Follower::new(&mut test, "*", follower.counts.clone()).read(&mut test), [""; 0]);
-    assert_eq!(Follower::new(&mut test, "*", Some(counts(&[(OWN, 0)]))).read(&mut test), ["1", "2"]);
-    test.push_numbered(0, 3, &message(3));
-    assert_eq!((follower.read(&mut test).len(), follower.count(ORIGIN)), (1, Some(3)), "more of it has turned up");
+    assert_eq!(Follower::resuming(&mut test, "*", &[(OWN, 0), (author, 1)]).read(&mut test), NOTHING);
+    assert_eq!(Follower::resuming(&mut test, "*", &[(OWN, 0)]).read(&mut test), ["1", "2"]);
+    test.push_numbered(LINK_A, 3, &message(3));
+    assert_eq!(follower.read(&mut test).len(), 1);
+    assert_eq!(follower.count(ORIGIN), Some(3), "more of the retired origin has turned up");
 }
 
 #[test]
 fn a_position_before_a_forgotten_retirement_has_a_gap() {
     let mut test = Scripted::new(2);
-    let author = peer(1).0;
+    let author = peer(LINK_B).origin;
     let retire = |n: u64| retirement(n, Serial { origin: Incarnation(1_000 + n), number: 0 });
     for n in 1..=4_096 {
-        test.tell(1, vec![retire(n)]);
+        test.tell(LINK_B, vec![retire(n)]);
     }
     test.run(12_000);
-    let resume = |test: &mut Scripted, count| Follower::new(test, "*", Some(counts(&[(author, count)]))).read(test);
-    assert_eq!(resume(&mut test, 0), [""; 0]);
-    test.tell(1, vec![retire(4_097), retire(1)]);
+    let resume = |test: &mut Scripted, count| Follower::resuming(test, "*", &[(author, count)]).read(test);
+    assert_eq!(resume(&mut test, 0), NOTHING);
+
+    // One more retirement makes the ledger forget the first, even though that is told again.
+    test.tell(LINK_B, vec![retire(4_097), retire(1)]);
     assert!(test.engine.cx().ledger(TENANT).unwrap().sequence(Incarnation(1_001)).is_none());
-    assert_eq!((resume(&mut test, 0), resume(&mut test, 1)), (vec!["gap *".to_owned()], vec![]));
+    assert_eq!(resume(&mut test, 0), ["gap *"]);
+    assert_eq!(resume(&mut test, 1), NOTHING);
 }
 
 #[test]
 fn an_unknown_origin_is_waited_for_and_then_reported() {
     let mut test = Scripted::new(2);
     test.run(10_000);
-    let [mut lucky, mut other] =
-        [ORIGIN, Incarnation(7)].map(|it| Follower::new(&mut test, "*", Some(counts(&[(it, 1)]))));
+    // The daemon will hear of the first origin in time, and never of the second.
+    let mut lucky = Follower::resuming(&mut test, "*", &[(ORIGIN, 1)]);
+    let mut other = Follower::resuming(&mut test, "*", &[(Incarnation(7), 1)]);
     test.run(4_000);
-    assert_eq!((other.read(&mut test), other.cause), (vec![], Some(Cause::UnknownPosition)));
+    assert_eq!(other.read(&mut test), NOTHING);
+    assert_eq!(other.cause, Some(Cause::UnknownPosition));
     assert_eq!(other.count(Incarnation(7)), Some(1));
     for n in [1, 2] {
-        test.push_numbered(0, n, &message(n));
+        test.push_numbered(LINK_A, n, &message(n));
     }
     test.run(1_000);
-    assert_eq!((lucky.read(&mut test), lucky.cause), (vec!["2".to_owned()], None));
-    assert_eq!((other.read(&mut test), other.cause), (vec!["gap *".to_owned()], None));
+    assert_eq!(lucky.read(&mut test), ["2"]);
+    assert_eq!(lucky.cause, None);
+    assert_eq!(other.read(&mut test), ["gap *"]);
+    assert_eq!(other.cause, None);
     assert_eq!(other.count(Incarnation(7)), None);
 }
 
@@ -204,59 +222,65 @@ fn an_unknown_origin_is_waited_for_and_then_reported() {
 fn a_long_position_keeps_what_is_unknown() {
     let mut test = Scripted::new(2);
     for n in 100..200 {
-        let label = crate::record::Label { serial: Serial { origin: Incarnation(n), number: 1 }, continues: false };
-        test.receive(0, Record::Numbered(label, records_of(&message(n))[0].encode())).unwrap();
+        test.receive(LINK_A, numbered(Serial { origin: Incarnation(n), number: 1 }, &message(n))).unwrap();
     }
-    let mut follower = Follower::new(&mut test, "other", Some(counts(&[(Incarnation(999), 1)])));
+    let mut follower = Follower::resuming(&mut test, "other", &[(Incarnation(999), 1)]);
     follower.read(&mut test);
-    assert_eq!((follower.count(Incarnation(999)), follower.count(OWN), follower.is_exact), (Some(1), Some(0), false));
+    assert_eq!(follower.count(Incarnation(999)), Some(1));
+    assert_eq!(follower.count(OWN), Some(0));
+    assert!(!follower.is_exact);
     assert_eq!(follower.counts.unwrap().len(), MAX_LISTED);
 }
 
 #[test]
 fn what_a_lost_peer_has_left_ahead_of_a_hole_gets_a_number_here() {
     let mut test = Scripted::new(2);
-    let origin = peer(0).0;
-    let label = crate::record::Label { serial: Serial { origin, number: 2 }, continues: false };
-    test.receive(0, Record::Numbered(label, records_of(&message(1))[0].encode())).unwrap();
-    test.engine.handle_link_down(test.links[0], &mut test.out);
+    let origin = peer(LINK_A).origin;
+    test.receive(LINK_A, numbered(Serial { origin, number: 2 }, &message(1))).unwrap();
+    test.engine.handle_link_down(test.links[LINK_A], &mut test.out);
     test.run(1_000);
-    let told =
-        test.sent(1).into_iter().filter_map(|it| if let Record::Table(table) = it { Some(table.items) } else { None });
-    assert!(told.flatten().any(|item| matches!(item, Item::Count(Count { origin: OWN, have: 1, heard: 1, .. }))));
-    assert_eq!(Follower::new(&mut test, "*", Some(counts(&[(OWN, 0)]))).read(&mut test), ["ahead"]);
-    assert_eq!(Follower::new(&mut test, "*", Some(counts(&[(OWN, 1)]))).read(&mut test), [""; 0]);
+    let mut told = Vec::new();
+    for record in test.sent(LINK_B) {
+        if let Record::Table(table) = record {
+            told.extend(table.items);
+        }
+    }
+    assert!(told.iter().any(|item| matches!(item, Item::Count(Count { origin: OWN, have: 1, heard: 1, .. }))));
+    assert_eq!(Follower::resuming(&mut test, "*", &[(OWN, 0)]).read(&mut test), ["ahead"]);
+    assert_eq!(Follower::resuming(&mut test, "*", &[(OWN, 1)]).read(&mut test), NOTHING);
 }
 
 #[test]
 fn what_was_heard_of_and_is_not_offered_is_reported() {
     let mut test = Scripted::new(2);
-    let mut follower = Follower::new(&mut test, "*", None);
-    test.push_numbered(0, 1, &message(1));
-    test.tell(0, vec![Item::Count(Count { origin: ORIGIN, have: 1, heard: 3, ..Count::default() })]);
+    let mut follower = Follower::from_now(&mut test, "*");
+    test.push_numbered(LINK_A, 1, &message(1));
+    test.tell(LINK_A, vec![Item::Count(Count { origin: ORIGIN, have: 1, heard: 3, ..Count::default() })]);
     test.run(4_000);
     assert_eq!(follower.read(&mut test), ["1"]);
     test.run(3_000);
-    assert_eq!((follower.read(&mut test), follower.count(ORIGIN)), (vec!["gap *".to_owned()], Some(3)));
-    assert_eq!(Follower::new(&mut test, "*", Some(counts(&[(OWN, 0)]))).read(&mut test), ["gap *", "1"]);
+    assert_eq!(follower.read(&mut test), ["gap *"]);
+    assert_eq!(follower.count(ORIGIN), Some(3));
+    assert_eq!(Follower::resuming(&mut test, "*", &[(OWN, 0)]).read(&mut test), ["gap *", "1"]);
 }
 
 #[test]
 fn positions_are_not_counted_beside_an_older_peer() {
     let mut test = Scripted::new(2);
-    let mut follower = Follower::new(&mut test, "*", None);
+    let mut follower = Follower::from_now(&mut test, "*");
     for (version, cause) in [(PeerVersion::Three, Some(Cause::OlderPeer)), (PeerVersion::Counting, None)] {
-        test.engine.handle_link_down(test.links[0], &mut test.out);
-        test.connect(peer(0), version);
+        test.engine.handle_link_down(test.links[LINK_A], &mut test.out);
+        test.connect(peer(LINK_A), version);
         test.run(0);
         if cause.is_none() {
-            test.sync(0, peer(0));
+            test.sync(LINK_A, peer(LINK_A));
         }
         test.run(3_000);
         assert_eq!(test.engine.doubt().map(|doubt| doubt.cause), Some(Cause::OlderPeer), "other parts may still come");
         test.run(3_000);
         follower.read(&mut test);
-        assert_eq!((follower.cause, follower.counts.is_some()), (cause, cause.is_none()));
+        assert_eq!(follower.cause, cause);
+        assert_eq!(follower.counts.is_some(), cause.is_none());
     }
 }
 
@@ -264,15 +288,21 @@ fn positions_are_not_counted_beside_an_older_peer() {
 #[test]
 fn a_daemon_alone_becomes_ready_and_serves_once_it_has_no_peers() {
     let mut test = Scripted::starting(1, PeerVersion::Counting);
-    test.engine.handle_link_down(test.links[0], &mut test.out);
-    test.engine = Engine::new((OWN, Name(1)), test.engine.cx().config.clone(), &[TENANT], vec![peer(0).1], START);
-    let mut follower = Follower::new(&mut test, "*", None);
-    assert!(test.engine.is_starting(START.after(4_999)) && !test.engine.is_starting(START.after(5_000)));
+    test.engine.handle_link_down(test.links[LINK_A], &mut test.out);
+    test.engine =
+        Engine::new((OWN, Name(1)), test.engine.cx().config.clone(), &[TENANT], vec![peer(LINK_A).name], START);
+    let mut follower = Follower::from_now(&mut test, "*");
+    assert!(test.engine.is_starting(START.after(4_999)));
+    assert!(!test.engine.is_starting(START.after(5_000)));
     test.run(60_000);
-    assert_eq!((follower.read(&mut test), follower.cause, follower.count(OWN)), (vec![], Some(Cause::Isolated), None));
+    assert_eq!(follower.read(&mut test), NOTHING);
+    assert_eq!(follower.cause, Some(Cause::Isolated));
+    assert_eq!(follower.count(OWN), None);
     test.engine.handle_peers(Vec::new(), test.now);
     test.run(200);
-    assert_eq!((follower.read(&mut test), follower.cause, follower.count(OWN)), (vec![], None, Some(0)));
+    assert_eq!(follower.read(&mut test), NOTHING);
+    assert_eq!(follower.cause, None);
+    assert_eq!(follower.count(OWN), Some(0));
 }
 
 #[test]
@@ -280,12 +310,12 @@ fn a_checksum_that_differs_is_suspect_only_if_the_peer_has_skipped_nothing() {
     for (base, want) in [(0, &[(0, 3)][..]), (1, &[])] {
         let mut test = with_origin();
         for n in 1..=3 {
-            test.push_numbered(0, n, &message(n));
+            test.push_numbered(LINK_A, n, &message(n));
         }
         let count = Count { origin: ORIGIN, base, have: 3, heard: 3, sum: 1, ..Count::default() };
-        test.tell(0, vec![Item::Count(count)]);
+        test.tell(LINK_A, vec![Item::Count(count)]);
         test.run(100);
-        assert_eq!(test.wants(0), want, "{base}");
+        assert_eq!(test.wants(LINK_A), want, "{base}");
     }
 }
 
@@ -293,26 +323,31 @@ fn a_checksum_that_differs_is_suspect_only_if_the_peer_has_skipped_nothing() {
 fn a_checksum_adds_up_the_ids() {
     let mut test = with_origin();
     for n in 1..=3 {
-        test.push_numbered(0, n, &message(n));
+        test.push_numbered(LINK_A, n, &message(n));
     }
     let first_bytes = |message: &Arc<Message>| u32::from_be_bytes(*message.id.0.first_chunk().unwrap());
     let sum = test.delivered().iter().map(first_bytes).fold(0, u32::wrapping_add);
-    test.run(121_000);
+    test.run(EVICTED_AFTER_MS);
     let sequence = test.engine.cx().ledger(TENANT).unwrap().sequence(ORIGIN).unwrap();
-    assert_eq!((sequence.last_evicted(), sequence.checksum_at(2), sequence.checksum_at(3)), (3, None, Some(sum)));
+    assert_eq!(sequence.last_evicted(), 3);
+    assert_eq!(sequence.checksum_at(2), None);
+    assert_eq!(sequence.checksum_at(3), Some(sum));
 }
 
 #[test]
 fn a_skip_takes_exactly_its_range() {
     let mut test = with_origin();
     for n in [1, 2, 4, 6] {
-        test.push_numbered(0, n, &message(n));
+        test.push_numbered(LINK_A, n, &message(n));
     }
     let ledger = test.engine.cx_mut().ledgers.get_mut(&TENANT).unwrap();
-    for (number, want) in [(1, (1, 2, vec![4, 6])), (4, (4, 4, vec![6]))] {
+    for (number, want_base, want_have, want_ahead) in [(1, 1, 2, &[4, 6][..]), (4, 4, 4, &[6])] {
         ledger.skip(Serial { origin: ORIGIN, number }, &[], START);
         let sequence = ledger.sequence(ORIGIN).unwrap();
-        assert_eq!((sequence.base(), sequence.have(), sequence.ahead().map(|(n, _)| n).collect()), want);
+        let ahead: Vec<u64> = sequence.ahead().map(|(number, _)| number).collect();
+        assert_eq!(sequence.base(), want_base);
+        assert_eq!(sequence.have(), want_have);
+        assert_eq!(ahead, want_ahead);
     }
 }
 
@@ -321,9 +356,9 @@ fn an_answer_with_a_message_that_is_evicted_meanwhile_brings_nothing() {
     let mut test = with_origin();
     test.configure(|config| config.dedupe_entries = 2);
     for n in 1..=3 {
-        test.push_numbered(0, n, &message(n));
+        test.push_numbered(LINK_A, n, &message(n));
     }
-    test.delivered();
-    test.answer(0, vec![entry(1, 0, &message(1))]);
+    test.discard_deliveries();
+    test.answer(LINK_A, vec![entry(1, 0, &message(1))]);
     assert!(test.engine.poll_delivery().is_none());
 }

@@ -11,7 +11,7 @@ fn small_log() -> Gossip {
 }
 
 impl Mesh {
-    /// Some publishers publish every 20 ms, for so long.
+    /// Lets `ms` milliseconds pass, in which each of the publishers publishes every 20 ms.
     fn publish_steadily(&mut self, publishers: &mut [Publisher], ms: u64) {
         let end = self.now.after(ms);
         while self.now < end {
@@ -80,9 +80,8 @@ fn a_peer_that_lags_leaves_no_hole_in_the_history() {
         mesh.speed = 1;
         mesh.bandwidth = 150 + mesh.random.below(600);
         mesh.restart(&[2], &mut publishers);
-        for (paused, max_ms) in
-            [(Some(0), 2_500), (None, 1_000), (Some(2).filter(|_| seed % 2 == 1), 2_000), (None, 5_000)]
-        {
+        let stalling_newcomer = (seed % 2 == 1).then_some(2);
+        for (paused, max_ms) in [(Some(0), 2_500), (None, 1_000), (stalling_newcomer, 2_000), (None, 5_000)] {
             mesh.paused = paused.into_iter().collect();
             let ms = mesh.random.below(max_ms);
             mesh.publish_steadily(&mut publishers, ms);
@@ -112,7 +111,9 @@ fn a_daemon_gets_the_whole_history_beside_one_that_starts_too() {
         assert_eq!(mesh.check(seed), 0);
         let engine = &mesh.members[2].as_ref().unwrap().engine;
         assert!(engine.stats().grafts < 200, "{:?}", engine.stats());
-        assert!(mesh.now.since(engine.cx().log.at(engine.cx().log.start()).unwrap().published_at()) > 39_000);
+        let log = &engine.cx().log;
+        let oldest = log.at(log.start()).unwrap();
+        assert!(mesh.now.since(oldest.published_at()) > 39_000);
     });
 }
 
@@ -169,7 +170,8 @@ fn a_daemon_among_busy_peers_of_version_2_takes_only_recent_history() {
     mesh.run(2_000);
     mesh.check_without_loss(1);
     let engine = &mesh.members[2].as_ref().unwrap().engine;
-    assert_eq!((engine.stats().lost, engine.is_starting(mesh.now)), (0, false));
+    assert_eq!(engine.stats().lost, 0);
+    assert!(!engine.is_starting(mesh.now));
     assert!((35_000..45_000).contains(&engine.history_ms(mesh.now)), "{}", engine.history_ms(mesh.now));
 }
 
@@ -194,11 +196,9 @@ fn a_daemon_that_slept_catches_up_at_once() {
         mesh.run(1_000);
         let lost = mesh.check(1);
         let member = mesh.members[2].as_ref().unwrap();
-        assert_eq!(
-            [lost == 0, member.gaps.is_empty(), member.engine.stats().lost == 0],
-            [is_complete; 3],
-            "{asleep_ms}"
-        );
+        assert_eq!(lost == 0, is_complete, "{asleep_ms}");
+        assert_eq!(member.gaps.is_empty(), is_complete, "{asleep_ms}");
+        assert_eq!(member.engine.stats().lost == 0, is_complete, "{asleep_ms}");
         assert!(member.received_at.since(woke_at) > 2_500, "{asleep_ms}: it gets new messages");
     }
 }

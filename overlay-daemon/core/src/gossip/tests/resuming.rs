@@ -1,23 +1,19 @@
 //! One engine, and a follower that resumes and does not ping: where it goes on, and what it is told unasked.
 
-use super::follower::{Follower, OWN, counts};
+use super::follower::{Budget, Follower, NOTHING, OWN, counts, history};
 use super::positions::with_origin;
 use super::scripted::*;
 use super::*;
 use crate::control::{Follow, MAX_TOPICS};
 use crate::counts::Cause;
-use crate::record::{Count, Item, PageEntry, Trace};
-
-fn lost(topic: &str, number: u64) -> PageEntry {
-    PageEntry::Lost(ORIGIN, Trace { topic: topic.parse().ok(), number, age_ms: 0 })
-}
+use crate::record::{Count, Item};
 
 /// Reads for as long as the cursor asks for it, without a ping.
 fn listen(follower: &mut Follower, test: &mut Scripted) -> Vec<String> {
-    let mut seen = follower.offer(test, usize::MAX);
+    let mut seen = follower.offer_with_capacity(test, usize::MAX);
     for _ in 0..100 {
         if follower.cursor.needs_reading() {
-            seen.extend(follower.step(test, usize::MAX, u32::MAX));
+            seen.extend(follower.step(test, Budget { frames: usize::MAX, lookups: u32::MAX }));
         }
     }
     seen
@@ -27,50 +23,56 @@ fn listen(follower: &mut Follower, test: &mut Scripted) -> Vec<String> {
 fn a_follower_goes_on_after_the_message_that_it_names() {
     let mut test = with_origin();
     for n in 1..=4 {
-        test.push_numbered(0, n, &message(n));
+        test.push_numbered(LINK_A, n, &message(n));
     }
-    let after = Some(message(2).0.id(TENANT));
+    let after = Some(id_of(&message(2)));
     let request = Follow { topics: vec!["*".parse().unwrap()], after, ..Follow::default() };
     let mut follower = Follower::with(&mut test, request);
-    assert_eq!((listen(&mut follower, &mut test), follower.count(ORIGIN)), (vec!["3".into(), "4".into()], Some(4)));
+    assert_eq!(listen(&mut follower, &mut test), ["3", "4"]);
+    assert_eq!(follower.count(ORIGIN), Some(4));
 }
 
 #[test]
 fn a_doubt_and_its_end_are_told_without_a_ping() {
     let mut test = with_origin();
-    let mut follower = Follower::new(&mut test, "*", None);
-    test.offer(0, 1);
+    let mut follower = Follower::from_now(&mut test, "*");
+    test.offer(LINK_A, 1);
     test.run(6_000);
     listen(&mut follower, &mut test);
     assert_eq!(follower.cause, Some(Cause::Behind));
-    test.answer(0, vec![lost("other", 1)]);
+    test.answer(LINK_A, vec![lost("other", 1)]);
     test.run(1_000);
     listen(&mut follower, &mut test);
-    assert_eq!((follower.cause, follower.count(ORIGIN)), (None, Some(1)));
+    assert_eq!(follower.cause, None);
+    assert_eq!(follower.count(ORIGIN), Some(1));
 }
 
 #[test]
 fn an_unknown_origin_is_reported_without_a_ping() {
     let mut test = Scripted::new(2);
-    let mut follower = Follower::new(&mut test, "*", Some(counts(&[(Incarnation(7), 1)])));
-    assert_eq!((listen(&mut follower, &mut test), follower.cause), (vec![], Some(Cause::UnknownPosition)));
+    let mut follower = Follower::resuming(&mut test, "*", &[(Incarnation(7), 1)]);
+    assert_eq!(listen(&mut follower, &mut test), NOTHING);
+    assert_eq!(follower.cause, Some(Cause::UnknownPosition));
     test.run(20_000);
-    assert_eq!((listen(&mut follower, &mut test), follower.cause), (vec!["gap *".into()], None));
+    assert_eq!(listen(&mut follower, &mut test), ["gap *"]);
+    assert_eq!(follower.cause, None);
 }
 
 #[test]
 fn a_daemon_that_starts_lets_a_subscription_wait() {
     let mut test = Scripted::starting(2, PeerVersion::Counting);
-    let mut follower = Follower::new(&mut test, "*", None);
-    assert!(matches!(test.engine.read(&mut follower.cursor, 1, &mut 1, test.now), Step::Waiting));
+    let mut follower = Follower::from_now(&mut test, "*");
+    let capacity = 1;
+    let mut lookups = 1;
+    assert!(matches!(test.engine.read(&mut follower.cursor, capacity, &mut lookups, test.now), Step::Waiting));
 }
 
 #[test]
 fn a_new_subscription_at_a_current_daemon_gets_what_is_on_its_way() {
     let mut test = with_origin();
-    test.offer(0, 1);
-    let mut follower = Follower::new(&mut test, "*", None);
-    test.push_numbered(0, 1, &message(1));
+    test.offer(LINK_A, 1);
+    let mut follower = Follower::from_now(&mut test, "*");
+    test.push_numbered(LINK_A, 1, &message(1));
     assert_eq!(listen(&mut follower, &mut test), ["1"]);
 }
 
@@ -78,8 +80,8 @@ fn a_new_subscription_at_a_current_daemon_gets_what_is_on_its_way() {
 fn gaps_name_their_topics_up_to_the_number_that_a_subscription_may_have() {
     for (topics, gaps) in [(MAX_TOPICS, MAX_TOPICS), (MAX_TOPICS + 1, 1)] {
         let mut test = with_origin();
-        test.answer(0, (1..=topics).map(|n| lost(&format!("t{n}"), n as u64)).collect());
-        let mut follower = Follower::new(&mut test, "*", Some(counts(&[(OWN, 0)])));
+        test.answer(LINK_A, (1..=topics).map(|n| lost(&format!("t{n}"), n as u64)).collect());
+        let mut follower = Follower::resuming(&mut test, "*", &[(OWN, 0)]);
         assert_eq!(listen(&mut follower, &mut test).len(), gaps);
     }
 }
@@ -87,30 +89,26 @@ fn gaps_name_their_topics_up_to_the_number_that_a_subscription_may_have() {
 #[test]
 fn a_loss_right_after_resuming_is_reported() {
     let mut test = with_origin();
-    let mut follower = Follower::new(&mut test, "*", Some(counts(&[(OWN, 0)])));
+    let mut follower = Follower::resuming(&mut test, "*", &[(OWN, 0)]);
     listen(&mut follower, &mut test);
-    test.answer(0, vec![lost("a", 1)]);
+    test.answer(LINK_A, vec![lost("a", 1)]);
     assert_eq!(listen(&mut follower, &mut test), ["gap a"]);
 }
 
 #[test]
 fn the_counts_of_a_position_count_as_memory() {
     let mut test = with_origin();
-    let follower = Follower::new(&mut test, "*", Some(counts(&[(OWN, 0), (ORIGIN, 0)])));
+    let follower = Follower::resuming(&mut test, "*", &[(OWN, 0), (ORIGIN, 0)]);
     assert_eq!(follower.cursor.memory(), 256 + 2 * 32);
-}
-
-fn since(since_ms: u64) -> Follow {
-    Follow { topics: vec!["*".parse().unwrap()], since_ms: Some(since_ms), ..Follow::default() }
 }
 
 #[test]
 fn history_begins_with_the_millisecond_that_was_asked_for() {
     let mut test = with_origin();
-    test.push_numbered(0, 1, &message(1));
+    test.push_numbered(LINK_A, 1, &message(1));
     test.run(500);
     for (since_ms, want) in [(500, &["1"][..]), (499, &[])] {
-        let mut follower = Follower::with(&mut test, since(since_ms));
+        let mut follower = Follower::with(&mut test, history(since_ms));
         assert_eq!(listen(&mut follower, &mut test), want, "{since_ms}");
     }
 }
@@ -118,37 +116,44 @@ fn history_begins_with_the_millisecond_that_was_asked_for() {
 #[test]
 fn a_subscription_without_counts_has_its_history_to_read() {
     let test = with_origin();
-    let needs_reading = |request| test.engine.subscribe(TENANT, request, false, test.now).unwrap().0.needs_reading();
-    assert_eq!([since(1), Follow { since_ms: None, ..since(0) }].map(needs_reading), [true, false]);
+    let needs_reading = |request| {
+        let is_follower = false;
+        let (cursor, _) = test.engine.subscribe(TENANT, request, is_follower, test.now).unwrap();
+        cursor.needs_reading()
+    };
+    assert!(needs_reading(history(1)));
+    assert!(!needs_reading(Follow { since_ms: None, ..history(0) }));
 }
 
 #[test]
 fn history_includes_what_a_daemon_in_doubt_still_has_to_fetch() {
     let mut test = with_origin();
     test.run(10_000);
-    test.offer(0, 1);
+    test.offer(LINK_A, 1);
     test.run(6_000);
-    let mut follower = Follower::with(&mut test, since(10_000));
-    assert_eq!((listen(&mut follower, &mut test), &follower.counts), (vec![], &None));
-    test.answer(0, vec![entry(1, 6_000, &message(1))]);
+    let mut follower = Follower::with(&mut test, history(10_000));
+    assert_eq!(listen(&mut follower, &mut test), NOTHING);
+    assert_eq!(follower.counts, None);
+    test.answer(LINK_A, vec![entry(1, 6_000, &message(1))]);
     assert_eq!(listen(&mut follower, &mut test), ["1"]);
 }
 
 #[test]
 fn a_position_does_not_wait_for_a_backlog_that_no_peer_offers() {
     let mut test = with_origin();
-    test.push_numbered(0, 1, &message(1));
-    test.tell(0, vec![Item::Count(Count { origin: ORIGIN, have: 1, heard: 3, ..Count::default() })]);
+    test.push_numbered(LINK_A, 1, &message(1));
+    test.tell(LINK_A, vec![Item::Count(Count { origin: ORIGIN, have: 1, heard: 3, ..Count::default() })]);
     test.run(6_000);
-    let mut follower = Follower::with(&mut test, since(1));
+    let mut follower = Follower::with(&mut test, history(1));
     listen(&mut follower, &mut test);
-    assert_eq!((follower.cause, follower.count(ORIGIN)), (Some(Cause::Behind), Some(1)));
+    assert_eq!(follower.cause, Some(Cause::Behind));
+    assert_eq!(follower.count(ORIGIN), Some(1));
 }
 
 #[test]
 fn a_position_drops_the_counts_that_say_nothing() {
     let mut test = with_origin();
-    let mut follower = Follower::new(&mut test, "*", Some(counts(&[(ORIGIN, 0)])));
+    let mut follower = Follower::resuming(&mut test, "*", &[(ORIGIN, 0)]);
     listen(&mut follower, &mut test);
     assert_eq!(follower.counts, Some(counts(&[(OWN, 0)])));
 }

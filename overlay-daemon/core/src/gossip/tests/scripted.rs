@@ -2,16 +2,24 @@
 
 use super::*;
 use crate::counts::Serial;
-use crate::record::{Contact, Count, Item, Label, Page, PageEntry, Range, Row, Table};
+use crate::record::{Contact, Count, Item, Label, Page, PageEntry, Range, Row, Table, Trace};
 
+/// The indexes of links in [`Scripted::links`].
+pub(super) const LINK_A: usize = 0;
+pub(super) const LINK_B: usize = 1;
+pub(super) const LINK_C: usize = 2;
 pub(super) const OTHER: TenantId = TenantId(9);
 /// The origin of the messages that links send.
 pub(super) const ORIGIN: Incarnation = Incarnation(99);
 pub(super) const START: Millis = Millis(1_000_000);
+/// After this time, a log with the default limits has evicted a message.
+pub(super) const EVICTED_AFTER_MS: u64 = 121_000;
 
 /// An outbox that takes every record.
 #[derive(Default)]
-pub(super) struct RecordedOutbox(pub(super) Vec<(LinkId, TenantId, Record)>);
+pub(super) struct RecordedOutbox {
+    pub(super) records: Vec<(LinkId, TenantId, Record)>,
+}
 
 impl LinkOutboxes for RecordedOutbox {
     fn has_stream(&self, _: LinkId, _: TenantId) -> bool {
@@ -27,7 +35,7 @@ impl LinkOutboxes for RecordedOutbox {
         false
     }
     fn send(&mut self, link: LinkId, tenant: TenantId, _: (TrafficClass, Source), payload: Bytes) -> bool {
-        self.0.push((link, tenant, Record::decode(payload).unwrap()));
+        self.records.push((link, tenant, Record::decode(payload).unwrap()));
         true
     }
     fn has_memory(&self, _: u64) -> bool {
@@ -35,11 +43,17 @@ impl LinkOutboxes for RecordedOutbox {
     }
 }
 
+/// The envelope and the payload of a message.
 pub(super) type Published = (Arc<Envelope>, Bytes);
+
+pub(super) fn id_of((envelope, _): &Published) -> MessageId {
+    envelope.id(TENANT)
+}
 
 /// What one publisher publishes on one topic.
 pub(super) struct Chain {
     pub(super) publisher: PublisherId,
+    /// The id and the number of its last message.
     pub(super) last: (MessageId, u64),
 }
 
@@ -67,7 +81,7 @@ pub(super) fn message(n: u64) -> Published {
     Chain::new(n.into()).next(format!("message {n}"))
 }
 
-/// The same on a topic.
+/// The first message of publisher `n`, on this topic.
 pub(super) fn message_on(topic: &str, n: u64) -> Published {
     let (envelope, payload) = message(n);
     (Arc::new(Envelope { topic: topic.parse().unwrap(), ..Arc::unwrap_or_clone(envelope) }), payload)
@@ -87,9 +101,21 @@ pub(super) fn label(number: u64) -> Label {
     Label { serial: Serial { origin: ORIGIN, number }, continues: true }
 }
 
-/// The process and name of the peer with this index.
-pub(super) fn peer(index: usize) -> (Incarnation, Name) {
-    (Incarnation(10 + index as u64), Name(10 + index as u64))
+/// The first record of a message, with a number. The publisher's previous message may have another origin.
+pub(super) fn numbered(serial: Serial, message: &Published) -> Record {
+    Record::Numbered(Label { serial, continues: false }, records_of(message)[0].encode())
+}
+
+/// The daemon at the other end of a link.
+#[derive(Clone, Copy)]
+pub(super) struct Peer {
+    pub(super) origin: Incarnation,
+    pub(super) name: Name,
+}
+
+/// The peer of the link with this index.
+pub(super) fn peer(index: usize) -> Peer {
+    Peer { origin: Incarnation(10 + index as u64), name: Name(10 + index as u64) }
 }
 
 pub(super) struct Scripted {
@@ -103,7 +129,7 @@ impl Scripted {
     /// An engine with two tenants, whose links are up and have said nothing.
     pub(super) fn starting(links: usize, version: PeerVersion) -> Self {
         let config = Gossip::defaults(Profile::Micronode);
-        let names = (0..links).map(|index| peer(index).1).collect();
+        let names = (0..links).map(|index| peer(index).name).collect();
         let engine = Engine::new((Incarnation(1), Name(1)), config, &[TENANT, OTHER], names, START);
         let mut test = Self { engine, links: Vec::new(), out: RecordedOutbox::default(), now: START };
         test.links = (0..links).map(|index| test.connect(peer(index), version)).collect();
@@ -111,7 +137,7 @@ impl Scripted {
         test
     }
 
-    /// An engine that is current, with so many links to daemons that count.
+    /// An engine that is current, with this number of links. Its peers are of a version that counts messages.
     pub(super) fn new(links: usize) -> Self {
         let mut test = Self::starting(links, PeerVersion::Counting);
         for index in 0..links {
@@ -119,18 +145,13 @@ impl Scripted {
         }
         test.run(1_000);
         assert_eq!(test.engine.doubt(), None);
-        test.out.0.clear();
+        test.out.records.clear();
         test
     }
 
-    pub(super) fn connect(&mut self, (daemon, name): (Incarnation, Name), version: PeerVersion) -> LinkId {
-        let link = self
-            .engine
-            .handle_link_up(
-                Remote { daemon, name, version, shares_node: false, silence_timeout_ms: u64::MAX },
-                self.now,
-            )
-            .unwrap();
+    pub(super) fn connect(&mut self, Peer { origin, name }: Peer, version: PeerVersion) -> LinkId {
+        let remote = Remote { daemon: origin, name, version, shares_node: false, silence_timeout_ms: u64::MAX };
+        let link = self.engine.handle_link_up(remote, self.now).unwrap();
         for tenant in [TENANT, OTHER] {
             self.engine.handle_tenant_up(link, tenant, self.now);
         }
@@ -138,7 +159,7 @@ impl Scripted {
     }
 
     /// A new link tells its table: it has this engine as its only peer.
-    pub(super) fn sync(&mut self, link: usize, (origin, name): (Incarnation, Name)) {
+    pub(super) fn sync(&mut self, link: usize, Peer { origin, name }: Peer) {
         let peers = vec![(Name(1), Contact::Live(Incarnation(1)))];
         let row = Row { peers, ..Row::new(origin, name) };
         let items = vec![Item::Count(Count { origin, ..Count::default() }), Item::Row(row)];
@@ -181,6 +202,7 @@ impl Scripted {
         }
     }
 
+    /// A link sends a table with these items.
     pub(super) fn tell(&mut self, link: usize, items: Vec<Item>) {
         self.receive(link, Record::Table(Table { items, ..Table::default() })).unwrap();
     }
@@ -195,6 +217,7 @@ impl Scripted {
         self.receive(link, Record::Page(Page { is_last: true, entries })).unwrap();
     }
 
+    /// Lets time pass, and runs the timers that become due.
     pub(super) fn run(&mut self, ms: u64) {
         let end = self.now.after(ms);
         while let Some(at) = self.engine.poll_timeout().filter(|at| *at <= end) {
@@ -206,27 +229,45 @@ impl Scripted {
 
     /// Takes what a link was sent.
     pub(super) fn sent(&mut self, link: usize) -> Vec<Record> {
-        self.out.0.extract_if(.., |(to, ..)| *to == self.links[link]).map(|(.., record)| record).collect()
+        self.out.records.extract_if(.., |(to, ..)| *to == self.links[link]).map(|(.., record)| record).collect()
     }
 
-    /// Takes the ranges that a link was asked for.
+    /// Takes the ranges that a link was asked for, each as the number before it and its last number.
     pub(super) fn wants(&mut self, link: usize) -> Vec<(u64, u64)> {
-        let ranges =
-            self.sent(link).into_iter().filter_map(|it| if let Record::Want(all) = it { Some(all) } else { None });
-        ranges.flatten().map(|Range { after, last, .. }| (after, last)).collect()
+        let mut wanted = Vec::new();
+        for record in self.sent(link) {
+            if let Record::Want(ranges) = record {
+                wanted.extend(ranges.into_iter().map(|Range { after, last, .. }| (after, last)));
+            }
+        }
+        wanted
     }
 
     /// Takes the messages that subscribers get.
     pub(super) fn delivered(&mut self) -> Vec<Arc<Message>> {
-        let entries = std::iter::from_fn(|| self.engine.poll_delivery()).map(|delivery| delivery.entry);
-        let entries = entries.filter(|entry| matches!(entry.disposition, Disposition::InOrder | Disposition::Ahead));
-        entries.filter_map(|entry| entry.message().cloned()).collect()
+        let mut messages = Vec::new();
+        while let Some(Delivery { entry, .. }) = self.engine.poll_delivery() {
+            if matches!(entry.disposition, Disposition::InOrder | Disposition::Ahead) {
+                messages.extend(entry.message().cloned());
+            }
+        }
+        messages
     }
 
-    /// The same, by the numbers that their publishers gave them.
-    pub(super) fn numbers(&mut self) -> Vec<u64> {
+    /// Drops the new entries without offering them to any subscription.
+    pub(super) fn discard_deliveries(&mut self) {
+        self.delivered();
+    }
+
+    /// Takes the messages that subscribers get, and returns the numbers that their publishers gave them.
+    pub(super) fn delivered_numbers(&mut self) -> Vec<u64> {
         self.delivered().iter().map(|message| message.envelope.number).collect()
     }
+}
+
+/// A part of an answer which says that a message of [`ORIGIN`] is lost.
+pub(super) fn lost(topic: &str, number: u64) -> PageEntry {
+    PageEntry::Lost(ORIGIN, Trace { topic: topic.parse().ok(), number, age_ms: 0 })
 }
 
 /// A message as a part of an answer.

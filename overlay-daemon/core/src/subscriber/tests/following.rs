@@ -18,6 +18,7 @@ fn new(start: Start) -> Follower {
     Follower::new(TenantId(0), vec!["news".parse().unwrap()], start, at(0))
 }
 
+/// Begins a session, in which the daemon gives this answer. Returns what the follower has asked for.
 fn connect(follower: &mut Follower, daemon: Option<Incarnation>, answer: &Record, ms: u64) -> Follow {
     let LaterOperation::Follow(follow) = parse(&follower.request(daemon, COUNTS_SINCE, at(ms))).unwrap() else {
         panic!("another operation")
@@ -26,10 +27,13 @@ fn connect(follower: &mut Follower, daemon: Option<Incarnation>, answer: &Record
     follow
 }
 
+/// A follower that is connected and current.
 fn current() -> Follower {
     let mut follower = new(Start::Now);
     let follow = connect(&mut follower, DAEMON, &progress(None, reached(&[(1, 0)])), 0);
-    assert_eq!((follow.counts, follow.since_ms, follow.after), (None, None, None));
+    assert_eq!(follow.counts, None);
+    assert_eq!(follow.since_ms, None);
+    assert_eq!(follow.after, None);
     follower
 }
 
@@ -41,24 +45,28 @@ fn at_older_daemon(start: Start) -> Follower {
     follower
 }
 
-/// Returns the numbers of the messages that are handed out, and the gaps.
+/// Sends records to a follower. Returns what it hands out: the number of each message, and `gap2` for a gap of two.
 fn send(follower: &mut Follower, records: &[Record], ms: u64) -> String {
     let mut events = Vec::new();
     for record in records {
         follower.handle_event(record.encode(), at(ms)).unwrap();
-        events.extend(std::iter::from_fn(|| follower.poll_event(at(ms))).map(|event| match event {
-            Event::Message(message) => message.envelope.number.to_string(),
-            Event::Gap { missed, .. } => format!("gap{missed}"),
-        }));
+        while let Some(event) = follower.poll_event(at(ms)) {
+            events.push(match event {
+                Event::Message(message) => message.envelope.number.to_string(),
+                Event::Gap { missed, .. } => format!("gap{missed}"),
+            });
+        }
     }
     events.join(" ")
 }
 
-fn counted(follower: &Follower) -> (Option<Counts>, bool) {
+/// The counts of its position, and whether they are exact.
+fn counts_and_exactness(follower: &Follower) -> (Option<Counts>, bool) {
     let position = follower.position(at(0));
     (position.counts, position.is_exact)
 }
 
+/// Runs its timer at this time, and returns the cause of its doubt.
 fn cause_at(follower: &mut Follower, ms: u64) -> Option<Cause> {
     follower.handle_timeout(at(ms));
     follower.doubt().map(|doubt| doubt.cause)
@@ -68,16 +76,16 @@ fn cause_at(follower: &mut Follower, ms: u64) -> Option<Cause> {
 fn numbered_messages_raise_the_counts_and_others_make_them_inexact() {
     let mut follower = current();
     assert_eq!(send(&mut follower, &[numbered(serial(2, 5), &message(1))], 0), "1");
-    assert_eq!(counted(&follower), (Some(counts(&[(1, 0), (2, 5)])), true));
+    assert_eq!(counts_and_exactness(&follower), (Some(counts(&[(1, 0), (2, 5)])), true));
     for overtaking in [message(2), Record::Gap { missed: 1, topic: None }] {
         send(&mut follower, &[progress(None, reached(&[(2, 6)])), overtaking], 0);
-        assert_eq!(counted(&follower), (Some(counts(&[(2, 6)])), false));
+        assert_eq!(counts_and_exactness(&follower), (Some(counts(&[(2, 6)])), false));
     }
     assert_eq!(send(&mut follower, &[numbered(serial(2, 7), &message(2))], 0), "");
     send(&mut follower, &[progress(None, Reached::Unchanged)], 0);
-    assert_eq!(counted(&follower), (Some(counts(&[(2, 7)])), false));
+    assert_eq!(counts_and_exactness(&follower), (Some(counts(&[(2, 7)])), false));
     send(&mut follower, &[progress(None, Reached::Uncounted), numbered(serial(2, 8), &message(3))], 0);
-    assert_eq!(counted(&follower), (None, false));
+    assert_eq!(counts_and_exactness(&follower), (None, false));
 }
 
 #[test]
@@ -85,9 +93,9 @@ fn a_full_position_lists_no_further_origin() {
     let mut follower = current();
     let full = Vec::from_iter((0..MAX_LISTED as u64).map(|origin| (origin, 1)));
     send(&mut follower, &[progress(None, reached(&full)), numbered(serial(0, 1), &message(1))], 0);
-    assert_eq!(counted(&follower), (Some(counts(&full)), true));
+    assert_eq!(counts_and_exactness(&follower), (Some(counts(&full)), true));
     send(&mut follower, &[numbered(serial(999, 1), &message(2))], 0);
-    assert_eq!(counted(&follower), (Some(counts(&full)), false));
+    assert_eq!(counts_and_exactness(&follower), (Some(counts(&full)), false));
 }
 
 #[test]
@@ -97,16 +105,19 @@ fn the_position_passes_a_message_only_when_it_is_handed_out() {
     follower.handle_event(numbered(serial(1, 9), &message(4)).encode(), at(0)).unwrap();
     assert_eq!(follower.poll_event(at(0)), Some(Event::Gap { missed: 2, topic: Some(news()) }));
     let follow = connect(&mut follower, DAEMON, &progress(None, Reached::Unchanged), 0);
-    assert_eq!((follow.counts, follow.after), (Some(counts(&[(1, 0)])), Some(envelope(1, b"hello").id(TenantId(0)))));
+    assert_eq!(follow.counts, Some(counts(&[(1, 0)])));
+    assert_eq!(follow.after, Some(envelope(1, b"hello").id(TenantId(0))));
     assert_eq!(send(&mut follower, &[numbered(serial(1, 9), &message(4))], 0), "4");
     let follow = connect(&mut follower, Some(Incarnation(2)), &progress(None, Reached::Unchanged), 300);
-    assert_eq!((follow.counts, follow.after), (Some(counts(&[(1, 9)])), None));
+    assert_eq!(follow.counts, Some(counts(&[(1, 9)])));
+    assert_eq!(follow.after, None);
     assert_eq!(follow.since_ms, Some(300 + START_DELAY_MS));
 }
 
 #[test]
 fn each_message_comes_once_or_is_reported_once() {
     let gap = |topic: &str| Record::Gap { missed: 0, topic: topic.parse().ok() };
+    // The last column is what a follower hands out at an older daemon, if that differs.
     for (records, want, uncounted) in [
         (vec![message(5), message(6), message(5), message(9), message(7)], "5 6 gap2 9", None),
         (vec![message(1), gap("news"), message(4), message(6)], "1 gap0 4 gap1 6", None),
@@ -134,8 +145,9 @@ fn the_least_recent_flow_is_evicted() {
 
 #[test]
 fn an_older_daemon_drops_the_counts() {
-    let mut follower = at_older_daemon(Start::After(exact(&[(1, 5)])));
-    assert_eq!((counted(&follower), cause_at(&mut follower, 0)), ((None, false), Some(Cause::OlderPeer)));
+    let mut follower = at_older_daemon(Start::After(exact_position(&[(1, 5)])));
+    assert_eq!(counts_and_exactness(&follower), (None, false));
+    assert_eq!(cause_at(&mut follower, 0), Some(Cause::OlderPeer));
 }
 
 #[test]
@@ -187,12 +199,14 @@ fn a_quick_reconnect_says_nothing_and_a_slow_one_does() {
         let before = cause_at(&mut follower, 0);
         follower.handle_disconnected(at(100));
         connect(&mut follower, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 900);
-        assert_eq!((cause_at(&mut follower, 1_599), follower.poll_timeout()), (before, Some(Millis(1_600))));
+        assert_eq!(cause_at(&mut follower, 1_599), before);
+        assert_eq!(follower.poll_timeout(), Some(Millis(1_600)));
         send(&mut follower, &[progress(None, Reached::Unchanged)], 1_599);
         assert_eq!(cause_at(&mut follower, 2_000), None);
         follower.handle_disconnected(at(3_000));
         assert_eq!(cause_at(&mut follower, 4_500), Some(Cause::Disconnected));
-        assert_eq!((follower.doubt().unwrap().since_unix_ms, follower.poll_timeout()), (EPOCH + 1_599, None));
+        assert_eq!(follower.doubt().unwrap().since_unix_ms, EPOCH + 1_599);
+        assert_eq!(follower.poll_timeout(), None);
     }
 }
 
@@ -218,10 +232,11 @@ fn silence_lasts_until_a_new_session_or_any_frame_of_an_older_daemon() {
 
 #[test]
 fn a_saved_position_is_not_current_until_a_daemon_says_so() {
-    let mut follower = new(Start::After(exact(&[(1, 5)])));
+    let mut follower = new(Start::After(exact_position(&[(1, 5)])));
     assert!(follower.doubt().is_some());
     let follow = connect(&mut follower, DAEMON, &progress(Some(Cause::Behind), Reached::Unchanged), 0);
-    assert_eq!((follow.counts, cause_at(&mut follower, 0)), (Some(counts(&[(1, 5)])), Some(Cause::Behind)));
+    assert_eq!(follow.counts, Some(counts(&[(1, 5)])));
+    assert_eq!(cause_at(&mut follower, 0), Some(Cause::Behind));
     follower.request(DAEMON, COUNTS_SINCE, at(0));
     assert_eq!(follower.handle_answer(Bytes::new(), at(0)), Err(InvalidEvent::Record));
 }
@@ -235,7 +250,7 @@ fn another_daemon_makes_an_inexact_position_exact_only_once_it_has_what_the_firs
     for (cause, ms, is_exact) in [(None, 10_999, false), (Some(Cause::Partition), 11_000, false), (None, 11_000, true)]
     {
         send(&mut follower, &[progress(cause, reached(&[(1, 0)]))], ms);
-        assert_eq!(counted(&follower).1, is_exact, "{cause:?} at {ms}");
+        assert_eq!(follower.position(at(0)).is_exact, is_exact, "{cause:?} at {ms}");
     }
 }
 
@@ -250,5 +265,5 @@ fn skipped_numbers_are_counted_only_while_a_publisher_stays_at_one_origin() {
 fn a_session_that_ends_at_an_exact_position_leaves_the_next_one_exact() {
     let mut follower = current();
     connect(&mut follower, Some(Incarnation(2)), &progress(None, reached(&[(1, 0)])), 100);
-    assert_eq!(counted(&follower), (Some(counts(&[(1, 0)])), true));
+    assert_eq!(counts_and_exactness(&follower), (Some(counts(&[(1, 0)])), true));
 }

@@ -7,12 +7,12 @@ const PARTITION: Doubt = Doubt { cause: Cause::Partition, since_unix_ms: EPOCH }
 /// A feed that has begun at these counts, and is current.
 fn feed(pairs: &[(u64, u64)]) -> Buffer<()> {
     let mut buffer = Buffer::new(Position::uncounted(EPOCH, None), PARTITION, 1 << 20);
-    buffer.advance(None, exact(pairs), None, EPOCH);
+    buffer.advance(None, exact_position(pairs), None, EPOCH);
     buffer
 }
 
 fn after(number: u8, pairs: &[(u64, u64)], is_exact: bool) -> Position {
-    Position { last: last(number), is_exact, ..exact(pairs) }
+    Position { last: last_message(number), is_exact, ..exact_position(pairs) }
 }
 
 /// Adds the first message of the publisher `name`.
@@ -58,17 +58,17 @@ fn a_reader_joins_where_its_counts_cover_everything_and_skips_what_they_cover() 
         (&[(1, 9), (2, 1)], Some("")),
         (&[(1, 2), (2, 1), (3, 0)], None),
     ] {
-        assert_eq!(resumed(&buffer, &exact(pairs)).as_deref(), want, "{pairs:?}");
+        assert_eq!(resumed(&buffer, &exact_position(pairs)).as_deref(), want, "{pairs:?}");
     }
-    assert_eq!(resumed(&feed(&[(1, 5)]), &exact(&[(1, 4)])), None);
-    assert!(buffer.seek_by_time(&exact(&[(1, 0)])).is_none());
+    assert_eq!(resumed(&feed(&[(1, 5)]), &exact_position(&[(1, 4)])), None);
+    assert!(buffer.seek_by_time(&exact_position(&[(1, 0)])).is_none());
 }
 
 #[test]
 fn the_position_of_a_reader_is_raised_only_for_origins_that_the_feed_lists() {
     let mut buffer = feed(&[(1, 0), (2, 0)]);
     push(&mut buffer, 1, Some(serial(1, 1)), after(1, &[(1, 1), (2, 0), (3, 0)], true));
-    let mut reader = Reader::new(buffer.seek(&exact(&[(2, 7), (3, 4)])).unwrap(), 1, EPOCH);
+    let mut reader = Reader::new(buffer.seek(&exact_position(&[(2, 7), (3, 4)])).unwrap(), 1, EPOCH);
     assert_eq!(reader.position().counts, Some(counts(&[(1, 0), (2, 7)])));
     read_all(&mut reader, &buffer);
     assert_eq!(reader.position().counts, Some(counts(&[(1, 1), (2, 7), (3, 4)])));
@@ -80,14 +80,14 @@ fn an_inexact_place_is_joined_only_with_the_same_message_and_counts() {
     push(&mut buffer, 1, None, after(1, &[(1, 0)], false));
     push(&mut buffer, 2, None, after(2, &[(1, 0)], false));
     assert_eq!(resumed(&buffer, &after(1, &[(1, 0)], false)).unwrap(), "2 current");
-    for other in [after(1, &[(1, 1)], false), exact(&[(1, 0)])] {
+    for other in [after(1, &[(1, 1)], false), exact_position(&[(1, 0)])] {
         assert_eq!(resumed(&buffer, &other).unwrap(), "1 2 current");
     }
 }
 
 #[test]
 fn a_gap_is_never_skipped_even_if_it_was_evicted() {
-    for position in [after(1, &[(1, 1)], false), Position::uncounted(EPOCH, last(1))] {
+    for position in [after(1, &[(1, 1)], false), Position::uncounted(EPOCH, last_message(1))] {
         let mut buffer = feed(&[(1, 0)]);
         push(&mut buffer, 1, None, position.clone());
         push_gap(&mut buffer, position.clone());
@@ -104,20 +104,21 @@ fn a_gap_is_never_skipped_even_if_it_was_evicted() {
 fn a_reader_has_the_doubt_of_its_feed_but_none_from_before_it_joined() {
     let mut buffer = feed(&[(1, 0)]);
     let mut reader = Reader::new(buffer.seek_head(), 1, EPOCH);
-    buffer.advance(None, Position { is_exact: false, ..exact(&[(1, 0)]) }, Some(PARTITION), EPOCH);
+    buffer.advance(None, Position { is_exact: false, ..exact_position(&[(1, 0)]) }, Some(PARTITION), EPOCH);
     push(&mut buffer, 1, Some(serial(1, 1)), after(1, &[(1, 1)], true));
     assert_eq!(read_all(&mut reader, &buffer), "partition 1 current");
-    assert_eq!(resumed(&buffer, &exact(&[(1, 0)])).unwrap(), "1 current");
+    assert_eq!(resumed(&buffer, &exact_position(&[(1, 0)])).unwrap(), "1 current");
 }
 
 #[test]
 fn a_new_reader_settles_at_the_first_answer_of_its_feed() {
     let mut buffer = Buffer::<()>::new(Position::uncounted(EPOCH, None), PARTITION, 1 << 20);
     let mut reader = Reader::new(buffer.seek_head().since(EPOCH + 5), 1, EPOCH);
-    buffer.advance(None, exact(&[(1, 0)]), None, EPOCH);
+    buffer.advance(None, exact_position(&[(1, 0)]), None, EPOCH);
     push(&mut buffer, 1, Some(serial(1, 1)), after(1, &[(1, 1)], true));
     reader.settle(&buffer, |_| true);
-    assert_eq!((reader.position(), reader.doubt()), (Position { unix_ms: EPOCH + 5, ..exact(&[(1, 0)]) }, None));
+    assert_eq!(reader.position(), Position { unix_ms: EPOCH + 5, ..exact_position(&[(1, 0)]) });
+    assert_eq!(reader.doubt(), None);
 }
 
 #[test]
@@ -126,21 +127,22 @@ fn a_reader_reports_a_publishers_gap_before_it_passes_the_message() {
     let mut reader = Reader::new(buffer.seek_head(), 1, EPOCH);
     for (number, count) in [(1, 1), (1, 2), (4, 3)] {
         let item = Item::Message { publisher: PublisherId([1; 16]), topic: news(), number, serial: None, body: () };
-        buffer.advance(Some((item, 0)), exact(&[(1, count)]), None, EPOCH);
+        buffer.advance(Some((item, 0)), exact_position(&[(1, count)]), None, EPOCH);
     }
     reader.read(&buffer, |_| true, EPOCH);
     assert_eq!(reader.read(&buffer, |_| true, EPOCH), Read::Item(Item::Gap { missed: 2, topic: Some(news()) }));
-    assert_eq!((reader.position(), read_all(&mut reader, &buffer)), (exact(&[(1, 2)]), "1".to_owned()));
+    assert_eq!(reader.position(), exact_position(&[(1, 2)]));
+    assert_eq!(read_all(&mut reader, &buffer), "1".to_owned());
 }
 
 #[test]
 fn a_reader_moves_only_while_it_and_the_live_feed_are_current() {
-    let uncounted = Position::uncounted(EPOCH, last(1));
+    let uncounted = Position::uncounted(EPOCH, last_message(1));
     for (own, own_doubt, live_doubt, want) in [
-        (exact(&[(1, 1), (2, 0), (3, 8)]), None, None, Some("2 3")),
+        (exact_position(&[(1, 1), (2, 0), (3, 8)]), None, None, Some("2 3")),
         (after(2, &[(1, 0)], false), None, None, Some("3")),
-        (exact(&[(1, 1), (2, 0)]), Some(PARTITION), None, None),
-        (exact(&[(1, 1), (2, 0)]), None, Some(PARTITION), None),
+        (exact_position(&[(1, 1), (2, 0)]), Some(PARTITION), None, None),
+        (exact_position(&[(1, 1), (2, 0)]), None, Some(PARTITION), None),
         (uncounted, None, None, None),
     ] {
         let mut replay = feed(&[(1, 0)]);
@@ -154,7 +156,7 @@ fn a_reader_moves_only_while_it_and_the_live_feed_are_current() {
 
 #[test]
 fn a_position_without_counts_is_found_only_if_nothing_after_it_is_missing() {
-    let after = |number| Position::uncounted(EPOCH, last(number));
+    let after = |number| Position::uncounted(EPOCH, last_message(number));
     let mut buffer = Buffer::new(Position::uncounted(EPOCH, None), PARTITION, 1_024);
     for name in 1..=4 {
         push(&mut buffer, name, None, after(name));
@@ -163,7 +165,7 @@ fn a_position_without_counts_is_found_only_if_nothing_after_it_is_missing() {
     for (point, want) in [
         (buffer.seek(&after(1)), None),
         (buffer.seek(&after(2)), Some("3 4 current")),
-        (buffer.seek(&Position::uncounted(EPOCH - 1, last(3))), None),
+        (buffer.seek(&Position::uncounted(EPOCH - 1, last_message(3))), None),
         (by_time(2), None),
         (by_time(4), Some("4 current")),
     ] {
@@ -195,11 +197,11 @@ fn a_buffer_is_charged_for_its_entries_and_can_be_cleared() {
     let mut buffer = feed(&[(1, 0)]);
     let gap = Item::Gap { missed: 0, topic: Some(news()) };
     assert!(gap.is_for(|_| true) && !gap.is_for(|_| false));
-    assert_eq!(buffer.advance(None, exact(&[(1, 0)]), None, EPOCH), 0);
-    assert_eq!(buffer.advance(None, exact(&[(1, 1)]), None, EPOCH), 544);
-    assert_eq!(buffer.advance(Some((gap, 100)), exact(&[(1, 2)]), Some(PARTITION), EPOCH), 644);
+    assert_eq!(buffer.advance(None, exact_position(&[(1, 0)]), None, EPOCH), 0);
+    assert_eq!(buffer.advance(None, exact_position(&[(1, 1)]), None, EPOCH), 544);
+    assert_eq!(buffer.advance(Some((gap, 100)), exact_position(&[(1, 2)]), Some(PARTITION), EPOCH), 644);
     buffer.clear();
-    assert!(buffer.seek(&exact(&[(1, 1)])).is_none() && buffer.seek(&exact(&[(1, 2)])).is_some());
+    assert!(buffer.seek(&exact_position(&[(1, 1)])).is_none() && buffer.seek(&exact_position(&[(1, 2)])).is_some());
     assert_eq!(buffer.doubt(), Some(PARTITION));
 }
 
@@ -226,10 +228,10 @@ fn a_reader_without_counts_moves_by_time_only_if_another_daemon_has_delivered_it
 fn a_gap_keeps_its_count_only_for_a_reader_that_is_not_ahead_of_its_feed() {
     for (count, passed, want) in [(0, 0, 3), (5, 1, 0), (5, 5, 3)] {
         let mut buffer = feed(&[(1, 0)]);
-        let mut reader = Reader::new(buffer.seek(&exact(&[(1, count)])).unwrap(), 1, EPOCH);
-        buffer.advance(None, exact(&[(1, passed)]), None, EPOCH);
+        let mut reader = Reader::new(buffer.seek(&exact_position(&[(1, count)])).unwrap(), 1, EPOCH);
+        buffer.advance(None, exact_position(&[(1, passed)]), None, EPOCH);
         read_all(&mut reader, &buffer);
-        buffer.advance(Some((Item::Gap { missed: 3, topic: None }, 0)), exact(&[(1, 9)]), None, EPOCH);
+        buffer.advance(Some((Item::Gap { missed: 3, topic: None }, 0)), exact_position(&[(1, 9)]), None, EPOCH);
         assert!(
             matches!(reader.read(&buffer, |_| true, EPOCH), Read::Item(Item::Gap { missed, .. }) if missed == want)
         );

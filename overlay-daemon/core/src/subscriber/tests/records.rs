@@ -8,8 +8,9 @@ use crate::subscriber::reassembly::{Reassembly, Received};
 #[test]
 fn a_position_without_counts_has_the_text_of_version_1() {
     let text = format!("5.0000000000000001.{}", "09".repeat(32));
-    for (position, text) in [(Position::uncounted(5, None), "5"), (Position::uncounted(5, last(9)), &text)] {
-        assert_eq!((position.to_string(), text.parse()), (text.to_owned(), Ok(position)));
+    for (position, text) in [(Position::uncounted(5, None), "5"), (Position::uncounted(5, last_message(9)), &text)] {
+        assert_eq!(position.to_string(), text.to_owned());
+        assert_eq!(text.parse(), Ok(position));
     }
 }
 
@@ -17,17 +18,17 @@ fn a_position_without_counts_has_the_text_of_version_1() {
 fn a_counted_position_is_short_and_names_its_last_message_only_if_it_is_inexact() {
     for (origins, max_bytes) in [(5, 200), (MAX_LISTED as u64, 2_048)] {
         let pairs: Vec<_> = (0..origins).map(|origin| (u64::MAX - origin, 1 << 62)).collect();
-        let inexact = Position { last: last(9), is_exact: false, ..exact(&pairs) };
+        let inexact = Position { last: last_message(9), is_exact: false, ..exact_position(&pairs) };
         let text = inexact.to_string();
         assert!(text.starts_with("v2.") && text.len() <= max_bytes, "{text}");
         assert_eq!(text.parse(), Ok(inexact.clone()));
-        assert_eq!(Position { is_exact: true, ..inexact }.to_string().parse(), Ok(exact(&pairs)));
+        assert_eq!(Position { is_exact: true, ..inexact }.to_string().parse(), Ok(exact_position(&pairs)));
     }
 }
 
 #[test]
 fn other_texts_are_refused_and_later_versions_are_named() {
-    let whole = exact(&[(1, 1)]).to_string();
+    let whole = exact_position(&[(1, 1)]).to_string();
     for text in ["", "x", "1.", "1.2", "v1.5", "v2.", "v2.!", "very.odd", &whole[..whole.len() - 2], &whole[..15]] {
         assert_eq!(text.parse::<Position>(), Err(PositionError::Invalid), "{text}");
     }
@@ -55,7 +56,8 @@ fn deliveries(records: &[Record]) -> Result<Vec<Received>, InvalidEvent> {
 fn chunks_become_a_message_with_the_number_of_their_begin() {
     let all = deliveries(&chunked(CHUNK_BYTES * 3 + 1)).unwrap();
     let [Received::Message(message)] = &all[..] else { panic!("{all:?}") };
-    assert_eq!((message.payload.len(), message.serial), (CHUNK_BYTES * 3 + 1, Some(serial(1, 7))));
+    assert_eq!(message.payload.len(), CHUNK_BYTES * 3 + 1);
+    assert_eq!(message.serial, Some(serial(1, 7)));
 }
 
 #[test]

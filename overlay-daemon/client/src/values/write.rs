@@ -138,7 +138,7 @@ impl Values {
         self.set_all(&set, complete, options).await
     }
 
-    /// The same as [`Self::fill`], for values that have their own content types.
+    /// Works like [`Self::fill`], for values that have their own content types.
     ///
     /// # Errors
     /// As [`Self::fill`].

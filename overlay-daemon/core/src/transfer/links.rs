@@ -31,7 +31,7 @@ pub(super) struct DrainReports {
     is_leaving: bool,
     /// Of how many objects the peer has the only copy.
     pub(super) peer_only_copies: u32,
-    /// The same figure for this daemon, as the peer was last told it.
+    /// Of how many objects this daemon has the only copy, as the peer was last told.
     own_only_copies: u32,
 }
 

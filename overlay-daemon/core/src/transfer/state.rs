@@ -45,7 +45,7 @@ impl State {
         }
     }
 
-    /// Answers the question of a census for this daemon. If the census lengthens a lifetime, it does that first.
+    /// Answers the question of a census for this daemon. An extension or a claim first lengthens the object's lifetime.
     pub(super) fn answer_census(&mut self, question: Question) -> OwnAnswer {
         let is_counted = match question.subject {
             Subject::Copy => self.copies.whole(question.key).is_some(),
@@ -71,7 +71,8 @@ impl State {
         }
         search.lengthen(key, subject);
         if let Some(copy) = copies.get_mut(key) {
-            // Keepers may evict the object of a former value, so this cache may be its last copy.
+            // If the object was stored for a value and no value names it now, its keepers may have evicted it. A cached
+            // copy may then be the last one, so it has to stay until an audit has found a keeper.
             let was_for_former_value = copy.description.lease.is_some() && !cx.named.contains(key);
             if copy.role == Role::Cache && was_for_former_value {
                 copy.role = Role::UnauditedCache;

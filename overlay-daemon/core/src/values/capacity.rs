@@ -22,6 +22,8 @@ const REPORT_DIVISOR: u64 = 4;
 
 pub(super) const NO_ROOM: Rejection =
     Rejection::retry_after(Status::QuotaExhausted, "the mesh has no room for the value", 30_000);
+/// The remark for [`no_room`] if there is nothing to explain.
+pub(super) const NO_REMARK: &str = "";
 /// The remarks for [`no_room`] that say why tombstones don't make way.
 pub(super) const KEPT_FOR_DAEMONS: &str =
     ". Deleted and expired keys make way only while every daemon is connected and of version 0.4";

@@ -110,7 +110,8 @@ impl Engine {
     pub fn handle_record(&mut self, link: LinkId, id: TenantId, payload: &[u8], time: Time) -> bool {
         let Some(record) = PeerRecord::decode(payload) else { return false };
         let Some((tenant, _)) = self.prepare_change(id, time) else { return false };
-        // The record may show that this daemon's clock is wrong, and its entries must not expire by that clock.
+        // The record may show that this daemon's clock is wrong, and its entries must not expire by that clock. So the
+        // clock is corrected first, and the context is then made again with the new time.
         tenant.replica.read_peer_clock(link, &record, time.now);
         let Some((tenant, cx)) = self.tenants.with_context(id, time.now) else { return false };
         tenant.replica.handle_record(link, record, cx, time.now);
@@ -145,7 +146,8 @@ impl Engine {
         self.tenants.by_id.get(&id).is_some_and(|tenant| tenant.watchers.grant_of_copy(stream).is_some())
     }
 
-    /// Changes the keys of a copy. Their names, in all copies together, may take as much memory as the values.
+    /// Changes the keys of a copy. The names of the keys of all copies together may take as many bytes as the limit for
+    /// values allows.
     ///
     /// # Errors
     /// The token does not allow to read them, or they are too many. The stream must then end.
@@ -198,7 +200,9 @@ impl Engine {
                     writer.check_can_await_purge()?;
                 }
             }
-            WriterEffect::TooLarge(excess) => return Err(capacity::no_room(excess, &self.tenants.limits, "")),
+            WriterEffect::TooLarge(excess) => {
+                return Err(capacity::no_room(excess, &self.tenants.limits, capacity::NO_REMARK));
+            }
             WriterEffect::None => {}
         }
         Ok(())
@@ -247,26 +251,40 @@ impl Engine {
         self.has_news = false;
         let ids = self.tenants.ids();
         for &id in &ids {
-            let Some((tenant, cx)) = self.tenants.with_context(id, now) else { continue };
-            tenant.report_writes(gossip, now);
-            tenant.take_announcements(gossip);
-            let situation = gossip.situation(id, out);
-            tenant.replica.review(situation, |origin| gossip.reaches(id, origin), now);
-            purging::advance(&mut tenant.replica, cx);
+            self.review_tenant(id, gossip, now, out);
         }
         for id in ids {
             self.review_writers(id, now);
         }
+        let has_sent_all = self.send_all(gossip, now, out);
+        self.is_blocked = !has_sent_all;
+    }
+
+    /// Exchanges a tenant's news with gossip. Then reviews its replica, and advances its purge.
+    fn review_tenant(&mut self, id: TenantId, gossip: &mut gossip::Engine, now: Millis, out: &mut impl Outboxes) {
+        let Some((tenant, cx)) = self.tenants.with_context(id, now) else { return };
+        tenant.report_writes(gossip, now);
+        tenant.take_announcements(gossip);
+        let situation = gossip.situation(id, out);
+        tenant.replica.review(situation, |origin| gossip.reaches(id, origin), now);
+        purging::advance(&mut tenant.replica, cx);
+    }
+
+    /// Sends to the peers, watchers and writers of every tenant. Returns false if an outbox was full.
+    fn send_all(&mut self, gossip: &mut gossip::Engine, now: Millis, out: &mut impl Outboxes) -> bool {
         let mut has_sent_all = true;
         for (id, tenant) in &mut self.tenants.by_id {
-            has_sent_all &= tenant.replica.flush(*id, now, out);
+            let has_served_peers = tenant.replica.flush(*id, now, out);
+            has_sent_all &= has_served_peers;
             if !tenant.watchers.is_empty() {
                 let standing = tenant.replica.standing(&self.tenants.limits);
-                has_sent_all &= tenant.watchers.flush(&tenant.replica.table, standing, &mut self.commands, out);
+                let has_served_watchers =
+                    tenant.watchers.flush(&tenant.replica.table, standing, &mut self.commands, out);
+                has_sent_all &= has_served_watchers;
             }
             tenant.answer_writers(gossip, &mut self.commands, now);
         }
-        self.is_blocked = !has_sent_all;
+        has_sent_all
     }
 
     /// Resumes the writes whose purge has ended, and refuses those that have waited too long.
@@ -333,8 +351,8 @@ impl Engine {
         events
     }
 
-    /// The objects that clients' writes have named since the last call, and that no value names because those writes
-    /// lost.
+    /// Takes the objects that clients' writes have named since the last call, but that no value names. Those writes
+    /// have lost against later versions.
     fn take_superseded_objects(&mut self) -> Vec<(TenantId, ObjectName)> {
         let mut superseded = Vec::new();
         for (id, tenant) in &mut self.tenants.by_id {
@@ -347,7 +365,7 @@ impl Engine {
         superseded
     }
 
-    /// Says once that the daemon has the values of the mesh. Call it about once a second, after
+    /// Returns an event the first time that the daemon has the values of the mesh. Call it about once a second, after
     /// [`Self::poll_object_events`].
     pub fn poll_loaded(&mut self) -> Option<Event> {
         if self.has_reported_loaded || !self.is_current() {

@@ -12,13 +12,15 @@ use crate::time::Millis;
 
 /// The most keys and prefixes that the readers of one mirror may have open.
 pub const MAX_WATCHED_KEYS: usize = 8_192;
-/// The most unwatched interests of one mirror. Above that, the eighth of them that was used least recently is evicted.
+/// The most unwatched interests of one mirror. If there are more, all but [`KEPT_UNWATCHED_KEYS`] are evicted.
 const MAX_UNWATCHED_KEYS: usize = 2_048;
+/// How many unwatched interests an eviction leaves.
+const KEPT_UNWATCHED_KEYS: usize = MAX_UNWATCHED_KEYS / 8 * 7;
 /// How long an interest stays after its last use.
 pub(super) const IDLE_MS: u64 = 600_000;
-/// After reads of so many different keys under one prefix, the mirror holds the whole prefix.
+/// After reads of this many different keys under one prefix, the mirror holds the whole prefix.
 const MANY_KEYS: usize = 64;
-/// The prefix `*` needs more reads, since keys that have nothing in common say little about the next one.
+/// The threshold for the prefix `*`. It is higher, since unrelated keys say little about the next one.
 const MANY_UNRELATED_KEYS: usize = 1_024;
 /// How many prefixes that did not fit are remembered.
 const MAX_OVERSIZED: usize = 64;
@@ -221,10 +223,12 @@ impl Interests {
 
     /// Wakes the readers of a key.
     pub(super) fn wake(&mut self, key: &str) {
-        if self.woken.len() < self.readers.len() {
-            for (_, interest) in self.by_filter.matching(key) {
-                self.woken.extend(&interest.readers);
-            }
+        let are_all_woken = self.woken.len() >= self.readers.len();
+        if are_all_woken {
+            return;
+        }
+        for (_, interest) in self.by_filter.matching(key) {
+            self.woken.extend(&interest.readers);
         }
     }
 
@@ -244,8 +248,7 @@ impl Interests {
         }
         let mut unwatched: Vec<_> = self.unwatched().collect();
         unwatched.sort_by_key(|(_, interest)| (interest.load_state, interest.used_at));
-        let kept = MAX_UNWATCHED_KEYS / 8 * 7;
-        unwatched.truncate(unwatched.len() - kept);
+        unwatched.truncate(unwatched.len() - KEPT_UNWATCHED_KEYS);
         unwatched.into_iter().map(|(filter, _)| filter.clone()).collect()
     }
 
@@ -267,16 +270,29 @@ impl Interests {
         readable: &[TopicFilter],
         now: Millis,
     ) -> Option<TopicFilter> {
-        let text = key.as_str();
-        let widest = readable.iter().filter(|granted| granted.covers(key)).min_by_key(|granted| stem(granted).len())?;
-        let shortest_length = widest.prefix()?.len();
-        let after_separators = text.rmatch_indices(['/', '.', ':']).map(|(index, _)| index + 1);
-        let lengths = after_separators.filter(|length| *length > shortest_length).chain([shortest_length]);
-        let popular = lengths.filter_map(|length| text.get(..length)).find(|stem| self.has_many_under(stem))?;
+        let covering_grants = readable.iter().filter(|granted| granted.covers(key));
+        let widest_grant = covering_grants.min_by_key(|granted| stem(granted).len())?;
+        let shortest_length = widest_grant.prefix()?.len();
+        let popular = candidate_stems(key.as_str(), shortest_length).find(|stem| self.has_many_under(stem))?;
         let prefix: TopicFilter = format!("{popular}*").parse().ok()?;
-        let is_oversized = self.oversized.iter().any(|(other, at)| prefix.covers(other) && now.since(*at) < IDLE_MS);
-        (!is_oversized).then_some(prefix)
+        if self.is_oversized(&prefix, now) {
+            return None;
+        }
+        Some(prefix)
     }
+
+    /// Whether this prefix, or a narrower one, has lately not fitted.
+    fn is_oversized(&self, prefix: &TopicFilter, now: Millis) -> bool {
+        self.oversized.iter().any(|(other, at)| prefix.covers(other) && now.since(*at) < IDLE_MS)
+    }
+}
+
+/// The beginnings of `key` that a mirror could hold as a prefix, the longest first. Each ends with a separator, except
+/// for the last one, which has `shortest_length` bytes.
+fn candidate_stems(key: &str, shortest_length: usize) -> impl Iterator<Item = &str> {
+    let after_separators = key.rmatch_indices(['/', '.', ':']).map(|(index, _)| index + 1);
+    let longer_lengths = after_separators.filter(move |length| *length > shortest_length);
+    longer_lengths.chain([shortest_length]).filter_map(|length| key.get(..length))
 }
 
 #[cfg(test)]
@@ -318,6 +334,8 @@ mod tests {
         assert_eq!(interests.surplus(), []);
         interests.advance(&filter("1"), LoadState::Loaded);
         interests.add(&filter("last"), Millis(9_000));
-        assert_eq!(interests.surplus(), Vec::from_iter((2..=258).map(|number| filter(&number.to_string()))));
+        // 257 have to go. Key 0 is watched and key 1 is loaded, so the oldest of the others are chosen.
+        let oldest: Vec<TopicFilter> = (2..=258).map(|number| filter(&number.to_string())).collect();
+        assert_eq!(interests.surplus(), oldest);
     }
 }

@@ -11,7 +11,8 @@ use super::standing::Standing;
 use super::store::Store;
 use crate::identity::TopicFilter;
 
-/// `store` has all entries, and the other stores index some of them. The view's limit on bytes bounds it.
+/// The entries of a mirror. `store` has them all, and each of the other stores indexes some of them. Their size is
+/// bounded by the view's limit on bytes.
 #[derive(Debug, Default)]
 pub(super) struct MirrorEntries {
     store: Store,
@@ -85,7 +86,8 @@ impl MirrorEntries {
 
     /// Takes an entry that the client has come to know in another session.
     pub(super) fn learn(&mut self, entry: &Entry, interests: &mut Interests) {
-        // An entry this old may have been deleted, and its tombstone purged. Otherwise this mirror's daemon sends it.
+        // An entry this old is ignored, because it may have been deleted and its tombstone purged. If it still exists,
+        // this mirror's daemon sends it anyway.
         if entry.version().unix_ms() <= self.purged_ms && !self.store.contains_key(entry.key_bytes()) {
             return;
         }
@@ -121,15 +123,15 @@ impl MirrorEntries {
             self.revivals += 1;
             interests.wake(entry.key());
         }
-        // The mirror may have had this tombstone already, and taken it out of `lost` because an earlier daemon lacked
-        // it.
+        // The tombstone of a lost content belongs in `lost` even if it is not new to the mirror. It was taken out of
+        // there if an earlier daemon lacked it.
         if entry.is_lost_content() && self.store.contains(entry) {
             self.handle_change(entry, interests);
         }
     }
 
-    /// Deletes the keys that the daemon lacks and that a replace has left out. The daemon sends tombstones for all
-    /// others.
+    /// Deletes the keys that a replace has left out. Only those that the daemon lacks are deleted here, since it sends
+    /// tombstones for the keys that it has.
     pub(super) fn handle_cutoff(&mut self, cutoff: &Entry, interests: &mut Interests) {
         let tombstones: Vec<Entry> =
             self.absent_at_daemon.iter().filter_map(|entry| entry.cut_off_by(cutoff)).collect();
@@ -167,7 +169,7 @@ impl MirrorEntries {
         }
     }
 
-    /// Drops the entries of a former interest that no other one has.
+    /// Drops the entries of an evicted interest, except for those that another interest covers.
     pub(super) fn evict(&mut self, filter: &TopicFilter, interests: &Interests) {
         let unwanted = self.store.matching(filter).filter(|entry| !interests.all().matches(entry.key()));
         for entry in unwanted.cloned().collect::<Vec<_>>() {
@@ -226,7 +228,8 @@ impl MirrorEntries {
         }
     }
 
-    /// A key whose content is lost is unknown only for as long as the daemon has the tombstone that says so.
+    /// Takes the tombstones out of `lost` that have expired or that the daemon lacks. Their keys are then no longer
+    /// unknown.
     fn review_lost(&mut self, unix_ms: u64, interests: &mut Interests) {
         let is_over = |entry: &&Entry| {
             let has_expired = entry.lost_until_ms().is_none_or(|until_ms| until_ms <= unix_ms);

@@ -218,8 +218,9 @@ impl Notes {
 
     /// The lowest position of a note on a wanted prefix.
     pub(super) fn first_prefix_position(&self, is_wanted: impl Fn(&TopicFilter) -> bool) -> Option<u64> {
-        let is_wanted = |position: &u64| self.prefix_at(*position).is_some_and(|(prefix, _)| is_wanted(prefix));
-        self.prefixes.values().copied().filter(is_wanted).min()
+        let is_on_wanted_prefix =
+            |position: &u64| self.prefix_at(*position).is_some_and(|(prefix, _)| is_wanted(prefix));
+        self.prefixes.values().copied().filter(is_on_wanted_prefix).min()
     }
 
     /// The highest cutoff among the prefixes of a key. Entries of the key with a lower clock are deleted.

@@ -71,7 +71,7 @@ impl Tenants {
     /// No purge can free that much now.
     pub(super) fn make_room(&mut self, shortfall: Usage, now: Millis) -> Result<(), Refusal> {
         if !shortfall.fits_into(self.tombstone_usage()) {
-            return Err(capacity::no_room(shortfall, &self.limits, ""));
+            return Err(capacity::no_room(shortfall, &self.limits, capacity::NO_REMARK));
         }
         if self.is_any_purging() {
             return Ok(());

@@ -130,7 +130,9 @@ impl Watchers {
             if watcher.may_have_missed_deletion(table) {
                 too_slow.push(*stream);
             } else {
-                has_sent_all &= send_updates(*stream, || watcher.poll(table, &standing, self.generation), out);
+                let next_update = || watcher.poll(table, &standing, self.generation);
+                let is_served = send_updates(*stream, next_update, out);
+                has_sent_all &= is_served;
             }
         }
         for stream in too_slow {

@@ -20,14 +20,14 @@ pub struct Reader {
     cursor: Option<StoreCursor>,
     /// The hidden values that it was not given. It gets them if a daemon sends them after all.
     skipped: Vec<Entry>,
-    /// The mirror's count of such revivals when the reader last looked at `skipped`.
-    revivals: u64,
+    /// How often a daemon had sent a hidden value after all, when the reader last looked at `skipped`.
+    seen_revivals: u64,
     /// The state that it was last given.
     last_state: Option<State>,
 }
 
 impl Reader {
-    /// Its name in [`View::take_woken`](crate::values::View::take_woken).
+    /// The id that stands for it in [`View::take_woken`](crate::values::View::take_woken).
     #[must_use]
     pub fn id(&self) -> ReaderId {
         self.id
@@ -53,7 +53,7 @@ impl Mirror {
         }
         self.handle_use(now);
         self.interests.open(id, &keys);
-        Some(Reader { id, keys, cursor: None, skipped: Vec::new(), revivals: 0, last_state: None })
+        Some(Reader { id, keys, cursor: None, skipped: Vec::new(), seen_revivals: 0, last_state: None })
     }
 
     /// Ends a reader. Its keys stay for a while, as if they had been read.
@@ -80,10 +80,11 @@ impl Mirror {
             LoadState::Loading => self.session.standing.as_ref(),
             LoadState::Loaded => self.standing.as_ref(),
         };
-        Some(standing?.for_client(&reader.keys, self.entries.lost(), ClientVersion::Current).has_source())
+        let standing_of_keys = standing?.for_client(&reader.keys, self.entries.lost(), ClientVersion::Current);
+        Some(standing_of_keys.has_source())
     }
 
-    /// The state of a reader's keys. None until they are loaded, or that has taken too long.
+    /// The state of a reader's keys. None while they are not loaded, unless the mirror counts as disconnected.
     #[must_use]
     pub fn state(&self, reader: &Reader) -> Option<State> {
         let is_loaded = self.interests.load_state(&reader.keys) == LoadState::Loaded;
@@ -102,7 +103,7 @@ impl Mirror {
 
     /// Records a use of these keys. Returns an answer without values, if they are all loaded.
     fn begin_answer(&mut self, keys: &[TopicFilter], time: Time) -> Option<Answer> {
-        // The process may have been paused, and its timer not have run since.
+        // If the process was paused, the mirror's timer may be overdue.
         self.handle_timeout(time);
         self.handle_use(time.now);
         let answer = self.empty_answer(keys)?;
@@ -123,7 +124,8 @@ impl Mirror {
         if !entry.has_expired(time.unix_ms) {
             answer.values.push(entry.clone());
         } else if self.disconnection.is_none() {
-            // This machine's clock may be wrong. It decides that a value has expired only if no daemon can be asked.
+            // The value has expired by this machine's clock, which may be wrong. So a daemon is asked, as long as there
+            // is one.
             return None;
         }
         Some(answer)
@@ -151,7 +153,8 @@ impl Mirror {
         self.interests.error(reader.id, &reader.keys, position)
     }
 
-    /// The next changes for a reader: about `max` entries, and the state if there are no more and it has changed.
+    /// The next changes for a reader, with about `max` entries at most. Once the reader has all entries, its state
+    /// follows, if that has changed.
     ///
     /// # Errors
     /// The reader can't go on.
@@ -191,10 +194,10 @@ impl Mirror {
     /// The values that a reader has skipped as hidden, and that a daemon has sent since.
     fn take_revived(&self, reader: &mut Reader) -> Vec<Change> {
         let mut revived = Vec::new();
-        if reader.revivals == self.entries.revivals() {
+        if reader.seen_revivals == self.entries.revivals() {
             return revived;
         }
-        reader.revivals = self.entries.revivals();
+        reader.seen_revivals = self.entries.revivals();
         for entry in std::mem::take(&mut reader.skipped) {
             if self.entries.is_hidden(&entry) {
                 reader.skipped.push(entry);

@@ -189,7 +189,8 @@ impl Checker {
         let is_new = self.subscription.delivered.insert(index);
         assert!(is_new, "{now}: {name} gets a message twice: {index} {message:?}");
         let previous = self.subscription.last_by_publisher.insert(message.publisher, index);
-        assert!(previous < Some(index), "{now}: {name} gets messages out of order: {index} after {previous:?}");
+        let is_in_order = previous.is_none_or(|previous| previous < index);
+        assert!(is_in_order, "{now}: {name} gets messages out of order: {index} after {previous:?}");
         self.delivered.insert(index);
     }
 

@@ -119,7 +119,9 @@ impl Daemon {
 
         let drain = config.drain.clone();
         let mut node = Node::new(config, peers, identity(host), incarnation, clock.at(network.now).now);
-        node.handle_readiness(ReadinessReport { ready: true, has_joined: false, conditions: Vec::new() }, false);
+        let report = ReadinessReport { ready: true, has_joined: false, conditions: Vec::new() };
+        let is_shedding = false;
+        node.handle_readiness(report, is_shedding);
         network.listen(host);
         let peer_table = PeerTable::new(&peers.peers);
         let dialers = peer_table.iter().map(|(index, peer)| (index, dialer_for(peer))).collect();
@@ -176,7 +178,8 @@ impl Daemon {
         let since_ms = self.clock.at(now).unix_ms;
         let draining = Condition { name: "draining", ok: false, reason: "it is stopping".into(), since_ms };
         let report = ReadinessReport { ready: false, has_joined: false, conditions: vec![draining] };
-        self.node.handle_readiness(report, false);
+        let is_shedding = false;
+        self.node.handle_readiness(report, is_shedding);
         self.stage = Stage::Unready { drains_at: now + self.drain.delay_ms };
     }
 

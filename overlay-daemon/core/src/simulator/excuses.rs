@@ -17,9 +17,9 @@ pub(super) enum Loss {
     Expired,
     /// Later messages have filled a log.
     Evicted,
-    /// Both processes that had to have it have ended.
+    /// Both of its holders have ended: the process that accepted it, and the one that confirmed it.
     HoldersEnded,
-    /// A fault has let a later message of its publisher pass it.
+    /// Because of a fault, a later message of its publisher may have been delivered first.
     Overtaken,
 }
 
@@ -43,9 +43,10 @@ impl GroundTruth {
         if now - sent_at >= self.retention.ms {
             return Some(Loss::Expired);
         }
-        // A log gets the messages of a disturbance in any order, so even an earlier one can evict this one.
-        let competes_since = message.disturbed_since.unwrap_or(sent_at).min(sent_at);
-        if self.is_log_filled_since(competes_since.saturating_sub(DELAY_MS)) {
+        // Normally only later messages can evict this one. But a log gets the messages of a disturbance in any order,
+        // so all that were sent since the disturbance began count too.
+        let evictors_since = message.disturbed_since.unwrap_or(sent_at).min(sent_at);
+        if self.is_log_filled_since(evictors_since.saturating_sub(DELAY_MS)) {
             return Some(Loss::Evicted);
         }
         if message.accepted_at.is_some() && !message.holders.overlaps(self.living) {
@@ -58,14 +59,14 @@ impl GroundTruth {
     fn is_log_filled_since(&self, since: u64) -> bool {
         let mut messages = 0;
         let mut bytes = 0;
-        for message in self.messages.iter().filter(|message| message.sent_at >= Some(since)) {
+        for message in self.messages.iter().filter(|message| message.sent_at.is_some_and(|at| at >= since)) {
             messages += 1;
             bytes += message.size as u64 + ENTRY_BYTES;
         }
         messages >= self.retention.messages || bytes >= self.retention.bytes
     }
 
-    /// One daemon keeps a publisher's messages in order. So a later message can pass only if the publisher has moved.
+    /// One daemon keeps a publisher's messages in order. So a later one can overtake only if the publisher has moved.
     fn may_be_overtaken(&self, index: MessageIndex, sent_at: u64) -> bool {
         let publisher = self.messages[index].publisher;
         let later = &self.messages[index + 1..];
@@ -80,7 +81,8 @@ impl GroundTruth {
             return None;
         }
         let unheard = holders.without(self.heard_by_survivors).without(heard_by_application);
-        if unheard == holders {
+        let are_all_unheard = unheard == holders;
+        if are_all_unheard {
             return Some(Exemption::UnheardHolders);
         }
         unheard.overlaps(self.started_after_drain).then_some(Exemption::UnheardSuccessor)

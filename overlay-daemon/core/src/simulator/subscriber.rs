@@ -251,7 +251,8 @@ impl Subscriber {
                     application.handle_doubt(doubt, network, truth);
                 }
                 Read::CaughtUp => {
-                    let has_moved = !is_live && reader.move_to(self.feeds[&LIVE].buffer(), false);
+                    let is_quiet = false;
+                    let has_moved = if is_live { false } else { reader.move_to(self.feeds[&LIVE].buffer(), is_quiet) };
                     if !has_moved {
                         let position = reader.position();
                         application.handle_position(&position, truth);

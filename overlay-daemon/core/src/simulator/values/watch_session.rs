@@ -8,6 +8,11 @@ use crate::simulator::connection::{Connection, Notice, Settings};
 use crate::simulator::network::{Input, Network};
 use crate::values::{MOVE_MS, Mode, StaleSession, Step, Update};
 
+/// A mirror needs a session at all times.
+const WANTS_SESSION: bool = true;
+/// The number of this connection among those of its client.
+const CONNECTION_NUMBER: usize = 0;
+
 pub(super) struct WatchSession {
     pub(super) connection: Connection,
     mode: Mode,
@@ -19,11 +24,11 @@ pub(super) struct WatchSession {
 
 impl WatchSession {
     pub(super) fn new(settings: Settings, mode: Mode) -> Self {
-        let connection = Connection::new(settings, 0).with_protocol(AppProto::VALUES);
+        let connection = Connection::new(settings, CONNECTION_NUMBER).with_protocol(AppProto::VALUES);
         Self { connection, mode, reviewed_at: 0, update_bytes: 0 }
     }
 
-    /// When to consider going to another daemon, if there is a reason and a choice.
+    /// When to consider going to another daemon. None if the mirror is content with this one, or there is no other.
     fn next_review_at(&self, app: &mut App) -> Option<u64> {
         let may_move = app.mirror().wants_another_daemon() && self.connection.addresses.len() > 1;
         may_move.then_some(self.reviewed_at + MOVE_MS)
@@ -31,7 +36,7 @@ impl WatchSession {
 
     pub(super) fn poll_timeout(&self, app: &mut App) -> Option<u64> {
         let silence = app.mirror().poll_timeout().map(|at| app.clock.when(at));
-        let connection = self.connection.poll_timeout(true);
+        let connection = self.connection.poll_timeout(WANTS_SESSION);
         [silence, self.next_review_at(app), connection].into_iter().flatten().min()
     }
 
@@ -51,7 +56,7 @@ impl WatchSession {
 
     pub(super) fn handle(&mut self, input: Input, app: &mut App, network: &mut Network) {
         let time = app.time(network);
-        let Some(notice) = self.connection.handle(input, true, network) else { return };
+        let Some(notice) = self.connection.handle(input, WANTS_SESSION, network) else { return };
         let mut result = Ok(());
         match notice {
             Notice::Established(daemon) => {
@@ -78,7 +83,7 @@ impl WatchSession {
         }
         match app.mirror().poll_step() {
             Some(Step::Send(change)) => self.connection.send(change.encode(), network),
-            Some(Step::Restart) => unreachable!("a fixed mirror gets no further keys here"),
+            Some(Step::Restart) => unreachable!("no scenario adds keys to a session in `Mode::Fixed`"),
             None => {}
         }
     }

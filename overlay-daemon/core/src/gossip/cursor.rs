@@ -199,7 +199,7 @@ impl Cursor {
         !matches!(self.phase, Phase::Live) || !self.pending_gaps.is_empty() || is_position_due
     }
 
-    /// Has a follower told its position, as soon as it has read the log.
+    /// Arranges that a follower is told its position as soon as it has read the log.
     pub fn request_progress(&mut self) {
         if !self.is_draining
             && let Some(reporter) = &mut self.reporter
@@ -226,7 +226,7 @@ impl Cursor {
         self.is_draining = true;
     }
 
-    /// Offers the subscription a new entry on one of its topics. Its queue has `capacity` for so many frames.
+    /// Offers the subscription a new entry on one of its topics. Its queue can take `capacity` more frames.
     pub fn offer(&mut self, Delivery { position, entry }: &Delivery, log_end: u64, capacity: usize) -> Step {
         if matches!(self.phase, Phase::Waiting(_)) || *position < self.next_offer {
             return Step::Done;
@@ -269,8 +269,8 @@ impl Cursor {
 
 /// Reading the log.
 impl Cursor {
-    /// The next events, if they fit into `capacity` frames. It looks at no more entries than `lookups`, and subtracts
-    /// them.
+    /// The next events, if they fit into `capacity` frames. Each entry of the log that it looks at takes one from
+    /// `lookups`, and it stops when none is left.
     pub(super) fn read(&mut self, cx: &Context, capacity: usize, lookups: &mut u32, now: Millis) -> Step {
         let Some(ledger) = cx.ledger(self.tenant) else { return Step::Done };
         let log = &cx.log;
@@ -386,7 +386,7 @@ impl Cursor {
         if let [filter] = &self.topics[..] { filter.topic() } else { None }
     }
 
-    /// Has a gap reported on each of these topics, or one for all if they are many.
+    /// Queues a gap for each of these topics. If they are many, it queues one gap for any topic.
     fn add_gaps(&mut self, topics: impl IntoIterator<Item = Option<Topic>>) {
         self.pending_gaps.extend(topics);
         if self.pending_gaps.len() > MAX_TOPICS || self.pending_gaps.contains(&None) {

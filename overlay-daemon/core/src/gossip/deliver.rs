@@ -241,7 +241,8 @@ pub(super) fn evict(cx: &mut Context, now: Millis) {
         let Some(ledger) = cx.ledgers.get_mut(&entry.tenant) else { continue };
         let mut stays_counted = false;
         for serial in entry.serials() {
-            stays_counted |= ledger.handle_evicted(serial, message);
+            let number_stays_counted = ledger.handle_evicted(serial, message);
+            stays_counted |= number_stays_counted;
         }
         if !stays_counted && !entry.is_hidden() {
             // No summary has it. If it comes again it must count as new, so that whoever has missed it still gets it.

@@ -388,8 +388,8 @@ impl Engine {
         self.pipeline.sequencer.poll_delivery()
     }
 
-    /// The next events of a subscription whose queue has `capacity` for so many frames. It looks at no more entries
-    /// than `lookups`, and subtracts them.
+    /// The next events of a subscription whose queue can take `capacity` more frames. Each entry of the log that it
+    /// looks at takes one from `lookups`, and it stops when none is left.
     pub fn read(&self, cursor: &mut Cursor, capacity: usize, lookups: &mut u32, now: Millis) -> Step {
         cursor.read(&self.cx, capacity, lookups, now)
     }

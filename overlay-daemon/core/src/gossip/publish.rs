@@ -138,5 +138,8 @@ fn repeat(
 /// That matters if the message has come from a peer on this node. The other peers confirm it only to that origin.
 fn is_on_other_node(cx: &Context, entry: &Entry) -> bool {
     let mut on_other_nodes = cx.links.counting(entry.tenant).filter(|peer| !peer.link.remote.shares_node);
-    on_other_nodes.any(|peer| entry.serials().any(|serial| serial.origin != cx.daemon && peer.exchange.has(serial)))
+    on_other_nodes.any(|peer| {
+        let mut of_other_origins = entry.serials().filter(|serial| serial.origin != cx.daemon);
+        of_other_origins.any(|serial| peer.exchange.has(serial))
+    })
 }

@@ -14,7 +14,7 @@ use crate::time::Millis;
 /// The most trees that are remembered. The least recently used one is evicted, and begins anew when it is needed.
 const MAX_TREES: usize = 1_024;
 const _: () = assert!(MAX_TREES >= crate::topology::MAX_MEMBERS as usize);
-/// A link is pruned after so many duplicates in a row. One alone may be chance.
+/// A link is pruned after this many duplicates in a row. One alone may be chance.
 const PRUNE_AFTER_DUPLICATES: u8 = 2;
 
 #[derive(Debug, Default)]

@@ -7,7 +7,7 @@ use super::position::Position;
 use crate::control::START_DELAY_MS;
 use crate::time::{Millis, Time};
 
-/// A subscription resumes so much earlier than the time up to which its last daemon had delivered everything. Daemons
+/// A subscription resumes this much earlier than the time up to which its last daemon had delivered everything. Daemons
 /// get messages at different times, and hold them back for up to 5 s.
 const RESUME_MARGIN_MS: u64 = 10_000;
 /// The monotonic clock may have begun a moment ago, and can't go below 0. This is added to all its times, so that a

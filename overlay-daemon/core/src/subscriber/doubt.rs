@@ -5,9 +5,9 @@
 use crate::counts::Cause;
 use crate::time::{Millis, Time};
 
-/// After so many milliseconds without any frame, a subscription is not current. Its client pings after 5 s.
+/// After this many milliseconds without any frame, a subscription is not current. Its client pings after 5 s.
 pub const SILENCE_MS: u64 = 7_500;
-/// For so many milliseconds, a subscription keeps quiet about a doubt that a restart of its daemon may cause.
+/// For this many milliseconds, a subscription keeps quiet about a doubt that a restart of its daemon may cause.
 pub(crate) const GRACE_MS: u64 = 1_500;
 
 /// Why a subscription may lack messages that were accepted more than 10 s ago.

@@ -17,7 +17,7 @@ use crate::message::PublisherId;
 pub(super) enum Novelty {
     New,
     Repeated,
-    /// A gap of at least so many messages is due on its topic. Report it, and then insert the message again.
+    /// A gap of at least this many messages is due on its topic. Report it, and then insert the message again.
     Gap(u32),
 }
 

@@ -19,7 +19,7 @@ use crate::time::{Millis, Time};
 
 /// The most pairs of publisher and topic whose last message is remembered.
 const MAX_FLOWS: usize = 16_384;
-/// A daemon that is current has everything that was accepted so long ago.
+/// A daemon that is current has everything that was accepted at least this long ago.
 const CURRENT_MS: u64 = 10_000;
 
 /// Where a subscription begins.
@@ -27,7 +27,7 @@ const CURRENT_MS: u64 = 10_000;
 pub enum Start {
     /// With new messages.
     Now,
-    /// With the messages that were published within so many milliseconds.
+    /// With the messages that were published up to this many milliseconds ago.
     Since(u64),
     /// Where an earlier subscription ended.
     After(Position),

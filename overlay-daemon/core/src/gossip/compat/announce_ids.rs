@@ -116,7 +116,8 @@ fn announce_next_batch(cx: &mut Context, link: LinkId, now: Millis, out: &mut im
             cx.send_control(link, tenant, &Record::History(history_ms), out);
         }
         if complete || !messages.is_empty() {
-            is_all_sent &= cx.send_control(link, tenant, &Record::IHave { complete, messages }, out);
+            let is_sent = cx.send_control(link, tenant, &Record::IHave { complete, messages }, out);
+            is_all_sent &= is_sent;
         }
     }
     if is_all_sent && let Some(older) = cx.links.older_mut(link) {

@@ -20,7 +20,7 @@ use crate::record::{LogFrame, LogPage, Next, Record};
 use crate::status::Reason;
 use crate::time::Millis;
 
-/// A download that gets no page for so long is given up.
+/// A download that gets no page for this long is given up.
 const PAGE_TIMEOUT_MS: u64 = 5_000;
 /// A history that goes back so far before this daemon's start is as much as any peer can give.
 const ENOUGH_HISTORY_MS: u64 = 10_000;
@@ -243,7 +243,10 @@ struct LogSource {
 
 fn sources(links: &Links) -> impl Iterator<Item = LogSource> {
     let version3 = links.iter().filter(|(_, link)| link.remote.version == PeerVersion::Three);
-    version3.filter_map(|(id, link)| Some(LogSource { link: id, downloads: link.older.as_ref()?.downloads }))
+    version3.filter_map(|(id, link)| {
+        let older = link.older.as_ref()?;
+        Some(LogSource { link: id, downloads: older.downloads })
+    })
 }
 
 /// Ends the start of every tenant. The log has everything that was published from `complete_since` on.

@@ -23,7 +23,7 @@ use crate::record::Record;
 use crate::record::version1::Received;
 use crate::time::{Millis, Time};
 
-/// A message from up to so long before this daemon's start still counts as new, because wall clocks differ.
+/// A message from up to this long before this daemon's start still counts as new, because wall clocks differ.
 const CLOCK_MARGIN_MS: u64 = 5_000;
 
 /// Does the bookkeeping for a record of version 1. Returns its translation, unless there is nothing more to do with it.

@@ -253,7 +253,8 @@ fn members(reachable: &[&Row]) -> BTreeSet<Incarnation> {
     let mut members = BTreeSet::new();
     while let Some(member) = to_visit.pop() {
         members.insert(member.origin);
-        for peer in stopping.extract_if(.., |row| member.peers.iter().any(|(name, _)| *name == row.name)) {
+        let is_its_peer = |row: &Row| member.peers.iter().any(|(name, _)| *name == row.name);
+        for peer in stopping.extract_if(.., |row| is_its_peer(row)) {
             to_visit.push(peer);
         }
     }
@@ -315,5 +316,6 @@ fn has_drained(name: Name, unreachable: &RowsByName<'_>) -> bool {
 
 /// Whether an origin and its absent peer may confirm each other's messages. Without a row of the peer, they may.
 fn may_confirm_each_other(row: &Row, peer: Name, unreachable: &RowsByName<'_>) -> bool {
-    unreachable.get(&peer).is_none_or(|peer_rows| peer_rows.iter().any(|peer_row| row.may_confirm(peer_row)))
+    let Some(peer_rows) = unreachable.get(&peer) else { return true };
+    peer_rows.iter().any(|peer_row| row.may_confirm(peer_row))
 }

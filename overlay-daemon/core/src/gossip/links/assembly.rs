@@ -15,9 +15,9 @@ use crate::time::Millis;
 
 /// The most messages that may be incomplete on one link. A further one evicts the oldest.
 const MAX_INCOMPLETE: usize = 16;
-/// A message that gets no chunk for so long is asked for again.
+/// A message that gets no chunk for this long is asked for again.
 pub(in crate::gossip) const STALL_MS: u64 = 300;
-/// A message that gets no chunk for so long is dropped.
+/// A message that gets no chunk for this long is dropped.
 const MAX_STALL_MS: u64 = 10_000;
 
 /// A message on its way into the daemon. It is not counted yet, and may be incomplete.

@@ -43,7 +43,7 @@ pub struct Remote {
     pub version: PeerVersion,
     /// Whether it runs on this daemon's own node.
     pub shares_node: bool,
-    /// After so many milliseconds without a frame, it counts as out of reach.
+    /// After this many milliseconds without a frame, it counts as out of reach.
     pub silence_timeout_ms: u64,
 }
 

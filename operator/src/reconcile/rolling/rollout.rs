@@ -59,7 +59,7 @@ struct RunningConfig<'a> {
 /// Whether one daemon runs the target configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DaemonState {
-    /// It does, and its hash shows that it is of this release.
+    /// The daemon runs the target, and its hash shows that it is of this release.
     Current(Release),
     Outdated,
     Unreachable,
@@ -136,7 +136,7 @@ impl TargetConfig {
 /// How many daemons run their target configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::reconcile) struct Rollout {
-    /// The number of daemons that run it.
+    /// The number of daemons that run their target.
     pub current: usize,
     /// The number of all daemons.
     pub total: usize,

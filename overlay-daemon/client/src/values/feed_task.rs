@@ -72,7 +72,7 @@ struct Stream {
     key_change_limit: TokenBucket,
 }
 
-/// The attempts of a feed to stay connected. They never succeed: each lasts until a session fails.
+/// The attempts of a feed to stay connected. Each lasts until its session fails, so none returns a success.
 struct StayConnected<'a> {
     task: &'a FeedTask,
     /// Wakes the timers whenever the feed loses its daemon.

@@ -35,7 +35,7 @@ impl Values {
         options: SetOptions,
     ) -> Result<Value, ValueError> {
         let mut source = pin!(source);
-        // One byte more than a small value may have shows whether this is a large one.
+        // Reading one byte more than the limit of a small value shows whether this is a large one.
         let mut head = Vec::new();
         let read = (&mut source).take(MAX_CONTENT_BYTES as u64 + 1).read_to_end(&mut head).await;
         read.map_err(|error| ValueError::Invalid(format!("cannot read the content: {error}")))?;
@@ -97,7 +97,7 @@ impl Values {
         set.insert_object(key, content_type, &object)
     }
 
-    /// Adds an object that the mesh has to a set. If the content type is empty, it is the object's.
+    /// Adds an existing object of the mesh to a set. If the content type is empty, it is the object's.
     ///
     /// # Errors
     /// As [`Self::set_object`].

@@ -59,7 +59,7 @@ impl AnnounceTimer {
         self.due.by(now);
     }
 
-    /// Has the next announcement made within [`ANNOUNCE_MS`], even in a calm mesh.
+    /// Schedules the next announcement within [`ANNOUNCE_MS`], even in a calm mesh.
     pub(super) fn schedule_soon(&mut self, now: Millis) {
         self.due.by(now.after(ANNOUNCE_MS));
     }

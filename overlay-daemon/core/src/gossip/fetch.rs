@@ -89,7 +89,7 @@ impl Fetcher {
         self.schedules.get(&tenant).into_iter().flat_map(|schedule| schedule.missing.keys().copied())
     }
 
-    /// Has a tenant checked for something to ask for, at the time `at` or sooner.
+    /// Schedules a check of what a tenant has to ask for, at the time `at` or sooner.
     pub(super) fn check_by(&mut self, tenant: TenantId, at: Millis) {
         if let Some(schedule) = self.schedules.get_mut(&tenant) {
             schedule.next_check.by(at);

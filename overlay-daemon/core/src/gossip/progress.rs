@@ -54,12 +54,12 @@ impl ProgressReporter {
         self.is_position_due
     }
 
-    /// Has the follower told its position once it has read the log.
+    /// Notes that the follower must be told its position once it has read the log.
     pub(super) fn request_position(&mut self) {
         self.is_position_due = true;
     }
 
-    /// Has the follower told to forget its counts, because it begins without them.
+    /// Notes that the follower must be told to forget its counts, because it begins without them.
     pub(super) fn request_reset(&mut self) {
         self.is_reset_due = true;
     }

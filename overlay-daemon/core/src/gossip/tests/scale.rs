@@ -22,8 +22,16 @@ struct Figures {
     /// What a daemon received for each message, on average.
     copies: f64,
     bytes: u64,
-    /// The most that an engine counts against its memory budget, and the messages in its log.
-    memory: (u64, usize),
+    /// The memory of the fullest engine.
+    memory: Memory,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Memory {
+    /// What an engine counts against its budget.
+    bytes: u64,
+    /// The messages in its log.
+    messages: usize,
 }
 
 /// A mesh with a few steady publishers.
@@ -133,6 +141,7 @@ impl Scenario {
         let daemons = self.reachable();
         let deliveries = mesh.hops.len() * (daemons.len() - 1);
         let engines = daemons.iter().map(|index| &self.member(*index).engine);
+        let memories = engines.map(|engine| Memory { bytes: engine.memory(), messages: engine.logged_size().0 });
         let figures = Figures {
             phase,
             daemons: daemons.len(),
@@ -140,7 +149,7 @@ impl Scenario {
             hops: *mesh.hops.values().flatten().flatten().max().unwrap(),
             copies: mesh.copies as f64 / deliveries as f64,
             bytes: mesh.bytes / deliveries as u64,
-            memory: engines.map(|engine| (engine.memory(), engine.logged_size().0)).max().unwrap(),
+            memory: memories.max().unwrap(),
         };
         (self.report)(figures);
     }
@@ -154,7 +163,12 @@ impl Scenario {
     fn fail(&mut self, phase: &'static str, fault: fn(&mut Mesh, usize)) {
         let failures = self.choose_failures();
         let members = self.mesh.members.len();
-        self.measure(phase, |scenario| scenario.publish(|mesh| failures.iter().for_each(|index| fault(mesh, *index))));
+        let strike = |mesh: &mut Mesh| {
+            for index in &failures {
+                fault(mesh, *index);
+            }
+        };
+        self.measure(phase, |scenario| scenario.publish(strike));
         self.measure("5 s later", Self::steady);
         self.measure("10 s later", Self::steady);
         assert!(self.reachable().len() + failures.len() < members, "no daemon is cut off");
@@ -184,8 +198,9 @@ impl Scenario {
 impl Mesh {
     /// Publishes a message whose hops are counted.
     fn publish_traced(&mut self, publisher: &mut Publisher) {
-        let hops = self.hops.entry((publisher.id, publisher.last.1 + 1));
-        hops.or_insert_with(|| vec![None; self.members.len()])[publisher.at] = Some(0);
+        let (_, last_number) = publisher.last;
+        let hops = self.hops.entry((publisher.id, last_number + 1)).or_insert_with(|| vec![None; self.members.len()]);
+        hops[publisher.at] = Some(0);
         self.publish(publisher, MESSAGE_BYTES);
     }
 }
@@ -227,7 +242,7 @@ fn large_meshes() {
     println!("| ---: | --- | ---: | ---: | ---: | ---: | ---: | --- |");
     for members in [100, topology::MAX_MEMBERS] {
         simulate(members, 1, move |Figures { phase, daemons, slowest_ms, hops, copies, bytes, memory }| {
-            let memory = format!("{} KiB for {} messages", memory.0 / 1_024, memory.1);
+            let memory = format!("{} KiB for {} messages", memory.bytes / 1_024, memory.messages);
             println!(
                 "| {members} | {phase} | {daemons} | {slowest_ms} ms | {hops} | {copies:.2} | {bytes} | {memory} |"
             );

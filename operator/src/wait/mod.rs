@@ -83,6 +83,11 @@ enum WaitError {
     Missing { namespace: String, name: String },
     #[error("no OverlayNode in namespace {namespace} has ConfigMap {name}: add it to spec.values.configMaps")]
     Unused { namespace: String, name: String },
+    #[error(
+        "cannot read OverlayNode {name}, which may have the ConfigMap: mend it, or run this command in the version of the \
+         cluster's operator\n{reason}"
+    )]
+    Unreadable { name: String, reason: String },
     #[error("somebody has changed ConfigMap {0} meanwhile: run the command again to wait for the new content")]
     Changed(String),
     #[error("{0}")]
@@ -166,9 +171,34 @@ impl Waiter<'_> {
         if *self.content.get_or_insert_with(|| content.clone()) != content {
             return Err(WaitError::Changed(name));
         }
-        let nodes: Vec<OverlayNode> = nodes.items.into_iter().filter_map(|DeserializeGuard(node)| node.ok()).collect();
+        let nodes = nodes.items.into_iter().map(require_readable).collect::<Result<Vec<_>, _>>()?;
         let entries: Vec<&str> = content.keys().map(String::as_str).collect();
         let goal = Goal { name: &name, resource_version: &resource_version, entries: &entries, pods: self.args.expect };
         goal.judge(&nodes).ok_or(WaitError::Unused { namespace, name })
+    }
+}
+
+/// A mesh that cannot be read is not skipped, since the command would then succeed without its pods.
+fn require_readable(DeserializeGuard(node): DeserializeGuard<OverlayNode>) -> Result<OverlayNode, WaitError> {
+    node.map_err(|invalid| {
+        let name = invalid.metadata.name.unwrap_or_default();
+        WaitError::Unreadable { name, reason: invalid.error }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_mesh_that_cannot_be_read_is_named() {
+        let read = |replicas: Value| {
+            let node = json!({ "metadata": { "name": "mesh" }, "spec": { "replicas": replicas } });
+            require_readable(serde_json::from_value(node).unwrap())
+        };
+        read(json!(3)).unwrap();
+        assert!(read(json!("three")).unwrap_err().to_string().starts_with("cannot read OverlayNode mesh,"));
     }
 }

@@ -35,18 +35,18 @@ fn caches_make_way_and_kept_objects_do_not() {
     let mut mesh = Mesh::new(Shape::mesh(5), 1, SMALL);
     let first = mesh.put(0, 600_000);
     mesh.get(0..5, first);
-    let free = |mesh: &Mesh| (0..5).find(|member| mesh.stats(*member).kept == 0).unwrap();
-    let second = mesh.put(free(&mesh), 600_001);
-    let Rejected { code, text } = mesh.try_put(free(&mesh), 600_002, Put::default()).unwrap_err();
+    let non_keeper = |mesh: &Mesh| (0..5).find(|member| mesh.stats(*member).kept == 0).unwrap();
+    let second = mesh.put(non_keeper(&mesh), 600_001);
+    let Rejected { code, text } = mesh.try_put(non_keeper(&mesh), 600_002, Put::default()).unwrap_err();
     assert!(code == 429 && text.contains("second copy"), "{code} {text}");
     for name in [first, second, first] {
-        mesh.get([free(&mesh)], name);
+        mesh.get([non_keeper(&mesh)], name);
     }
 }
 
 #[test]
 fn pieces_pass_through_daemons_that_are_full() {
-    // Which of the daemons are full, in the order of their distance from the keepers.
+    // The daemons are ranked by their distance from the keepers, and those with these ranks are full.
     for full in [2..3, 2..4, 2..6, 6..8, 2..8] {
         let mut mesh = Mesh::new(Shape::ring(8), 1, LIMITS);
         let name = mesh.put(0, 3_000_000);
@@ -59,9 +59,11 @@ fn pieces_pass_through_daemons_that_are_full() {
         for &member in &by_distance[full.clone()] {
             mesh.tell(member, 1, Event::Limits(SMALL));
         }
-        let elapsed_ms = mesh.get([by_distance[7]], name);
+        let farthest = by_distance[7];
+        let second_farthest = by_distance[6];
+        let elapsed_ms = mesh.get([farthest], name);
         assert!(elapsed_ms < 500, "{full:?}");
-        let clients = [0, 20, 0].map(|first| mesh.open_at(by_distance[6], name, first));
+        let clients = [0, 20, 0].map(|first_piece| mesh.open_at(second_farthest, name, first_piece));
         assert_eq!(clients.map(|id| code(mesh.answer(id))), [200; 3]);
         mesh.get(0..8, name);
         assert!(by_distance[full].iter().all(|member| mesh.stats(*member).memory_bytes == 0));
@@ -82,7 +84,7 @@ fn an_upload_that_is_wrong_or_abandoned_leaves_nothing() {
     let mut mesh = Mesh::new(Shape::mesh(1), 1, SMALL);
     let data = || ObjectRecord::Data("abc".into());
     let done = |bytes: &[u8]| ObjectRecord::Done(ObjectName::of(bytes));
-    for (size, records, expected_code) in [
+    for (announced_size, records, expected_code) in [
         (None, vec![data(), done(b"abd")], 400),
         (Some(4), vec![data(), done(b"abc")], 400),
         (Some(2), vec![data()], 400),
@@ -91,7 +93,7 @@ fn an_upload_that_is_wrong_or_abandoned_leaves_nothing() {
         (Some(u64::MAX), vec![], 413),
         (Some(500_000), vec![], 503),
     ] {
-        let id = mesh.open(0, Purpose::Put(Put { size, ..Put::default() }));
+        let id = mesh.open(0, Purpose::Put(Put { size: announced_size, ..Put::default() }));
         for record in &records {
             mesh.tell(0, 1, Event::Record(id, record.encode()));
         }

@@ -11,7 +11,10 @@ use crate::transfer::{Engine, Purpose};
 
 const ON_DISK: ObjectLimits = ObjectLimits { memory_bytes: 100_000, disk_bytes: 1 << 30, ..LIMITS };
 
-/// Lets a file end at a byte, or have zeros from there on.
+/// The number of the first file that a daemon writes.
+const FIRST_FILE: u64 = 1;
+
+/// Damages a file from the offset `at` on. An even offset fills the rest with zeros, and an odd one cuts it off.
 fn damage_from(file: &mut Vec<u8>, at: usize) {
     if at.is_multiple_of(2) {
         file[at..].fill(0);
@@ -38,15 +41,15 @@ fn a_crash_at_any_byte_leaves_the_whole_object_or_none() {
     let mut mesh = Mesh::new(Shape::mesh(1), 1, ON_DISK);
     let name = mesh.put(0, 131_100);
     let intact = mesh.disks[0].files().clone();
-    for at in 0..intact.manifests[&1].len() {
+    for at in 0..intact.manifests[&FIRST_FILE].len() {
         let mut files = intact.clone();
-        damage_from(files.manifests.get_mut(&1).unwrap(), at);
+        damage_from(files.manifests.get_mut(&FIRST_FILE).unwrap(), at);
         restart_with(&mut mesh, files);
         assert_no_trace(&mut mesh, name);
     }
     for at in (0..131_100).rev().step_by(997) {
         let mut files = intact.clone();
-        damage_from(files.bytes.get_mut(&1).unwrap(), at);
+        damage_from(files.bytes.get_mut(&FIRST_FILE).unwrap(), at);
         restart_with(&mut mesh, files);
         assert_no_trace(&mut mesh, name);
     }
@@ -60,7 +63,7 @@ fn a_keeper_replaces_its_damaged_copy_although_nobody_reads_it() {
     let mut mesh = Mesh::new(Shape::mesh(2), 1, ON_DISK);
     let name = mesh.put(0, 6_000_000);
     mesh.kill(0);
-    mesh.disks[0].files().bytes.get_mut(&1).unwrap()[5] ^= 1;
+    mesh.disks[0].files().bytes.get_mut(&FIRST_FILE).unwrap()[5] ^= 1;
     mesh.start(0);
     mesh.run(3_000);
     mesh.kill(1);
@@ -96,14 +99,14 @@ fn a_disk_that_fails_accepts_nothing_and_recovers() {
 
 #[test]
 fn nothing_is_promised_that_a_full_volume_would_forget() {
-    for full in 0..2 {
+    for full_member in 0..2 {
         let mut mesh = Mesh::new(Shape::mesh(2), 1, ON_DISK);
         let name = mesh.put(0, 200_000);
         let week = Put { ttl_ms: Some(7 * 86_400_000), ..Put::default() };
-        mesh.disks[full].files().fails_manifests = true;
+        mesh.disks[full_member].files().fails_manifests = true;
         for size in [200_000, 200_001] {
             let Rejected { code, text } = mesh.try_put(0, size, week.clone()).unwrap_err();
-            assert!(code == 429 && text.contains("storage.size"), "{full}, {size}: {code} {text}");
+            assert!(code == 429 && text.contains("storage.size"), "{full_member}, {size}: {code} {text}");
         }
         assert_eq!(code(mesh.request(0, Purpose::Extend(name, 8 * 86_400_000))), 503);
         mesh.run(1_000);
@@ -134,18 +137,23 @@ fn an_object_stays_on_the_disk_when_it_is_put_again_and_goes_there_whatever_its_
 #[test]
 fn format_1_is_read_and_a_later_one_is_named() {
     let manifest = |format: u8| {
-        let times = [2, 5, u64::MAX].map(u64::to_be_bytes);
+        let magic = b"overlay object\n";
+        let tenant = [0; 16];
+        let is_keeper = [1];
         let name = blake3::hash(b"hi");
+        let size_and_times = [2, 5, u64::MAX].map(u64::to_be_bytes);
         let parts = [
-            b"overlay object\n\0",
-            &[format][..],
-            &[0; 16],
-            &[1],
+            magic,
+            &[0, format][..],
+            &tenant,
+            &is_keeper,
             name.as_bytes(),
-            times.as_flattened(),
+            size_and_times.as_flattened(),
             b"\0\x03a/b\0\x02hi",
         ];
-        [&parts.concat()[..], blake3::hash(&parts.concat()).as_bytes()].concat()
+        let content = parts.concat();
+        let checksum = blake3::hash(&content);
+        [&content[..], checksum.as_bytes()].concat()
     };
     let mut engine = Engine::new((Incarnation(1), 0), ON_DISK, None, Time::default());
     engine.load(1, &manifest(1)).unwrap();

@@ -8,16 +8,18 @@ use crate::backoff::Jitter;
 use crate::object::{ObjectRecord, Offer};
 
 const SIZE: usize = 3_000_000;
+/// The member that misbehaves. The object is put there, so it is a keeper.
+const HOSTILE: usize = 0;
 
-/// Everybody gets an object, although one of its keepers does this to the pieces that it sends.
-fn despite(seed: u64, change: fn(ObjectRecord) -> Vec<ObjectRecord>) -> Mesh {
+/// Asserts that every member gets an object, although the keeper [`HOSTILE`] sends what `change` makes of each piece.
+fn spread_despite(seed: u64, change: fn(ObjectRecord) -> Vec<ObjectRecord>) -> Mesh {
     let mut mesh = Mesh::new(Shape { members: 12, fanout: 4 }, seed, LIMITS);
-    let name = mesh.put(0, SIZE);
+    let name = mesh.put(HOSTILE, SIZE);
     mesh.tamper = Some(Box::new(move |from, record| match record {
-        ObjectRecord::Piece { .. } if from == 0 => change(record).into_iter().flat_map(at_once).collect(),
+        ObjectRecord::Piece { .. } if from == HOSTILE => change(record).into_iter().flat_map(at_once).collect(),
         record => at_once(record),
     }));
-    let first_peer = *mesh.peers[0].first().unwrap() as usize;
+    let first_peer = *mesh.peers[HOSTILE].first().unwrap() as usize;
     mesh.get([first_peer], name);
     mesh.get(0..12, name);
     assert_eq!(mesh.sum(|stats| stats.received_bytes), 11 * SIZE as u64);
@@ -27,7 +29,7 @@ fn despite(seed: u64, change: fn(ObjectRecord) -> Vec<ObjectRecord>) -> Mesh {
 #[test]
 fn a_false_piece_stops_at_the_first_hop_and_its_sender_is_not_asked_again() {
     for seed in 0..4 {
-        let mesh = despite(seed, |mut record| {
+        let mesh = spread_despite(seed, |mut record| {
             if let ObjectRecord::Piece { bytes, .. } = &mut record {
                 *bytes = vec![7; bytes.len()].into();
             }
@@ -35,7 +37,7 @@ fn a_false_piece_stops_at_the_first_hop_and_its_sender_is_not_asked_again() {
         });
         assert!(mesh.sum(|stats| stats.false_pieces) > 0);
         for member in 0..12 {
-            let max_false_pieces = if mesh.peers[0].contains(&member) { 1 } else { 0 };
+            let max_false_pieces = if mesh.peers[HOSTILE].contains(&member) { 1 } else { 0 };
             assert!(mesh.stats(member as usize).false_pieces <= max_false_pieces);
         }
     }
@@ -44,8 +46,8 @@ fn a_false_piece_stops_at_the_first_hop_and_its_sender_is_not_asked_again() {
 #[test]
 fn a_member_that_withholds_pieces_or_sends_endless_others_stops_nobody() {
     for seed in 0..3 {
-        despite(seed, |_| Vec::new());
-        despite(seed, |record| {
+        spread_despite(seed, |_| Vec::new());
+        spread_despite(seed, |record| {
             let ObjectRecord::Piece { name, proof, bytes, .. } = record else { return Vec::new() };
             (1_000..1_020)
                 .map(|index| ObjectRecord::Piece { name, index, proof: proof.clone(), bytes: bytes.clone() })
@@ -57,13 +59,15 @@ fn a_member_that_withholds_pieces_or_sends_endless_others_stops_nobody() {
 #[test]
 fn a_false_size_takes_no_room() {
     let mut mesh = Mesh::new(Shape::mesh(5), 1, LIMITS);
-    let name = mesh.put(0, SIZE);
+    let name = mesh.put(HOSTILE, SIZE);
     mesh.tamper = Some(Box::new(|from, mut record| {
-        if let (0, ObjectRecord::Offer(Offer { description, .. })) = (from, &mut record) {
+        if from == HOSTILE
+            && let ObjectRecord::Offer(Offer { description, .. }) = &mut record
+        {
             description.layout.size = 200 << 20;
         }
         // The false offer arrives first.
-        let delay_ms = if from == 0 { 0 } else { 5 };
+        let delay_ms = if from == HOSTILE { 0 } else { 5 };
         vec![Delayed { delay_ms, record }]
     }));
     mesh.get(0..5, name);

@@ -82,8 +82,8 @@ fn rolling_restarts_without_a_pause_lose_nothing() {
         let names = put_many(&mut mesh, members);
         for member in (0..members).cycle().take(2 * members) {
             mesh.drain(&[member]);
-            let least = if members == 2 { 1 } else { 2 };
-            assert!(names.iter().all(|name| mesh.keepers(*name).len() >= least), "seed {seed}, member {member}");
+            let min_keepers = if members == 2 { 1 } else { 2 };
+            assert!(names.iter().all(|name| mesh.keepers(*name).len() >= min_keepers), "seed {seed}, member {member}");
             mesh.start(member);
         }
         mesh.run(3_000);
@@ -128,7 +128,7 @@ fn kills_and_broken_links_neither_lose_nor_multiply_keepers() {
             assert_eq!(mesh.sum(|stats| stats.unpaired), 0, "seed {seed}");
             assert!(names.iter().all(|name| mesh.keepers(*name).len() >= 2), "seed {seed}");
         }
-        assert_eq!(mesh.sum(|stats| stats.kept), 24, "seed {seed}");
+        assert_eq!(mesh.sum(|stats| stats.kept), 2 * names.len() as u64, "seed {seed}");
     }
 }
 
@@ -148,7 +148,7 @@ fn the_same_object_may_be_put_everywhere_at_once() {
     }
 }
 
-/// The third daemon is busy with the first one's copy for longer than a put waits for room.
+/// The third daemon takes longer to copy the first put's object than the second put would wait for room.
 #[test]
 fn two_slow_puts_of_the_same_object_both_succeed() {
     for seed in 0..3 {
@@ -172,7 +172,7 @@ fn a_put_whose_client_leaves_is_not_kept() {
 
 #[test]
 fn caches_end_before_the_lifetime_which_another_put_extends() {
-    for again_at in 0..3 {
+    for second_put_at in 0..3 {
         let mut mesh = Mesh::new(Shape::mesh(3), 1, ObjectLimits { ttl_ms: 2_000, ..LIMITS });
         let put = |ttl_ms| Put { ttl_ms: Some(ttl_ms), ..Put::default() };
         let name = mesh.try_put(0, 100, put(5_000)).unwrap().description.layout.name;
@@ -181,14 +181,15 @@ fn caches_end_before_the_lifetime_which_another_put_extends() {
         assert_eq!(mesh.sum(|stats| stats.kept), 2);
         assert_eq!(mesh.sum(|stats| stats.cached), 0);
         for ttl_ms in [10_000, 1_000] {
-            mesh.try_put(again_at, 100, put(ttl_ms)).unwrap();
+            mesh.try_put(second_put_at, 100, put(ttl_ms)).unwrap();
         }
         mesh.run(9_000);
         assert_eq!(mesh.keepers(name).len(), 2);
         mesh.run(5_000);
-        assert!(
-            (0..3).all(|member| mesh.stats(member).memory_bytes == 0 && mesh.engine(member).poll_timeout().is_none())
-        );
+        for member in 0..3 {
+            assert_eq!(mesh.stats(member).memory_bytes, 0);
+            assert!(mesh.engine(member).poll_timeout().is_none());
+        }
     }
 }
 
@@ -226,8 +227,8 @@ fn the_last_copy_is_kept_after_both_keepers_have_crashed() {
         let mut mesh = Mesh::new(shape, 1, ObjectLimits { ttl_ms: 3_000, ..LIMITS });
         let name = mesh.put(0, 100_000);
         let keepers = mesh.keepers(name);
-        let last = members / 2 + 1;
-        let reader = (0..=last).rev().find(|member| !keepers.contains(member)).unwrap();
+        let past_middle = members / 2 + 1;
+        let reader = (0..=past_middle).rev().find(|member| !keepers.contains(member)).unwrap();
         mesh.get([reader], name);
         // In a ring, the daemons on the way have caches too.
         let others =

@@ -13,6 +13,14 @@ const SIZE: usize = 70_000;
 const SHAPES: [Shape; 3] = [Shape::mesh(3), Shape::mesh(5), Shape::ring(12)];
 const DISK: ObjectLimits = ObjectLimits { disk_bytes: 1 << 30, ..LIMITS };
 
+/// How the keepers of an object get out of reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Cut,
+    Pause,
+    Restart,
+}
+
 /// A healthy mesh with one value, and the name of that value's object.
 fn with_value(shape: Shape, limits: ObjectLimits) -> (Mesh, ObjectName) {
     let mut mesh = Mesh::new(shape, shape.members.into(), limits);
@@ -55,6 +63,7 @@ fn a_loss_is_reported_once_the_crashed_keepers_are_back() {
 #[test]
 fn a_loss_is_reported_if_the_keepers_were_scaled_away() {
     let (mut mesh, _) = with_value(Shape::mesh(5), LIMITS);
+    // Each size is another object. This looks for one that the last two members keep.
     let mut sizes = SIZE + 1..;
     let name = loop {
         let name = mesh.upload(4, sizes.next().unwrap());
@@ -91,30 +100,30 @@ fn a_removal_is_reported_also_if_it_comes_before_the_value() {
 #[test]
 fn an_object_that_is_out_of_reach_is_unavailable_and_not_lost() {
     for shape in SHAPES {
-        for fault in ["cut", "pause", "restart"] {
+        for fault in [Fault::Cut, Fault::Pause, Fault::Restart] {
             let (mut mesh, name) = with_value(shape, DISK);
             let keepers = mesh.keepers(name);
             let reader = mesh.non_keeper(name);
             for keeper in &keepers {
                 match fault {
-                    "cut" => mesh.disconnect(*keeper),
-                    "pause" => {
+                    Fault::Cut => mesh.disconnect(*keeper),
+                    Fault::Pause => {
                         mesh.paused.insert(*keeper);
                     }
-                    _ => mesh.kill(*keeper),
+                    Fault::Restart => mesh.kill(*keeper),
                 }
             }
-            // Each daemon has a reason to look for it.
+            // Each daemon gets the value anew, which makes it look for the object.
             for member in mesh.running() {
                 mesh.load_values(member, &[name]);
             }
-            assert_eq!(code(mesh.request(reader, Purpose::Get(name))), 503, "{fault} in {shape:?}");
-            if fault != "pause" && shape.members == 5 {
+            assert_eq!(code(mesh.request(reader, Purpose::Get(name))), 503, "{fault:?} in {shape:?}");
+            if fault != Fault::Pause && shape.members == 5 {
                 assert_eq!(code(mesh.request(reader, Purpose::Claim(name))), 404, "a writer can upload it again");
             }
             assert_nothing_lost(&mut mesh);
             mesh.paused.clear();
-            if fault != "pause" {
+            if fault != Fault::Pause {
                 for &keeper in &keepers {
                     mesh.crash_and_restart([keeper]);
                 }
@@ -130,12 +139,15 @@ fn one_roll_call_that_misses_an_object_is_not_believed() {
     let (mut mesh, name) = with_value(Shape::mesh(3), LIMITS);
     let asker = mesh.non_keeper(name);
     // All answers to the first roll call say that nobody has the object.
-    let mut first = None;
-    mesh.tamper = Some(Box::new(move |_, record| match record {
-        ObjectRecord::Present(id, ..) if *first.get_or_insert(id) == id => {
-            at_once(ObjectRecord::Present(id, Counted::All, Vec::new()))
+    let mut first_call = None;
+    mesh.tamper = Some(Box::new(move |_, record| {
+        let ObjectRecord::Present(call, ..) = record else { return at_once(record) };
+        let first_call = *first_call.get_or_insert(call);
+        if call == first_call {
+            at_once(ObjectRecord::Present(call, Counted::All, Vec::new()))
+        } else {
+            at_once(record)
         }
-        record => at_once(record),
     }));
     mesh.load_values(asker, &[name]);
     assert_nothing_lost(&mut mesh);
@@ -168,10 +180,12 @@ fn thousands_of_values_cost_a_few_records_after_a_fault_and_none_otherwise() {
     mesh.run(120_000);
     assert_eq!(calls.get(), 0);
 
-    let names: Vec<_> = (0..3_000_u32).map(|number| ObjectName::of(&number.to_be_bytes())).collect();
-    mesh.load_values(3, &[&names[..], &[name]].concat());
-    mesh.until("all are reported", 5_000, |mesh| mesh.lost.len() >= names.len());
-    assert_eq!(mesh.lost, names.into_iter().collect());
+    let missing: Vec<_> = (0..3_000_u32).map(|number| ObjectName::of(&number.to_be_bytes())).collect();
+    let mut all_names = missing.clone();
+    all_names.push(name);
+    mesh.load_values(3, &all_names);
+    mesh.until("all are reported", 5_000, |mesh| mesh.lost.len() >= missing.len());
+    assert_eq!(mesh.lost, missing.into_iter().collect());
     // Two rounds of six calls, each of which crosses the ten links at most once in each direction.
     assert!((1..=2 * 6 * 20).contains(&calls.get()), "{}", calls.get());
 }

@@ -11,6 +11,15 @@ const SIZE: usize = 300_000;
 const MEMORY: ObjectLimits = ObjectLimits { memory_bytes: 1_000_000, ..LIMITS };
 const DISK: ObjectLimits = ObjectLimits { memory_bytes: 100_000, disk_bytes: 1_000_000, ..LIMITS };
 
+/// How an object gets a lifetime of its own, besides being the content of a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lifetime {
+    PutBeforeWrite,
+    PutAfterWrite,
+    Extended,
+}
+
+/// A mesh whose members know that there are no values yet.
 fn mesh(members: u32, limits: ObjectLimits) -> Mesh {
     let mut mesh = Mesh::new(Shape::mesh(members), members.into(), limits);
     for member in 0..members as usize {
@@ -69,7 +78,9 @@ fn the_least_recently_used_goes_first_and_the_others_allow_a_rollback() {
     }
     mesh.get(0..2, first);
     mesh.write(0, SIZE + 4);
-    assert_eq!([first, second, third].map(|name| mesh.request_with_retries(1, &Purpose::Claim(name))), [200, 404, 200]);
+    for (name, expected_code) in [(first, 200), (second, 404), (third, 200)] {
+        assert_eq!(mesh.request_with_retries(1, &Purpose::Claim(name)), expected_code);
+    }
     assert_stays(&mut mesh, first);
     mesh.set(first, None);
     mesh.delete(first);
@@ -78,17 +89,17 @@ fn the_least_recently_used_goes_first_and_the_others_allow_a_rollback() {
 
 #[test]
 fn a_rollback_gives_the_last_copy_a_second_keeper() {
-    for is_cache in [false, true] {
+    for last_copy_is_cache in [false, true] {
         let mut mesh = mesh(4, MEMORY);
         let name = mesh.write(0, SIZE);
         let keepers = mesh.keepers(name);
         let reader = mesh.non_keeper(name);
-        if is_cache {
+        if last_copy_is_cache {
             mesh.get([reader], name);
         }
         mesh.delete(name);
         // The last copy is the cache if both keepers evict theirs, and otherwise that of the second keeper.
-        let evicting = if is_cache { &keepers[..2] } else { &keepers[..1] };
+        let evicting = if last_copy_is_cache { &keepers[..2] } else { &keepers[..1] };
         for keeper in evicting {
             mesh.tell(*keeper, 1, Event::Limits(ObjectLimits { memory_bytes: 1, ..MEMORY }));
             mesh.tell(*keeper, 500, Event::Limits(MEMORY));
@@ -105,16 +116,16 @@ fn lifetimes_from_put_and_extend_stay_until_they_end() {
     let put = |mesh: &mut Mesh| {
         mesh.try_put(1, SIZE, Put { ttl_ms: Some(60_000), ..Put::default() }).unwrap();
     };
-    for case in ["put before", "put after", "extend"] {
+    for case in [Lifetime::PutBeforeWrite, Lifetime::PutAfterWrite, Lifetime::Extended] {
         let (mut mesh, _) = nearly_full(MEMORY);
-        if case == "put before" {
+        if case == Lifetime::PutBeforeWrite {
             put(&mut mesh);
         }
         let name = mesh.write(0, SIZE);
         match case {
-            "put after" => put(&mut mesh),
-            "extend" => assert_eq!(code(mesh.request(1, Purpose::Extend(name, 60_000))), 200),
-            _ => {}
+            Lifetime::PutAfterWrite => put(&mut mesh),
+            Lifetime::Extended => assert_eq!(code(mesh.request(1, Purpose::Extend(name, 60_000))), 200),
+            Lifetime::PutBeforeWrite => {}
         }
         mesh.delete(name);
         assert_stays(&mut mesh, name);
@@ -190,7 +201,9 @@ fn a_daemon_that_starts_gives_up_nothing_until_it_has_the_values() {
     mesh.load_values(0, &[live, named_again]);
     mesh.write(0, SIZE + 4);
     assert_eq!(code(mesh.try_upload(0, SIZE + 5)), 429);
-    assert_eq!([live, named_again, replaced].map(|name| mesh.is_readable(0, name)), [true, true, false]);
+    assert!(mesh.is_readable(0, live));
+    assert!(mesh.is_readable(0, named_again));
+    assert!(!mesh.is_readable(0, replaced));
 }
 
 #[test]
@@ -204,7 +217,9 @@ fn promises_and_awaited_uploads_outlast_a_restart() {
     mesh.load_values(0, &[]);
     mesh.write(0, SIZE + 4);
     assert_eq!(code(mesh.try_upload(0, SIZE + 5)), 429);
-    assert_eq!([extended, awaited, replaced].map(|name| mesh.is_readable(0, name)), [true, true, false]);
+    assert!(mesh.is_readable(0, extended));
+    assert!(mesh.is_readable(0, awaited));
+    assert!(!mesh.is_readable(0, replaced));
 }
 
 #[test]

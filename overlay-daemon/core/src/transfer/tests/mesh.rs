@@ -100,7 +100,7 @@ pub(super) struct Mesh {
     pub(super) peers: Vec<BTreeSet<u32>>,
     /// The node of each member, for links that are opened from now on.
     pub(super) nodes: Vec<usize>,
-    /// The members whose links, from now on, are those of version 0.3.
+    /// The members that act as version 0.3 on the links that are opened from now on.
     pub(super) older: BTreeSet<usize>,
     /// The members whose processes are stopped. Their events wait.
     pub(super) paused: BTreeSet<usize>,
@@ -111,10 +111,11 @@ pub(super) struct Mesh {
     /// The events that each member gets at each time.
     events: BTreeMap<(Millis, usize), Vec<Event>>,
     pub(super) tamper: Option<Tamper>,
-    /// The tenant of new clients. Links carry 0 and 1.
+    /// The tenant of new clients. Links carry the tenants 0 and 1.
     pub(super) tenant: TenantId,
     pub(super) random: Jitter,
     pub(super) now: Millis,
+    /// How many streams were opened so far.
     streams: u64,
 }
 
@@ -190,12 +191,13 @@ impl Mesh {
     }
 
     fn tell_peers(&mut self, member: usize) {
-        let excludes_own_node = self.nodes.iter().collect::<BTreeSet<_>>().len() >= 3;
+        let distinct_nodes: BTreeSet<_> = self.nodes.iter().collect();
+        let excludes_own_node = distinct_nodes.len() >= 3;
         let peers = Peers { count: self.peers[member].len(), excludes_own_node, is_any_missing: false };
         self.tell(member, 1, Event::Peers(peers));
     }
 
-    /// Plans the mesh for fewer members, whose last ones have stopped.
+    /// Plans the mesh for fewer members. Those with a higher index must have stopped.
     pub(super) fn shrink(&mut self, members: u32) {
         self.peers = topology::plan(members, 6);
         for member in 0..members as usize {
@@ -338,6 +340,7 @@ impl Mesh {
         let time = self.time();
         let events = self.events.remove(&(self.now, member));
         if self.paused.contains(&member) {
+            // Its events wait for the next millisecond, ahead of those that are due then.
             let next_events = self.events.entry((self.now.after(1), member)).or_default();
             next_events.splice(..0, events.unwrap_or_default());
             return;

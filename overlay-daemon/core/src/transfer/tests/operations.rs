@@ -10,7 +10,7 @@ use crate::transfer::Purpose;
 const TIGHT: ObjectLimits = ObjectLimits { memory_bytes: 1 << 20, bytes_per_second: 400_000, ..LIMITS };
 const DRAIN_MS: u64 = 400;
 
-/// Puts objects until this share of the mesh's capacity is taken, in percent. Returns those that were accepted.
+/// Puts objects until `percent` percent of the mesh's memory is taken. Returns those that were accepted.
 fn fill(mesh: &mut Mesh, percent: u64) -> Vec<ObjectName> {
     let members = mesh.peers.len() as u64;
     let mut names = Vec::new();
@@ -59,14 +59,14 @@ fn restarts_behind_the_gate_and_single_crashes_lose_nothing() {
         let mut mesh = Mesh::new(shape, seed, TIGHT);
         let case = format!("seed {seed}");
         let names = fill(&mut mesh, 55);
-        let mut waited = 0;
+        let mut unpaired_before_gate = 0;
         for member in (0..members as usize).rev() {
-            waited += mesh.stats(member).unpaired;
+            unpaired_before_gate += mesh.stats(member).unpaired;
             assert!(passes_gate(&mut mesh, member), "{case}");
             mesh.stop(member, DRAIN_MS);
             mesh.start(member);
         }
-        assert!(waited > 0, "{case}: the gate was never needed");
+        assert!(unpaired_before_gate > 0, "{case}: the gate was never needed");
         assert_readable_everywhere(&mut mesh, &names, &case);
         for _ in 0..2 {
             mesh.until("all objects have two keepers", 60_000, |mesh| mesh.sum(|stats| stats.unpaired) == 0);
@@ -83,7 +83,8 @@ fn restarts_behind_the_gate_and_single_crashes_lose_nothing() {
 #[test]
 fn scaling_down_behind_the_gate_ends_where_the_capacity_does() {
     for seed in 0..4 {
-        let percent = if seed % 2 == 0 { 20 } else { 70 };
+        let fits_into_two_members = seed % 2 == 0;
+        let percent = if fits_into_two_members { 20 } else { 70 };
         let mut mesh = Mesh::new(Shape::mesh(7), seed, TIGHT);
         let mut members = 7;
         let names = fill(&mut mesh, percent);
@@ -92,7 +93,7 @@ fn scaling_down_behind_the_gate_ends_where_the_capacity_does() {
             mesh.stop(members, DRAIN_MS);
             mesh.shrink(members as u32);
         }
-        assert_eq!(members == 2, percent == 20, "seed {seed}: {members} are left");
+        assert_eq!(members == 2, fits_into_two_members, "seed {seed}: {members} are left");
         assert_readable_everywhere(&mut mesh, &names, &format!("seed {seed}"));
     }
 }
@@ -100,12 +101,15 @@ fn scaling_down_behind_the_gate_ends_where_the_capacity_does() {
 #[test]
 fn peers_count_what_a_daemon_takes_with_it() {
     let mut mesh = Mesh::new(Shape::mesh(2), 1, TIGHT);
-    let name = mesh.put(0, 900_000);
-    mesh.kill(1);
-    mesh.start(1);
+    let leaver = 0;
+    let peer = 1;
+    let name = mesh.put(leaver, 900_000);
+    // The peer loses its copy, and the drain is too short to give it another.
+    mesh.kill(peer);
+    mesh.start(peer);
     mesh.run(10);
-    mesh.stop(0, DRAIN_MS);
-    mesh.start(0);
-    assert_ne!(code(mesh.request(1, Purpose::Get(name))), 200);
-    assert_eq!(mesh.stats(1).abandoned, 1);
+    mesh.stop(leaver, DRAIN_MS);
+    mesh.start(leaver);
+    assert_ne!(code(mesh.request(peer, Purpose::Get(name))), 200);
+    assert_eq!(mesh.stats(peer).abandoned, 1);
 }

@@ -2,6 +2,7 @@
 
 use super::mesh::{Delayed, LIMITS, Mesh, Shape, at_once, code};
 use crate::config::ObjectLimits;
+use crate::frame::CHUNK_BYTES;
 use crate::identity::TenantId;
 use crate::object::{ObjectName, ObjectRecord};
 use crate::transfer::Purpose;
@@ -35,6 +36,7 @@ fn an_object_is_found_across_the_largest_mesh() {
 fn what_nobody_has_in_a_tenant_is_not_found_however_many_ask() {
     let mut mesh = Mesh::new(Shape::mesh(16), 1, LIMITS);
     let name = mesh.put(0, 100);
+    // Nobody has the first object, and the second exists only in another tenant.
     for (tenant, name) in [(0, ObjectName::of(b"other")), (1, name)] {
         mesh.tenant = TenantId(tenant);
         let start = mesh.now;
@@ -48,18 +50,22 @@ fn what_nobody_has_in_a_tenant_is_not_found_however_many_ask() {
         assert!(mesh.now.since(start) < 200, "all daemons have answered");
     }
     assert_eq!(code(mesh.request(0, Purpose::Remove(name))), 404);
+
     mesh.tenant = TenantId(0);
     mesh.get([9], name);
     let keepers = mesh.keepers(name);
     let peer = mesh.peers[0].iter().map(|member| *member as usize).find(|member| !keepers.contains(member));
+    // Member 0 is frozen: nothing that it sends arrives.
     mesh.tamper = Some(Box::new(|from, record| if from == 0 { Vec::new() } else { at_once(record) }));
     assert_eq!(code(mesh.request(peer.unwrap(), Purpose::Has(ObjectName::of(b"x")))), 503, "one is frozen");
     mesh.tamper = None;
-    mesh.disconnect(3);
+
+    let isolated = 3;
+    mesh.disconnect(isolated);
     let start = mesh.now;
     assert_eq!(code(mesh.request(11, Purpose::Has(ObjectName::of(b"y")))), 404);
     assert!(mesh.now.since(start) >= 5_000, "a daemon that is missing may return with it");
-    assert_eq!(code(mesh.request(3, Purpose::Get(ObjectName::of(b"other")))), 503, "it can't know");
+    assert_eq!(code(mesh.request(isolated, Purpose::Get(ObjectName::of(b"other")))), 503, "it can't know");
 }
 
 #[test]
@@ -77,11 +83,11 @@ fn an_object_is_not_denied_while_its_offer_is_on_a_slow_way() {
 #[test]
 fn the_end_of_an_object_comes_without_what_is_before_it() {
     let mut mesh = Mesh::new(Shape::ring(8), 1, ObjectLimits { bytes_per_second: 2_000_000, ..LIMITS });
-    let name = mesh.put(0, 200 << 16);
+    let name = mesh.put(0, 200 * CHUNK_BYTES);
     let reader = mesh.farthest_from(name, 0..8).member;
     let client = mesh.open_at(reader, name, 199);
     mesh.answer(client).unwrap();
-    assert!(mesh.stats(reader).received_bytes < 60 << 16, "{:?}", mesh.stats(reader));
+    assert!(mesh.stats(reader).received_bytes < 60 * CHUNK_BYTES as u64, "{:?}", mesh.stats(reader));
 }
 
 /// Each daemon sends at most 20 MB/s of virtual time. The percentages compare with sending one copy at that rate.
@@ -108,6 +114,7 @@ fn a_source_without_a_rate_sends_about_one_copy() {
     let mut mesh = Mesh::new(Shape::mesh(12), 2, ObjectLimits { bytes_per_second: u64::MAX, ..LIMITS });
     let name = mesh.put(0, 20_000_000);
     mesh.get(0..12, name);
+    // The first copy went to the second keeper.
     assert!(mesh.stats(0).sent_bytes < 20_000_000 + 25_000_000, "{:?}", mesh.stats(0));
 }
 

@@ -1,4 +1,5 @@
-//! These meshes have no values. The methods here play the writers, and send the events that the engine of values would.
+//! The test meshes run no engine of values. The methods here play the writers, and send the events that such an engine
+//! would send.
 
 use super::mesh::{Answer, Mesh, code, content};
 use crate::control::Put;

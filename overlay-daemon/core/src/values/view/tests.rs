@@ -17,12 +17,13 @@ fn filters(texts: &[&str]) -> Vec<TopicFilter> {
     texts.iter().map(|text| text.parse().unwrap()).collect()
 }
 
+/// A value that was written at `unix_ms`, and never expires.
 fn value(key: &str, unix_ms: u64) -> Entry {
     let stamp = Stamp { version: Version { clock: Version::clock_at(unix_ms), tag: 0 }, at_ms: NEVER };
     Entry::new(Kind::Bytes, key, "", b"1", None).unwrap().stamped(stamp)
 }
 
-/// What a current daemon says whose mesh began at 1 s.
+/// An update with these entries, from a daemon that is current and whose mesh began at 1 s.
 fn update(entries: &[Entry]) -> Update {
     let horizon = Horizon { began_ms: 1_000, lost_ms: 0, purged_ms: 0 };
     let standing = Standing { doubt: None, is_full: false, horizon, sources: Vec::new() };
@@ -35,12 +36,13 @@ fn with_standing(mut update: Update, change: impl FnOnce(&mut Standing)) -> Upda
     update
 }
 
-fn read(view: &mut View, answer: &Update) -> Vec<Entry> {
+/// Reads the key `a` from a daemon that gives this answer. Returns the values that the application gets.
+fn read_a(view: &mut View, answer: &Update) -> Vec<Entry> {
     view.handle_read(&"a".parse().unwrap(), answer, TIME).unwrap().values
 }
 
-/// A mirror whose daemon has accepted a token with these rights.
-fn accepted(view: &mut View, readable: &[&str], daemon: Option<Incarnation>) -> MirrorId {
+/// Adds a mirror whose daemon has accepted a token that may read these keys.
+fn add_accepted_mirror(view: &mut View, readable: &[&str], daemon: Option<Incarnation>) -> MirrorId {
     let id = view.add_mirror(TIME.now);
     view.mirror(id).unwrap().handle_rights(&filters(readable));
     view.mirror(id).unwrap().handle_start(daemon, Mode::Changing, TIME.now);
@@ -48,6 +50,7 @@ fn accepted(view: &mut View, readable: &[&str], daemon: Option<Incarnation>) -> 
     id
 }
 
+/// Takes the change of keys that a mirror sends to its daemon next.
 fn next_change(view: &mut View, id: MirrorId) -> KeyChange {
     let Some(Step::Send(change)) = view.mirror(id).unwrap().poll_step() else { panic!("there is no change") };
     change
@@ -61,16 +64,19 @@ fn watch(view: &mut View, id: MirrorId, keys: &[&str], entries: &[Entry]) -> Rea
     reader
 }
 
+/// Brings keys into a mirror with a watch, and closes that watch.
 fn load(view: &mut View, id: MirrorId, keys: &[&str], entries: &[Entry]) {
     let reader = watch(view, id, keys, entries);
     view.mirror(id).unwrap().close(&reader, TIME.now);
 }
 
+/// Reads a key from a mirror alone. Returns None if the mirror has no answer.
 fn get(view: &mut View, id: MirrorId, key: &str) -> Option<Vec<Entry>> {
     view.get(id, &key.parse().unwrap(), TIME).map(|answer| answer.values)
 }
 
-fn entries(view: &mut View, id: MirrorId, reader: &mut Reader) -> Vec<Change> {
+/// Takes the entries that a watch has not read yet.
+fn take_entries(view: &mut View, id: MirrorId, reader: &mut Reader) -> Vec<Change> {
     let mut changes = view.mirror(id).unwrap().read(reader, usize::MAX).unwrap();
     changes.retain(|change| matches!(change, Change::Entry(_)));
     changes
@@ -86,45 +92,46 @@ fn a_value_whose_tombstone_is_purged_does_not_return_with_a_doubt() {
         })
     };
     view.learn(&value("a", 2_000));
-    assert_eq!(read(&mut view, &behind(0)), [value("a", 2_000)], "it may be on its way");
-    assert_eq!(read(&mut view, &behind(3_000)), []);
+    assert_eq!(read_a(&mut view, &behind(0)), [value("a", 2_000)], "it may be on its way");
+    assert_eq!(read_a(&mut view, &behind(3_000)), []);
 }
 
 #[test]
 fn a_read_is_not_older_than_an_earlier_list() {
     let mut view = View::default();
-    let id = accepted(&mut view, &["*"], DAEMON);
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
     load(&mut view, id, &["*"], &[value("a", 3_000)]);
     view.remove_mirror(id);
-    assert_eq!(read(&mut view, &update(&[value("a", 2_000)])), [value("a", 3_000)]);
+    assert_eq!(read_a(&mut view, &update(&[value("a", 2_000)])), [value("a", 3_000)]);
 }
 
 #[test]
 fn a_forgotten_value_is_hidden_from_all_but_open_watches_until_a_daemon_has_it_again() {
     let mut view = View::default();
-    let id = accepted(&mut view, &["*"], DAEMON);
-    let mut early = watch(&mut view, id, &["*"], &[value("a", 2_000)]);
-    assert_eq!(entries(&mut view, id, &mut early).len(), 1);
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    let mut early_watch = watch(&mut view, id, &["*"], &[value("a", 2_000)]);
+    assert_eq!(take_entries(&mut view, id, &mut early_watch).len(), 1);
 
+    // This daemon belongs to a mesh that began after the value was written, and so has forgotten it.
     let forgetful = |entries| with_standing(update(entries), |standing| standing.horizon.began_ms = 5_000);
     view.mirror(id).unwrap().handle_start(Some(Incarnation(2)), Mode::Fixed, TIME.now);
     view.handle_update(id, forgetful(&[]), TIME).unwrap();
     view.mirror(id).unwrap().handle_start(Some(Incarnation(3)), Mode::Fixed, TIME.now);
-    let mut late = view.open(id, filters(&["a"]), TIME.now).unwrap();
-    assert_eq!(entries(&mut view, id, &mut late), []);
+    let mut late_watch = view.open(id, filters(&["a"]), TIME.now).unwrap();
+    assert_eq!(take_entries(&mut view, id, &mut late_watch), []);
     assert_eq!(view.mirror(id).unwrap().list(&filters(&["*"]), TIME).unwrap().values, []);
     assert_eq!(get(&mut view, id, "a"), Some(vec![]));
-    assert_eq!(read(&mut view, &forgetful(&[])), []);
+    assert_eq!(read_a(&mut view, &forgetful(&[])), []);
 
     view.handle_update(id, update(&[value("a", 2_000)]), TIME).unwrap();
-    assert_eq!(entries(&mut view, id, &mut late), [Change::Entry(value("a", 2_000))]);
-    assert_eq!(entries(&mut view, id, &mut early), []);
+    assert_eq!(take_entries(&mut view, id, &mut late_watch), [Change::Entry(value("a", 2_000))]);
+    assert_eq!(take_entries(&mut view, id, &mut early_watch), []);
 }
 
 #[test]
 fn a_frame_after_a_long_silence_does_not_end_the_doubt() {
     let mut view = View::default();
-    let id = accepted(&mut view, &["*"], DAEMON);
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
     load(&mut view, id, &["a"], &[]);
     let late = Time { now: TIME.now.after(SILENCE_MS), ..TIME };
     assert_eq!(view.mirror(id).unwrap().handle_pong(late), Err(StaleSession));
@@ -134,11 +141,12 @@ fn a_frame_after_a_long_silence_does_not_end_the_doubt() {
 
 #[test]
 fn a_new_token_inherits_what_it_may_read_and_resumes_that_only_at_the_same_daemon() {
-    for (daemon, after) in [(DAEMON, Some(POSITION)), (Some(Incarnation(2)), None)] {
+    let other_daemon = Some(Incarnation(2));
+    for (daemon, after) in [(DAEMON, Some(POSITION)), (other_daemon, None)] {
         let mut view = View::default();
-        let old = accepted(&mut view, &["*"], DAEMON);
+        let old = add_accepted_mirror(&mut view, &["*"], DAEMON);
         load(&mut view, old, &["a*", "secret"], &[value("a", 2_000), value("secret", 2_000)]);
-        let new = accepted(&mut view, &["a*"], daemon);
+        let new = add_accepted_mirror(&mut view, &["a*"], daemon);
         view.inherit(new, old, TIME.now);
         assert_eq!(get(&mut view, new, "a"), None, "no daemon has said yet whether that is current");
         assert_eq!(next_change(&mut view, new), KeyChange { after, added: filters(&["a*"]), removed: Vec::new() });
@@ -160,7 +168,7 @@ fn a_mirror_learns_nothing_until_a_daemon_has_accepted_its_token() {
 #[test]
 fn reads_make_way_before_any_watch_ends_and_then_only_the_largest_does() {
     let mut view = View::default();
-    let id = accepted(&mut view, &["*"], DAEMON);
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
     load(&mut view, id, &["r"], &[value("r", 2_000)]);
     let small = watch(&mut view, id, &["s"], &[value("s", 2_000)]);
     let large = watch(&mut view, id, &["l*"], &[value("l", 2_000), value("l2", 2_000)]);
@@ -177,17 +185,18 @@ fn reads_make_way_before_any_watch_ends_and_then_only_the_largest_does() {
 #[test]
 fn a_change_wakes_only_the_readers_of_its_key() {
     let mut view = View::default();
-    let id = accepted(&mut view, &["*"], DAEMON);
-    let [one, _other] = ["a", "b"].map(|key| watch(&mut view, id, &[key], &[]));
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
+    let reader_of_a = watch(&mut view, id, &["a"], &[]);
+    let _reader_of_b = watch(&mut view, id, &["b"], &[]);
     view.take_woken().for_each(drop);
     view.handle_update(id, update(&[value("a", 2_000)]), TIME).unwrap();
-    assert_eq!(Vec::from_iter(view.take_woken()), [one.id()]);
+    assert_eq!(Vec::from_iter(view.take_woken()), [reader_of_a.id()]);
 }
 
 #[test]
 fn an_older_daemon_is_asked_for_the_prefixes_of_the_token_if_the_keys_are_too_many() {
     let mut view = View::default();
-    let id = accepted(&mut view, &["a/*", "b/*"], DAEMON);
+    let id = add_accepted_mirror(&mut view, &["a/*", "b/*"], DAEMON);
     for number in 0..65 {
         view.open(id, filters(&[&format!("a/{number}")]), TIME.now);
     }
@@ -203,27 +212,28 @@ fn an_older_daemon_is_asked_for_the_prefixes_of_the_token_if_the_keys_are_too_ma
 fn what_is_unused_leaves_unless_the_mesh_is_away() {
     for is_away in [false, true] {
         let mut view = View::default();
-        let id = accepted(&mut view, &["*"], DAEMON);
+        let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
         load(&mut view, id, &["a"], &[value("a", 2_000)]);
         let later = Time { now: TIME.now.after(IDLE_MS), ..TIME };
         if is_away {
             view.mirror(id).unwrap().handle_timeout(later);
         }
         view.mirror(id).unwrap().evict_idle(later.now);
-        assert_eq!(view.mirrored_entries(), u64::from(is_away));
+        let expected_entries = if is_away { 1 } else { 0 };
+        assert_eq!(view.mirrored_entries(), expected_entries);
     }
 }
 
 #[test]
 fn a_key_that_the_daemon_was_not_asked_for_yet_is_not_taken_for_deleted() {
     let mut view = View::default();
-    let id = accepted(&mut view, &["*"], DAEMON);
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
     let _first = view.open(id, filters(&["b"]), TIME.now);
     next_change(&mut view, id);
     let _second = view.open(id, filters(&["a"]), TIME.now);
     let purged = |entries| with_standing(update(entries), |standing| standing.horizon.purged_ms = 3_000);
     let old = [value("a", 2_000)];
-    assert_eq!(read(&mut view, &purged(&old)), old);
+    assert_eq!(read_a(&mut view, &purged(&old)), old);
     view.handle_update(id, purged(&[]), TIME).unwrap();
     next_change(&mut view, id);
     view.handle_update(id, purged(&old), TIME).unwrap();
@@ -233,20 +243,21 @@ fn a_key_that_the_daemon_was_not_asked_for_yet_is_not_taken_for_deleted() {
 #[test]
 fn a_list_that_does_not_fit_ends_no_watch() {
     let mut view = View::default();
-    let id = accepted(&mut view, &["*"], DAEMON);
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
     let watch = watch(&mut view, id, &["w*"], &[value("w", 2_000), value("w2", 2_000)]);
     let list = view.open(id, filters(&["l*"]), TIME.now).unwrap();
     next_change(&mut view, id);
     view.handle_update(id, Update { is_drained: false, ..update(&[value("l", 2_000)]) }, TIME).unwrap();
     view.make_room(id, view.mirrored_bytes() - 1, TIME.now);
     let mirror = view.mirror(id).unwrap();
-    assert_eq!([mirror.error(&watch), mirror.error(&list)], [None, Some(ReadError::TooLarge)]);
+    assert_eq!(mirror.error(&watch), None);
+    assert_eq!(mirror.error(&list), Some(ReadError::TooLarge));
 }
 
 #[test]
 fn reads_of_a_few_keys_do_not_keep_a_prefix_that_was_listed_once() {
     let mut view = View::default();
-    let id = accepted(&mut view, &["*"], DAEMON);
+    let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
     load(&mut view, id, &["*"], &[value("a", 2_000), value("b", 2_000)]);
     let soon = Time { now: TIME.now.after(1), ..TIME };
     view.get(id, &"a".parse().unwrap(), soon).unwrap();

@@ -51,7 +51,7 @@ fn a_calm_mesh_delivers_fast_and_once() {
         let mut publishers = publishers(4, members as usize);
         let mut late = 0;
         for round in 0..60 {
-            let before = mesh.copies;
+            let copies_before = mesh.copies;
             for publisher in &mut publishers {
                 mesh.publish(publisher, 100);
             }
@@ -59,11 +59,12 @@ fn a_calm_mesh_delivers_fast_and_once() {
             for publisher in publishers.iter_mut() {
                 mesh.confirm(publisher);
             }
-            let everywhere = (round + 1) * publishers.len();
-            late += mesh.members.iter().flatten().filter(|m| m.received.len() < everywhere).count();
+            let published = (round + 1) * publishers.len();
+            late += mesh.members.iter().flatten().filter(|member| member.received.len() < published).count();
             if round == 59 {
                 let needed = publishers.len() as u64 * u64::from(members - 1);
-                assert!((mesh.copies - before) * 100 <= needed * 105, "{members}: {}", mesh.copies - before);
+                let copies = mesh.copies - copies_before;
+                assert!(copies * 100 <= needed * 105, "{members}: {copies}");
             }
         }
         assert_eq!(late, 0, "{members}");
@@ -78,7 +79,8 @@ fn whatever_fails_nothing_accepted_is_lost_repeated_or_reordered() {
     for_each_seed("whatever_fails_nothing_accepted_is_lost_repeated_or_reordered", 0..10, |seed| {
         let members = 3 + usize::try_from(seed % 14).unwrap();
         let version = [PeerVersion::Counting, PeerVersion::Two, PeerVersion::Three][seed as usize % 3];
-        let mut mesh = Mesh::with_older(members, seed, (0..members).step_by(3).map(|it| (it, version)).collect());
+        let every_third = (0..members).step_by(3).map(|member| (member, version));
+        let mut mesh = Mesh::with_older(members, seed, every_third.collect());
         mesh.settle();
         let mut publishers = publishers(3, members);
         let mut down: Option<(usize, Millis)> = None;
@@ -121,6 +123,7 @@ fn halves_that_meet_again_reorder_nothing() {
         let mut publishers = publishers(3, members);
         let cut: Vec<(usize, usize)> =
             mesh.wires.keys().copied().filter(|(a, b)| *a < members / 2 && *b >= members / 2).collect();
+        // In turn, the halves are connected for one phase and cut for two.
         for phase in 0..6 {
             match phase % 3 {
                 1 => {
@@ -163,7 +166,7 @@ fn an_evicted_message_with_headers_is_freed() {
     let mut test = scripted::Scripted::new(1);
     let (envelope, payload) = scripted::message(1);
     let envelope = Envelope { headers: Bytes::from_static(b"text/plain"), ..Arc::unwrap_or_clone(envelope) };
-    test.push_numbered(0, 1, &(envelope.into(), payload));
+    test.push_numbered(scripted::LINK_A, 1, &(envelope.into(), payload));
     let message = Arc::downgrade(&test.delivered().remove(0));
     test.run(3 * test.engine.cx().config.dedupe_window_ms);
     assert!(message.upgrade().is_none() && test.engine.cx().log.memory() < 100);

@@ -51,7 +51,7 @@ fn a_daemon_that_was_stopped_gets_everything_in_order() {
         mesh.resume(2);
         mesh.run(60_000);
         let member = mesh.members[2].as_ref().unwrap();
-        let numbers: Vec<u64> = member.received.iter().map(|(_, _, number, _)| *number).collect();
+        let numbers: Vec<u64> = member.received.iter().map(|message| message.number).collect();
         assert_eq!(numbers, Vec::from_iter(1..=150));
         assert_eq!(member.gaps.len(), 0);
     });

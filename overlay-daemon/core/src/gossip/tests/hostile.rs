@@ -247,7 +247,7 @@ fn g1_a_flood_of_waiting_messages_reorders_nothing() {
     let messages = ["1", "2", "3"].map(|payload| chain.next(payload));
     test.push(LINK_B, &messages[0]);
     for n in 2..300 {
-        let mut chain = Chain { last: (MessageId([1; 32]), 7), ..Chain::new(n) };
+        let mut chain = Chain { last: Predecessor { id: MessageId([1; 32]), number: 7 }, ..Chain::new(n) };
         test.push(LINK_A, &chain.next(vec![7; 60_000]));
     }
     for index in [2, 1] {
@@ -285,7 +285,7 @@ fn g1_invented_messages_silence_nobody() {
         let mut chain = Chain::new(1);
         let mut sent = Vec::new();
         for round in 0..12_u8 {
-            let (last, number) = chain.last;
+            let Predecessor { id: last, number } = chain.last;
             let unknown = MessageId([round + 1; 32]);
             let mut invented = vec![chain.invent(u64::MAX, unknown), chain.invent(number + 2, unknown)];
             if number > 0 {

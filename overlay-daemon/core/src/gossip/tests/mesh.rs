@@ -1,4 +1,5 @@
-//! Engines and the wires between them. Each has one subscriber, and a check judges what that got.
+//! A mesh of engines in virtual time, and the wires between them. Each engine has one subscriber, and [`Mesh::check`]
+//! judges what the subscribers got. A member is identified by its index in [`Mesh::members`].
 
 use std::ops::Range;
 
@@ -7,69 +8,116 @@ use crate::control::Follow;
 use crate::identity::TopicFilter;
 use crate::record::PageEntry;
 
-/// What one link's outbox holds, and its way to the other end. Messages arrive in order; control frames overtake
-/// them.
+/// One direction of a link, with the frames that are queued or on their way. Messages arrive in order; control frames
+/// overtake them.
 pub(super) struct Wire {
     pub(super) to: usize,
     pub(super) delay_ms: u64,
     /// Bytes of messages that it carries in a millisecond.
     pub(super) bandwidth: u64,
     /// When the last message will have left, in microseconds.
-    pub(super) busy_until: u64,
+    pub(super) busy_until_us: u64,
+    /// How many frames were pushed so far.
     pub(super) frames: u64,
+    /// The frames on their way, by their time of arrival and then in the order of pushing.
     pub(super) sent: BTreeMap<(Millis, u64), Bytes>,
 }
 
 impl Wire {
-    /// Frames of messages that an outbox takes.
+    /// The outbox counts as full when this many frames are on their way.
     const MAX_FRAMES: usize = 192;
 
     pub(super) fn push(&mut self, class: TrafficClass, payload: Bytes, now: Millis) {
         let mut leaves_at = now;
         if class != TrafficClass::Control {
-            self.busy_until = self.busy_until.max(now.0 * 1_000) + payload.len() as u64 * 1_000 / self.bandwidth;
-            leaves_at = Millis(self.busy_until / 1_000);
+            let begins_at_us = self.busy_until_us.max(now.0 * 1_000);
+            let duration_us = payload.len() as u64 * 1_000 / self.bandwidth;
+            self.busy_until_us = begins_at_us + duration_us;
+            leaves_at = Millis(self.busy_until_us / 1_000);
         }
         self.frames += 1;
         self.sent.insert((leaves_at.after(self.delay_ms), self.frames), payload);
     }
 
-    pub(super) fn pop(&mut self, now: Millis) -> Option<Bytes> {
-        let entry = self.sent.first_entry().filter(|entry| entry.key().0 <= now)?;
-        Some(entry.remove())
+    /// Whether a frame has reached the other end.
+    fn has_arrival(&self, now: Millis) -> bool {
+        self.sent.first_key_value().is_some_and(|((arrives_at, _), _)| *arrives_at <= now)
     }
+
+    /// Takes the first frame that has reached the other end.
+    pub(super) fn pop(&mut self, now: Millis) -> Option<Bytes> {
+        if !self.has_arrival(now) {
+            return None;
+        }
+        self.sent.pop_first().map(|(_, payload)| payload)
+    }
+}
+
+/// A message that a subscriber got.
+pub(super) struct ReceivedMessage {
+    id: MessageId,
+    publisher: PublisherId,
+    /// The number that its publisher gave it.
+    pub(super) number: u64,
+    topic: Topic,
+}
+
+/// A gap that a subscriber got.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReceivedGap {
+    at: Millis,
+    /// How many messages it says are missing.
+    #[expect(dead_code, reason = "only the messages of failed assertions show it")]
+    missed: u32,
+}
+
+/// The message that a publisher's next one follows.
+#[derive(Clone, Copy)]
+pub(super) struct Predecessor {
+    pub(super) id: MessageId,
+    pub(super) number: u64,
+}
+
+impl Predecessor {
+    /// What a publisher's first message follows.
+    pub(super) const NONE: Self = Self { id: MessageId::NONE, number: 0 };
 }
 
 /// A daemon, and a subscriber of everything.
 pub(super) struct Member {
     pub(super) engine: Engine,
     pub(super) process: Incarnation,
+    /// Its links, by the member at the other end.
     pub(super) links: BTreeMap<usize, LinkId>,
     pub(super) cursor: Cursor,
     /// The subscriber is owed what was published since then.
     pub(super) since: Millis,
     /// When it last got a message.
     pub(super) received_at: Millis,
-    pub(super) received: Vec<(MessageId, PublisherId, u64, Topic)>,
-    /// When it got each gap, and how many messages that counts.
-    pub(super) gaps: Vec<(Millis, u32)>,
+    pub(super) received: Vec<ReceivedMessage>,
+    pub(super) gaps: Vec<ReceivedGap>,
 }
 
-/// A publisher: its last message on each topic, and whether the next one may follow.
+/// A publisher on one topic. It publishes its next message only when the previous one is accepted.
 pub(super) struct Publisher {
     pub(super) id: PublisherId,
     /// The member at which it publishes.
     pub(super) at: usize,
-    pub(super) last: (MessageId, u64),
+    /// Its last message that was accepted.
+    pub(super) last: Predecessor,
+    /// The envelope and the payload of its message that is not accepted yet.
     pub(super) waiting: Option<(Envelope, Bytes)>,
 }
 
 pub(super) struct Mesh {
+    /// A member that does not run is None.
     pub(super) members: Vec<Option<Member>>,
+    /// The wires, by the member that sends and the member that receives.
     pub(super) wires: BTreeMap<(usize, usize), Wire>,
     pub(super) peers: Vec<BTreeSet<u32>>,
     pub(super) random: Jitter,
     pub(super) now: Millis,
+    /// How many daemons were started so far.
     pub(super) processes: u64,
     pub(super) config: Gossip,
     /// Members whose links speak an earlier version.
@@ -80,13 +128,14 @@ pub(super) struct Mesh {
     pub(super) speed: usize,
     /// Members that are stopped, and read nothing.
     pub(super) paused: BTreeSet<usize>,
-    /// Messages that a peer has confirmed, and those whose publisher knows that.
+    /// Messages that a peer has confirmed.
     pub(super) confirmed: BTreeSet<MessageId>,
+    /// Confirmed messages whose publisher has been told so.
     pub(super) accepted: BTreeSet<MessageId>,
     /// Everything that publishers sent, accepted or not.
     pub(super) published: Vec<(Envelope, Bytes)>,
     pub(super) hostile: BTreeSet<usize>,
-    /// Hostile members say false things, and withhold messages.
+    /// Whether the hostile members now send false records and withhold messages.
     pub(super) lies: bool,
     /// What hostile members invented in the name of publishers.
     pub(super) invented: Vec<(Envelope, Bytes)>,
@@ -98,7 +147,7 @@ pub(super) struct Mesh {
     pub(super) hops: BTreeMap<(PublisherId, u64), Vec<Option<u16>>>,
     /// When each message was first published.
     pub(super) published_at: BTreeMap<MessageId, Millis>,
-    /// How long the slowest of these took to an honest member's subscriber.
+    /// The longest time that any message took from its publisher to an honest member's subscriber.
     pub(super) slowest_ms: u64,
     /// The longest time in which any subscriber got nothing, counted from the start of its daemon.
     pub(super) longest_silence_ms: u64,
@@ -132,6 +181,13 @@ pub(super) struct Outbox<'a> {
     pub(super) now: Millis,
 }
 
+impl Outbox<'_> {
+    /// The member at the other end of a link.
+    fn peer_of(&self, link: LinkId) -> Option<usize> {
+        self.links.iter().find(|(_, known)| **known == link).map(|(peer, _)| *peer)
+    }
+}
+
 impl LinkOutboxes for Outbox<'_> {
     fn has_stream(&self, link: LinkId, _: TenantId) -> bool {
         self.links.values().any(|known| *known == link)
@@ -140,16 +196,16 @@ impl LinkOutboxes for Outbox<'_> {
         self.has_stream(link, tenant)
     }
     fn capacity(&self, link: LinkId, _: TenantId, _: TrafficClass, _: Source) -> usize {
-        let to = self.links.iter().find(|(_, known)| **known == link).map(|(to, _)| *to);
-        let queued = to.and_then(|to| self.wires.get(&(self.own, to))).map(|wire| wire.sent.len());
-        Wire::MAX_FRAMES.saturating_sub(queued.unwrap_or(Wire::MAX_FRAMES))
+        let Some(to) = self.peer_of(link) else { return 0 };
+        let Some(wire) = self.wires.get(&(self.own, to)) else { return 0 };
+        Wire::MAX_FRAMES.saturating_sub(wire.sent.len())
     }
     fn is_busy(&self, link: LinkId, tenant: TenantId, class: TrafficClass) -> bool {
         self.capacity(link, tenant, class, Source::Forwarded) < Wire::MAX_FRAMES * 3 / 4
     }
     fn send(&mut self, link: LinkId, _: TenantId, (class, _): (TrafficClass, Source), payload: Bytes) -> bool {
-        let Some((to, _)) = self.links.iter().find(|(_, known)| **known == link) else { return false };
-        let Some(wire) = self.wires.get_mut(&(self.own, *to)) else { return false };
+        let Some(to) = self.peer_of(link) else { return false };
+        let Some(wire) = self.wires.get_mut(&(self.own, to)) else { return false };
         wire.push(class, payload, self.now);
         true
     }
@@ -227,8 +283,9 @@ impl Mesh {
         let peers = self.peers[member].iter().map(|peer| Name((*peer).into())).collect();
         let engine = Engine::new((process, Name(member as u64)), self.config.clone(), &[TENANT], peers, now);
         let request = Follow { topics: vec![TopicFilter::all()], since_ms, ..Follow::default() };
-        let (cursor, _) = engine.subscribe(TENANT, request, false, now).unwrap();
-        // A message that is published in the same millisecond may be before it.
+        let is_follower = false;
+        let (cursor, _) = engine.subscribe(TENANT, request, is_follower, now).unwrap();
+        // The first millisecond is not owed, because a message of that millisecond may precede the subscription.
         let since = now.before(since_ms.unwrap_or(0)).after(1);
         self.members[member] = Some(Member {
             engine,
@@ -256,7 +313,7 @@ impl Mesh {
         for (own, other, daemon) in [(a, b, of_b), (b, a, of_a)] {
             let bandwidth = self.bandwidth;
             let sent = BTreeMap::new();
-            self.wires.insert((own, other), Wire { to: other, delay_ms, bandwidth, busy_until: 0, frames: 0, sent });
+            self.wires.insert((own, other), Wire { to: other, delay_ms, bandwidth, busy_until_us: 0, frames: 0, sent });
             let Some(member) = &mut self.members[own] else { continue };
             // There are no pings here.
             let remote =
@@ -282,7 +339,7 @@ impl Mesh {
         });
     }
 
-    /// Ends a daemon without a word.
+    /// Ends a daemon without a drain. Its peers notice at once that their links are gone.
     pub(super) fn kill(&mut self, member: usize) {
         let peers: Vec<usize> = self.members[member].iter().flat_map(|m| m.links.keys().copied()).collect();
         for other in peers {
@@ -291,6 +348,8 @@ impl Mesh {
         self.members[member] = None;
     }
 
+    /// Calls the engine of a member, and then collects its confirmations and deliveries. Returns None if the member
+    /// does not run.
     pub(super) fn with<T>(
         &mut self,
         own: usize,
@@ -302,7 +361,9 @@ impl Mesh {
         let result = call(&mut member.engine, &mut out, &mut member.links);
         member.engine.flush(&mut out);
         while let Some((id, is_confirmed)) = member.engine.poll_confirmation() {
-            self.confirmed.extend(is_confirmed.then_some(id));
+            if is_confirmed {
+                self.confirmed.insert(id);
+            }
         }
         self.read_log(own);
         Some(result)
@@ -316,7 +377,8 @@ impl Mesh {
             steps.push(cursor.offer(&delivery, engine.log_end(), usize::MAX));
         }
         while cursor.needs_reading() && !matches!(steps.last(), Some(Step::Waiting)) {
-            steps.push(engine.read(cursor, usize::MAX, &mut { u32::MAX }, self.now));
+            let mut lookups = u32::MAX;
+            steps.push(engine.read(cursor, usize::MAX, &mut lookups, self.now));
         }
         for step in steps {
             let (Step::Send(events) | Step::Overflow(events)) = step else { continue };
@@ -324,16 +386,19 @@ impl Mesh {
                 let envelope = match record {
                     Record::Message { envelope, .. } | Record::Begin { envelope, .. } => envelope,
                     Record::Gap { missed, .. } => {
-                        gaps.push((self.now, missed));
+                        gaps.push(ReceivedGap { at: self.now, missed });
                         continue;
                     }
                     _ => continue,
                 };
                 let id = envelope.id(TENANT);
-                if let Some(at) = self.published_at.get(&id).filter(|_| !self.hostile.contains(&own)) {
+                if !self.hostile.contains(&own)
+                    && let Some(at) = self.published_at.get(&id)
+                {
                     self.slowest_ms = self.slowest_ms.max(self.now.since(*at));
                 }
-                received.push((id, envelope.publisher, envelope.number, envelope.topic.clone()));
+                let topic = envelope.topic.clone();
+                received.push(ReceivedMessage { id, publisher: envelope.publisher, number: envelope.number, topic });
                 self.longest_silence_ms = self.longest_silence_ms.max(self.now.since(*received_at));
                 *received_at = self.now;
             }
@@ -342,22 +407,30 @@ impl Mesh {
 
     /// Publishes the next message of a publisher, or repeats the one that was not accepted.
     pub(super) fn publish(&mut self, publisher: &mut Publisher, size: usize) {
-        let (envelope, payload) = publisher.waiting.clone().unwrap_or_else(|| {
-            let payload = Bytes::from(vec![u8::try_from(self.now.0 % 251).unwrap(); size]);
-            let envelope = envelope(publisher.id, publisher.last, &payload);
-            self.published.push((envelope.clone(), payload.clone()));
-            self.published_at.insert(envelope.id(TENANT), self.now);
-            (envelope, payload)
-        });
+        let (envelope, payload) = match &publisher.waiting {
+            Some(message) => message.clone(),
+            None => self.new_message(publisher, size),
+        };
         publisher.waiting = Some((envelope.clone(), payload.clone()));
         let time = Time { now: self.now, unix_ms: 0 };
         let result = self.with(publisher.at, |engine, out, _| engine.publish(TENANT, envelope, payload, time, out));
         match result {
+            // Its daemon does not run, so it tries the next member next time.
             None => publisher.at = (publisher.at + 1) % self.members.len(),
-            Some(result) => {
-                self.confirmed.extend(result.ok().and_then(|(id, is_confirmed)| is_confirmed.then_some(id)))
+            Some(Ok((id, is_confirmed))) if is_confirmed => {
+                self.confirmed.insert(id);
             }
+            Some(_) => {}
         }
+    }
+
+    /// Makes the envelope and the payload of a publisher's next message, and notes them as published.
+    fn new_message(&mut self, publisher: &Publisher, size: usize) -> (Envelope, Bytes) {
+        let payload = Bytes::from(vec![u8::try_from(self.now.0 % 251).unwrap(); size]);
+        let envelope = envelope(publisher.id, publisher.last, &payload);
+        self.published.push((envelope.clone(), payload.clone()));
+        self.published_at.insert(envelope.id(TENANT), self.now);
+        (envelope, payload)
     }
 
     /// Some publishers publish a small or a large message, and a little later hear what became of it.
@@ -380,7 +453,7 @@ impl Mesh {
         let Some((envelope, _)) = &publisher.waiting else { return };
         let id = envelope.id(TENANT);
         if self.confirmed.contains(&id) {
-            publisher.last = (id, envelope.number);
+            publisher.last = Predecessor { id, number: envelope.number };
             publisher.waiting = None;
             self.accepted.insert(id);
         }
@@ -392,7 +465,10 @@ impl Mesh {
             let now = self.now;
             self.attack();
             self.read();
-            for index in (0..self.members.len()).filter(|index| !self.paused.contains(index)).collect::<Vec<_>>() {
+            for index in 0..self.members.len() {
+                if self.paused.contains(&index) {
+                    continue;
+                }
                 let due_at = self.members[index].as_ref().and_then(|member| member.engine.poll_timeout());
                 if due_at.is_some_and(|at| at <= now) {
                     self.with(index, |engine, out, _| engine.handle_timeout(now, out));
@@ -405,29 +481,29 @@ impl Mesh {
     pub(super) fn read(&mut self) {
         let now = self.now;
         let mut reads = vec![0_usize; self.members.len()];
-        let arrived = |wire: &Wire| wire.sent.first_key_value().is_some_and(|((at, _), _)| *at <= now);
-        let is_readable = |wire: &Wire| !wire.sent.is_empty() && arrived(wire) && !self.paused.contains(&wire.to);
+        let is_readable = |wire: &Wire| wire.has_arrival(now) && !self.paused.contains(&wire.to);
         // What is sent meanwhile takes at least a millisecond, so no other wire becomes readable.
         let mut ends: Vec<(usize, usize)> =
             self.wires.iter().filter(|(_, wire)| is_readable(wire)).map(|(ends, _)| *ends).collect();
         loop {
-            ends.retain(|ends| reads[ends.1] < self.speed && arrived(&self.wires[ends]));
+            ends.retain(|&(from, to)| reads[to] < self.speed && self.wires[&(from, to)].has_arrival(now));
             if ends.is_empty() {
                 return;
             }
+            // The wire that is read first changes with the time, so that none is preferred.
             let (later, sooner) = ends.split_at(now.0 as usize % ends.len());
             for &(from, to) in sooner.iter().chain(later) {
                 if reads[to] < self.speed
                     && let Some(payload) = self.wires.get_mut(&(from, to)).and_then(|wire| wire.pop(now))
                 {
                     reads[to] += 1;
-                    self.receive((from, to), payload);
+                    self.receive(from, to, payload);
                 }
             }
         }
     }
 
-    pub(super) fn receive(&mut self, (from, to): (usize, usize), payload: Bytes) {
+    pub(super) fn receive(&mut self, from: usize, to: usize, payload: Bytes) {
         let now = self.now;
         let record = Record::decode(payload.clone()).unwrap();
         if self.withholds(from, &record) {
@@ -445,37 +521,40 @@ impl Mesh {
         });
     }
 
-    /// Every subscriber of an honest member has every message that was published since it began and accepted, once and
-    /// in order, or a later gap. Returns how many are lost.
+    /// Checks the subscribers of all honest members. Each is owed the accepted messages that were published since it
+    /// began. It must have got each of them once and in order, or else a later gap. Returns how many are lost.
     pub(super) fn check(&self, seed: u64) -> usize {
         let mut checked = 0;
         let mut all_lost = 0;
         for (index, member) in self.members.iter().enumerate() {
-            let Some(member) = member.as_ref().filter(|_| !self.hostile.contains(&index)) else { continue };
-            let who = format!("seed {seed}, member {index}");
-            let received: Vec<_> =
-                member.received.iter().filter(|(id, ..)| self.published_at.contains_key(id)).collect();
-            let ids: BTreeSet<MessageId> = received.iter().map(|(id, ..)| *id).collect();
-            assert_eq!(ids.len(), received.len(), "{who}: a message came twice");
-            let mut last: BTreeMap<(PublisherId, Topic), u64> = BTreeMap::new();
-            for (_, publisher, number, topic) in received {
-                let before = last.insert((*publisher, topic.clone()), *number).unwrap_or(0);
-                assert!(before < *number, "{who}: {number} came after {before}");
+            let Some(member) = member else { continue };
+            if self.hostile.contains(&index) {
+                continue;
             }
-            let due = || self.accepted.iter().filter(|id| self.published_at[*id] >= member.since);
-            let lost: Vec<Millis> = due().filter(|id| !ids.contains(id)).map(|id| self.published_at[id]).collect();
-            let silent = lost.iter().filter(|at| member.gaps.last().is_none_or(|(gap_at, _)| gap_at < at)).count();
+            let who = format!("seed {seed}, member {index}");
+            // What hostile members have invented is not judged.
+            let received: Vec<_> =
+                member.received.iter().filter(|message| self.published_at.contains_key(&message.id)).collect();
+            let ids: BTreeSet<MessageId> = received.iter().map(|message| message.id).collect();
+            assert_eq!(ids.len(), received.len(), "{who}: a message came twice");
+            assert_in_order(&received, &who);
+
+            let owed: Vec<_> = self.accepted.iter().filter(|id| self.published_at[*id] >= member.since).collect();
+            let lost = owed.iter().filter(|id| !ids.contains(id));
+            let lost_published_at: Vec<Millis> = lost.map(|id| self.published_at[*id]).collect();
+            let has_gap_since = |at: Millis| member.gaps.last().is_some_and(|gap| gap.at >= at);
+            let unreported = lost_published_at.iter().filter(|at| !has_gap_since(**at)).count();
             assert_eq!(
-                silent,
+                unreported,
                 0,
                 "{who}: lost without a gap, of {} that were published at {:?}",
-                lost.len(),
-                lost.first()
+                lost_published_at.len(),
+                lost_published_at.first()
             );
-            checked += due().count();
-            all_lost += lost.len();
+            checked += owed.len();
+            all_lost += lost_published_at.len();
         }
-        // Subscribers end with their daemons.
+        // A subscriber ends with its daemon, so restarts leave fewer deliveries to check. Enough must be left.
         assert!(checked > self.accepted.len() / 4, "seed {seed}: only {checked} deliveries were checked");
         all_lost
     }
@@ -488,25 +567,35 @@ impl Mesh {
     }
 }
 
-/// The envelope of a publisher's next message, after the one with this id and number.
-pub(super) fn envelope(publisher: PublisherId, (previous, number): (MessageId, u64), payload: &Bytes) -> Envelope {
+/// Asserts that the numbers of each publisher rise on each topic.
+fn assert_in_order(received: &[&ReceivedMessage], who: &str) {
+    let mut last_numbers: BTreeMap<(PublisherId, Topic), u64> = BTreeMap::new();
+    for ReceivedMessage { publisher, number, topic, .. } in received {
+        let before = last_numbers.insert((*publisher, topic.clone()), *number).unwrap_or(0);
+        assert!(before < *number, "{who}: {number} came after {before}");
+    }
+}
+
+/// The envelope of a publisher's next message.
+pub(super) fn envelope(publisher: PublisherId, previous: Predecessor, payload: &Bytes) -> Envelope {
     Envelope {
         attributes: 0,
         topic: "news".parse().unwrap(),
         publisher,
-        number: number + 1,
-        previous,
+        number: previous.number + 1,
+        previous: previous.id,
         headers: Bytes::new(),
         size: u32::try_from(payload.len()).unwrap(),
         hash: digest(payload),
     }
 }
 
+/// Makes `count` publishers, and spreads them over the first `members` members.
 pub(super) fn publishers(count: usize, members: usize) -> Vec<Publisher> {
     let publisher = |n: usize| Publisher {
         id: PublisherId::new("spiffe://example.org/ns/a/client/p", PublisherNonce(n as u128)),
         at: n * 7 % members,
-        last: (MessageId::NONE, 0),
+        last: Predecessor::NONE,
         waiting: None,
     };
     (0..count).map(publisher).collect()

@@ -1,4 +1,4 @@
-//! Steady load and full logs, while one daemon after another restarts: what every rolling update is.
+//! One daemon after another restarts under a steady load and with full logs, as in every rolling update.
 
 use super::*;
 
@@ -8,6 +8,15 @@ const DOWN_MS: u64 = 300;
 /// A log that is full after some seconds.
 fn small_log() -> Gossip {
     Gossip { dedupe_window_ms: 10_000, store_bytes: 1 << 20, ..Gossip::defaults(Profile::Micronode) }
+}
+
+/// Two publishers, both at this member.
+fn two_publishers_at(member: usize) -> Vec<Publisher> {
+    let mut publishers = publishers(2, 2);
+    for publisher in &mut publishers {
+        publisher.at = member;
+    }
+    publishers
 }
 
 impl Mesh {
@@ -70,18 +79,17 @@ fn a_peer_that_lags_leaves_no_hole_in_the_history() {
     for_each_seed("a_peer_that_lags", 22..32, |seed| {
         let mut mesh = Mesh::with_config(5, seed, Gossip::defaults(Profile::Micronode));
         mesh.settle();
-        let mut publishers = publishers(2, 2);
-        for publisher in publishers.iter_mut() {
-            publisher.at = 3;
-        }
+        let mut publishers = two_publishers_at(3);
         mesh.publish_steadily(&mut publishers, 9_000);
-        mesh.paused.insert(0);
+        let laggard = 0;
+        let newcomer = 2;
+        mesh.paused.insert(laggard);
         mesh.publish_steadily(&mut publishers, 3_000);
         mesh.speed = 1;
         mesh.bandwidth = 150 + mesh.random.below(600);
-        mesh.restart(&[2], &mut publishers);
-        let stalling_newcomer = (seed % 2 == 1).then_some(2);
-        for (paused, max_ms) in [(Some(0), 2_500), (None, 1_000), (stalling_newcomer, 2_000), (None, 5_000)] {
+        mesh.restart(&[newcomer], &mut publishers);
+        let stalling_newcomer = (seed % 2 == 1).then_some(newcomer);
+        for (paused, max_ms) in [(Some(laggard), 2_500), (None, 1_000), (stalling_newcomer, 2_000), (None, 5_000)] {
             mesh.paused = paused.into_iter().collect();
             let ms = mesh.random.below(max_ms);
             mesh.publish_steadily(&mut publishers, ms);
@@ -98,18 +106,17 @@ fn a_daemon_gets_the_whole_history_beside_one_that_starts_too() {
         let mut mesh =
             Mesh::with_config(5, seed, Gossip { dedupe_window_ms: 40_000, store_bytes: 8 << 20, ..small_log() });
         mesh.settle();
-        let mut publishers = publishers(2, 2);
-        for publisher in publishers.iter_mut() {
-            publisher.at = 3;
-        }
+        let mut publishers = two_publishers_at(3);
         mesh.publish_steadily(&mut publishers, 42_000);
         mesh.bandwidth = 1_500 + mesh.random.below(2_000);
-        mesh.restart(&[0], &mut publishers);
-        mesh.restart(&[2], &mut publishers);
+        let first_newcomer = 0;
+        let second_newcomer = 2;
+        mesh.restart(&[first_newcomer], &mut publishers);
+        mesh.restart(&[second_newcomer], &mut publishers);
         mesh.publish_steadily(&mut publishers, 8_000);
         mesh.run(2_000);
         assert_eq!(mesh.check(seed), 0);
-        let engine = &mesh.members[2].as_ref().unwrap().engine;
+        let engine = &mesh.members[second_newcomer].as_ref().unwrap().engine;
         assert!(engine.stats().grafts < 200, "{:?}", engine.stats());
         let log = &engine.cx().log;
         let oldest = log.at(log.start()).unwrap();
@@ -137,9 +144,11 @@ fn restarts_on_a_starved_machine_lose_nothing() {
             }
             let first = mesh.random.below(4) as usize;
             for step in 0..30 {
+                // The four sessions come up one by one, and then the first two are replaced.
                 if step < 6 {
-                    mesh.disconnect(member, others[(first + step) % 4]);
-                    mesh.connect(member, others[(first + step) % 4]);
+                    let peer = others[(first + step) % 4];
+                    mesh.disconnect(member, peer);
+                    mesh.connect(member, peer);
                 }
                 mesh.paused = (2..5).filter(|_| mesh.random.below(3) == 0).collect();
                 let ms = mesh.random.below(500);
@@ -159,17 +168,19 @@ fn restarts_on_a_starved_machine_lose_nothing() {
 #[test]
 fn a_daemon_among_busy_peers_of_version_2_takes_only_recent_history() {
     let config = Gossip { dedupe_window_ms: 60_000, ..Gossip::defaults(Profile::Micronode) };
-    let mut mesh = Mesh::build(3, 1, config, [0, 1].map(|member| (member, PeerVersion::Two)).into());
+    let older = BTreeMap::from([(0, PeerVersion::Two), (1, PeerVersion::Two)]);
+    let upgraded = 2;
+    let mut mesh = Mesh::build(3, 1, config, older);
     mesh.settle();
     let mut publishers = publishers(2, 2);
     mesh.publish_steadily(&mut publishers, 70_000);
-    mesh.restart(&[2], &mut publishers);
+    mesh.restart(&[upgraded], &mut publishers);
     mesh.publish_steadily(&mut publishers, 100);
-    assert!(mesh.members[2].as_ref().unwrap().engine.is_starting(mesh.now), "it isn't ready meanwhile");
+    assert!(mesh.members[upgraded].as_ref().unwrap().engine.is_starting(mesh.now), "it isn't ready meanwhile");
     mesh.publish_steadily(&mut publishers, 10_000);
     mesh.run(2_000);
     mesh.check_without_loss(1);
-    let engine = &mesh.members[2].as_ref().unwrap().engine;
+    let engine = &mesh.members[upgraded].as_ref().unwrap().engine;
     assert_eq!(engine.stats().lost, 0);
     assert!(!engine.is_starting(mesh.now));
     assert!((35_000..45_000).contains(&engine.history_ms(mesh.now)), "{}", engine.history_ms(mesh.now));
@@ -179,23 +190,24 @@ fn a_daemon_among_busy_peers_of_version_2_takes_only_recent_history() {
 /// order, and new messages soon.
 #[test]
 fn a_daemon_that_slept_catches_up_at_once() {
+    let sleeper = 2;
     for (asleep_ms, is_complete) in [(1_000, true), (6_000, true), (20_000, true), (60_000, false)] {
         let mut mesh =
             Mesh::with_config(4, 1, Gossip { dedupe_window_ms: 30_000, store_bytes: 4 << 20, ..small_log() });
         mesh.settle();
         let mut publishers = publishers(3, 4);
-        for publisher in publishers.iter_mut().filter(|publisher| publisher.at == 2) {
+        for publisher in publishers.iter_mut().filter(|publisher| publisher.at == sleeper) {
             publisher.at = 0;
         }
         mesh.publish_steadily(&mut publishers, 10_000);
-        mesh.paused.insert(2);
+        mesh.paused.insert(sleeper);
         mesh.publish_steadily(&mut publishers, asleep_ms);
         let woke_at = mesh.now;
-        mesh.resume(2);
+        mesh.resume(sleeper);
         mesh.publish_steadily(&mut publishers, 3_000);
         mesh.run(1_000);
         let lost = mesh.check(1);
-        let member = mesh.members[2].as_ref().unwrap();
+        let member = mesh.members[sleeper].as_ref().unwrap();
         assert_eq!(lost == 0, is_complete, "{asleep_ms}");
         assert_eq!(member.gaps.is_empty(), is_complete, "{asleep_ms}");
         assert_eq!(member.engine.stats().lost == 0, is_complete, "{asleep_ms}");

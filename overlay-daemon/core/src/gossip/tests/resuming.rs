@@ -1,4 +1,4 @@
-//! One engine, and a follower that resumes and does not ping: where it goes on, and what it is told unasked.
+//! These tests check where a follower resumes at one engine, and what it is told although it never pings.
 
 use super::follower::{Budget, Follower, NOTHING, OWN, counts, history};
 use super::positions::with_origin;
@@ -8,7 +8,8 @@ use crate::control::{Follow, MAX_TOPICS};
 use crate::counts::Cause;
 use crate::record::{Count, Item};
 
-/// Reads for as long as the cursor asks for it, without a ping.
+/// Returns what a follower gets without a ping. It reads while its cursor asks for that, but at most 100 times, because
+/// a cursor that waits never stops asking.
 fn listen(follower: &mut Follower, test: &mut Scripted) -> Vec<String> {
     let mut seen = follower.offer_with_capacity(test, usize::MAX);
     for _ in 0..100 {
@@ -78,11 +79,11 @@ fn a_new_subscription_at_a_current_daemon_gets_what_is_on_its_way() {
 
 #[test]
 fn gaps_name_their_topics_up_to_the_number_that_a_subscription_may_have() {
-    for (topics, gaps) in [(MAX_TOPICS, MAX_TOPICS), (MAX_TOPICS + 1, 1)] {
+    for (lost_topics, expected_gaps) in [(MAX_TOPICS, MAX_TOPICS), (MAX_TOPICS + 1, 1)] {
         let mut test = with_origin();
-        test.answer(LINK_A, (1..=topics).map(|n| lost(&format!("t{n}"), n as u64)).collect());
+        test.answer(LINK_A, (1..=lost_topics).map(|n| lost(&format!("t{n}"), n as u64)).collect());
         let mut follower = Follower::resuming(&mut test, "*", &[(OWN, 0)]);
-        assert_eq!(listen(&mut follower, &mut test).len(), gaps);
+        assert_eq!(listen(&mut follower, &mut test).len(), expected_gaps);
     }
 }
 
@@ -107,9 +108,9 @@ fn history_begins_with_the_millisecond_that_was_asked_for() {
     let mut test = with_origin();
     test.push_numbered(LINK_A, 1, &message(1));
     test.run(500);
-    for (since_ms, want) in [(500, &["1"][..]), (499, &[])] {
+    for (since_ms, expected) in [(500, &["1"][..]), (499, &[])] {
         let mut follower = Follower::with(&mut test, history(since_ms));
-        assert_eq!(listen(&mut follower, &mut test), want, "{since_ms}");
+        assert_eq!(listen(&mut follower, &mut test), expected, "{since_ms}");
     }
 }
 

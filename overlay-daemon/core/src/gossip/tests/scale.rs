@@ -198,7 +198,7 @@ impl Scenario {
 impl Mesh {
     /// Publishes a message whose hops are counted.
     fn publish_traced(&mut self, publisher: &mut Publisher) {
-        let (_, last_number) = publisher.last;
+        let last_number = publisher.last.number;
         let hops = self.hops.entry((publisher.id, last_number + 1)).or_insert_with(|| vec![None; self.members.len()]);
         hops[publisher.at] = Some(0);
         self.publish(publisher, MESSAGE_BYTES);

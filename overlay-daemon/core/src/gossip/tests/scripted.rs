@@ -53,26 +53,26 @@ pub(super) fn id_of((envelope, _): &Published) -> MessageId {
 /// What one publisher publishes on one topic.
 pub(super) struct Chain {
     pub(super) publisher: PublisherId,
-    /// The id and the number of its last message.
-    pub(super) last: (MessageId, u64),
+    pub(super) last: Predecessor,
 }
 
 impl Chain {
     pub(super) fn new(nonce: u128) -> Self {
         let publisher = PublisherId::new("spiffe://example.org/ns/a/client/p", PublisherNonce(nonce));
-        Self { publisher, last: (MessageId::NONE, 0) }
+        Self { publisher, last: Predecessor::NONE }
     }
 
     pub(super) fn next(&mut self, payload: impl Into<Bytes>) -> Published {
         let payload = payload.into();
         let envelope = envelope(self.publisher, self.last, &payload);
-        self.last = (envelope.id(TENANT), envelope.number);
+        self.last = Predecessor { id: envelope.id(TENANT), number: envelope.number };
         (Arc::new(envelope), payload)
     }
 
     /// A message that this publisher did not publish.
     pub(super) fn invent(&self, number: u64, previous: MessageId) -> Published {
-        Self { publisher: self.publisher, last: (previous, number - 1) }.next(format!("invented {number} {previous}"))
+        let last = Predecessor { id: previous, number: number - 1 };
+        Self { publisher: self.publisher, last }.next(format!("invented {number} {previous}"))
     }
 }
 

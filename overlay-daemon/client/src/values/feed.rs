@@ -49,7 +49,8 @@ enum TokenId {
 
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum FeedKind {
-    /// The copy of a token, whose keys change with what is read and watched.
+    /// The feed behind the client's local copy of the values that one token reads. Its keys change with what is read
+    /// and watched.
     Copy,
     /// A feed for watches of exactly these keys.
     FixedKeys(Vec<TopicFilter>),

@@ -25,6 +25,11 @@ use crate::message::MessageId;
 use crate::record::{Progress, Reached};
 use crate::time::Millis;
 
+/// The estimated bytes that a set of counts takes, besides its entries.
+const COUNTS_BASE_BYTES: u64 = 256;
+/// The estimated bytes that each count takes.
+const BYTES_PER_COUNT: u64 = 32;
+
 /// Where a subscription has asked to begin. Without counts and without a message, it begins by time.
 #[derive(Debug, Default)]
 struct RequestedStart {
@@ -59,7 +64,8 @@ pub struct Cursor {
     began_at: Millis,
     /// While it is behind, the position in the log of the next entry to read.
     next: u64,
-    /// The position of the first entry that it has neither been offered nor will read by itself.
+    /// [`Self::offer`] ignores the entries before this position in the log. They were offered already, or the
+    /// subscription gets them by reading the log.
     next_offer: u64,
     selection: Selection,
     /// The topics of the gaps that it gets next. None stands for any topic.
@@ -84,7 +90,7 @@ impl Cursor {
         let ledger = cx.ledger(tenant)?;
         let Follow { topics, counts, since_ms, after } = request;
         let begins_now = counts.is_none() && since_ms.is_none() && after.is_none() && !ledger.is_starting();
-        let memory = counts.as_ref().map_or(0, |counts| 256 + 32 * counts.len() as u64);
+        let memory = counts.as_ref().map_or(0, |counts| COUNTS_BASE_BYTES + BYTES_PER_COUNT * counts.len() as u64);
         let start = RequestedStart { counts, after, wants_history: since_ms.is_some() };
         let mut cursor = Self {
             tenant,
@@ -115,8 +121,8 @@ impl Cursor {
         let doubt = self.doubt(log, ledger, now);
         let progress = self.tell(doubt, positions.at_end_of_log(&self.selection.covered), now);
 
-        // The log has messages that this position does not cover. They are delivered now, or they would come as a
-        // surprise after resuming there.
+        // The log has messages that this position does not cover, such as those ahead of a hole. The follower reads
+        // them now. Otherwise it would get these old messages only when it resumes from this position.
         if ledger.is_counting() && !positions.is_exact() {
             for serial in positions.logged_counts().iter() {
                 self.selection.covered.raise(serial);
@@ -132,7 +138,8 @@ impl Cursor {
     /// Finds the place in the log at which a waiting subscription begins, if the daemon can say that by now.
     fn try_to_begin(&mut self, log: &Log, ledger: &Ledger) {
         let Phase::Waiting(start) = &mut self.phase else { return };
-        // An isolated daemon may lack a retirement that the counts have passed.
+        // Counts leave out retired origins. An isolated daemon may not know all retirements, and would then misread the
+        // counts.
         let is_isolated = ledger.doubt().is_some_and(|doubt| doubt.cause == Cause::Isolated);
         if ledger.is_starting() || (is_isolated && start.counts.is_some()) {
             return;
@@ -148,27 +155,41 @@ impl Cursor {
             reporter.request_reset();
         }
         let last_delivered = after.filter(|id| !log.is_late(id)).and_then(|id| log.position(&id));
-        let positions = ledger.positions();
         if let Some(position) = last_delivered {
-            self.next = position + 1;
-            self.selection.since = Millis(0);
-            self.selection.covered = counts.unwrap_or_default();
-            positions.add_implied(&mut self.selection.covered);
-        } else if let Some(mut counts) = counts {
-            let resumption = positions.resume(&mut counts, &self.topics);
-            self.next = resumption.position.unwrap_or(log.end()).max(log.start());
-            self.selection.since = Millis(0);
-            self.selection.covered = counts;
-            self.selection.losses_from = log.end();
-            self.add_gaps(resumption.gaps);
+            self.begin_after(position, counts.unwrap_or_default(), ledger);
+        } else if let Some(counts) = counts {
+            self.begin_at_counts(counts, log, ledger);
         } else {
             self.next = log.position_at(self.selection.since);
             if wants_history {
-                // The client has added this delay to what it really needs.
-                let needed_since = self.selection.since.after(START_DELAY_MS);
-                self.add_gaps(positions.gone_since(needed_since, &self.topics));
+                self.report_missing_history(ledger);
             }
         }
+    }
+
+    /// Begins right after the entry at `position` in the log, and skips what `counts` cover.
+    fn begin_after(&mut self, position: u64, counts: Counts, ledger: &Ledger) {
+        self.next = position + 1;
+        self.selection.stop_skipping_by_time();
+        self.selection.covered = counts;
+        ledger.positions().add_implied(&mut self.selection.covered);
+    }
+
+    /// Begins at the first entry that `counts` don't cover. Queues gaps for the uncovered messages that are gone.
+    fn begin_at_counts(&mut self, mut counts: Counts, log: &Log, ledger: &Ledger) {
+        let resumption = ledger.positions().resume(&mut counts, &self.topics);
+        self.next = resumption.position.unwrap_or(log.end()).max(log.start());
+        self.selection.stop_skipping_by_time();
+        self.selection.covered = counts;
+        self.selection.losses_from = log.end();
+        self.add_gaps(resumption.gaps);
+    }
+
+    /// Queues gaps for the messages that the subscription has asked for by time, and that are gone.
+    fn report_missing_history(&mut self, ledger: &Ledger) {
+        // The client asks for `START_DELAY_MS` more history than it needs. A loss within that margin is no gap.
+        let needed_since = self.selection.since.after(START_DELAY_MS);
+        self.add_gaps(ledger.positions().gone_since(needed_since, &self.topics));
     }
 }
 
@@ -212,6 +233,7 @@ impl Cursor {
     /// `log_end` to its end, and is then told its last position.
     pub fn handle_drain(&mut self, log_end: u64) {
         match self.phase {
+            // It has not begun, so there is nothing to read and no position to tell.
             Phase::Waiting(_) => {
                 self.phase = Phase::Live;
                 self.reporter = None;
@@ -330,13 +352,16 @@ impl Cursor {
         let evicted = log.evicted_since(self.tenant, self.next).filter(|topic| is_wanted(&self.topics, *topic));
         let gaps: Vec<Option<Topic>> = evicted.map(|topic| topic.cloned()).collect();
         let Phase::Behind { unread, is_slow } = &mut self.phase else { return Some(Step::Done) };
-        if *is_slow && !gaps.is_empty() {
+        let has_lost_messages = !gaps.is_empty();
+        if has_lost_messages && *is_slow {
             let missed = std::mem::take(unread);
             self.next = log.end();
             self.request_progress();
             return Some(Step::Overflow(Events::gap(missed, self.only_topic())));
         }
-        *is_slow |= !gaps.is_empty();
+        if has_lost_messages {
+            *is_slow = true;
+        }
         self.next = log.start();
         self.add_gaps(gaps);
         None
@@ -367,7 +392,8 @@ impl Cursor {
         self.selection.events(position, entry, self.reporter.is_some())
     }
 
-    /// Notes that the subscription is sent a message or a gap.
+    /// Returns the step that sends a message or a gap, and notes that it is sent. A gap for any topic is narrowed to
+    /// the topic of a subscription that has only one.
     fn send(&mut self, mut events: Events, log_end: u64) -> Step {
         if let Some(reporter) = &mut self.reporter {
             reporter.handle_events();
@@ -409,7 +435,8 @@ impl Cursor {
         let is_behind = match self.phase {
             Phase::Waiting(_) => true,
             Phase::Behind { .. } => !was_current || log.lag_ms(self.next, now) > MAX_LAG_MS,
-            // The announcement that has made its origins known may also show that messages are lost.
+            // A peer's announcement may have ended the follower's doubt and also show that messages are lost. So the
+            // follower stays in doubt until the ledger has reviewed that announcement.
             Phase::Live => !was_current && ledger.needs_review(),
         };
         is_behind.then_some(DaemonDoubt { cause: Cause::Behind, since: now })
@@ -437,21 +464,23 @@ impl Cursor {
     /// Whether the subscription still skips by time, while old messages are on their way from a peer. It must not be
     /// told counts yet, because those would end the skipping.
     fn must_filter_backlog(&self, cx: &Context, ledger: &Ledger) -> bool {
-        if self.selection.since == Millis(0) {
+        if !self.selection.skips_by_time() {
             return false;
         }
-        let is_offered = |origin| {
+        let peer_has_more_of = |origin| {
             let connected = cx.links.exchanges(self.tenant).filter(|exchange| exchange.state() != SyncState::Down);
-            connected.filter_map(|exchange| exchange.claim(origin)).any(|count| count.have > ledger.logged(origin))
+            let mut claims = connected.filter_map(|exchange| exchange.claim(origin));
+            claims.any(|count| count.have > ledger.logged(origin))
         };
-        ledger.positions().backlog().iter().any(|serial| is_offered(serial.origin))
+        ledger.positions().backlog().iter().any(|serial| peer_has_more_of(serial.origin))
     }
 
     /// Makes a Progress record, and notes that it is sent.
     fn tell(&mut self, doubt: Option<DaemonDoubt>, reached: Reached, now: Millis) -> Progress {
         if matches!(reached, Reached::Counts { .. }) {
-            // A position must mean the same to everybody who gets it, so nothing beyond it may be skipped by time.
-            self.selection.since = Millis(0);
+            // A position promises that the follower gets every message beyond its counts. So from now on, none may be
+            // skipped for its age.
+            self.selection.stop_skipping_by_time();
         }
         let progress = progress_record(doubt, reached, now);
         if let Some(reporter) = &mut self.reporter {

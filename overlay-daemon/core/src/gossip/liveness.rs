@@ -28,11 +28,13 @@ pub(super) fn add_link(cx: &mut Context, id: LinkId, remote: Remote, older: Opti
     cx.next_review.by(now);
 }
 
-/// A link carries one more tenant, or has dropped some of what it was sent. It is told everything again.
+/// Arranges that a link's peer is told everything about a tenant again. Call it when the link begins to carry the
+/// tenant, or has dropped some of what it was sent.
 pub(super) fn restart_tenant(cx: &mut Context, id: LinkId, tenant: TenantId, now: Millis) {
     let Some(link) = cx.links.get_mut(id) else { return };
     let Some(ledger) = cx.ledgers.get(&tenant) else { return };
     if let Some(older) = &mut link.older {
+        // The ids of the whole log are announced again.
         older.announced.next = 0;
         cx.peers.set_uncounted(tenant, link.remote.name, Uncounted::OlderVersion);
     } else if let Some(exchange) = link.exchanges.get_mut(&tenant) {
@@ -55,7 +57,8 @@ pub(super) fn handle_tenant_refused(cx: &mut Context, id: LinkId, tenant: Tenant
 /// A frame has come from a link.
 pub(super) fn handle_activity(cx: &mut Context, fetcher: &mut Fetcher, id: LinkId, now: Millis) {
     let Some(link) = cx.links.get_mut(id) else { return };
-    // No review has noticed the silence if this daemon was frozen itself. The frame may then be as old as the silence.
+    // The time is checked too, not only the mark: if this daemon was frozen itself, no review has marked the link as
+    // silent. The frame may then have waited in the socket all that time, and be out of date.
     let was_silent = link.silent_at().is_none_or(|at| at <= now);
     link.heard_at = now;
     link.is_silent = false;
@@ -116,8 +119,8 @@ pub(super) fn review_contact(
     }
 }
 
-/// Nothing more may come from a link. This daemon may now be the only holder of the messages that one of the two has
-/// confirmed to the other, so its own counts must cover them.
+/// Stops relying on a link's peer, which may have crashed. A confirmed message may have had only two holders, this
+/// daemon and that peer. This daemon may now be the last one, so its own counts must cover such messages.
 fn lose_contact(cx: &mut Context, fetcher: &mut Fetcher, id: LinkId, tenant: TenantId, now: Millis) {
     let Some(ledger) = cx.ledgers.get_mut(&tenant) else { return };
     let Some(link) = cx.links.get_mut(id) else { return };

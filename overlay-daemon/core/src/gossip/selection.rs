@@ -31,6 +31,14 @@ pub(super) struct Selection {
 }
 
 impl Selection {
+    pub(super) fn skips_by_time(&self) -> bool {
+        self.since != Millis(0)
+    }
+
+    pub(super) fn stop_skipping_by_time(&mut self) {
+        self.since = Millis(0);
+    }
+
     /// What a subscription gets for an entry on one of its topics. A follower is one that is told its position.
     pub(super) fn events(&self, position: u64, entry: &Entry, is_follower: bool) -> Option<Events> {
         let is_covered = !self.covered.is_empty() && entry.serials().any(|serial| self.covered.covers(serial));

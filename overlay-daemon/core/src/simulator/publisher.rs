@@ -55,7 +55,7 @@ pub(super) struct Publisher {
     last_accepted: Option<LastMessage>,
     /// The messages that have no answer yet, oldest first.
     pending: VecDeque<PendingMessage>,
-    /// How many of the pending messages were sent in this session.
+    /// How many of the pending messages were sent in this session. They are the first ones in `pending`.
     in_flight: usize,
     /// Since when it has waited for the next answer.
     waiting_since: u64,
@@ -100,10 +100,12 @@ impl Publisher {
         !self.pending.is_empty()
     }
 
+    /// When it leaves its daemon, unless an answer comes first.
     fn leaves_at(&self) -> Option<u64> {
         (self.in_flight > 0).then_some(self.waiting_since + ANSWER_TIMEOUT_MS)
     }
 
+    /// When it gives up all its messages, unless the oldest is accepted first.
     fn gives_up_at(&self) -> Option<u64> {
         self.pending.front().map(|message| message.deadline)
     }
@@ -189,7 +191,7 @@ impl Publisher {
     fn transmit(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         let Some(daemon) = self.connection.daemon() else { return };
         while self.in_flight < self.pending.len().min(MAX_IN_FLIGHT) {
-            self.record_daemon(daemon, network.now, truth);
+            self.note_daemon(daemon, network.now, truth);
             if self.in_flight == 0 {
                 self.waiting_since = network.now;
             }
@@ -203,8 +205,9 @@ impl Publisher {
         }
     }
 
-    /// Tells the ground truth if the last message went to another daemon than this one.
-    fn record_daemon(&mut self, daemon: Host, now: u64, truth: &mut GroundTruth) {
+    /// Notes that a message goes to this daemon. If the previous one went to another, the ground truth is told of the
+    /// move.
+    fn note_daemon(&mut self, daemon: Host, now: u64, truth: &mut GroundTruth) {
         if let Some(from) = self.last_daemon.filter(|last| *last != daemon) {
             truth.handle_move(PublisherMove { publisher: self.nonce, topic: self.topic, from, to: daemon, at: now });
         }

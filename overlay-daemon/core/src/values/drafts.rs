@@ -1,14 +1,16 @@
-//! The drafts of one write, in the client. A fill can have millions of tiny ones, and an [`Entry`] for each would take
-//! several times their size. So they are packed into one buffer, and become entries only while they are sent.
+//! A *draft* is an entry that a client is about to write. One write can have millions of tiny drafts, and an [`Entry`]
+//! for each would take several times their size. So they are packed into one buffer, and become entries only while they
+//! are sent.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use super::entry::{Entry, Kind};
 use super::wire::{Batch, decode_text, encode_text};
 
-/// A bit in the byte of the kind. It says that a content type follows. Otherwise the previous draft's type applies.
+/// The first byte of a packed draft holds its kind and this bit, which says that a content type follows. Otherwise the
+/// previous draft's type applies.
 const HAS_TYPE: u8 = 0x80;
-/// The bytes for the length of a content.
+/// How many bytes encode the length of a draft's content.
 const LENGTH_BYTES: usize = 3;
 
 /// A sequence of entries. Their lifetimes are given when they are read.
@@ -52,13 +54,14 @@ impl Drafts {
         let mut rest = &self.bytes[..];
         let mut content_type = "";
         std::iter::from_fn(move || {
-            let head = rest.try_get_u8().ok()?;
-            if head & HAS_TYPE != 0 {
+            let first_byte = rest.try_get_u8().ok()?;
+            if first_byte & HAS_TYPE != 0 {
                 content_type = decode_text(&mut rest)?;
             }
             let key = decode_text(&mut rest)?;
-            let length = rest.try_get_uint(LENGTH_BYTES).ok()?.try_into().ok()?;
-            let kind = *Kind::ALL.get(usize::from(head & !HAS_TYPE))?;
+            let length = rest.try_get_uint(LENGTH_BYTES).ok()?;
+            let length = usize::try_from(length).ok()?;
+            let kind = *Kind::ALL.get(usize::from(first_byte & !HAS_TYPE))?;
             let content = rest.split_off(..length)?;
             Entry::new(kind, key, content_type, content, ttl_ms)
         })

@@ -15,10 +15,12 @@ use crate::time::Millis;
 /// The most retirements that are remembered: enough for four rolling restarts of the largest mesh.
 const MAX_RETIREMENTS: usize = 4_096;
 
-/// Identifies a retirement, and orders it after all those that its author knew.
+/// Identifies a retirement. Ids sort by generation first, so a retirement comes after all those that its author knew
+/// when it wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RetirementId {
     generation: u64,
+    /// The number that its author has given it.
     entry: Serial,
 }
 
@@ -35,8 +37,8 @@ pub(super) struct Retirements {
     by_retired_origin: BTreeMap<Incarnation, BTreeSet<RetirementId>>,
     /// The retirements that some daemon may not know yet, each with the time at which it arrived here.
     unsettled: BTreeMap<RetirementId, Millis>,
-    /// The retirements that are not announced yet.
-    changed: BTreeSet<RetirementId>,
+    /// The retirements that peers have not been told of yet.
+    unannounced: BTreeSet<RetirementId>,
     last_evicted: Option<RetirementId>,
     /// Whether one was added since [`Self::take_news`].
     has_news: bool,
@@ -83,7 +85,7 @@ impl Retirements {
         if !retirement.is_settled {
             self.unsettled.insert(id, now);
         }
-        self.changed.insert(id);
+        self.unannounced.insert(id);
         self.has_news = true;
         if self.len() > MAX_RETIREMENTS { self.evict_oldest() } else { None }
     }
@@ -122,15 +124,15 @@ impl Retirements {
     }
 
     pub(super) fn has_changes(&self) -> bool {
-        !self.changed.is_empty()
+        !self.unannounced.is_empty()
     }
 
-    /// Takes the retirements that were added since the last call, for peers.
+    /// Takes the retirements that were added since the last call, so that they can be announced to peers.
     pub(super) fn take_changes(&mut self) -> BTreeSet<RetirementId> {
-        std::mem::take(&mut self.changed)
+        std::mem::take(&mut self.unannounced)
     }
 
-    /// Whether a retirement was added since the last call, for subscriptions.
+    /// Whether a retirement was added since the last call. The counts of subscriptions may then imply more origins.
     pub(super) fn take_news(&mut self) -> bool {
         std::mem::take(&mut self.has_news)
     }

@@ -58,7 +58,7 @@ pub(super) struct Link {
     pub(super) round_trip: RoundTrip,
     pub(super) quota: AnswerQuota,
     pub(super) assemblies: Assemblies,
-    /// One for each tenant if the peer counts, and none if it is of an older version.
+    /// There is one exchange for each tenant. A peer of an older version knows no counts, and has none.
     pub(super) exchanges: BTreeMap<TenantId, Exchange>,
     /// Set if the peer is of an older version.
     pub(super) older: Option<OlderLink>,
@@ -90,7 +90,7 @@ impl Link {
     }
 }
 
-/// A link to a peer that counts, with its exchange for one tenant.
+/// A link to a peer whose version announces counts, with its exchange for one tenant.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CountingPeer<'a> {
     pub(super) id: LinkId,
@@ -154,10 +154,12 @@ impl Links {
         self.get(id).map(|link| link.remote.version)
     }
 
-    /// The peers that count, each with its exchange for a tenant.
+    /// The peers whose version announces counts, each with its exchange for a tenant.
     pub(super) fn counting(&self, tenant: TenantId) -> impl Iterator<Item = CountingPeer<'_>> {
-        self.iter()
-            .filter_map(move |(id, link)| Some(CountingPeer { id, link, exchange: link.exchanges.get(&tenant)? }))
+        self.iter().filter_map(move |(id, link)| {
+            let exchange = link.exchanges.get(&tenant)?;
+            Some(CountingPeer { id, link, exchange })
+        })
     }
 
     /// The exchanges of all links for a tenant.
@@ -194,7 +196,7 @@ impl Links {
         self.get_mut(id)?.older.as_mut()
     }
 
-    /// The large messages of which some link has just brought a chunk.
+    /// The large messages of which some link has brought a chunk within the last [`STALL_MS`].
     pub(super) fn arriving(&self, now: Millis) -> impl Iterator<Item = &Arrival> {
         self.values().flat_map(move |link| link.assemblies.advancing(now))
     }

@@ -2,6 +2,9 @@
 
 use super::*;
 
+/// How many frames of each peer a paused member still reads when it goes on.
+const BUFFERED_FRAMES: usize = 40;
+
 impl Mesh {
     /// Publishes messages of one size, each once the one before it is accepted.
     fn publish_all(&mut self, publisher: &mut Publisher, count: usize, size: usize) {
@@ -14,15 +17,17 @@ impl Mesh {
         }
     }
 
-    /// Lets a stopped member go on. Its peers have closed their sessions long ago; it reads what has arrived
-    /// until then, notices it too, and connects again.
+    /// Lets a paused member go on. Its peers have closed their sessions long ago. It reads the first frames that they
+    /// had sent, then notices that the sessions are closed, and connects again.
     pub(super) fn resume(&mut self, member: usize) {
         let peers: Vec<usize> = self.peers[member].iter().map(|other| *other as usize).collect();
         for other in &peers {
             self.wires.remove(&(member, *other));
             self.close(*other, member);
             if let Some(wire) = self.wires.get_mut(&(*other, member)) {
-                wire.sent = std::mem::take(&mut wire.sent).into_iter().take(40).collect();
+                while wire.sent.len() > BUFFERED_FRAMES {
+                    wire.sent.pop_last();
+                }
             }
         }
         self.paused.remove(&member);
@@ -44,13 +49,14 @@ fn a_daemon_that_was_stopped_gets_everything_in_order() {
     for_each_seed("a_daemon_that_was_stopped_gets_everything_in_order", 0..4, |seed| {
         let mut mesh = Mesh::new(3, seed);
         mesh.settle();
-        mesh.paused.insert(2);
+        let stopped = 2;
+        mesh.paused.insert(stopped);
         let mut publisher = publishers(1, 3).remove(0);
         mesh.publish_all(&mut publisher, 150, 150_000);
         mesh.bandwidth = [50_000, 10_000, 3_000, 1_000][seed as usize % 4];
-        mesh.resume(2);
+        mesh.resume(stopped);
         mesh.run(60_000);
-        let member = mesh.members[2].as_ref().unwrap();
+        let member = mesh.members[stopped].as_ref().unwrap();
         let numbers: Vec<u64> = member.received.iter().map(|message| message.number).collect();
         assert_eq!(numbers, Vec::from_iter(1..=150));
         assert_eq!(member.gaps.len(), 0);
@@ -80,9 +86,10 @@ fn a_daemon_that_starts_again_gets_the_history_in_order() {
             }
         };
         publish_for(&mut mesh, &mut publishers, 40);
-        mesh.kill(1);
+        let restarted = 1;
+        mesh.kill(restarted);
         publish_for(&mut mesh, &mut publishers, 1);
-        mesh.start_since(1, Some(15_000));
+        mesh.start_since(restarted, Some(15_000));
         publish_for(&mut mesh, &mut publishers, 10);
         mesh.run(30_000);
         assert!(mesh.accepted.len() > 3_000, "{}", mesh.accepted.len());
@@ -100,12 +107,14 @@ fn a_daemon_that_starts_again_in_a_quiet_mesh_reports_no_gap() {
         mesh.run(30_000);
         mesh.publish_all(&mut publishers(1, 3).remove(0), messages, 30);
         mesh.run(10_000);
-        mesh.kill(1);
+        let restarted = 1;
+        mesh.kill(restarted);
         mesh.run(1_000);
-        mesh.start(1);
+        mesh.start(restarted);
         mesh.run(1_000);
-        let engine = &mesh.members[1].as_ref().unwrap().engine;
-        assert_eq!(engine.logged_size().0, messages);
+        let engine = &mesh.members[restarted].as_ref().unwrap().engine;
+        let (logged_entries, _) = engine.logged_size();
+        assert_eq!(logged_entries, messages);
         let history_ms = engine.history_ms(mesh.now);
         let age_ms = mesh.now.since(began);
         assert!(age_ms - 100 < history_ms && history_ms <= age_ms, "{messages} messages: {history_ms} of {age_ms} ms");

@@ -23,10 +23,12 @@ struct LedgerTest {
     now: Millis,
 }
 
+/// Live sessions with these peers.
 fn live(peers: &[u64]) -> Vec<(Name, Contact)> {
     peers.iter().map(|peer| (Name(*peer), Contact::Live(Incarnation(*peer)))).collect()
 }
 
+/// A number of the origin [`ENDED`].
 fn ended(number: u64) -> Serial {
     Serial { origin: ENDED, number }
 }
@@ -90,7 +92,7 @@ impl LedgerTest {
     fn retirements(&self) -> Vec<Retirement> {
         let everything = self.ledger.everything();
         let items = self.ledger.items(&everything);
-        items.filter_map(|item| if let Item::Retirement(it) = item { Some(it) } else { None }).collect()
+        items.filter_map(|item| if let Item::Retirement(retirement) = item { Some(retirement) } else { None }).collect()
     }
 
     fn take_lost_numbers(&mut self) -> Vec<u64> {
@@ -138,7 +140,8 @@ fn an_origin_of_which_more_turns_up_is_retired_again() {
     test.run_seconds(30);
     test.ledger.handle_lost(ENDED, Trace { topic: None, number: 1, age_ms: 0 }, test.now);
     test.run_seconds(30);
-    let numbers_and_generations: Vec<_> = test.retirements().iter().map(|it| (it.last.number, it.generation)).collect();
+    let numbers_and_generations: Vec<_> =
+        test.retirements().iter().map(|retirement| (retirement.last.number, retirement.generation)).collect();
     assert_eq!(numbers_and_generations, [(0, 1), (1, 2)]);
     assert_eq!(test.take_lost_numbers(), [1]);
 }
@@ -195,7 +198,8 @@ fn a_retirement_is_settled_ten_seconds_after_it_came() {
         test.ledger.merge_retirement(retirement(number, last), test.now);
         test.run_seconds(6);
     }
-    assert_eq!(test.retirements().iter().map(|it| it.is_settled).collect::<Vec<_>>(), [true, false]);
+    let are_settled: Vec<bool> = test.retirements().iter().map(|retirement| retirement.is_settled).collect();
+    assert_eq!(are_settled, [true, false]);
 }
 
 #[test]
@@ -317,10 +321,12 @@ fn after_a_doubt_a_daemon_is_current_only_with_what_it_has_heard_of_since() {
 fn counting_begins_only_when_every_session_after_the_last_older_peer_is_live() {
     let mut test = LedgerTest::new(&[60, 70]);
     let origin = Incarnation(70);
-    for (contact, counts) in [(Contact::Older, false), (Contact::Open(origin), false), (Contact::Live(origin), true)] {
+    for (contact, is_counting) in
+        [(Contact::Older, false), (Contact::Open(origin), false), (Contact::Live(origin), true)]
+    {
         test.set_contact(70, contact);
         test.run_seconds(6);
-        assert_eq!(test.ledger.is_counting(), counts, "{contact:?}");
+        assert_eq!(test.ledger.is_counting(), is_counting, "{contact:?}");
     }
 }
 
@@ -337,7 +343,8 @@ fn a_change_that_was_told_is_not_told_again() {
 
 #[test]
 fn two_peers_that_end_together_are_a_gap_but_one_is_not() {
-    // Each origin that has ended, with its peer. In the last case, that peer's row has never come.
+    // A case lists each origin that has ended, paired with its peer, and then the expected number of losses. In the
+    // last case, that peer's row has never come.
     for (ended, losses) in [(&[(70, 80), (80, 70)][..], 1), (&[(70, 60)], 0), (&[(70, 80)], 1)] {
         let mut test = LedgerTest::new(&[60]);
         for (id, peer) in ended.iter() {

@@ -30,20 +30,20 @@ fn calm_mesh(seed: u64) -> (Mesh, Publisher) {
 fn a_calm_mesh_announces_seldom_and_a_busy_one_often() {
     let (mut mesh, mut publisher) = calm_mesh(1);
     let acks = 100 * u64::from(FANOUT);
-    let most = acks + mesh.wires.len() as u64 * 2_000u64.div_ceil(2 * CALM_ANNOUNCE_MS);
+    let max_calm = acks + mesh.wires.len() as u64 * 2_000u64.div_ceil(2 * CALM_ANNOUNCE_MS);
     let calm = publish(&mut mesh, &mut publisher, 100, 100);
     let busy = publish(&mut mesh, &mut publisher, 100, 20_000);
-    assert!(calm <= most && most < busy, "{calm}, {most}, {busy}");
+    assert!(calm <= max_calm && max_calm < busy, "{calm}, {max_calm}, {busy}");
     mesh.check_without_loss(1);
 }
 
-/// Its links stay up, so only announcements tell those behind it what they lack.
+/// The frozen daemon's links stay up, so only announcements tell the daemons behind it what they lack.
 #[test]
 fn messages_get_past_a_daemon_that_freezes_in_a_calm_mesh() {
     for_each_seed("messages_get_past_a_daemon_that_freezes_in_a_calm_mesh", 0..6, |seed| {
         let (mut mesh, mut publisher) = calm_mesh(seed);
         let peers = mesh.peers[publisher.at].iter().map(|peer| *peer as usize);
-        let frozen = peers.max_by_key(|n| mesh.members[*n].as_ref().unwrap().engine.stats().tx).unwrap();
+        let frozen = peers.max_by_key(|peer| mesh.members[*peer].as_ref().unwrap().engine.stats().tx).unwrap();
         mesh.paused.insert(frozen);
         let count = if seed % 2 == 0 { 1 } else { 50 };
         publish(&mut mesh, &mut publisher, count, 100);

@@ -25,21 +25,21 @@ fn g1_a_false_age_hides_no_message() {
 /// before or after that one, subscribers never get it: they would take everything that follows for old.
 #[test]
 fn g1_a_false_number_is_never_delivered() {
-    for first in [0, 1] {
+    for early_messages in [0, 1] {
         let mut test = Scripted::new(2);
         let mut chain = Chain::new(1);
         let messages = ["1", "2", "3"].map(|payload| chain.next(payload));
-        for message in messages[..first].iter() {
+        for message in messages[..early_messages].iter() {
             test.push(LINK_B, message);
         }
         for previous in [id_of(&messages[0]), MessageId([7; 32])] {
             test.push(LINK_A, &chain.invent(u64::MAX, previous));
         }
-        for message in messages[first..].iter() {
+        for message in messages[early_messages..].iter() {
             test.push(LINK_B, message);
         }
         test.run(20_000);
-        assert_eq!(test.delivered_numbers(), [1, 2, 3], "{first} true messages came first");
+        assert_eq!(test.delivered_numbers(), [1, 2, 3], "{early_messages} true messages came first");
     }
 }
 
@@ -76,7 +76,7 @@ fn g1_a_taken_number_hides_no_message() {
         let true_checksum = u32::from_be_bytes(*id_of(&real).0.first_chunk().unwrap());
         test.tell(LINK_B, count(1, true_checksum));
         test.run(10);
-        assert_eq!(test.wants(LINK_B), [(0, 1)]);
+        assert_eq!(test.wants(LINK_B), [1..=1]);
         test.answer(LINK_B, vec![entry(1, 0, &real)]);
         let last = test.delivered().pop().unwrap();
         assert_eq!(last.id, id_of(&real));

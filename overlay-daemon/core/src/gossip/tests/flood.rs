@@ -13,7 +13,7 @@ enum Flood {
     ManyPublishers,
     /// A message with a false origin.
     FalseOrigins,
-    /// In every twentieth: a thousand counts of invented origins.
+    /// A thousand counts of invented origins, but only in every twentieth millisecond.
     Announcements,
 }
 
@@ -33,10 +33,8 @@ impl Flood {
         }
         let (envelope, payload) = chain.next("");
         let label = Label { serial: Serial { origin: daemon, number: now.0 }, continues: true };
-        Some(Record::Numbered(
-            label,
-            Record::Message { origin: Origin { daemon, time_ms: 0 }, envelope, payload }.encode(),
-        ))
+        let message = Record::Message { origin: Origin { daemon, time_ms: 0 }, envelope, payload };
+        Some(Record::Numbered(label, message.encode()))
     }
 }
 
@@ -59,16 +57,17 @@ fn g3_a_flood_leaves_room_for_others() {
         let mut mesh = Mesh::new(u32::try_from(members).unwrap(), seed);
         mesh.settle();
         mesh.speed = 2;
-        mesh.hostile.insert(1);
-        let process = mesh.members[1].as_ref().unwrap().process;
+        let flooder = 1;
+        mesh.hostile.insert(flooder);
+        let process = mesh.members[flooder].as_ref().unwrap().process;
         let mut publishers = publishers(3, members);
-        for publisher in publishers.iter_mut().filter(|publisher| publisher.at == 1) {
+        for publisher in publishers.iter_mut().filter(|publisher| publisher.at == flooder) {
             publisher.at = 0;
         }
         let mut chain = Chain::new(1 << 80);
         for ms in 0..5_000 {
             if let Some(record) = kind.next(&mut chain, process, mesh.now) {
-                mesh.flood(1, &record);
+                mesh.flood(flooder, &record);
             }
             if ms % 50 == 0 {
                 for publisher in &mut publishers {

@@ -15,7 +15,7 @@ fn f10_counts_of_another_tenant_do_not_hide_the_message() {
     test.receive_for(LINK_A, OTHER, numbered).unwrap();
     test.offer(LINK_B, 1);
     test.run(300);
-    assert_eq!(test.wants(LINK_B), [(0, 1)]);
+    assert_eq!(test.wants(LINK_B), [1..=1]);
 }
 
 /// G3, G5: every other link offers a message and stays silent. The one that has it is asked in its turn.
@@ -26,7 +26,7 @@ fn g5_every_link_is_asked_for_what_it_offers() {
         test.offer(link, 1);
     }
     test.run(35_000);
-    assert_eq!(test.wants(MAX_LINKS - 1), [(0, 1)]);
+    assert_eq!(test.wants(MAX_LINKS - 1), [1..=1]);
 }
 
 /// G5: a link offers a message first, and doesn't send it. The other one is asked within a second.
@@ -37,8 +37,8 @@ fn g5_a_slow_link_does_not_delay_the_others() {
         test.offer(link, 1);
     }
     test.run(1_000);
-    assert_eq!(test.wants(LINK_A), [(0, 1)]);
-    assert_eq!(test.wants(LINK_B), [(0, 1)]);
+    assert_eq!(test.wants(LINK_A), [1..=1]);
+    assert_eq!(test.wants(LINK_B), [1..=1]);
 }
 
 /// G5: a link offers messages that don't exist. It is asked less and less, and the other one first.
@@ -50,7 +50,7 @@ fn g5_a_link_that_delivers_nothing_is_rarely_asked() {
     assert!((5..20).contains(&test.wants(LINK_A).len()));
     test.offer(LINK_B, 8);
     test.run(4_500);
-    assert_eq!(test.wants(LINK_B).first(), Some(&(0, 8)));
+    assert_eq!(test.wants(LINK_B).first(), Some(&(1..=8)));
 }
 
 /// G3: a new link with the index of a closed one has nothing of its state.
@@ -68,7 +68,7 @@ fn g3_a_new_link_inherits_nothing_of_a_closed_one() {
     assert_eq!(test.wants(LINK_A), []);
     test.offer(LINK_A, 6);
     test.run(300);
-    assert_eq!(test.wants(LINK_A), [(5, 6)], "the first five were written off");
+    assert_eq!(test.wants(LINK_A), [6..=6], "the first five were written off");
 }
 
 /// G3, G10: a link that asks for everything again and again is sent what the log can hold three times a minute.
@@ -84,11 +84,14 @@ fn g10_a_log_is_read_three_times_a_minute() {
         test.receive(link, Record::Want(vec![Range { origin: ORIGIN, after: 0, last: 20 }])).unwrap();
         test.sent(link).iter().map(|record| record.encode().len()).sum::<usize>()
     };
-    let total: usize = (0..100).map(|_| read(&mut test, 0)).sum();
+    let mut total = 0;
+    for _ in 0..100 {
+        total += read(&mut test, LINK_A);
+    }
     assert!((3 << 20..4 << 20).contains(&total), "{total}");
-    assert!(read(&mut test, 1) > 500_000, "each link is counted separately");
+    assert!(read(&mut test, LINK_B) > 500_000, "each link is counted separately");
     test.run(60_000);
-    assert!(read(&mut test, 0) > 500_000);
+    assert!(read(&mut test, LINK_A) > 500_000);
 }
 
 /// G7: links send a message again and again, each time with a new number. It is delivered once, and the log bounds the
@@ -130,6 +133,7 @@ fn g1_false_chunks_do_not_block_a_message() {
 fn chunks_survive_reordering_and_loss() {
     let mut test = Scripted::new(1);
     let [first, second] = [1, 2].map(|n| records_of(&Chain::new(n).next(vec![7; 200_000])));
+    // The first message gets its four chunks out of order. The second never gets its third.
     for (number, records, order) in [(1, first, &[4, 2, 3, 1][..]), (2, second, &[1, 2, 4])] {
         test.receive(LINK_A, Record::Numbered(label(number), records[0].encode())).unwrap();
         for index in order.iter() {
@@ -141,7 +145,7 @@ fn chunks_survive_reordering_and_loss() {
     assert_eq!(test.delivered_numbers(), [1]);
     assert_eq!(test.wants(LINK_A), [], "the chunks of the second may still come");
     test.run(500);
-    assert_eq!(test.wants(LINK_A), [(1, 2)]);
+    assert_eq!(test.wants(LINK_A), [2..=2]);
 }
 
 /// G1: links begin as many messages as they may and send no chunks. A link with a complete message still has capacity.
@@ -166,15 +170,18 @@ fn m1_memory_for_seen_ids_is_bounded() {
         config.dedupe_entries = 1_024;
         config.store_bytes = 1 << 20;
     });
-    let mut most = 0;
+    let mut peak_bytes = 0;
     for n in 1..=5_000 {
         test.push(LINK_A, &message_on(&format!("{}{n}", "y".repeat(240)), n));
         assert_eq!(test.delivered_numbers(), [1]);
         test.out.records.clear();
-        most = most.max(test.engine.memory());
+        peak_bytes = peak_bytes.max(test.engine.memory());
     }
-    let flows = 5_000 * 450;
-    assert!((flows..(1 << 20) + 1_024 * 128 + flows).contains(&most), "messages, ids and publishers: {most}");
+    let flow_bytes = 5_000 * 450;
+    let log_bytes = 1 << 20;
+    let id_bytes = 1_024 * 128;
+    let max_bytes = log_bytes + id_bytes + flow_bytes;
+    assert!((flow_bytes..max_bytes).contains(&peak_bytes), "messages, ids and publishers: {peak_bytes}");
 }
 
 /// M1: a link invents origins, rows, retirements and summaries without end. Real messages are still delivered.
@@ -184,7 +191,7 @@ fn m1_tables_are_bounded() {
     let topics = |n: u64| (0..200).map(move |topic| Some(format!("{n}.{topic}.{}", "x".repeat(200)).parse().unwrap()));
     for n in 100..12_000_u64 {
         let origin = Incarnation(n);
-        let peers = (0..128).map(|it| (Name(n << 8 | it), Contact::None)).collect();
+        let peers = (0..128).map(|index| (Name(n << 8 | index), Contact::None)).collect();
         let row = Row { version: 9, peers, ..Row::new(origin, Name(n)) };
         let entry = Serial { origin: ORIGIN, number: n };
         let last = Serial { origin, number: 0 };
@@ -302,7 +309,8 @@ fn g1_invented_messages_silence_nobody() {
             }
         }
         test.run(11_000);
-        let got: Vec<MessageId> = test.delivered().iter().map(|it| it.id).filter(|id| sent.contains(id)).collect();
+        let got: Vec<MessageId> =
+            test.delivered().iter().map(|message| message.id).filter(|id| sent.contains(id)).collect();
         assert_eq!(got, sent, "a message every {pause_ms} ms");
     }
 }

@@ -13,7 +13,7 @@ fn page(next: Next, frames: Vec<LogFrame>) -> Record {
     Record::LogPage(LogPage { next, history_ms: 60_000, frames })
 }
 
-/// An engine whose links of version 2 have nothing to tell.
+/// An engine whose peers are all of this older version, and have no messages to announce.
 pub(super) fn among_older(links: usize, version: PeerVersion) -> Scripted {
     let mut test = Scripted::starting(links, version);
     for link in 0..links {
@@ -68,16 +68,17 @@ fn a_counting_peer_without_history_does_not_end_the_start() {
 fn what_is_announced_is_asked_for_in_turn() {
     let mut test = among_older(3, PeerVersion::Two);
     let id = id_of(&message(1));
-    for (link, tenant) in [(0, OTHER), (1, TENANT), (2, TENANT)] {
+    for (link, tenant) in [(LINK_A, OTHER), (LINK_B, TENANT), (LINK_C, TENANT)] {
         test.receive_for(link, tenant, Record::IHave { complete: false, messages: vec![(id, 2_000)] }).unwrap();
     }
-    // Lets time pass, and returns for each of the two links whether it was asked for the message.
+    // Lets time pass, and returns for the links B and C whether it was asked for the message.
     let asked = |test: &mut Scripted, ms| {
         test.run(ms);
-        [1, 2].map(|link| test.sent(link).contains(&Record::Graft { id, chunks: 0 }))
+        [LINK_B, LINK_C].map(|link| test.sent(link).contains(&Record::Graft { id, chunks: 0 }))
     };
     assert_eq!(asked(&mut test, 100), [true, false]);
-    assert!(asked(&mut test, 1_000)[1]);
+    let [_, is_c_asked] = asked(&mut test, 1_000);
+    assert!(is_c_asked);
     test.push(LINK_C, &message(1));
     assert_eq!(asked(&mut test, 60_000), [false; 2]);
     assert_eq!(test.delivered_numbers(), [1]);
@@ -105,6 +106,7 @@ fn it_can_read_the_log_and_ask_for_chunks() {
         test.push(LINK_A, message);
     }
     test.out.records.clear();
+    // This asks for the chunks 0 and 2. Their records are 1 and 3, since the Begin comes first.
     test.receive(LINK_A, Record::Graft { id: id_of(&large), chunks: 0b101 }).unwrap();
     assert_eq!(test.sent(LINK_A), [1, 3].map(|index| records_of(&large).remove(index)));
     test.receive(LINK_A, Record::ReadLog { before: u64::MAX }).unwrap();

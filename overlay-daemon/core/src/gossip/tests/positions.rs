@@ -51,10 +51,10 @@ fn a_position_stays_before_a_hole() {
     assert_eq!(follower.count(ORIGIN), Some(3));
     assert!(follower.is_exact);
     test.run(1_000);
-    for (count, want) in [(0, &["1", "ahead", "2"][..]), (2, &["ahead"]), (3, &[]), (7, &[])] {
+    for (count, expected) in [(0, &["1", "ahead", "2"][..]), (2, &["ahead"]), (3, &[]), (7, &[])] {
         let mut resumed = Follower::resuming(&mut test, "*", &[(ORIGIN, count)]);
         assert_eq!(resumed.cause, Some(Cause::Behind));
-        assert_eq!(resumed.read(&mut test), want, "{count}");
+        assert_eq!(resumed.read(&mut test), expected, "{count}");
         assert_eq!(resumed.count(ORIGIN), Some(count.max(3)));
         assert_eq!(resumed.cause, None);
     }
@@ -68,11 +68,11 @@ fn only_evicted_topics_have_a_gap() {
         test.push_numbered(LINK_A, n, &message_on(&format!("busy.{n:059}"), n));
     }
     test.run(EVICTED_AFTER_MS);
-    for (topic, count, want) in
+    for (topic, count, expected) in
         [("quiet", 0, &["gap quiet"][..]), ("quiet", 1, &[]), ("never", 0, &[]), ("busy.*", 1, &["gap *"])]
     {
         let mut follower = Follower::resuming(&mut test, topic, &[(ORIGIN, count)]);
-        assert_eq!(follower.read(&mut test), want, "{topic} {count}");
+        assert_eq!(follower.read(&mut test), expected, "{topic} {count}");
         assert_eq!(follower.count(ORIGIN), Some(500));
     }
 
@@ -81,9 +81,9 @@ fn only_evicted_topics_have_a_gap() {
         test.push_numbered(LINK_A, n, &message_on(&format!("busy.{n:059}"), n));
     }
     test.run(EVICTED_AFTER_MS);
-    for (count, want) in [(1, &["gap never"][..]), (400, &[])] {
+    for (count, expected) in [(1, &["gap never"][..]), (400, &[])] {
         let mut follower = Follower::resuming(&mut test, "never", &[(ORIGIN, count)]);
-        assert_eq!(follower.read(&mut test), want, "{count}");
+        assert_eq!(follower.read(&mut test), expected, "{count}");
     }
     assert_eq!(test.engine.stats().lost, 0);
 }
@@ -98,11 +98,11 @@ fn what_one_peer_has_evicted_is_fetched_from_another() {
         test.offer(link, 3);
     }
     test.run(300);
-    assert_eq!(test.wants(LINK_A), [(0, 3)]);
+    assert_eq!(test.wants(LINK_A), [1..=3]);
     test.answer(LINK_A, vec![evicted(2, vec![trace("news", 2)]), entry(3, 0, &message(3))]);
     test.run(0);
     assert_eq!(follower.read(&mut test), NOTHING);
-    assert_eq!(test.wants(LINK_B), [(0, 3)]);
+    assert_eq!(test.wants(LINK_B), [1..=3]);
     test.answer(LINK_B, vec![evicted(1, vec![trace("other", 1)]), entry(2, 0, &message(2)), entry(3, 0, &message(3))]);
     assert_eq!(follower.read(&mut test), ["2", "3"]);
     test.offer(LINK_B, 6);
@@ -201,21 +201,21 @@ fn an_unknown_origin_is_waited_for_and_then_reported() {
     let mut test = Scripted::new(2);
     test.run(10_000);
     // The daemon will hear of the first origin in time, and never of the second.
-    let mut lucky = Follower::resuming(&mut test, "*", &[(ORIGIN, 1)]);
-    let mut other = Follower::resuming(&mut test, "*", &[(Incarnation(7), 1)]);
+    let mut known_in_time = Follower::resuming(&mut test, "*", &[(ORIGIN, 1)]);
+    let mut never_known = Follower::resuming(&mut test, "*", &[(Incarnation(7), 1)]);
     test.run(4_000);
-    assert_eq!(other.read(&mut test), NOTHING);
-    assert_eq!(other.cause, Some(Cause::UnknownPosition));
-    assert_eq!(other.count(Incarnation(7)), Some(1));
+    assert_eq!(never_known.read(&mut test), NOTHING);
+    assert_eq!(never_known.cause, Some(Cause::UnknownPosition));
+    assert_eq!(never_known.count(Incarnation(7)), Some(1));
     for n in [1, 2] {
         test.push_numbered(LINK_A, n, &message(n));
     }
     test.run(1_000);
-    assert_eq!(lucky.read(&mut test), ["2"]);
-    assert_eq!(lucky.cause, None);
-    assert_eq!(other.read(&mut test), ["gap *"]);
-    assert_eq!(other.cause, None);
-    assert_eq!(other.count(Incarnation(7)), None);
+    assert_eq!(known_in_time.read(&mut test), ["2"]);
+    assert_eq!(known_in_time.cause, None);
+    assert_eq!(never_known.read(&mut test), ["gap *"]);
+    assert_eq!(never_known.cause, None);
+    assert_eq!(never_known.count(Incarnation(7)), None);
 }
 
 #[test]
@@ -307,7 +307,7 @@ fn a_daemon_alone_becomes_ready_and_serves_once_it_has_no_peers() {
 
 #[test]
 fn a_checksum_that_differs_is_suspect_only_if_the_peer_has_skipped_nothing() {
-    for (base, want) in [(0, &[(0, 3)][..]), (1, &[])] {
+    for (base, expected) in [(0, &[1..=3][..]), (1, &[])] {
         let mut test = with_origin();
         for n in 1..=3 {
             test.push_numbered(LINK_A, n, &message(n));
@@ -315,7 +315,7 @@ fn a_checksum_that_differs_is_suspect_only_if_the_peer_has_skipped_nothing() {
         let count = Count { origin: ORIGIN, base, have: 3, heard: 3, sum: 1, ..Count::default() };
         test.tell(LINK_A, vec![Item::Count(count)]);
         test.run(100);
-        assert_eq!(test.wants(LINK_A), want, "{base}");
+        assert_eq!(test.wants(LINK_A), expected, "{base}");
     }
 }
 
@@ -341,13 +341,13 @@ fn a_skip_takes_exactly_its_range() {
         test.push_numbered(LINK_A, n, &message(n));
     }
     let ledger = test.engine.cx_mut().ledgers.get_mut(&TENANT).unwrap();
-    for (number, want_base, want_have, want_ahead) in [(1, 1, 2, &[4, 6][..]), (4, 4, 4, &[6])] {
+    for (number, expected_base, expected_have, expected_ahead) in [(1, 1, 2, &[4, 6][..]), (4, 4, 4, &[6])] {
         ledger.skip(Serial { origin: ORIGIN, number }, &[], START);
         let sequence = ledger.sequence(ORIGIN).unwrap();
         let ahead: Vec<u64> = sequence.ahead().map(|(number, _)| number).collect();
-        assert_eq!(sequence.base(), want_base);
-        assert_eq!(sequence.have(), want_have);
-        assert_eq!(ahead, want_ahead);
+        assert_eq!(sequence.base(), expected_base);
+        assert_eq!(sequence.have(), expected_have);
+        assert_eq!(ahead, expected_ahead);
     }
 }
 

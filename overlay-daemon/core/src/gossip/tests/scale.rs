@@ -71,7 +71,9 @@ impl Scenario {
     }
 
     fn is_near_publisher(&self, index: usize) -> bool {
-        self.publishers.iter().any(|p| p.at == index || self.member(p.at).links.contains_key(&index))
+        self.publishers
+            .iter()
+            .any(|publisher| publisher.at == index || self.member(publisher.at).links.contains_key(&index))
     }
 
     /// A tenth of the daemons, without publishers: all peers of one daemon, and others at random.
@@ -211,7 +213,9 @@ fn simulate(members: u32, seed: u64, report: impl FnMut(Figures) + 'static) {
     scenario.measure("first messages", Scenario::steady);
     scenario.measure("settled", Scenario::steady);
     scenario.fail("10 % crash", Mesh::kill);
-    scenario.fail("10 % hang", |mesh, index| mesh.paused.extend([index]));
+    scenario.fail("10 % hang", |mesh, index| {
+        mesh.paused.insert(index);
+    });
     scenario.measure("all replaced", Scenario::steady);
     scenario.measure("each daemon's first message", Scenario::publish_everywhere);
     scenario.measure("after that", Scenario::steady);

@@ -1,5 +1,7 @@
 //! One engine, whose links say what a test tells them to.
 
+use std::ops::RangeInclusive;
+
 use super::*;
 use crate::counts::Serial;
 use crate::record::{Contact, Count, Item, Label, Page, PageEntry, Range, Row, Table, Trace};
@@ -232,12 +234,12 @@ impl Scripted {
         self.out.records.extract_if(.., |(to, ..)| *to == self.links[link]).map(|(.., record)| record).collect()
     }
 
-    /// Takes the ranges that a link was asked for, each as the number before it and its last number.
-    pub(super) fn wants(&mut self, link: usize) -> Vec<(u64, u64)> {
+    /// Takes the ranges of numbers that a link was asked for.
+    pub(super) fn wants(&mut self, link: usize) -> Vec<RangeInclusive<u64>> {
         let mut wanted = Vec::new();
         for record in self.sent(link) {
             if let Record::Want(ranges) = record {
-                wanted.extend(ranges.into_iter().map(|Range { after, last, .. }| (after, last)));
+                wanted.extend(ranges.into_iter().map(|Range { after, last, .. }| after + 1..=last));
             }
         }
         wanted

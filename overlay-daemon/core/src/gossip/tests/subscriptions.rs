@@ -25,11 +25,11 @@ fn history_by_time_has_a_gap_only_for_what_is_gone_of_that_time() {
 
     // The messages are 131, 121 and 21 seconds old, so the log has only the last one.
     let cases = [(10_000, &[][..]), (60_000, &["3"]), (128_000, &["gap old", "3"]), (200_000, &["gap *", "3"])];
-    for (since_ms, want) in cases {
+    for (since_ms, expected) in cases {
         let mut follower = Follower::with(&mut test, history(since_ms));
-        assert_eq!(follower.read(&mut test), want, "{since_ms}");
+        assert_eq!(follower.read(&mut test), expected, "{since_ms}");
         let began_without_counts = follower.told[0] == Reached::Uncounted;
-        assert_eq!(began_without_counts, !want.is_empty());
+        assert_eq!(began_without_counts, !expected.is_empty());
         assert_eq!(follower.count(ORIGIN), Some(3));
     }
 }
@@ -51,7 +51,7 @@ fn a_position_stays_before_a_message_that_waits() {
 #[test]
 fn a_message_waits_long_for_its_predecessor_only_if_nothing_was_lost_since() {
     // The origin's number 2 is either lost, or a message of another publisher.
-    for (number_two, want_delivered) in [(lost("news", 2), 1), (entry(2, 0, &message(9)), 0)] {
+    for (number_two, expected_delivered) in [(lost("news", 2), 1), (entry(2, 0, &message(9)), 0)] {
         let mut test = with_origin();
         let mut chain = Chain::new(1);
         let [first, _, third] = ["1", "2", "3"].map(|payload| chain.next(payload));
@@ -60,7 +60,7 @@ fn a_message_waits_long_for_its_predecessor_only_if_nothing_was_lost_since() {
         test.discard_deliveries();
         push_moved(&mut test, 3, &third);
         test.run(2_000);
-        assert_eq!(test.delivered().len(), want_delivered);
+        assert_eq!(test.delivered().len(), expected_delivered);
     }
 }
 
@@ -116,7 +116,7 @@ fn reading_skips_other_topics_and_looks_at_a_bounded_number_of_entries() {
     let mut lookups = 2;
     assert!(matches!(test.engine.read(&mut follower.cursor, capacity, &mut lookups, test.now), Step::Full));
     assert_eq!(follower.cursor.behind_at(), Some(3));
-    assert_eq!(follower.cursor.memory(), 288);
+    assert_eq!(follower.cursor.memory(), 256 + 32);
     assert_eq!(follower.read(&mut test), NOTHING);
     lookups = 2;
     assert!(matches!(test.engine.read(&mut follower.cursor, capacity, &mut lookups, test.now), Step::Done));
@@ -140,7 +140,7 @@ fn a_slow_subscription_is_told_how_many_it_has_skipped() {
 #[test]
 fn a_subscription_that_the_log_overtakes_goes_on_with_the_oldest_entry_once() {
     // The log overtakes the follower twice. The first time is a loss only if that message is on the follower's topic.
-    for (first_topic, want_first, want_to_go_on) in [("other", "2", true), ("news", "gap news", false)] {
+    for (first_topic, expected_first, should_go_on) in [("other", "2", true), ("news", "gap news", false)] {
         let mut test = with_origin();
         for (number, topic) in [(1, first_topic), (2, "news"), (3, "news"), (4, "news")] {
             test.push_numbered(LINK_A, number, &message_on(topic, number));
@@ -149,10 +149,10 @@ fn a_subscription_that_the_log_overtakes_goes_on_with_the_oldest_entry_once() {
         let mut follower = Follower::resuming(&mut test, "news", &[(OWN, 0)]);
         follower.step(&test, Budget { frames: 1, lookups: 0 });
         test.run(41_000);
-        assert_eq!(follower.step(&test, Budget { frames: 1, lookups: 9 }), [want_first]);
+        assert_eq!(follower.step(&test, Budget { frames: 1, lookups: 9 }), [expected_first]);
         test.run(40_000);
         let goes_on = follower.read(&mut test).contains(&"4".to_owned());
-        assert_eq!(goes_on, want_to_go_on, "it skips to the end only the second time");
+        assert_eq!(goes_on, should_go_on, "it skips to the end only the second time");
     }
 }
 

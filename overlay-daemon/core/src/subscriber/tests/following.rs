@@ -46,6 +46,7 @@ fn at_older_daemon(start: Start) -> Follower {
 }
 
 /// Sends records to a follower. Returns what it hands out: the number of each message, and `gap2` for a gap of two.
+/// A gap of unknown size is `gap0`.
 fn send(follower: &mut Follower, records: &[Record], ms: u64) -> String {
     let mut events = Vec::new();
     for record in records {
@@ -116,9 +117,10 @@ fn the_position_passes_a_message_only_when_it_is_handed_out() {
 
 #[test]
 fn each_message_comes_once_or_is_reported_once() {
+    // The empty text is no valid topic, so `gap("")` is a gap on any topic.
     let gap = |topic: &str| Record::Gap { missed: 0, topic: topic.parse().ok() };
     // The last column is what a follower hands out at an older daemon, if that differs.
-    for (records, want, uncounted) in [
+    for (records, expected, expected_at_older) in [
         (vec![message(5), message(6), message(5), message(9), message(7)], "5 6 gap2 9", None),
         (vec![message(1), gap("news"), message(4), message(6)], "1 gap0 4 gap1 6", None),
         (vec![message(1), gap(""), message(2), message(4)], "1 gap0 2 gap1 4", None),
@@ -126,8 +128,8 @@ fn each_message_comes_once_or_is_reported_once() {
         (vec![message(5), message(3), message(4), message(6)], "5 gap0 6", Some("5 6")),
         (vec![message(1), gap(""), message(4), message(3)], "1 gap0 4 gap0", Some("1 gap0 4")),
     ] {
-        assert_eq!(send(&mut current(), &records, 0), want);
-        assert_eq!(send(&mut at_older_daemon(Start::Now), &records, 0), uncounted.unwrap_or(want));
+        assert_eq!(send(&mut current(), &records, 0), expected);
+        assert_eq!(send(&mut at_older_daemon(Start::Now), &records, 0), expected_at_older.unwrap_or(expected));
     }
 }
 
@@ -152,8 +154,8 @@ fn an_older_daemon_drops_the_counts() {
 
 #[test]
 fn the_time_advances_only_while_the_subscription_is_current_or_cannot_be() {
-    let late = Origin { time_ms: EPOCH + 70_000, ..ORIGIN };
-    let late = Record::Message { origin: late, envelope: envelope(1, b""), payload: Bytes::new() };
+    let origin = Origin { time_ms: EPOCH + 70_000, ..ORIGIN };
+    let late = Record::Message { origin, envelope: envelope(1, b""), payload: Bytes::new() };
     for (cause, reached, advances) in [
         (None, reached(&[(1, 0)]), true),
         (Some(Cause::OlderPeer), Reached::Uncounted, true),

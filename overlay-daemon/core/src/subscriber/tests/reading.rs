@@ -11,8 +11,14 @@ fn feed(pairs: &[(u64, u64)]) -> Buffer<()> {
     buffer
 }
 
-fn after(number: u8, pairs: &[(u64, u64)], is_exact: bool) -> Position {
-    Position { last: last_message(number), is_exact, ..exact_position(pairs) }
+/// An exact position with these counts, right after the message of the publisher `name`.
+fn exact_after(name: u8, pairs: &[(u64, u64)]) -> Position {
+    Position { last: last_message(name), ..exact_position(pairs) }
+}
+
+/// Like [`exact_after`], but more may have been delivered than the counts cover.
+fn inexact_after(name: u8, pairs: &[(u64, u64)]) -> Position {
+    Position { is_exact: false, ..exact_after(name, pairs) }
 }
 
 /// Adds the first message of the publisher `name`.
@@ -28,37 +34,44 @@ fn push_gap(buffer: &mut Buffer<()>, position: Position) {
 /// Three numbered messages of two origins.
 fn busy_feed() -> Buffer<()> {
     let mut buffer = feed(&[(1, 0), (2, 0)]);
-    push(&mut buffer, 1, Some(serial(1, 1)), after(1, &[(1, 1), (2, 0)], true));
-    push(&mut buffer, 2, Some(serial(2, 1)), after(2, &[(1, 1), (2, 1)], true));
-    push(&mut buffer, 3, Some(serial(1, 2)), after(3, &[(1, 2), (2, 1)], true));
+    push(&mut buffer, 1, Some(serial(1, 1)), exact_after(1, &[(1, 1), (2, 0)]));
+    push(&mut buffer, 2, Some(serial(2, 1)), exact_after(2, &[(1, 1), (2, 1)]));
+    push(&mut buffer, 3, Some(serial(1, 2)), exact_after(3, &[(1, 2), (2, 1)]));
     buffer
 }
 
+/// Reads all that a reader gets, and returns a word for each thing: the publisher's name for a message, `gap` for a
+/// gap, and `current` or the label of the cause for a change of its doubt.
 fn read_all(reader: &mut Reader, buffer: &Buffer<()>) -> String {
-    let next = || match reader.read(buffer, |_| true, EPOCH) {
-        Read::Item(Item::Message { publisher, .. }) => Some(publisher.0[0].to_string()),
-        Read::Item(Item::Gap { .. }) => Some("gap".to_owned()),
-        Read::Doubt => Some(reader.doubt().map_or("current", |doubt| doubt.cause.label()).to_owned()),
-        Read::CaughtUp | Read::Evicted => None,
-    };
-    std::iter::from_fn(next).collect::<Vec<_>>().join(" ")
+    let mut words = Vec::new();
+    loop {
+        let word = match reader.read(buffer, |_| true, EPOCH) {
+            Read::Item(Item::Message { publisher, .. }) => publisher.0[0].to_string(),
+            Read::Item(Item::Gap { .. }) => "gap".to_owned(),
+            Read::Doubt => reader.doubt().map_or("current", |doubt| doubt.cause.label()).to_owned(),
+            Read::CaughtUp | Read::Evicted => return words.join(" "),
+        };
+        words.push(word);
+    }
 }
 
+/// What a reader gets that resumes at `position`. None if it can't join the buffer.
 fn resumed(buffer: &Buffer<()>, position: &Position) -> Option<String> {
-    Some(read_all(&mut Reader::new(buffer.seek(position)?, 1, EPOCH), buffer))
+    let mut reader = Reader::new(buffer.seek(position)?, 1, EPOCH);
+    Some(read_all(&mut reader, buffer))
 }
 
 #[test]
 fn a_reader_joins_where_its_counts_cover_everything_and_skips_what_they_cover() {
     let buffer = busy_feed();
-    for (pairs, want) in [
+    for (pairs, expected) in [
         (&[(1, 0), (2, 0)][..], Some("1 2 3 current")),
         (&[(1, 0), (2, 1)], Some("1 3 current")),
         (&[(1, 2)], Some("2 current")),
         (&[(1, 9), (2, 1)], Some("")),
         (&[(1, 2), (2, 1), (3, 0)], None),
     ] {
-        assert_eq!(resumed(&buffer, &exact_position(pairs)).as_deref(), want, "{pairs:?}");
+        assert_eq!(resumed(&buffer, &exact_position(pairs)).as_deref(), expected, "{pairs:?}");
     }
     assert_eq!(resumed(&feed(&[(1, 5)]), &exact_position(&[(1, 4)])), None);
     assert!(buffer.seek_by_time(&exact_position(&[(1, 0)])).is_none());
@@ -67,7 +80,7 @@ fn a_reader_joins_where_its_counts_cover_everything_and_skips_what_they_cover() 
 #[test]
 fn the_position_of_a_reader_is_raised_only_for_origins_that_the_feed_lists() {
     let mut buffer = feed(&[(1, 0), (2, 0)]);
-    push(&mut buffer, 1, Some(serial(1, 1)), after(1, &[(1, 1), (2, 0), (3, 0)], true));
+    push(&mut buffer, 1, Some(serial(1, 1)), exact_after(1, &[(1, 1), (2, 0), (3, 0)]));
     let mut reader = Reader::new(buffer.seek(&exact_position(&[(2, 7), (3, 4)])).unwrap(), 1, EPOCH);
     assert_eq!(reader.position().counts, Some(counts(&[(1, 0), (2, 7)])));
     read_all(&mut reader, &buffer);
@@ -77,17 +90,17 @@ fn the_position_of_a_reader_is_raised_only_for_origins_that_the_feed_lists() {
 #[test]
 fn an_inexact_place_is_joined_only_with_the_same_message_and_counts() {
     let mut buffer = feed(&[(1, 0)]);
-    push(&mut buffer, 1, None, after(1, &[(1, 0)], false));
-    push(&mut buffer, 2, None, after(2, &[(1, 0)], false));
-    assert_eq!(resumed(&buffer, &after(1, &[(1, 0)], false)).unwrap(), "2 current");
-    for other in [after(1, &[(1, 1)], false), exact_position(&[(1, 0)])] {
+    push(&mut buffer, 1, None, inexact_after(1, &[(1, 0)]));
+    push(&mut buffer, 2, None, inexact_after(2, &[(1, 0)]));
+    assert_eq!(resumed(&buffer, &inexact_after(1, &[(1, 0)])).unwrap(), "2 current");
+    for other in [inexact_after(1, &[(1, 1)]), exact_position(&[(1, 0)])] {
         assert_eq!(resumed(&buffer, &other).unwrap(), "1 2 current");
     }
 }
 
 #[test]
 fn a_gap_is_never_skipped_even_if_it_was_evicted() {
-    for position in [after(1, &[(1, 1)], false), Position::uncounted(EPOCH, last_message(1))] {
+    for position in [inexact_after(1, &[(1, 1)]), Position::uncounted(EPOCH, last_message(1))] {
         let mut buffer = feed(&[(1, 0)]);
         push(&mut buffer, 1, None, position.clone());
         push_gap(&mut buffer, position.clone());
@@ -105,7 +118,7 @@ fn a_reader_has_the_doubt_of_its_feed_but_none_from_before_it_joined() {
     let mut buffer = feed(&[(1, 0)]);
     let mut reader = Reader::new(buffer.seek_head(), 1, EPOCH);
     buffer.advance(None, Position { is_exact: false, ..exact_position(&[(1, 0)]) }, Some(PARTITION), EPOCH);
-    push(&mut buffer, 1, Some(serial(1, 1)), after(1, &[(1, 1)], true));
+    push(&mut buffer, 1, Some(serial(1, 1)), exact_after(1, &[(1, 1)]));
     assert_eq!(read_all(&mut reader, &buffer), "partition 1 current");
     assert_eq!(resumed(&buffer, &exact_position(&[(1, 0)])).unwrap(), "1 current");
 }
@@ -115,7 +128,7 @@ fn a_new_reader_settles_at_the_first_answer_of_its_feed() {
     let mut buffer = Buffer::<()>::new(Position::uncounted(EPOCH, None), PARTITION, 1 << 20);
     let mut reader = Reader::new(buffer.seek_head().since(EPOCH + 5), 1, EPOCH);
     buffer.advance(None, exact_position(&[(1, 0)]), None, EPOCH);
-    push(&mut buffer, 1, Some(serial(1, 1)), after(1, &[(1, 1)], true));
+    push(&mut buffer, 1, Some(serial(1, 1)), exact_after(1, &[(1, 1)]));
     reader.settle(&buffer, |_| true);
     assert_eq!(reader.position(), Position { unix_ms: EPOCH + 5, ..exact_position(&[(1, 0)]) });
     assert_eq!(reader.doubt(), None);
@@ -138,9 +151,9 @@ fn a_reader_reports_a_publishers_gap_before_it_passes_the_message() {
 #[test]
 fn a_reader_moves_only_while_it_and_the_live_feed_are_current() {
     let uncounted = Position::uncounted(EPOCH, last_message(1));
-    for (own, own_doubt, live_doubt, want) in [
+    for (own, own_doubt, live_doubt, expected) in [
         (exact_position(&[(1, 1), (2, 0), (3, 8)]), None, None, Some("2 3")),
-        (after(2, &[(1, 0)], false), None, None, Some("3")),
+        (inexact_after(2, &[(1, 0)]), None, None, Some("3")),
         (exact_position(&[(1, 1), (2, 0)]), Some(PARTITION), None, None),
         (exact_position(&[(1, 1), (2, 0)]), None, Some(PARTITION), None),
         (uncounted, None, None, None),
@@ -148,9 +161,12 @@ fn a_reader_moves_only_while_it_and_the_live_feed_are_current() {
         let mut replay = feed(&[(1, 0)]);
         let mut live = busy_feed();
         replay.advance(None, own, own_doubt, EPOCH);
-        live.advance(None, after(3, &[(1, 2), (2, 1)], true), live_doubt, EPOCH);
+        live.advance(None, exact_after(3, &[(1, 2), (2, 1)]), live_doubt, EPOCH);
         let mut reader = Reader::new(replay.seek_head(), 1, EPOCH);
-        assert_eq!(reader.move_to(&live, true).then(|| read_all(&mut reader, &live)).as_deref(), want);
+        let is_quiet = true;
+        let has_moved = reader.move_to(&live, is_quiet);
+        let read = if has_moved { Some(read_all(&mut reader, &live)) } else { None };
+        assert_eq!(read.as_deref(), expected);
     }
 }
 
@@ -162,18 +178,20 @@ fn a_position_without_counts_is_found_only_if_nothing_after_it_is_missing() {
         push(&mut buffer, name, None, after(name));
     }
     let by_time = |ms| buffer.seek_by_time(&Position::uncounted(EPOCH + ms, None));
-    for (point, want) in [
+    for (point, expected) in [
         (buffer.seek(&after(1)), None),
         (buffer.seek(&after(2)), Some("3 4 current")),
         (buffer.seek(&Position::uncounted(EPOCH - 1, last_message(3))), None),
         (by_time(2), None),
         (by_time(4), Some("4 current")),
     ] {
-        assert_eq!(point.map(|point| read_all(&mut Reader::new(point, 1, EPOCH), &buffer)).as_deref(), want);
+        assert_eq!(point.map(|point| read_all(&mut Reader::new(point, 1, EPOCH), &buffer)).as_deref(), expected);
     }
     let own = Buffer::<()>::new(Position::uncounted(EPOCH + 4, None), PARTITION, 1_024);
     let mut reader = Reader::new(own.seek_head(), 1, EPOCH);
-    assert!(!reader.move_to(&buffer, false) && reader.move_to(&buffer, true));
+    for is_quiet in [false, true] {
+        assert_eq!(reader.move_to(&buffer, is_quiet), is_quiet);
+    }
     buffer.handle_resumption(EPOCH + 200);
     assert!(buffer.seek(&after(3)).is_none());
 }
@@ -184,7 +202,7 @@ fn a_reader_whose_next_message_has_waited_too_long_is_behind_until_it_has_read_e
     let mut reader = Reader::new(buffer.seek_head(), 1, EPOCH);
     for name in 1..=3 {
         let count = u64::from(name);
-        push(&mut buffer, name, Some(serial(1, count)), after(name, &[(1, count)], true));
+        push(&mut buffer, name, Some(serial(1, count)), exact_after(name, &[(1, count)]));
     }
     assert!(matches!(reader.read(&buffer, |_| true, EPOCH + 5001), Read::Item(_)));
     assert_eq!(reader.read(&buffer, |_| true, EPOCH + 5003), Read::Doubt);
@@ -209,7 +227,8 @@ fn a_buffer_is_charged_for_its_entries_and_can_be_cleared() {
 fn a_feed_has_nothing_from_before_its_start() {
     let mut buffer = feed(&[(1, 0)]);
     buffer.handle_start(EPOCH + 10);
-    assert_eq!([9, 10].map(|ms| buffer.seek_by_time(&Position::uncounted(EPOCH + ms, None)).is_some()), [false, true]);
+    assert!(buffer.seek_by_time(&Position::uncounted(EPOCH + 9, None)).is_none());
+    assert!(buffer.seek_by_time(&Position::uncounted(EPOCH + 10, None)).is_some());
 }
 
 #[test]
@@ -226,14 +245,14 @@ fn a_reader_without_counts_moves_by_time_only_if_another_daemon_has_delivered_it
 
 #[test]
 fn a_gap_keeps_its_count_only_for_a_reader_that_is_not_ahead_of_its_feed() {
-    for (count, passed, want) in [(0, 0, 3), (5, 1, 0), (5, 5, 3)] {
+    for (reader_count, feed_count, expected) in [(0, 0, 3), (5, 1, 0), (5, 5, 3)] {
         let mut buffer = feed(&[(1, 0)]);
-        let mut reader = Reader::new(buffer.seek(&exact_position(&[(1, count)])).unwrap(), 1, EPOCH);
-        buffer.advance(None, exact_position(&[(1, passed)]), None, EPOCH);
+        let mut reader = Reader::new(buffer.seek(&exact_position(&[(1, reader_count)])).unwrap(), 1, EPOCH);
+        buffer.advance(None, exact_position(&[(1, feed_count)]), None, EPOCH);
         read_all(&mut reader, &buffer);
         buffer.advance(Some((Item::Gap { missed: 3, topic: None }, 0)), exact_position(&[(1, 9)]), None, EPOCH);
         assert!(
-            matches!(reader.read(&buffer, |_| true, EPOCH), Read::Item(Item::Gap { missed, .. }) if missed == want)
+            matches!(reader.read(&buffer, |_| true, EPOCH), Read::Item(Item::Gap { missed, .. }) if missed == expected)
         );
     }
 }

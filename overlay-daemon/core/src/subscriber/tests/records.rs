@@ -40,6 +40,7 @@ fn other_texts_are_refused_and_later_versions_are_named() {
     assert_eq!("v3.x".parse::<Position>(), Err(PositionError::Version(3)));
 }
 
+/// The records of a message of this size: a Begin with the number 7 of origin 1, and its chunks.
 fn chunked(size: usize) -> Vec<Record> {
     let payload = Bytes::from(vec![1; size]);
     let begin = Record::Begin { origin: ORIGIN, envelope: envelope(1, &payload) };
@@ -49,7 +50,13 @@ fn chunked(size: usize) -> Vec<Record> {
 
 fn deliveries(records: &[Record]) -> Result<Vec<Received>, InvalidEvent> {
     let mut reassembly = Reassembly::default();
-    records.iter().filter_map(|record| reassembly.handle_event(record.encode(), TenantId(0)).transpose()).collect()
+    let mut deliveries = Vec::new();
+    for record in records {
+        if let Some(received) = reassembly.handle_event(record.encode(), TenantId(0))? {
+            deliveries.push(received);
+        }
+    }
+    Ok(deliveries)
 }
 
 #[test]

@@ -188,6 +188,7 @@ fn a_change_wakes_only_the_readers_of_its_key() {
     let id = add_accepted_mirror(&mut view, &["*"], DAEMON);
     let reader_of_a = watch(&mut view, id, &["a"], &[]);
     let _reader_of_b = watch(&mut view, id, &["b"], &[]);
+    // The readers were woken when they began, which does not count.
     view.take_woken().for_each(drop);
     view.handle_update(id, update(&[value("a", 2_000)]), TIME).unwrap();
     assert_eq!(Vec::from_iter(view.take_woken()), [reader_of_a.id()]);

@@ -93,7 +93,8 @@ pub(in crate::reconcile) fn config(node: &OverlayNode, existing: &Existing, conf
     let omits_clients = match oldest(node, existing) {
         Release::First => true,
         Release::Second => false,
-        // Without an empty list, both releases can start. But a running daemon of the second would admit everybody.
+        // An empty list is left out, so that daemons of both releases can start. It stays if a daemon of the second
+        // release may be running, because without a list that daemon would admit every client.
         Release::Later => {
             let is_empty = config.overlay.clients.as_ref().is_some_and(|clients| clients.is_empty());
             is_empty && !may_run_second_release(node, existing)

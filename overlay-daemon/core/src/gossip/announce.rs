@@ -110,7 +110,8 @@ pub(super) fn handle_sync(cx: &mut Context, link: LinkId, tenant: TenantId, numb
     let Some(ledger) = cx.ledgers.get_mut(&tenant) else { return };
     let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return };
     exchange.handle_peer_sync(number);
-    // The peer will tell the mesh that this daemon is within reach. With that, it must pass on what was accepted here.
+    // The peer is about to tell the mesh that this daemon is within reach. Whoever hears that must also hear of the
+    // messages that were accepted here.
     ledger.declare_confirmed();
     cx.announcements.handle_changed_links(now);
 }
@@ -160,7 +161,8 @@ pub(super) fn handle_table(
         cx.next_review.by(now);
     }
     if ledger.has_new_writes() {
-        // The news of a write has overtaken its entries, so the daemons behind this one lack them too.
+        // The peer has announced a write of values whose entries may not be here yet. The daemons that get entries
+        // through this one would lack them too, so they must hear of the write soon.
         cx.announcements.schedule_soon(now);
     }
     if exchange.has_mismatches() {

@@ -179,8 +179,9 @@ impl Answer {
                 return self.add(entry, frames.collect());
             }
             Slot::Gone { topic, published_at } => trace(topic.as_ref(), serial.number, *published_at, now),
-            // The retirement was announced before the peer asked. So the peer ignores this entry, unless it had no
-            // capacity for the retirement.
+            // A retirement has no message, so its number is answered as lost. The peer normally ignores that, because
+            // the retirement was announced before it asked. Only a peer that had no capacity for the retirement takes
+            // it as a loss.
             Slot::Retirement => trace(None, serial.number, now, now),
         };
         self.add(PageEntry::Lost(serial.origin, lost), Vec::new())

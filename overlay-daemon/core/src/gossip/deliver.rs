@@ -245,7 +245,8 @@ pub(super) fn evict(cx: &mut Context, now: Millis) {
             stays_counted |= number_stays_counted;
         }
         if !stays_counted && !entry.is_hidden() {
-            // No summary has it. If it comes again it must count as new, so that whoever has missed it still gets it.
+            // The message was ahead of a hole, so no count covers it and no summary records its eviction. If it comes
+            // again, it must count as new, so that whoever has missed it still gets it.
             cx.log.forget(&message.id);
         }
     }

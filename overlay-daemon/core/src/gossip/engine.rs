@@ -117,7 +117,8 @@ impl Engine {
         Some(id)
     }
 
-    /// A link carries one more tenant, or has dropped some of what it was sent. It is told everything again.
+    /// A link carries one more tenant, or has dropped some of what it was sent. Its peer is told everything about that
+    /// tenant again.
     pub fn handle_tenant_up(&mut self, link: LinkId, tenant: TenantId, now: Millis) {
         liveness::restart_tenant(&mut self.cx, link, tenant, now);
     }

@@ -82,7 +82,7 @@ fn is_handed_over(cx: &Context, tenant: TenantId, counts: &[Serial]) -> bool {
         }
     }
     if staying.is_empty() {
-        // Nobody is left who could take anything.
+        // No peer stays, so there is nobody to hand over to.
         return true;
     }
     let mut unretired = counts.iter().filter(|count| ledger.is_listed(count.origin));

@@ -43,7 +43,7 @@ impl Message {
         self.frames.iter().map(|frame| frame.len() as u64).sum::<u64>() + ENTRY_BYTES
     }
 
-    /// See [`OLD_MS`].
+    /// Whether it has reached the age of [`OLD_MS`], at which nobody pushes it any more.
     pub(super) fn is_old(&self, now: Millis) -> bool {
         now.since(self.published_at) >= OLD_MS
     }
@@ -68,7 +68,8 @@ impl Message {
 
     /// Its frames as a Message or a Begin, and then every Chunk.
     pub(super) fn unnumbered_frames(&self) -> impl Iterator<Item = Bytes> {
-        self.frames(false)
+        let is_numbered = false;
+        self.frames(is_numbered)
     }
 
     /// Its traffic class. A message with chunks gives way to small ones.

@@ -89,7 +89,8 @@ fn handle_evicted(
     let Some(exchange) = cx.links.exchange_mut(link, tenant) else { return false };
     exchange.handle_evicted(base);
     let Some(claim) = exchange.claim(origin) else { return false };
-    // Beyond the count that the peer has announced, there may be retirements that it has not announced yet.
+    // An eviction is believed only up to the count that the peer has announced. The numbers beyond that may belong to
+    // retirements which it has not announced yet.
     let is_credible = base.number <= claim.have && origin != cx.daemon;
 
     let have = ledger.have(origin);

@@ -40,7 +40,8 @@ pub(super) fn must_wait(cx: &Context, buffer: &ReorderBuffer, held: &Held, now: 
         return true;
     }
     if message.label.continues {
-        // The previous message has a lower number of the same origin, so it can only be in a hole of that origin.
+        // The previous message has a lower number of the same origin, so it can still come only if such a number is
+        // missing.
         let serial = message.label.serial;
         return ledger.have(serial.origin) + 1 < serial.number;
     }
@@ -61,8 +62,9 @@ fn may_have_unheard_messages(cx: &Context, ledger: &Ledger) -> bool {
     is_cut_off || awaits_older_peer
 }
 
-/// Whether a cut has come between a message and the earlier ones of the same origin. Unless the publisher has moved
-/// since, that cut hides its later messages too, so waiting for the cut to heal delays nothing else.
+/// Whether a held message should wait because a recent cut may hide its predecessor, which has the same origin. Unless
+/// the publisher has moved to another origin since, the cut hides its later messages too, so waiting for the cut to
+/// heal delays nothing else.
 fn waits_for_cut_to_heal(cx: &Context, ledger: &Ledger, buffer: &ReorderBuffer, held: &Held, now: Millis) -> bool {
     let label = held.message.label;
     let was_just_cut = ledger.cut_at().is_some_and(|at| now.since(at) < WAIT_MS);

@@ -73,7 +73,8 @@ pub(super) struct Checker {
     may_skip_until: u64,
     /// The topics on which it got a message that had overtaken another. Its position does not include such a message.
     overtaking_topics: BTreeSet<&'static str>,
-    /// Those topics when it last resumed. The subscription can't tell such a message from a lost one.
+    /// What `overtaking_topics` held when it last resumed. On these topics, the subscription can't tell a message that
+    /// it has had from a lost one.
     ambiguous_topics: BTreeSet<&'static str>,
     /// The processes that any of its daemons had heard of.
     heard: ProcessSet,

@@ -81,7 +81,8 @@ fn restarts_scaling_and_one_crash_cause_no_gap() {
 
 #[test]
 fn a_new_daemon_does_not_spread_old_messages_that_it_has_given_up() {
-    // When the daemon gives these messages up, it has fetched half of one, and a peer with a longer log has the others.
+    // With these seeds, a new daemon gives up old messages while it has fetched half of one, and while a peer with a
+    // longer log still has the others.
     for seed in [9_873_378_997_240, 34_410_082_958_100] {
         with_harmless_faults(seed).world.finish();
     }

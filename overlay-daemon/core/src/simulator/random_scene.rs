@@ -267,6 +267,7 @@ impl RandomScene {
     pub(super) fn cause_any_fault(&mut self) {
         let host = self.any_member();
         let crash = self.any_crash(3);
+        // The width of each range is the weight of its fault.
         match self.world.random().index(20) {
             0..4 => self.cut(),
             4..7 => {
@@ -282,7 +283,8 @@ impl RandomScene {
                 self.world.start(host);
             }
             15 => {
-                // The draw for the kind of crash decides here whether the daemons drain.
+                // All daemons end. No machine crashes here: `crash` serves as a coin that decides whether they drain
+                // first.
                 for member in self.world.members() {
                     match crash {
                         Crash::Machine => self.world.terminate(member),

@@ -63,7 +63,7 @@ impl DoubtReporter {
 
         let may_be_restart =
             matches!(cause, Cause::Disconnected | Cause::Behind | Cause::Starting | Cause::UnknownPosition);
-        // In a mesh with older daemons, `OlderPeer` is as good as it gets.
+        // `OlderPeer` does not count as trouble, because it is the normal state in a mesh with older daemons.
         let has_reported_trouble = self.reported.is_some_and(|doubt| doubt.cause != Cause::OlderPeer);
         if may_be_restart && !has_reported_trouble {
             self.report_at.get_or_insert(time.now.after(GRACE_MS));

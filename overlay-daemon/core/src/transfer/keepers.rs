@@ -125,7 +125,8 @@ fn ask_next_peer(state: &mut State, key: ObjectKey) -> bool {
     partner_search.tried.clear();
     partner_search.failed_rounds = partner_search.failed_rounds.saturating_add(1);
     if !state.cx.is_draining {
-        // This copy is whole, and no second one will come of letting a draining peer wait.
+        // No peer has taken the object in this round. A draining peer need not wait for that, since this daemon stays
+        // and has a whole copy.
         release_leaving_peers(state, key);
     }
     false

@@ -103,7 +103,8 @@ pub(super) fn renew(state: &mut State) {
         let Some(copy) = copies.get_mut(key) else { continue };
         let claim = &mut copy.description.lease_mut().claim;
         if claim.need == Need::Awaited && claim.at_ms.saturating_add(LEASE_MS) <= now_ms {
-            // The claim's writer has given up, and only an earlier value has kept the object until now.
+            // The awaited value has not come within a whole lease, so its writer has given up. An earlier value still
+            // names the object, and the claim now follows that one.
             claim.need = Need::Named;
         }
         copy.description.expires_at_ms = now_ms + LEASE_MS;

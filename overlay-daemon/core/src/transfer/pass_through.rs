@@ -90,7 +90,7 @@ impl PassThrough {
     fn advance(&mut self, cx: &mut Context, search: &mut Search, key: ObjectKey, max_in_flight: usize) {
         let now = cx.time.now;
         if self.in_flight == 0 && self.source.is_some() {
-            // The source has owed nothing until now.
+            // No request was open until now, so the time without a piece does not count as a stall.
             self.progress_at = now;
             self.retried_at = now;
         }

@@ -135,7 +135,8 @@ mod tests {
     #[test]
     fn only_a_round_trip_shows_that_the_own_clock_is_ahead() {
         const NOW: Time = Time { now: Millis(50_000), unix_ms: 1_000_000 };
-        // What the peers' records say, how long ago they were asked for, and the time of the mesh.
+        // Each case has the time in the peers' records, how long ago they were asked for, and the expected time of the
+        // mesh.
         for (case, unix_ms, asked_ms_ago, expected_ms) in [
             ("the clocks agree", 999_700, Some(2), 1_000_000),
             ("the answer was delayed", 995_000, Some(5_002), 1_000_000),

@@ -88,7 +88,9 @@ impl Engine {
 
     /// Schedules a flush if the last one was blocked. Call it when a session has sent something from its outbox.
     pub fn handle_sent(&mut self) {
-        self.has_news |= self.is_blocked;
+        if self.is_blocked {
+            self.has_news = true;
+        }
     }
 
     /// Begins the exchange with a peer that has accepted this daemon's stream. What was sent to it before may be lost.

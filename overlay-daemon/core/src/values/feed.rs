@@ -46,7 +46,7 @@ pub(super) struct Outgoing<'a> {
     pub(super) unix_ms: u64,
 }
 
-/// What a daemon reports about itself. A change of it is worth a record without entries.
+/// What a daemon reports about itself. If it changes, the peer is sent a record even if there are no entries to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OwnStatus {
     pub(super) progress: Progress,

@@ -334,7 +334,8 @@ mod tests {
         assert_eq!(interests.surplus(), []);
         interests.advance(&filter("1"), LoadState::Loaded);
         interests.add(&filter("last"), Millis(9_000));
-        // 257 have to go. Key 0 is watched and key 1 is loaded, so the oldest of the others are chosen.
+        // There is one unwatched interest too many, so 257 are evicted to get down to `KEPT_UNWATCHED_KEYS`. Key 0 is
+        // watched and key 1 is loaded, so the oldest of the others are chosen.
         let oldest: Vec<TopicFilter> = (2..=258).map(|number| filter(&number.to_string())).collect();
         assert_eq!(interests.surplus(), oldest);
     }

@@ -47,7 +47,7 @@ struct MirrorSession {
     position: Option<u64>,
     /// The daemon has sent all interests that were loaded before this session.
     has_reloaded: bool,
-    /// The daemon has done that, and had nothing more to send with its last update.
+    /// The daemon has sent all loaded interests, and had nothing more to send with its last update.
     is_up_to_date: bool,
     /// An update has come since the daemon was last reviewed.
     has_advanced: bool,
@@ -262,7 +262,8 @@ impl Mirror {
         self.session.standing.as_ref()
     }
 
-    /// `known` is what the client has from elsewhere of the interests that begin with this update.
+    /// Applies an update of the daemon. `known` has the entries that the client knows from outside this mirror, for the
+    /// interests whose loading begins with this update.
     pub(super) fn handle_update(&mut self, update: Update, known: &[Entry], time: Time) {
         self.is_admitted = true;
         for entry in known {

@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn the_oldest_notes_are_evicted_and_do_not_come_back() {
         let mut notes = Notes::default();
-        // A receipt from the future keeps no other one out.
+        // This receipt has a clock far in the future. It must not keep the later ones from being added.
         notes.add_receipt(0, u64::MAX);
         for _ in 0..2 {
             for number in 1..=2 * MAX_RECEIPTS as u64 {

@@ -126,7 +126,9 @@ impl Peers {
                 let may_begin = !is_loading && link.is_ready_for_first_comparison(outgoing.table);
                 if link.inbound.owes_comparison() && (link.inbound.has_compared() || may_begin) {
                     let is_sent = link.send_comparison(outgoing, &mut lanes, now);
-                    is_loading |= is_sent && link.is_loading();
+                    if is_sent && link.is_loading() {
+                        is_loading = true;
+                    }
                 }
                 link.send_ack(outgoing.status.progress.availability, &mut lanes);
                 link.send_entries(outgoing, &mut lanes);

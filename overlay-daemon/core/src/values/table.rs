@@ -203,7 +203,8 @@ impl ValueTable {
     fn add_prefix_note(&mut self, prefix: &TopicFilter, mut clocks: PrefixClocks, cx: TableContext<'_>) {
         let known = self.notes.prefix(prefix);
         if known.is_none() {
-            // Nobody has recorded which earlier purges concerned this prefix, so all of them may have.
+            // The prefix had no note, so there is no record of which purges have removed tombstones under it. All
+            // earlier purges are assumed to have done so.
             clocks.outdated_ms = clocks.outdated_ms.max(self.horizon.purged_ms);
         }
         if clocks.cutoff > known.map_or(0, |known| known.cutoff) {

@@ -56,7 +56,8 @@ pub(super) enum Decision {
 #[derive(Debug)]
 pub(super) struct BegunReplace {
     pub(super) clock: u64,
-    /// The note that keeps the tombstones which the replace will need, unless an earlier one does so or it has no room.
+    /// The note that keeps the tombstones which the replace will need. None if an earlier note keeps them already, or
+    /// if there is no room for a note.
     pub(super) note: Option<Note>,
 }
 
@@ -89,7 +90,8 @@ impl Versioning<'_> {
 
     /// Decides about a request that some daemon has stored with this clock before.
     fn decide_repetition(self, staged: &StagedWrite, clock: u64) -> Decision {
-        // A receipt or a fence comes behind all entries of the request. Without one, only some of them may be here.
+        // A receipt or a fence arrives only after all entries of the request. Without either, some entries may still be
+        // missing here, so the write is stored again.
         let has_all_entries = self.table.notes().receipt(staged.tag()).is_some() || self.is_fenced(staged, clock);
         if has_all_entries { Decision::Done(clock) } else { Decision::Store(WriteClocks::at(clock)) }
     }

@@ -173,7 +173,7 @@ impl Watcher {
             }
         }
         self.cursor.add(&change.added, change.after);
-        // A copy may always have as many keys as a watch.
+        // The limit on bytes applies only above `MAX_TOPICS` keys, since a watch could have that many too.
         let count = self.cursor.filters().len();
         if count > MAX_COPIED_KEYS || (count > MAX_TOPICS && *name_bytes > max_bytes) {
             return Err(TOO_MANY_KEYS);

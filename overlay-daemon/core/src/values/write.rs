@@ -234,7 +234,8 @@ impl<D: Borrow<Drafts>> Write<D> {
     fn learn_accepted(&self, accepted: Accepted, view: &mut View) -> Option<Entry> {
         let mut stamping = accepted.stamping;
         if let (Scope::Replace(_), Some(clock)) = (&self.scope, self.clock) {
-            // A replace that was lifted to a later clock still loses to what was written since its own.
+            // The daemon may have lifted the replace to a later clock. The view gets the original clock, because the
+            // replace still loses to everything that was written since then.
             stamping.first.clock = clock;
         }
         let drafts = self.drafts.borrow().iter(self.ttl_ms);

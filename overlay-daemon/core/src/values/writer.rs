@@ -32,8 +32,8 @@ const LARGE_WRITE_BYTES: u64 = 2 * MAX_CONTENT_BYTES as u64;
 
 const NO_SOURCE: Rejection =
     Rejection::new(Status::BadRequest, "only a prefix in values.sources can be marked as complete");
-/// This is no 503, since the client must not send the same keys again. The mesh may have lost a key that was set after
-/// the source read them.
+/// The refusal of a fill whose prefix has become unknown again. It is not a 503, since the client must not send the
+/// same keys again. The mesh may have lost a key that was set after the source read them.
 const INTERRUPTED: Rejection = Rejection::new(
     Status::BadRequest,
     "the prefix became unknown again while it was being filled: read the source once more, and fill with that",

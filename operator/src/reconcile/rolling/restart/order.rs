@@ -172,16 +172,16 @@ impl Restart<'_> {
 
     /// Whether `pod` is down, and can be replaced ahead of the outdated pods above it.
     ///
-    /// That takes a partition which exposes those pods too. Kubernetes spares them only if they are ready, and without
-    /// its feature MaxUnavailableStatefulSet it stops the highest one in any case. So each of them that runs has to be
-    /// both ready and safe to stop.
+    /// For that, the partition has to drop to the ordinal of `pod`, and then no longer protects those pods. Kubernetes
+    /// spares them only if they are ready, and without its feature MaxUnavailableStatefulSet it stops the highest one
+    /// in any case. So each of them that runs has to be both ready and safe to stop.
     fn may_go_first(&self, pod: Outdated<'_>, outdated: &[Outdated<'_>]) -> bool {
         if pod.member.is_running {
             return false;
         }
         let mut exposed = outdated.iter().filter(|other| other.ordinal > pod.ordinal && other.member.is_running);
         if pod.member.is_in_transition() {
-            // The pod may still start by itself, which is no reason to expose another.
+            // The pod may still start by itself, so no running pod loses its protection for it.
             return exposed.count() == 0;
         }
         exposed.all(|other| other.member.is_ready && self.may_be_stopped_by_kubernetes(*other))

@@ -149,7 +149,8 @@ fn fill_batches(batches: &mut BTreeMap<TenantId, Batch>, log: &Log, announced: I
 /// Announces the new messages out of turn. A new link takes seconds to hear of a full log, and if its daemon has pruned
 /// every peer, it would get nothing meanwhile.
 fn announce_new_messages(cx: &mut Context, link: LinkId, now: Millis, out: &mut impl LinkOutboxes) {
-    // Version 2 would conclude that it has heard of all older messages.
+    // Only version 3 can be told out of turn. A peer of version 2 would conclude that it has heard of all older
+    // messages too.
     if cx.links.version(link) != Some(PeerVersion::Three) {
         return;
     }

@@ -105,7 +105,8 @@ impl Currency {
 
         let mut cause = cause_of_hidden_messages(reachability, snapshot, phase);
         if cause.is_some() {
-            // Afterwards, the daemon must first fetch everything that it hears of then.
+            // The lag is measured anew. When this cause ends, the daemon is behind until it has all that it has heard
+            // of by then.
             self.lag = LagTracker::default();
         } else {
             let keeps_up = self.lag.update_from(&table.sequences, snapshot, Sequence::logged, now);
@@ -167,7 +168,8 @@ impl Currency {
 
 /// Why there may be messages that the daemon has not heard of: the first four lines of the table above.
 fn cause_of_hidden_messages(reachability: &Reachability, snapshot: &PeerSnapshot, phase: StartPhase) -> Option<Cause> {
-    // Until a peer has announced its whole table, this daemon may lack retirements that positions have passed.
+    // Until a peer has announced its whole table, this daemon may lack retirements on which the positions of
+    // subscriptions rely.
     let has_synced_peer = snapshot.has_contact(|contact| matches!(contact, Contact::Live(_) | Contact::Older));
     let is_connected = snapshot.is_connected && has_synced_peer;
     let needs_peer = phase == StartPhase::ReadyWithoutPeers || reachability.is_split || reachability.has_older;

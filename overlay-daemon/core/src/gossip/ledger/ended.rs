@@ -99,7 +99,8 @@ impl EndedOrigins {
         let due = self.due_for_retirement(table, now);
         let ended_together = &table.membership.reachability().ended_together;
         if due.iter().any(|origin| ended_together.contains(origin)) {
-            // Nobody knows what only those two had. The gap takes an own number, so every position has to pass it.
+            // Two peers have ended together, and nobody knows which messages only they had. The loss gets a number of
+            // this daemon's own origin, so that every subscription comes to it and gets a gap.
             let own = table.sequences.own();
             table.sequences.push_lost(own, None, now);
             table.sequences.declare_accepted(table.sequences.have(own));

@@ -72,7 +72,8 @@ impl Newcomers {
             } else if self.is_introduced || matches!(contact, Contact::Live(_)) {
                 peers.push((UNMET, contact));
             } else {
-                // An open session would count as one in which messages may have been confirmed.
+                // This daemon is not introduced either, so the row lists no session. Other daemons would take an open
+                // session for one in which messages may have been confirmed.
                 peers.push((UNMET, Contact::None));
             }
         }

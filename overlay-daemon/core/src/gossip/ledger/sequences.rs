@@ -227,7 +227,7 @@ impl Sequences {
         self.replicated = self.have(self.own);
     }
 
-    /// Notes that messages up to this number may have been accepted.
+    /// Notes that an origin's messages up to this number may have been accepted.
     pub(super) fn hear(&mut self, Serial { origin, number }: Serial) {
         self.change(origin, |sequence| sequence.hear(number));
     }

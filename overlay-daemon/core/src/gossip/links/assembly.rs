@@ -130,7 +130,7 @@ impl Assemblies {
         taken.map(|assembly| assembly.arrival).collect()
     }
 
-    /// The messages of which a chunk has just come.
+    /// The messages of which a chunk has come within the last [`STALL_MS`].
     pub(super) fn advancing(&self, now: Millis) -> impl Iterator<Item = &Arrival> {
         let advancing = self.0.iter().filter(move |assembly| now.since(assembly.last_chunk_at) < STALL_MS);
         advancing.map(|assembly| &assembly.arrival)

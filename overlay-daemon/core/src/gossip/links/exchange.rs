@@ -268,7 +268,7 @@ impl Exchange {
         self.failures
     }
 
-    /// See [`MAX_FAILURES`].
+    /// Whether the last [`MAX_FAILURES`] requests have all brought nothing.
     pub(in crate::gossip) fn is_failing(&self) -> bool {
         self.failures >= MAX_FAILURES
     }

@@ -278,7 +278,7 @@ fn a_write_whose_holders_drain_while_the_others_are_paused_is_not_lost_unnoticed
     for daemon in [0, 1] {
         scene.pause(daemon);
     }
-    // More records than a peer is sent without an acknowledgement.
+    // These writes take more records than a peer is sent without an acknowledgement.
     for key in 5..25 {
         scene.write(source, draft(&format!("revoked/{key}"), "yes"));
     }

@@ -63,16 +63,16 @@ impl Run {
 pub(super) fn cause_fault(scene: &mut Scene) {
     let mut members = scene.members();
     scene.random().shuffle(&mut members);
-    let one = members[0];
+    let victim = members[0];
     let split = 1 + scene.random().index(members.len() - 1);
     let crash = if scene.random().one_in(2) { Crash::Machine } else { Crash::Process };
     match scene.random().index(9) {
         0 => scene.cut(&members[..split], &members[split..]),
         1 => scene.cut_one_way(&members[..split], &members[split..]),
-        2 => scene.crash(one, crash),
+        2 => scene.crash(victim, crash),
         3 => scene.crash_together(&members[..2], crash),
-        4 => scene.terminate(one),
-        5 => scene.pause(one),
+        4 => scene.terminate(victim),
+        5 => scene.pause(victim),
         // The kind of crash serves as a coin here, so that the whole mesh ends half as often as the other faults
         // happen.
         6 if crash == Crash::Machine => scene.crash_together(&members, Crash::Process),

@@ -80,7 +80,7 @@ fn a_late_write_does_not_bring_back_a_key_whose_tombstone_has_made_way() {
         scene.write(writer, draft("flags/0", "abandoned once"));
         scene.write(writer, deletion("flags/0"));
         scene.write(writer, draft("flags/new", "1"));
-        // The late write would fit.
+        // This makes room, so the abandoned write of `flags/0` would fit when it arrives.
         scene.write(writer, deletion("flags/1"));
         scene.heal();
         scene.pass(15_000);
@@ -110,7 +110,7 @@ fn a_replace_whose_result_fits_is_accepted_however_much_it_removes() {
     let mut scene = Scene::mesh_with(3, limits());
     let [source, watcher] = scene.watchers(REVOKED, [0, 2]);
     for round in 0..5 {
-        // The mark takes the last key.
+        // The replace has one key less than the limit, because the prefix's mark counts as a key too.
         let first = 100 * round;
         scene.accept(source, Job::replace(drafts("revoked/", first..first + MAX_KEYS - 1), REVOKED));
         scene.pass(200);

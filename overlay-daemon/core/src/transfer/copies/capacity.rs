@@ -216,7 +216,8 @@ impl Copies {
             return plan;
         }
         for (key, copy) in self.evictable(cx) {
-            // A copy is spared if it frees nothing that is lacking, as one in memory when only the disk is full.
+            // A copy stays if it frees nothing that is lacking. For example, one in memory stays if only the disk is
+            // full.
             let shortfall_without_copy = plan.shortfall.minus(copy.body.space());
             if shortfall_without_copy != plan.shortfall {
                 plan.shortfall = shortfall_without_copy;

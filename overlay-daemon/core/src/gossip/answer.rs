@@ -79,7 +79,7 @@ impl Responder {
         // An answer of one frame may take the lane of small messages.
         let fits_small_lane = out.capacity(link, tenant, TrafficClass::Interactive, Source::Forwarded) > 0;
         let bulk_capacity = out.capacity(link, tenant, TrafficClass::Bulk, Source::Forwarded);
-        let capacity = bulk_capacity.max(usize::from(fits_small_lane));
+        let capacity = if fits_small_lane { bulk_capacity.max(1) } else { bulk_capacity };
         let Some(frames) = build_answer(ledger, &ranges, capacity, now) else {
             if let Some(exchange) = cx.links.exchange_mut(link, tenant) {
                 exchange.set_peer_want(ranges);
@@ -149,7 +149,8 @@ impl Answer {
 
     /// Adds the slots of all ranges, merged so that the oldest message comes first.
     fn add_slots(&mut self, ledger: &Ledger, ranges: &[Range], now: Millis) -> ControlFlow<()> {
-        // What is left of each range, and a heap of their indexes by the age of their first slots.
+        // `rests` has what is left of each range. The heap `oldest` has the indexes of the ranges, and pops the one
+        // whose first slot is oldest.
         let mut rests = ranges.to_vec();
         let mut oldest = BinaryHeap::new();
         for (index, rest) in rests.iter().enumerate() {
@@ -190,7 +191,8 @@ impl Answer {
     /// Adds an entry and its chunks, if they fit. An entry with chunks is the last one.
     fn add(&mut self, entry: PageEntry, chunks: Vec<Bytes>) -> ControlFlow<()> {
         let needs_new_page = entry.bytes() > self.free_bytes;
-        let pages = self.full_pages.len() + 1 + usize::from(needs_new_page);
+        let pages_so_far = self.full_pages.len() + 1;
+        let pages = if needs_new_page { pages_so_far + 1 } else { pages_so_far };
         if pages > MAX_PAGES || pages + chunks.len() > self.capacity {
             return ControlFlow::Break(());
         }

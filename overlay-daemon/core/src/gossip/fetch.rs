@@ -50,7 +50,9 @@ impl Schedule {
             let Some(own) = ledger.sequence(origin) else { continue };
             let offered = links.highest_offer(tenant, origin);
             let count = Serial { origin, number: missing.number };
-            if own.have() >= missing.number.min(offered) {
+            // A count that no peer offers any more is not waited for.
+            let obtainable = missing.number.min(offered);
+            if own.have() >= obtainable {
                 links.compare_checksums(tenant, origin, own);
                 if offered > own.have() {
                     self.add(Serial { origin, number: offered }, now.after(push_ms));

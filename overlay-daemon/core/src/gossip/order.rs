@@ -122,7 +122,8 @@ impl ReorderBuffer {
     pub(super) fn turn(&self, message: &Message, log: &Log, now: Millis) -> Turn {
         let Envelope { number, previous, .. } = *message.envelope;
         let last = self.flows.peek(&FlowKey::of(message));
-        if last.is_some_and(|last| number <= last.number && message.published_at < last.late_before) {
+        let is_overtaken = last.is_some_and(|last| number <= last.number && message.published_at < last.late_before);
+        if is_overtaken {
             return Turn::Late;
         }
         let previous_number = match (log.delivered_number(&previous), last) {
@@ -136,7 +137,9 @@ impl ReorderBuffer {
             return if is_next { Turn::Now } else { Turn::Late };
         }
         let Some(last) = last else { return Turn::AfterUnknown };
-        let missed = number.saturating_sub(last.number).saturating_sub(1).max(1);
+        // The previous message is unknown here, so at least that one is missing, whatever the numbers say.
+        let numbers_between = number.saturating_sub(last.number).saturating_sub(1);
+        let missed = numbers_between.max(1);
         let is_plausible = missed <= MAX_MISSED + MAX_MISSED_PER_MS * now.since(last.late_before);
         if is_plausible { Turn::AfterMissing(missed) } else { Turn::Late }
     }

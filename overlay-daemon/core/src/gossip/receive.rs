@@ -173,7 +173,11 @@ impl Pipeline {
 
         let sending_link = from.and_then(|link| cx.links.get(link));
         let sender = sending_link.map_or(cx.daemon, |link| link.remote.daemon);
-        let has_second_holder = sending_link.map_or(cx.peers.is_empty(), |link| self.confirmations.may_confirm(link));
+        let has_second_holder = match sending_link {
+            Some(link) => self.confirmations.may_confirm(link),
+            // A daemon without peers needs no second holder.
+            None => cx.peers.is_empty(),
+        };
         let held = Held { message: Arc::clone(&message), sender, route, since: now };
 
         let mut waits = !is_duplicate && must_wait(cx, self.sequencer.buffer(), &held, now);
@@ -238,6 +242,8 @@ impl Pipeline {
         let Arrival { id, tenant, from, label: given_label, origin, envelope, route, mut frames, .. } = arrival;
 
         let first = frames.first_mut()?;
+        // The first frame must carry the label. It has one only if it was pushed with one, which may have to be
+        // replaced.
         let label_in_frame = if route == Route::Pushed { given_label } else { None };
         if label_in_frame != Some(label) {
             let start = if label_in_frame.is_some() { Label::PREFIX_BYTES } else { 0 };

@@ -125,8 +125,8 @@ fn ask_next_peer(state: &mut State, key: ObjectKey) -> bool {
     partner_search.tried.clear();
     partner_search.failed_rounds = partner_search.failed_rounds.saturating_add(1);
     if !state.cx.is_draining {
-        // No peer has taken the object in this round. A draining peer need not wait for that, since this daemon stays
-        // and has a whole copy.
+        // No peer has taken the object in this round. Draining peers need not wait for a second copy, since this daemon
+        // stays and has a whole copy.
         release_leaving_peers(state, key);
     }
     false
@@ -168,6 +168,7 @@ pub(super) fn candidates(state: &State, key: ObjectKey) -> Vec<StreamId> {
     let object_seed = key.name.0.first_chunk().copied().map_or(0, u64::from_be_bytes);
     candidates.sort_by_cached_key(|id| {
         let link = links.get(*id)?;
+        // The first number of a generator with this seed serves as the hash.
         let hash = Jitter::new(object_seed ^ link.daemon.0).below(u64::MAX);
         Some((link.shares_node, PeerCopy::of(&state.search, key, *id), hash))
     });
@@ -192,7 +193,8 @@ pub(super) fn handle_keep(state: &mut State, link: StreamId, key: ObjectKey, des
         return;
     }
     let started = receive::start(state, key, description);
-    let (Ok(()), Some(copy)) = (started, state.copies.get_mut(key)) else {
+    let copy = if started.is_ok() { state.copies.get_mut(key) } else { None };
+    let Some(copy) = copy else {
         state.cx.links.send(link, &ObjectRecord::Refuse(key.name));
         return;
     };

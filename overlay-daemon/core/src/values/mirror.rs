@@ -194,7 +194,8 @@ impl Mirror {
         if keys.len() <= MAX_TOPICS {
             return keys;
         }
-        distinct(self.readable.iter().filter(|granted| keys.iter().any(|key| granted.covers(key))))
+        let covers_any_key = |granted: &&TopicFilter| keys.iter().any(|key| granted.covers(key));
+        distinct(self.readable.iter().filter(covers_any_key))
     }
 
     /// Takes over what the mirror of an earlier token has, as far as this token allows it. Call it between the first
@@ -325,7 +326,8 @@ impl Mirror {
 
     /// Takes the daemon's standing if the mirror is up to date. Otherwise the time until it is in doubt runs on.
     fn review(&mut self, time: Time) {
-        let Some(standing) = self.session.standing.as_ref().filter(|_| self.session.is_up_to_date) else {
+        let standing = if self.session.is_up_to_date { self.session.standing.as_ref() } else { None };
+        let Some(standing) = standing else {
             self.handle_timeout(time);
             return;
         };

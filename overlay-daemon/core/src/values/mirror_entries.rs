@@ -231,12 +231,12 @@ impl MirrorEntries {
     /// Takes the tombstones out of `lost` that have expired or that the daemon lacks. Their keys are then no longer
     /// unknown.
     fn review_lost(&mut self, unix_ms: u64, interests: &mut Interests) {
-        let is_over = |entry: &&Entry| {
+        let has_ended = |entry: &&Entry| {
             let has_expired = entry.lost_until_ms().is_none_or(|until_ms| until_ms <= unix_ms);
             has_expired || self.absent_at_daemon.contains_key(entry.key_bytes())
         };
-        let over: Vec<Entry> = self.lost.iter().filter(is_over).cloned().collect();
-        for entry in over {
+        let ended: Vec<Entry> = self.lost.iter().filter(has_ended).cloned().collect();
+        for entry in ended {
             self.lost.remove(entry.key_bytes());
             interests.wake(entry.key());
         }

@@ -310,7 +310,8 @@ impl Replica {
         let sees_whole_mesh = currency::hidden_by(situation.cause, self.is_loaded).is_none();
         // An announced write is lost if its origin is out of reach, and no reachable daemon can still bring it.
         let has_all_there_is = sees_whole_mesh && self.is_nothing_on_its_way();
-        let has_given_up = self.write_counts.give_up_overdue(|origin| !has_all_there_is || reaches(origin), now);
+        let may_come = |origin| !has_all_there_is || reaches(origin);
+        let has_given_up = self.write_counts.give_up_overdue(may_come, now);
         if has_given_up || has_gossip_lost_holders {
             self.losses += 1;
             self.table.horizon.record_loss(now_ms);

@@ -148,7 +148,8 @@ impl ValueTable {
     /// Stores an entry of a peer if it is newer than the one of its key.
     pub(super) fn merge(&mut self, mut entry: Entry, cx: TableContext<'_>) -> Merged {
         let mut merged = Merged::Done;
-        if let Some(tombstone) = entry.cut_off(self.notes.cutoff(entry.key_bytes()), cx.now_ms) {
+        let cutoff = self.notes.cutoff(entry.key_bytes());
+        if let Some(tombstone) = entry.cut_off(cutoff, cx.now_ms) {
             entry = tombstone;
             merged = Merged::CreatedTombstone;
         } else if entry.has_expired(cx.now_ms) {
@@ -172,8 +173,10 @@ impl ValueTable {
 
         let mut growth = Growth::default();
         growth.count(&entry, held);
-        if !growth.shortfall_at_hard_cap(self.usage() + cx.others, cx.limits).is_zero() {
-            // A dropped report must not make the daemon full, which refuses all writes. Its follower writes it again.
+        let shortfall = growth.shortfall_at_hard_cap(self.usage() + cx.others, cx.limits);
+        if !shortfall.is_zero() {
+            // A dropped report must not mark the daemon as full, since a full daemon refuses all writes. The report's
+            // author writes it again.
             return if is_report(&entry) { Merged::Done } else { Merged::NoCapacity };
         }
 

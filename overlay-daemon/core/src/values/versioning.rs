@@ -126,7 +126,8 @@ impl Versioning<'_> {
     /// Chooses the clock for a source that is about to read. It is `at_least` or higher, unless that is far ahead.
     pub(super) fn begin_replace(self, prefix: &TopicFilter, at_least: u64) -> BegunReplace {
         let known = self.table.notes().prefix(prefix).unwrap_or_default();
-        let lifted_ms = self.table.notes().overlapping(prefix).map(|other| other.lifted_ms).max().unwrap_or(0);
+        let overlapping = self.table.notes().overlapping(prefix);
+        let lifted_ms = overlapping.map(|other| other.lifted_ms).max().unwrap_or(0);
         // `decide_replace` refuses or lifts a clock up to any of these times.
         let unusable_ms =
             self.table.fence_ms().max(self.table.horizon.remembers_since_ms()).max(known.outdated_ms).max(lifted_ms);
@@ -136,9 +137,9 @@ impl Versioning<'_> {
             clock = clock.max(at_least);
         }
 
-        let is_another_reading =
+        let is_another_source_reading =
             known.awaits_replace() && self.cx.now_ms < Version::ms_of(known.begun) + MAX_REPLACE_MS;
-        if is_another_reading || self.endangered_cutoff(prefix).is_some() {
+        if is_another_source_reading || self.endangered_cutoff(prefix).is_some() {
             return BegunReplace { clock, note: None };
         }
         let clocks = PrefixClocks { begun: clock, ..PrefixClocks::default() };
@@ -163,7 +164,11 @@ impl Versioning<'_> {
 
         let began_ms = Version::ms_of(clock);
         let needs_lift = began_ms <= self.table.fence_ms();
-        let conflicts = |other: PrefixClocks| other.lifted_ms >= began_ms || (needs_lift && other.claimed > clock);
+        let conflicts = |other: PrefixClocks| {
+            let was_lifted_past_this = other.lifted_ms >= began_ms;
+            let has_later_claim = needs_lift && other.claimed > clock;
+            was_lifted_past_this || has_later_claim
+        };
         if self.table.notes().overlapping(prefix).any(conflicts) {
             return Err(outdated("another source has replaced some of these keys since this version was taken"));
         }

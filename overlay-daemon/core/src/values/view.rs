@@ -238,8 +238,8 @@ impl View {
             self.learn(&newest);
         }
         let is_shown = |value: &Entry| match sent {
-            // The daemon would not send a version that has expired. This machine's clock judges only a newer version,
-            // which the daemon lacks.
+            // The daemon decides when the version that it has sent expires. This machine's clock judges only a newer
+            // version, which the daemon lacks.
             Some(sent) => sent.version() == value.version() || !value.has_expired(time.unix_ms),
             None => holds_without_daemon(value, standing, time),
         };

@@ -38,8 +38,9 @@ pub(super) enum HistorySource {
 pub(in crate::gossip) fn needs_older_history(cx: &Context) -> bool {
     let has_older_peer = cx.links.values().any(|link| link.older.is_some());
     let has_counting_peer = cx.links.values().any(|link| link.older.is_none());
-    let is_count_young = cx.ledgers.values().any(|ledger| ledger.mesh_age_ms(cx.started_at) < ENOUGH_HISTORY_MS);
-    has_older_peer && (!has_counting_peer || is_count_young)
+    let has_counting_just_begun =
+        cx.ledgers.values().any(|ledger| ledger.mesh_age_ms(cx.started_at) < ENOUGH_HISTORY_MS);
+    has_older_peer && (!has_counting_peer || has_counting_just_begun)
 }
 
 /// A message from a peer's log.
@@ -137,7 +138,8 @@ impl LogDownloader {
             self.download = None;
             // Anything older had been evicted where this daemon got its history.
             if let Some(complete_since) = cx.ledgers.values().map(|ledger| ledger.complete_since()).min() {
-                requester.limit_history(complete_since.min(cx.started_at.before(ENOUGH_HISTORY_MS)));
+                let enough_since = cx.started_at.before(ENOUGH_HISTORY_MS);
+                requester.limit_history(complete_since.min(enough_since));
             }
             return HistorySource::SingleMessages;
         }

@@ -134,7 +134,9 @@ impl Reachability {
             self.ended_together.extend(both);
         } else {
             self.report_pending.extend(both);
-            self.is_split |= !self.reachable.contains(&row.origin);
+            if !self.reachable.contains(&row.origin) {
+                self.is_split = true;
+            }
         }
     }
 

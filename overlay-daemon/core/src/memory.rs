@@ -26,8 +26,7 @@
 
 use crate::admission::utilization;
 
-/// Bytes of an idle session: tasks, TLS state and map entries. Measured at 18.2 KiB
-/// (`tests/bench idle`).
+/// Bytes of an idle session: tasks, TLS state and map entries. `tests/bench idle` measures somewhat less.
 pub const SESSION_BYTES: u64 = 20 * 1024;
 /// Bytes that a QUIC session may buffer in each direction. For TCP, the kernel holds these.
 pub const QUIC_WINDOW_BYTES: u64 = 64 * 1024;

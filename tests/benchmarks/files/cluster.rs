@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use overlay_tests::cluster::applications;
 use overlay_tests::cluster::world::{APPS, SYSTEM, World};
 use overlay_tests::process::Process;
+use overlay_tests::wait;
 use serde_json::json;
 
 use super::FILE_BYTES;
@@ -84,6 +85,7 @@ pub(super) fn rows(scale: Scale) -> Result<()> {
     for way in WAYS {
         let files: Vec<_> =
             pods.iter().map(|uid| kubelet.join(uid).join("volumes").join(way.volume).join("file")).collect();
+        wait::until_true("the files of all pods", || Ok(files.iter().all(|file| file.exists())))?;
         let mut rounds = Figures::new();
         for _ in 0..scale.repeat {
             let mut round = Figures::new();

@@ -78,7 +78,8 @@ fn a_calm_mesh_delivers_fast_and_once() {
 fn whatever_fails_nothing_accepted_is_lost_repeated_or_reordered() {
     for_each_seed("whatever_fails_nothing_accepted_is_lost_repeated_or_reordered", 0..10, |seed| {
         let members = 3 + usize::try_from(seed % 14).unwrap();
-        let version = [PeerVersion::Counting, PeerVersion::Two, PeerVersion::Three][seed as usize % 3];
+        let versions = [PeerVersion::Counting, PeerVersion::Two, PeerVersion::Three];
+        let version = versions[seed as usize % versions.len()];
         let every_third = (0..members).step_by(3).map(|member| (member, version));
         let mut mesh = Mesh::with_older(members, seed, every_third.collect());
         mesh.settle();

@@ -17,6 +17,23 @@ impl Mesh {
         }
     }
 
+    /// Lets each publisher publish in rounds of 40 ms. In one round of 60 its message is large, and that round differs
+    /// from publisher to publisher.
+    fn publish_for_seconds(&mut self, publishers: &mut [Publisher], seconds: u64) {
+        const ROUND_MS: u64 = 40;
+        let rounds = seconds * 1_000 / ROUND_MS;
+        for round in 0..rounds {
+            for (index, publisher) in publishers.iter_mut().enumerate() {
+                let is_large = round % 60 == index as u64;
+                self.publish(publisher, if is_large { 100_000 } else { 30 });
+            }
+            self.run(ROUND_MS);
+            for publisher in publishers.iter_mut() {
+                self.confirm(publisher);
+            }
+        }
+    }
+
     /// Lets a paused member go on. Its peers have closed their sessions long ago. It reads the first frames that they
     /// had sent, then notices that the sessions are closed, and connects again.
     pub(super) fn resume(&mut self, member: usize) {
@@ -53,7 +70,8 @@ fn a_daemon_that_was_stopped_gets_everything_in_order() {
         mesh.paused.insert(stopped);
         let mut publisher = publishers(1, 3).remove(0);
         mesh.publish_all(&mut publisher, 150, 150_000);
-        mesh.bandwidth = [50_000, 10_000, 3_000, 1_000][seed as usize % 4];
+        let bandwidths = [50_000, 10_000, 3_000, 1_000];
+        mesh.bandwidth = bandwidths[seed as usize % bandwidths.len()];
         mesh.resume(stopped);
         mesh.run(60_000);
         let member = mesh.members[stopped].as_ref().unwrap();
@@ -69,36 +87,27 @@ fn a_daemon_that_was_stopped_gets_everything_in_order() {
 fn a_daemon_that_starts_again_gets_the_history_in_order() {
     for_each_seed("a_daemon_that_starts_again_gets_the_history_in_order", 264..267, |seed| {
         let mut mesh = Mesh::new(3, seed);
-        mesh.bandwidth = [50_000, 10_000, 5_000][seed as usize % 3];
+        let bandwidths = [50_000, 10_000, 5_000];
+        mesh.bandwidth = bandwidths[seed as usize % bandwidths.len()];
         mesh.settle();
         let mut publishers = publishers(4, 3);
+        // The fourth publisher only fills the logs.
         let mut filler = publishers.remove(3);
         mesh.publish_all(&mut filler, 190, 150_000);
-        let publish_for = |mesh: &mut Mesh, publishers: &mut Vec<Publisher>, seconds: usize| {
-            for round in 0..seconds * 25 {
-                for (index, publisher) in publishers.iter_mut().enumerate() {
-                    mesh.publish(publisher, if round % 60 == index { 100_000 } else { 30 });
-                }
-                mesh.run(40);
-                for publisher in publishers.iter_mut() {
-                    mesh.confirm(publisher);
-                }
-            }
-        };
-        publish_for(&mut mesh, &mut publishers, 40);
+        mesh.publish_for_seconds(&mut publishers, 40);
         let restarted = 1;
         mesh.kill(restarted);
-        publish_for(&mut mesh, &mut publishers, 1);
+        mesh.publish_for_seconds(&mut publishers, 1);
         mesh.start_since(restarted, Some(15_000));
-        publish_for(&mut mesh, &mut publishers, 10);
+        mesh.publish_for_seconds(&mut publishers, 10);
         mesh.run(30_000);
         assert!(mesh.accepted.len() > 3_000, "{}", mesh.accepted.len());
         mesh.check_without_loss(seed);
     });
 }
 
-/// A daemon starts again where little or nothing is published. It knows that it misses nothing since its peers
-/// started, and doesn't claim more.
+/// A daemon starts again in a mesh in which little or nothing is published. The history that it reports reaches back to
+/// the start of the mesh, and no further.
 #[test]
 fn a_daemon_that_starts_again_in_a_quiet_mesh_reports_no_gap() {
     for messages in [0, 2] {

@@ -114,6 +114,7 @@ pub(super) struct Mesh {
     pub(super) members: Vec<Option<Member>>,
     /// The wires, by the member that sends and the member that receives.
     pub(super) wires: BTreeMap<(usize, usize), Wire>,
+    /// The configured peers of each member.
     pub(super) peers: Vec<BTreeSet<u32>>,
     pub(super) random: Jitter,
     pub(super) now: Millis,
@@ -143,7 +144,8 @@ pub(super) struct Mesh {
     pub(super) copies: u64,
     /// Bytes of all frames that members have read.
     pub(super) bytes: u64,
-    /// For the messages that a test lists here, by publisher and number: the hops of each member's first copy.
+    /// How many hops a message took to reach each member for the first time, or None if it has not reached it. Only the
+    /// messages that a test has inserted here are traced. The key is the publisher and its number for the message.
     pub(super) hops: BTreeMap<(PublisherId, u64), Vec<Option<u16>>>,
     /// When each message was first published.
     pub(super) published_at: BTreeMap<MessageId, Millis>,
@@ -174,6 +176,7 @@ pub(super) fn for_each_seed(test: &'static str, seeds: Range<u64>, run: impl Fn(
     }
 }
 
+/// The outboxes of the member `own`. What its engine sends goes straight onto the wires.
 pub(super) struct Outbox<'a> {
     pub(super) own: usize,
     pub(super) links: &'a BTreeMap<usize, LinkId>,
@@ -482,17 +485,18 @@ impl Mesh {
         let now = self.now;
         let mut reads = vec![0_usize; self.members.len()];
         let is_readable = |wire: &Wire| wire.has_arrival(now) && !self.paused.contains(&wire.to);
-        // What is sent meanwhile takes at least a millisecond, so no other wire becomes readable.
-        let mut ends: Vec<(usize, usize)> =
+        // The readable wires are listed only once. A frame that is sent during this call takes at least a millisecond
+        // to arrive, so it makes no other wire readable.
+        let mut readable: Vec<(usize, usize)> =
             self.wires.iter().filter(|(_, wire)| is_readable(wire)).map(|(ends, _)| *ends).collect();
         loop {
-            ends.retain(|&(from, to)| reads[to] < self.speed && self.wires[&(from, to)].has_arrival(now));
-            if ends.is_empty() {
+            readable.retain(|&(from, to)| reads[to] < self.speed && self.wires[&(from, to)].has_arrival(now));
+            if readable.is_empty() {
                 return;
             }
             // The wire that is read first changes with the time, so that none is preferred.
-            let (later, sooner) = ends.split_at(now.0 as usize % ends.len());
-            for &(from, to) in sooner.iter().chain(later) {
+            let first = now.0 as usize % readable.len();
+            for &(from, to) in readable[first..].iter().chain(&readable[..first]) {
                 if reads[to] < self.speed
                     && let Some(payload) = self.wires.get_mut(&(from, to)).and_then(|wire| wire.pop(now))
                 {
@@ -512,8 +516,10 @@ impl Mesh {
         self.bytes += (crate::frame::HEADER_LEN + payload.len()) as u64;
         for envelope in envelopes(&record) {
             self.copies += 1;
-            if let Some(hops) = self.hops.get_mut(&(envelope.publisher, envelope.number)) {
-                hops[to] = hops[to].or(hops[from].map(|hops| hops + 1));
+            let Some(hops) = self.hops.get_mut(&(envelope.publisher, envelope.number)) else { continue };
+            let is_first_copy = hops[to].is_none();
+            if is_first_copy {
+                hops[to] = hops[from].map(|hops_to_sender| hops_to_sender + 1);
             }
         }
         self.with(to, |engine, out, links| {
@@ -547,7 +553,7 @@ impl Mesh {
             assert_eq!(
                 unreported,
                 0,
-                "{who}: lost without a gap, of {} that were published at {:?}",
+                "{who}: messages are lost without a gap. {} are lost in all, one of them published at {:?}",
                 lost_published_at.len(),
                 lost_published_at.first()
             );
@@ -559,11 +565,14 @@ impl Mesh {
         all_lost
     }
 
-    /// Runs [`Self::check`], and asserts that nothing is lost. Only hostile members may cause gaps then.
+    /// Runs [`Self::check`], and asserts that nothing is lost. In a mesh without hostile members, it also asserts that
+    /// no subscriber got a gap.
     pub(super) fn check_without_loss(&self, seed: u64) {
         assert_eq!(self.check(seed), 0, "seed {seed}: messages are lost");
-        let gaps: Vec<_> = self.members.iter().flatten().map(|member| &member.gaps[..]).collect();
-        assert!(!self.hostile.is_empty() || gaps.concat().is_empty(), "seed {seed}: {gaps:?}");
+        if self.hostile.is_empty() {
+            let gaps: Vec<_> = self.members.iter().flatten().map(|member| &member.gaps[..]).collect();
+            assert!(gaps.concat().is_empty(), "seed {seed}: {gaps:?}");
+        }
     }
 }
 
@@ -590,7 +599,7 @@ pub(super) fn envelope(publisher: PublisherId, previous: Predecessor, payload: &
     }
 }
 
-/// Makes `count` publishers, and spreads them over the first `members` members.
+/// Makes `count` publishers, and places them at every seventh of the first `members` members, wrapping around.
 pub(super) fn publishers(count: usize, members: usize) -> Vec<Publisher> {
     let publisher = |n: usize| Publisher {
         id: PublisherId::new("spiffe://example.org/ns/a/client/p", PublisherNonce(n as u128)),
@@ -603,15 +612,23 @@ pub(super) fn publishers(count: usize, members: usize) -> Vec<Publisher> {
 
 /// The messages in a record.
 pub(super) fn envelopes(record: &Record) -> Vec<Arc<Envelope>> {
-    let inner = |bytes: &Bytes| Record::decode(bytes.clone()).iter().flat_map(envelopes).collect();
     match record {
         Record::Message { envelope, .. } | Record::Begin { envelope, .. } => vec![Arc::clone(envelope)],
-        Record::Numbered(_, record) => inner(record),
+        Record::Numbered(_, encoded) => decode_envelopes(encoded),
         Record::Page(page) => {
-            let of_entry =
-                |entry: &_| if let PageEntry::Message { record, .. } = entry { inner(record) } else { Vec::new() };
-            page.entries.iter().flat_map(of_entry).collect()
+            let mut in_page = Vec::new();
+            for entry in &page.entries {
+                if let PageEntry::Message { record: encoded, .. } = entry {
+                    in_page.extend(decode_envelopes(encoded));
+                }
+            }
+            in_page
         }
         _ => Vec::new(),
     }
+}
+
+/// The messages in an encoded record. A malformed record has none.
+fn decode_envelopes(encoded: &Bytes) -> Vec<Arc<Envelope>> {
+    Record::decode(encoded.clone()).iter().flat_map(envelopes).collect()
 }

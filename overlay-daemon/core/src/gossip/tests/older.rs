@@ -1,4 +1,4 @@
-//! One engine among daemons that do not count.
+//! Tests one engine among daemons of older versions, which keep no counts of messages.
 
 use super::scripted::*;
 use super::*;

@@ -37,7 +37,8 @@ pub(super) struct Outcome {
     pub(super) is_confirmed: bool,
 }
 
-/// The messages that were published here and wait for a second holder. The requests in flight bound them.
+/// The messages that were published here and wait for a second holder. Their number is limited by that of the
+/// requests in flight.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
     /// Whether peers on this daemon's own node confirm nothing.

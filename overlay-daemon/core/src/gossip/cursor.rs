@@ -9,6 +9,10 @@
 //!
 //! A live subscription is offered each entry as soon as it is logged. One that is behind reads the log whenever its
 //! queue has capacity, and gets a gap if the log evicts what it has not read.
+//!
+//! A *follower* is a subscription that is also sent Progress records. They tell it its *position*, which is the set of
+//! counts with which it can resume at any daemon, and its *doubt*, which is the reason why it is not current. A
+//! position *in the log* is something else: the index of an entry in this daemon's log.
 
 use super::context::Context;
 use super::events::{Events, Step};
@@ -89,7 +93,8 @@ impl Cursor {
     ) -> Option<(Self, Progress)> {
         let ledger = cx.ledger(tenant)?;
         let Follow { topics, counts, since_ms, after } = request;
-        let begins_now = counts.is_none() && since_ms.is_none() && after.is_none() && !ledger.is_starting();
+        let wants_only_new_messages = counts.is_none() && since_ms.is_none() && after.is_none();
+        let begins_now = wants_only_new_messages && !ledger.is_starting();
         let memory = counts.as_ref().map_or(0, |counts| COUNTS_BASE_BYTES + BYTES_PER_COUNT * counts.len() as u64);
         let start = RequestedStart { counts, after, wants_history: since_ms.is_some() };
         let mut cursor = Self {
@@ -119,11 +124,14 @@ impl Cursor {
         let positions = ledger.positions();
         self.selection.covered = positions.backlog();
         let doubt = self.doubt(log, ledger, now);
-        let progress = self.tell(doubt, positions.at_end_of_log(&self.selection.covered), now);
+        let first_position = positions.at_end_of_log(&self.selection.covered);
+        let progress = self.tell(doubt, first_position, now);
 
-        // The log has messages that this position does not cover, such as those ahead of a hole. The follower reads
-        // them now. Otherwise it would get these old messages only when it resumes from this position.
-        if ledger.is_counting() && !positions.is_exact() {
+        // The log may have messages that this position does not cover, such as those ahead of a hole. The follower
+        // reads them now. Otherwise it would get these old messages only when it resumes from this position.
+        let log_has_uncovered_messages = ledger.is_counting() && !positions.is_exact();
+        if log_has_uncovered_messages {
+            // While it reads them, it skips the messages that its position covers, and the losses from before it began.
             for serial in positions.logged_counts().iter() {
                 self.selection.covered.raise(serial);
             }
@@ -139,7 +147,7 @@ impl Cursor {
     fn try_to_begin(&mut self, log: &Log, ledger: &Ledger) {
         let Phase::Waiting(start) = &mut self.phase else { return };
         // Counts leave out retired origins. An isolated daemon may not know all retirements, and would then misread the
-        // counts.
+        // counts. So a subscription that brings counts waits until the daemon is no longer isolated.
         let is_isolated = ledger.doubt().is_some_and(|doubt| doubt.cause == Cause::Isolated);
         if ledger.is_starting() || (is_isolated && start.counts.is_some()) {
             return;
@@ -154,8 +162,9 @@ impl Cursor {
         {
             reporter.request_reset();
         }
-        let last_delivered = after.filter(|id| !log.is_late(id)).and_then(|id| log.position(&id));
-        if let Some(position) = last_delivered {
+        // A late message could not be delivered here, so it does not show how far the subscription has read this log.
+        let last_delivered = after.filter(|id| !log.is_late(id));
+        if let Some(position) = last_delivered.and_then(|id| log.position(&id)) {
             self.begin_after(position, counts.unwrap_or_default(), ledger);
         } else if let Some(counts) = counts {
             self.begin_at_counts(counts, log, ledger);
@@ -229,8 +238,9 @@ impl Cursor {
         }
     }
 
-    /// The daemon is draining, and offers the subscription nothing more. A follower reads the log once more, from
-    /// `log_end` to its end, and is then told its last position.
+    /// Handles the start of the daemon's drain, after which the subscription is offered no new entries. `log_end` is
+    /// the end of the log at this moment. A live follower reads what is logged from there on, and is then told its last
+    /// position.
     pub fn handle_drain(&mut self, log_end: u64) {
         match self.phase {
             // It has not begun, so there is nothing to read and no position to tell.
@@ -239,6 +249,7 @@ impl Cursor {
                 self.reporter = None;
             }
             Phase::Live if self.reporter.is_some() => {
+                // It counts as slow, so that it skips to the end of the log if its unread messages are evicted.
                 self.phase = Phase::Behind { unread: 0, is_slow: true };
                 self.next = log_end;
             }
@@ -267,7 +278,10 @@ impl Cursor {
         self.send(events, log_end)
     }
 
-    /// Notes what a follower must be told. `has_news` says that there may be new retirements.
+    /// Checks whether the last progress of a follower is out of date, and if so makes a new one due.
+    ///
+    /// `has_news` says that a ledger has changed, perhaps by a new retirement. The retired origins that the follower's
+    /// counts imply are then added to what it skips.
     pub(super) fn review(&mut self, cx: &Context, has_news: bool, now: Millis) {
         let Some(ledger) = cx.ledger(self.tenant) else { return };
         if self.reporter.is_none() || self.is_draining {
@@ -291,8 +305,10 @@ impl Cursor {
 
 /// Reading the log.
 impl Cursor {
-    /// The next events, if they fit into `capacity` frames. Each entry of the log that it looks at takes one from
-    /// `lookups`, and it stops when none is left.
+    /// Reads the subscription's next events, if they fit into `capacity` frames.
+    ///
+    /// `lookups` is the number of log entries that may still be examined. Each entry lowers it by one, and at zero the
+    /// result is [`Step::Full`].
     pub(super) fn read(&mut self, cx: &Context, capacity: usize, lookups: &mut u32, now: Millis) -> Step {
         let Some(ledger) = cx.ledger(self.tenant) else { return Step::Done };
         let log = &cx.log;
@@ -346,8 +362,9 @@ impl Cursor {
 
     /// Moves past the entries that the log has evicted. Returns None if reading goes on.
     ///
-    /// A subscription that loses messages for the first time goes on with the oldest entry. One that is too slow would
-    /// only lose the next ones too, so it goes on with new entries.
+    /// A subscription that is not marked as slow goes on with the oldest entry, and is marked if it has lost messages.
+    /// If a slow one has lost messages, it skips to the end of the log, because the oldest entries would be evicted
+    /// before it has read them too.
     fn skip_evicted(&mut self, log: &Log) -> Option<Step> {
         let evicted = log.evicted_since(self.tenant, self.next).filter(|topic| is_wanted(&self.topics, *topic));
         let gaps: Vec<Option<Topic>> = evicted.map(|topic| topic.cloned()).collect();
@@ -452,6 +469,8 @@ impl Cursor {
             Report::Position => {
                 let positions = ledger.positions();
                 let reached = positions.at_end_of_log(&self.selection.covered);
+                // The follower has read the whole log, so only the counts beyond the log can still make it skip
+                // anything.
                 self.selection.covered.retain(|serial| positions.is_beyond_log(serial));
                 reached
             }
@@ -461,16 +480,17 @@ impl Cursor {
         Some(self.tell(doubt, reached, now))
     }
 
-    /// Whether the subscription still skips by time, while old messages are on their way from a peer. It must not be
-    /// told counts yet, because those would end the skipping.
+    /// Whether the subscription must go on skipping messages by their age, because a connected peer has old messages
+    /// that are not logged here yet. It must not be told its position meanwhile, because [`Self::tell`] then ends the
+    /// skipping.
     fn must_filter_backlog(&self, cx: &Context, ledger: &Ledger) -> bool {
         if !self.selection.skips_by_time() {
             return false;
         }
         let peer_has_more_of = |origin| {
             let connected = cx.links.exchanges(self.tenant).filter(|exchange| exchange.state() != SyncState::Down);
-            let mut claims = connected.filter_map(|exchange| exchange.claim(origin));
-            claims.any(|count| count.have > ledger.logged(origin))
+            let mut peer_counts = connected.filter_map(|exchange| exchange.claim(origin));
+            peer_counts.any(|peer_count| peer_count.have > ledger.logged(origin))
         };
         ledger.positions().backlog().iter().any(|serial| peer_has_more_of(serial.origin))
     }

@@ -187,7 +187,7 @@ pub(super) struct Log {
     bytes: u64,
     /// The bytes of everything that was ever logged.
     total_bytes: u64,
-    /// The entries that wait for their turn. Whoever holds them back bounds them.
+    /// The entries that are held back, and are not in the log yet. The caller that holds them back limits their number.
     held: HashMap<MessageId, Entry, RandomState>,
     seen: SeenIds,
     /// The topics of what was evicted. The numbers in these summaries are positions in the log.

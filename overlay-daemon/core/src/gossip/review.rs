@@ -15,7 +15,8 @@ use crate::identity::TenantId;
 use crate::record::{Contact, Name, Stage};
 use crate::time::Millis;
 
-/// Lets the ledger of a tenant draw its conclusions, and acts on them.
+/// Reviews one tenant. Its ledger decides from the state of the peers whether the daemon is still starting, and whether
+/// it is current. The history is released if the start has ended, losses are logged, and an announcement is scheduled.
 pub(super) fn review_tenant(
     cx: &mut Context,
     fetcher: &mut Fetcher,
@@ -47,7 +48,8 @@ pub(super) fn review_tenant(
     announce::schedule(cx, tenant, now);
 }
 
-/// A peer's record has changed the ledger of a tenant. Subscriptions and other peers must hear of that.
+/// Passes on a change that a peer's record has made to the ledger of a tenant. It logs losses for the subscriptions,
+/// schedules an announcement for the peers, and brings the next review forward if a row or a retirement has changed.
 pub(super) fn handle_ledger_change(cx: &mut Context, sequencer: &mut Sequencer, tenant: TenantId, now: Millis) {
     sequencer.log_losses(cx, tenant, now);
     announce::schedule(cx, tenant, now);
@@ -56,15 +58,17 @@ pub(super) fn handle_ledger_change(cx: &mut Context, sequencer: &mut Sequencer, 
     }
 }
 
+/// Collects what the ledger needs to know about the peers for a review.
 fn take_snapshot(cx: &Context, fetcher: &Fetcher, tenant: TenantId, out: &impl LinkOutboxes) -> PeerSnapshot {
     let Some(ledger) = cx.ledger(tenant) else { return PeerSnapshot::default() };
-    let offers = fetcher.missing_origins(tenant).map(|origin| (origin, cx.links.highest_offer(tenant, origin)));
+    let highest_offers = fetcher.missing_origins(tenant).map(|origin| (origin, cx.links.highest_offer(tenant, origin)));
+    let offers_beyond_own_count = highest_offers.filter(|(origin, offered)| *offered > ledger.have(*origin));
     PeerSnapshot {
         peers: contacts(cx, ledger, tenant),
         is_connected: cx.links.ids().iter().any(|link| cx.is_working(link, tenant, out)),
         has_uncounted_peer: cx.peers.has_uncounted(tenant),
         needs_older_history: needs_older_history(cx),
-        offers: offers.filter(|(origin, offered)| *offered > ledger.have(*origin)).collect(),
+        offers: offers_beyond_own_count.collect(),
     }
 }
 
@@ -74,8 +78,10 @@ fn contacts(cx: &Context, ledger: &Ledger, tenant: TenantId) -> Vec<(Name, Conta
     for link in cx.links.values() {
         let stage = ledger.membership().stage_of(link.remote.daemon);
         let is_stopping = stage.is_some_and(|stage| stage != Stage::Running);
-        let is_removed = is_stopping && !cx.peers.names().contains(&link.remote.name);
-        let name = if is_removed { REMOVED } else { link.remote.name };
+        let is_configured = cx.peers.names().contains(&link.remote.name);
+        // A peer that is stopping and is no longer configured will not return. It is listed under a placeholder, so
+        // that its name does not count as absent from the mesh once it has ended.
+        let name = if is_stopping && !is_configured { REMOVED } else { link.remote.name };
         contacts.push((name, contact_of(link, tenant)));
     }
     for &name in cx.peers.names() {
@@ -90,6 +96,7 @@ fn contacts(cx: &Context, ledger: &Ledger, tenant: TenantId) -> Vec<(Name, Conta
     contacts
 }
 
+/// How this daemon is connected with the peer on a link. A peer of an older version has no exchange for any tenant.
 fn contact_of(link: &Link, tenant: TenantId) -> Contact {
     match link.exchanges.get(&tenant) {
         None => Contact::Older,

@@ -111,7 +111,7 @@ impl JoinPoint {
 
 #[derive(Debug)]
 pub(super) struct Entry<T> {
-    /// None if only the position or the doubt has changed.
+    /// What the application gets. None if only the position or the doubt has changed.
     pub(super) item: Option<Item<T>>,
     /// The state right after it.
     pub(super) state: Arc<FeedState>,

@@ -72,7 +72,7 @@ pub enum Event {
 #[derive(Debug)]
 struct Stream {
     daemon: Option<Incarnation>,
-    /// Whether the daemon is of a version that counts.
+    /// Whether the daemon is of a version that keeps counts of messages.
     is_counting: bool,
     reassembly: Reassembly,
     /// When the last message, chunk or gap arrived, or else when the subscription began.

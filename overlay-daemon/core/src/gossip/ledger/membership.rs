@@ -59,12 +59,12 @@ impl Membership {
         self.rows.len()
     }
 
-    /// Whether an origin is running or stopping. None if it has no row.
+    /// The stage in the latest row of an origin. None if it has no row.
     pub(in crate::gossip) fn stage_of(&self, origin: Incarnation) -> Option<Stage> {
         self.row(origin).map(|row| row.stage)
     }
 
-    /// Whether this daemon is running or stopping.
+    /// The stage in this daemon's own row.
     pub(in crate::gossip) fn own_stage(&self) -> Stage {
         self.stage_of(self.own).unwrap_or(Stage::Running)
     }
@@ -141,7 +141,7 @@ impl Membership {
         self.reachability.reachable.contains(&origin)
     }
 
-    /// Whether the mesh has a daemon of an older version, which does not count.
+    /// Whether the mesh has a daemon of an older version, which keeps no counts of messages.
     pub(in crate::gossip) fn has_older(&self) -> bool {
         self.reachability.has_older
     }
@@ -151,7 +151,8 @@ impl Membership {
         self.reachability.lacks_session
     }
 
-    /// Whether this daemon is stopping, and a peer that is stopping too needs it to pass on its last row.
+    /// Whether this daemon is stopping, but must stay to forward the last row of a peer. That peer is stopping too, and
+    /// is more hops away from the nearest running daemon.
     pub(in crate::gossip) fn has_dependant(&self) -> bool {
         self.reachability.has_dependant
     }

@@ -91,7 +91,8 @@ impl Ledger {
         }
     }
 
-    /// Draws the conclusions from everything that has changed.
+    /// Updates this daemon's row, and decides which origins have ended, whether the daemon is still starting, and
+    /// whether it is current.
     pub(super) fn review(&mut self, snapshot: &PeerSnapshot, now: Millis) {
         self.review_own_row(snapshot, now);
         if snapshot.peers.is_empty() {

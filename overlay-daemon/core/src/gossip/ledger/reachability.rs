@@ -34,7 +34,7 @@ type RowsByName<'a> = BTreeMap<Name, Vec<&'a Row>>;
 pub(super) struct Reachability {
     /// The origins to which a chain of live sessions leads.
     pub(super) reachable: BTreeSet<Incarnation>,
-    /// Whether a reachable origin has a peer of an older version, which does not count.
+    /// Whether a reachable origin has a peer of an older version, which keeps no counts of messages.
     pub(super) has_older: bool,
     /// Whether two peers of each other are out of reach, and may be running.
     pub(super) is_split: bool,
@@ -50,7 +50,7 @@ pub(super) struct Reachability {
     pub(super) ended_together: BTreeSet<Incarnation>,
     /// How many running, reachable origins have a lower id than this daemon.
     pub(super) rank: u64,
-    /// Whether this daemon is stopping, and a peer that is stopping too needs it to pass on its last row.
+    /// Whether this daemon is stopping, but must stay to forward the last row of a peer that is stopping too.
     pub(super) has_dependant: bool,
     /// Whether a peer is running, but is reachable only through other daemons.
     pub(super) lacks_session: bool,
@@ -181,7 +181,7 @@ impl Reachability {
     }
 }
 
-/// The process with which there is a session, if it counts.
+/// The process with which there is a session. None without a session, and for a peer of an older version.
 fn process_of(contact: Contact) -> Option<Incarnation> {
     match contact {
         Contact::Open(origin) | Contact::Live(origin) => Some(origin),

@@ -1,8 +1,8 @@
 //! What all clones of a client know of values.
 //!
-//! Requests, feeds and watches run on different tasks, but each must see what the others have learnt. So one lock guards
-//! the core's [`View`] of each tenant, together with the registry of feeds and readers. It is held for one update or one
-//! batch of changes.
+//! Requests, feeds and watches run on different tasks, but each must see what the others have learnt. So one lock
+//! guards the core's [`View`] of each tenant, together with the registry of feeds and readers. It is held for one
+//! update or one batch of changes.
 //!
 //! The registry doesn't own the feeds. Watches and `Copies` do, and a feed ends when its last owner drops it.
 
@@ -113,7 +113,8 @@ impl State {
         self.feeds.iter().find(|(_, registration)| registration.serves(spec))
     }
 
-    /// Finds the copy of an earlier token that `token` replaces. If there are several, the token that expires last wins.
+    /// Finds the copy of an earlier token that `token` replaces. If there are several, the token that expires last
+    /// wins.
     fn predecessor(&self, tenant: TenantId, token: &AcceptedToken) -> Option<MirrorId> {
         let candidates = self.feeds.iter().filter_map(|(id, registration)| {
             let earlier_token = registration.accepted_token.as_ref()?;
@@ -201,7 +202,8 @@ impl Cache {
 
 /// What readers call.
 impl Cache {
-    /// Whether a read may add its key to `copy`, if all mirrors together may take `max_bytes`.
+    /// Checks whether `copy` exists and has room for the key of a read. `max_bytes` is the limit for all mirrors
+    /// together.
     pub(super) fn room_for_read(&self, copy: &FeedSpec, max_bytes: u64) -> CopyRoom {
         let state = self.lock();
         let Some((id, _)) = state.find_feed(copy) else { return CopyRoom::NoCopy };
@@ -224,8 +226,8 @@ impl Cache {
         state.views.get(&id.tenant).is_some_and(|view| view.takes_watch(id.mirror, keys))
     }
 
-    /// Opens a reader of `keys` at the feed with this spec. If there is no such feed, this adds one, and spawns the future
-    /// that `task` returns to fill it.
+    /// Opens a reader of `keys` at the feed with this spec. If there is no such feed, this adds one, and spawns the
+    /// future that `task` returns to fill it.
     pub(super) fn open_reader<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
         spec: &FeedSpec,
@@ -286,8 +288,8 @@ impl Cache {
 impl Cache {
     /// Lets `token` read the copy `id`, because a daemon has accepted it.
     ///
-    /// A renewed fixed token gets a copy of its own. That inherits the values of the previous token's copy, so that they
-    /// needn't be downloaded again.
+    /// A renewed fixed token gets a copy of its own. That inherits the values of the previous token's copy, so that
+    /// they needn't be downloaded again.
     pub(super) fn handle_accepted_token(&self, id: FeedId, token: AcceptedToken) {
         let mut state = self.lock();
         let predecessor = state.predecessor(id.tenant, &token);

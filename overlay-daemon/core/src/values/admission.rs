@@ -17,7 +17,7 @@ const WRONG_CLOCK: Rejection = Rejection::unavailable(
 const FULL: Rejection =
     Rejection::unavailable("the daemon has more values than it can hold: raise values.memory and values.maxKeys");
 
-/// Whether some daemon of the mesh is older than version 0.3, and so does not know values.
+/// Whether some daemon of the mesh is older than version 0.3, and so does not support values.
 fn has_daemon_without_values(replica: &Replica) -> bool {
     replica.peers().situation.has_older
 }

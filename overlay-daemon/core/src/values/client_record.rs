@@ -82,7 +82,7 @@ impl KeyChange {
         bytes.into()
     }
 
-    /// None if the payload is not well-formed, or names too many keys.
+    /// Decodes a change of keys. Returns None if the payload is not well-formed, or names too many keys.
     #[must_use]
     pub fn decode(mut payload: &[u8]) -> Option<Self> {
         let position = payload.try_get_u64().ok()?;
@@ -184,7 +184,7 @@ impl UpdateHead<'_> {
 }
 
 impl Update {
-    /// None if the payload is not well-formed.
+    /// Decodes an update. Returns None if the payload is not well-formed.
     #[must_use]
     pub fn decode(mut payload: &[u8]) -> Option<Self> {
         let [is_drained, has_standing, follows_change, has_position] = unpack(&mut payload)?;

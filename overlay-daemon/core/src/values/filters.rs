@@ -48,7 +48,7 @@ pub(super) fn distinct<'a>(filters: impl IntoIterator<Item = &'a TopicFilter>) -
     all.filters().filter(is_covered_only_by_itself).cloned().collect()
 }
 
-/// A map whose keys are filters. Its owner bounds it.
+/// A map whose keys are filters. It has no size limit of its own, so its owner must enforce one.
 #[derive(Debug)]
 pub(super) struct FilterMap<V> {
     by_filter: BTreeMap<TopicFilter, V>,

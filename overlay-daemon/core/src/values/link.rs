@@ -65,7 +65,7 @@ enum OwnStream {
 #[derive(Debug, Default)]
 pub(super) struct PeerLink {
     stream: OwnStream,
-    /// The peer's Hello. A peer that does not know values never sends one.
+    /// The peer's Hello. A peer whose version does not support values never sends one.
     hello: Option<Hello>,
     /// The extension that came with the peer's last progress.
     pub(super) extension: Option<Extension>,
@@ -97,7 +97,7 @@ impl PeerLink {
         self.inbound.has_compared() && self.outbound.has_comparison() && self.inbound.progress().is_none()
     }
 
-    /// Whether entries are queued at this link, or at one behind its peer.
+    /// The countdown that is on while entries are queued at this link, or at one behind its peer.
     pub(super) fn backlog(&self, now: Millis) -> HopCountdown {
         if self.inbound.has_backlog(now) {
             return HopCountdown::HERE;
@@ -105,7 +105,7 @@ impl PeerLink {
         self.inbound.progress().map_or(HopCountdown::OFF, |progress| progress.backlog.after_hop())
     }
 
-    /// Whether the peer, or a daemon behind it, is of version 0.3.
+    /// The countdown that is on while the peer, or a daemon behind it, is of version 0.3.
     pub(super) fn older_daemon(&self) -> HopCountdown {
         if !self.knows_extension() {
             return HopCountdown::HERE;

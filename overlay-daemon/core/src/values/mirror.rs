@@ -54,7 +54,7 @@ struct MirrorSession {
     heard_at: Millis,
 }
 
-/// The values of some keys and prefixes. [`View::make_room`](super::View::make_room) bounds it.
+/// The values of some keys and prefixes. [`View::make_room`](super::View::make_room) limits its size.
 #[derive(Debug)]
 pub struct Mirror {
     interests: Interests,

@@ -113,7 +113,7 @@ impl Availability {
 }
 
 impl PeerRecord {
-    /// None if the payload is not well-formed.
+    /// Decodes a peer's record. Returns None if the payload is not well-formed.
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         let (&[RECORD_KIND, kind], rest) = payload.split_first_chunk()? else { return None };
         match kind {

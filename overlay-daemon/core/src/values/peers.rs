@@ -12,7 +12,7 @@ use crate::gossip::{LinkId, LinkOutboxes, Situation};
 use crate::identity::TenantId;
 use crate::time::Millis;
 
-/// The number of sessions with peers bounds it.
+/// The links of one tenant to its peers. Their number is limited by that of the sessions with peers.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     links: BTreeMap<LinkId, PeerLink>,
@@ -38,23 +38,26 @@ impl Peers {
         link.has_peer_greeted() && self.situation.working.contains(id)
     }
 
-    /// The links that are not silent, and whose peers know values.
+    /// The links that gossip reports as working, and whose peers have sent a Hello. A peer whose version does not
+    /// support values never sends one.
     pub(super) fn working(&self) -> impl Iterator<Item = &PeerLink> {
         self.links.iter().filter(|(id, link)| self.is_working(**id, link)).map(|(_, link)| link)
     }
 
-    /// The working links whose peers have dropped no entries.
+    /// The working links whose peers are not full. A peer is full if it has dropped entries for lack of memory.
     pub(super) fn with_room(&self) -> impl Iterator<Item = &PeerLink> {
         self.working().filter(|link| !link.availability.is_full)
     }
 
-    /// Whether there are working links, and all their peers have dropped entries.
+    /// Whether there are working links, and all their peers are full.
     pub(super) fn are_all_full(&self) -> bool {
         self.working().next().is_some() && self.with_room().next().is_none()
     }
 
-    /// The links whose peers may hold the second copy of a write. They are the same as for a message, because gossip's
-    /// doubt relies on that.
+    /// The links whose peers may hold the second copy of a write.
+    ///
+    /// Only a peer that may confirm a message qualifies. Gossip decides whether the daemon is current by looking at
+    /// such pairs of peers, so it would not notice that a write with any other second holder is out of reach.
     fn holders(&self) -> impl Iterator<Item = &PeerLink> {
         let may_hold =
             |id: LinkId, link: &PeerLink| self.is_working(id, link) && self.situation.confirming.contains(id);
@@ -66,7 +69,8 @@ impl Peers {
         !self.situation.has_peers || self.holders().any(|link| link.availability.can_confirm())
     }
 
-    /// Whether the writes up to a total position have their second copy, or need none.
+    /// Whether the writes up to `position` have their second copy, or need none. `position` is a
+    /// [`total_position`](super::feed::total_position).
     pub(super) fn have_confirmed(&self, position: u64) -> bool {
         !self.situation.has_peers || self.holders().any(|link| link.outbound.confirmed_position() >= position)
     }
@@ -80,18 +84,21 @@ impl Peers {
         self.working().all(|link| link.inbound.progress().is_some())
     }
 
-    /// The clocks of the working links, and that of `answering` even if gossip has not reported that link yet.
+    /// The clocks of the peers on the working links.
+    ///
+    /// `answering` is a link whose peer has just answered a comparison. Its clock is included even if gossip has not
+    /// yet reported that link as working.
     pub(super) fn clocks(&self, answering: Option<LinkId>) -> impl Iterator<Item = PeerClock> {
-        let counts = move |id: LinkId, link: &PeerLink| answering == Some(id) || self.is_working(id, link);
-        self.links.iter().filter(move |(id, link)| counts(**id, link)).map(|(_, link)| link.clock)
+        let is_included = move |id: LinkId, link: &PeerLink| answering == Some(id) || self.is_working(id, link);
+        self.links.iter().filter(move |(id, link)| is_included(**id, link)).map(|(_, link)| link.clock)
     }
 
-    /// Whether entries are queued at any link of the mesh.
+    /// The countdown that is on while entries are queued at any link of the mesh.
     pub(super) fn backlog(&self, now: Millis) -> HopCountdown {
         self.working().map(|link| link.backlog(now)).max().unwrap_or(HopCountdown::OFF)
     }
 
-    /// Whether the mesh has a daemon of version 0.3.
+    /// The countdown that is on while the mesh has a daemon of version 0.3.
     pub(super) fn older_daemon(&self) -> HopCountdown {
         self.working().map(PeerLink::older_daemon).max().unwrap_or(HopCountdown::OFF)
     }
@@ -123,8 +130,11 @@ impl Peers {
             let mut lanes = Lanes::new(out, *id, tenant);
             link.send_hello(outgoing, &mut lanes);
             if link.have_both_greeted() {
-                let may_begin = !is_loading && link.is_ready_for_first_comparison(outgoing.table);
-                if link.inbound.owes_comparison() && (link.inbound.has_compared() || may_begin) {
+                // Only the first comparison on a link has to wait for its turn.
+                let is_first_comparison = !link.inbound.has_compared();
+                let may_send_first = !is_loading && link.is_ready_for_first_comparison(outgoing.table);
+                let must_wait = is_first_comparison && !may_send_first;
+                if link.inbound.owes_comparison() && !must_wait {
                     let is_sent = link.send_comparison(outgoing, &mut lanes, now);
                     if is_sent && link.is_loading() {
                         is_loading = true;

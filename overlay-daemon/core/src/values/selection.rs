@@ -38,7 +38,8 @@ pub(super) struct PendingChange {
     has_begun: bool,
 }
 
-/// What the daemon of one session knows of the mirror's interests, which bound it.
+/// Tracks which of the mirror's interests the daemon of one session has been told. Its size is limited by the number of
+/// those interests.
 #[derive(Debug, Default)]
 pub(super) struct Selection {
     mode: Mode,

@@ -54,7 +54,7 @@ struct Slot {
     entry: Option<Entry>,
 }
 
-/// Entries by key and by position. Its owner bounds it.
+/// Entries by key and by position. The store has no size limit of its own, so its owner must enforce one.
 #[derive(Debug, Default)]
 pub(super) struct Store {
     by_key: BTreeSet<Keyed>,

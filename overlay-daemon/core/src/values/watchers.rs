@@ -25,7 +25,7 @@ pub trait Outboxes: LinkOutboxes {
     fn send_update(&mut self, stream: StreamId, payload: Bytes);
 }
 
-/// The daemon's limit on streams bounds it.
+/// The watchers of one tenant. Each has a stream, so the daemon's limit on streams also limits their number.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
     by_stream: BTreeMap<StreamId, Watcher>,

@@ -39,7 +39,8 @@ pub(super) struct WriteCounts {
     /// The counts of origins that gossip does not know. They are kept in case it learns of them, and are not passed on.
     /// The map is emptied when it is full, since a comparison brings back what is needed.
     unknown_origins: BTreeMap<Incarnation, u64>,
-    /// It has only origins that gossip knows, which bounds it.
+    /// The writes of each origin that this daemon lacks. Only origins that gossip knows are listed, which limits the
+    /// size.
     missing: BTreeMap<Incarnation, MissingWrites>,
     lag: LagTracker,
 }

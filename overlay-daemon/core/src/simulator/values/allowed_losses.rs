@@ -1,5 +1,6 @@
-//! Decides when a mesh may say that it has lost writes. A mesh that could move its `remembers_since` at will would owe
-//! nothing to anybody, so the checker allows that only around the faults that the simulation has really caused.
+//! Decides when a mesh may say that it has lost writes. A mesh says so by moving its `remembers_since` forward, and is
+//! then no longer expected to have earlier writes. If it could do that at any time, it could hide every loss from the
+//! checker. So the checker allows it only around the faults that the simulation has really caused.
 //!
 //! The manual names these faults: all daemons stop, two end together, or one ends or starts while the others can't hear
 //! it. One crash in a healthy mesh, a rolling restart and a cut are not among them.
@@ -22,14 +23,18 @@ const OBSERVATION_LAG_MS: u64 = 100;
 /// A daemon's process, as it was last seen.
 #[derive(Clone, Copy)]
 struct Process {
-    /// The offset of its monotonic clock, which differs from that of its successor.
-    id: Millis,
+    /// The offset of its monotonic clock. It identifies the process, because the next one on its host has another
+    /// offset.
+    clock_offset: Millis,
     is_draining: bool,
 }
 
+/// Observes the faults of a simulation, and records the periods in which they may have lost writes.
 pub(super) struct AllowedLosses {
-    /// The periods in which `remembers_since` may lie. The last one grows for as long as the mesh is not whole again.
+    /// The periods of simulated time in which `remembers_since` may lie. The first is the start of the mesh. Each other
+    /// one begins with a fault, and is extended until all daemons run and can hear each other again.
     periods: Vec<RangeInclusive<u64>>,
+    /// The most by which the wall clock of a daemon is wrong.
     clock_error_ms: u64,
     processes: BTreeMap<Host, Process>,
     /// Until when each daemon counts as away. That includes the first seconds after it has returned.
@@ -41,7 +46,9 @@ pub(super) struct AllowedLosses {
 fn processes(world: &World) -> BTreeMap<Host, Process> {
     let mut processes = BTreeMap::new();
     for (host, daemon) in &world.daemons {
-        processes.insert(*host, Process { id: daemon.clock.at(0).now, is_draining: daemon.stage != Stage::Running });
+        let clock_offset = daemon.clock.at(0).now;
+        let is_draining = daemon.stage != Stage::Running;
+        processes.insert(*host, Process { clock_offset, is_draining });
     }
     processes
 }
@@ -75,11 +82,16 @@ impl AllowedLosses {
         let may_have_lost = self.observe_processes(world);
         let is_whole = !is_obstructed && world.members().iter().all(|host| self.processes.contains_key(host));
         // The first period is the start of the mesh, which later faults don't prolong.
-        let open_period = self.periods[1..].last_mut().filter(|period| period.contains(&now));
-        match open_period {
-            Some(period) if may_have_lost || !is_whole => *period = *period.start()..=now + RECOVERY_MS,
-            None if may_have_lost => self.periods.push(now.saturating_sub(OBSERVATION_LAG_MS)..=now + RECOVERY_MS),
-            Some(_) | None => {}
+        let fault_periods = &mut self.periods[1..];
+        let open_period = fault_periods.last_mut().filter(|period| period.contains(&now));
+        let recovered_at = now + RECOVERY_MS;
+        if let Some(period) = open_period {
+            if may_have_lost || !is_whole {
+                *period = *period.start()..=recovered_at;
+            }
+        } else if may_have_lost {
+            let earliest_fault_at = now.saturating_sub(OBSERVATION_LAG_MS);
+            self.periods.push(earliest_fault_at..=recovered_at);
         }
     }
 
@@ -91,7 +103,7 @@ impl AllowedLosses {
         for host in world.members() {
             let old = before.get(&host);
             let new = self.processes.get(&host);
-            let has_changed = old.map(|process| process.id) != new.map(|process| process.id);
+            let has_changed = old.map(|process| process.clock_offset) != new.map(|process| process.clock_offset);
             if has_changed && self.may_lose(host, old, now) {
                 may_have_lost = true;
             }
@@ -102,7 +114,8 @@ impl AllowedLosses {
         may_have_lost
     }
 
-    /// Whether writes may be lost now that the process `ended` is gone, or one has started without a predecessor.
+    /// Whether a change of the process on `host` may have lost writes. `ended` is the process that ran there before. It
+    /// is None if the host had no process, and one has now started.
     fn may_lose(&self, host: Host, ended: Option<&Process>, now: u64) -> bool {
         let was_obstructed = self.obstructed_until.is_some_and(|until| now <= until);
         if was_obstructed {
@@ -126,6 +139,7 @@ impl AllowedLosses {
 
     /// Whether a daemon may say that the mesh remembers only since this time.
     pub(super) fn allows(&self, remembers_since_unix_ms: u64) -> bool {
+        // The daemon's clock may be wrong, so its Unix time stands for a range of simulated times.
         let earliest = remembers_since_unix_ms.saturating_sub(UNIX_MS + self.clock_error_ms);
         let latest = (remembers_since_unix_ms + self.clock_error_ms).saturating_sub(UNIX_MS);
         self.periods.iter().any(|period| *period.start() <= latest && earliest <= *period.end())

@@ -8,10 +8,12 @@ use crate::simulator::network::{Crash, Host};
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind, Unknown};
 
+/// Why a watcher is not current. None if it is current, or has not been told its state yet.
 fn cause(scene: &Scene, watcher: Host) -> Option<Cause> {
     scene.client(watcher).state()?.doubt.map(|doubt| doubt.cause)
 }
 
+/// Why a watcher can't tell that a missing key is absent. None if it can, or has not been told its state yet.
 fn unknown(scene: &Scene, watcher: Host) -> Option<Unknown> {
     scene.client(watcher).state()?.unknown.clone()
 }
@@ -25,7 +27,12 @@ fn a_daemon_that_starts_later_is_ready_once_it_has_all_values() {
     scene.pass(300_000);
     scene.start(2);
     let watcher = scene.add(REVOKED, At::Only(2));
-    while scene.daemons[&2].node.is_starting(scene.daemons[&2].clock.at(scene.now()).now) {
+    let is_starting = |scene: &Scene| {
+        let daemon = &scene.daemons[&2];
+        let time = daemon.clock.at(scene.now());
+        daemon.node.is_starting(time.now)
+    };
+    while is_starting(&scene) {
         scene.run(1);
     }
     assert_eq!(scene.stats(2).values, 20_000);
@@ -33,6 +40,8 @@ fn a_daemon_that_starts_later_is_ready_once_it_has_all_values() {
     assert_eq!(scene.client(watcher).values().len(), 20_000);
 }
 
+/// A fill leaves a mark, which says that its prefix is complete. A daemon that loads the values after a restart must
+/// not report the prefix as complete while the newer versions of the fill's keys are still on their way.
 #[test]
 fn a_mark_does_not_overtake_a_key_that_has_changed_since() {
     let mut scene = Scene::mesh(2);
@@ -90,7 +99,9 @@ fn a_daemon_is_not_current_while_values_from_the_other_side_are_still_hops_away(
     while !scene.all_stats().all(|stats| stats.is_current) {
         assert!(scene.now() < deadline, "some daemons stay in doubt");
         scene.run(1);
-        assert!(scene.all_stats().all(|stats| !stats.is_current || stats.values == 120));
+        for stats in scene.all_stats().filter(|stats| stats.is_current) {
+            assert_eq!(stats.values, 120, "a daemon is current without all values");
+        }
     }
 }
 
@@ -128,14 +139,14 @@ fn a_write_is_accepted_only_with_a_second_copy_on_another_node() {
 fn a_daemon_with_a_wrong_clock_refuses_writes_and_expires_nothing_early() {
     for error_ms in [-40 * 86_400_000, 40 * 86_400_000] {
         let mut scene = Scene::mesh(3);
-        let [right, wrong] = scene.watchers("flags/*", [0, 2]);
-        scene.write(right, draft("flags/a", "1"));
+        let [at_right_clock, at_wrong_clock] = scene.watchers("flags/*", [0, 2]);
+        scene.write(at_right_clock, draft("flags/a", "1"));
         scene.daemons.get_mut(&2).unwrap().clock.set_error(error_ms);
         scene.pass(5_000);
-        assert!(scene.refusal(wrong, draft("flags/a", "2")).contains("clock"));
-        scene.write(right, draft("flags/b", "3"));
+        assert!(scene.refusal(at_wrong_clock, draft("flags/a", "2")).contains("clock"));
+        scene.write(at_right_clock, draft("flags/b", "3"));
         scene.daemons.get_mut(&2).unwrap().clock.set_error(0);
-        scene.write(wrong, draft("flags/c", "4"));
+        scene.write(at_wrong_clock, draft("flags/c", "4"));
         assert_eq!(scene.assert_converged().len(), 3);
     }
 }
@@ -292,7 +303,7 @@ fn a_write_whose_holders_drain_while_the_others_are_paused_is_not_lost_unnoticed
     }
     scene.start_all();
     scene.pass(30_000);
-    assert!(scene.client(watcher).values().len() < 25, "no write was lost");
+    assert!(scene.client(watcher).values().len() < 25, "the scenario must lose a write, but all have survived");
     assert_eq!(cause(&scene, watcher), None);
     assert!(unknown(&scene, watcher).is_some());
     assert!(scene.all_stats().any(|stats| stats.losses > 0));
@@ -303,7 +314,9 @@ fn a_daemon_behind_a_slow_link_says_so_however_many_hops_away_that_is() {
     let mut scene = Scene::ring(8);
     let writer = scene.writer(0);
     let large = "x".repeat(60_000);
-    let pair = [0, *scene.plan[0].first().unwrap()];
+    // The writer's daemon and one neighbour can confirm writes, but their links to all others are slow.
+    let neighbour = *scene.plan[0].first().unwrap();
+    let pair = [0, neighbour];
     let others: Vec<_> = (0..8).filter(|daemon| !pair.contains(daemon)).collect();
     for from in pair {
         for &to in &others {
@@ -312,7 +325,8 @@ fn a_daemon_behind_a_slow_link_says_so_however_many_hops_away_that_is() {
     }
     scene.send(writer, (0..120).map(|key| draft(&format!("flags/{key}"), &large)).collect());
     scene.await_accepted(writer);
-    // The writer's daemon ends, so only the link shows that its write may still come.
+    // The writer's daemon crashes. After that, only the backlog on the slow link tells the others that values are still
+    // on their way.
     scene.crash(0, Crash::Process);
     scene.start_all();
     for _ in 0..2 {
@@ -378,6 +392,7 @@ fn limits_refuse_writes_evict_nothing_and_are_exceeded_only_up_to_the_hard_cap()
     scene.until("all say that they are full", |scene| {
         clients.iter().all(|client| unknown(scene, *client) == Some(Unknown::Full))
     });
+    // The three sides have written 30 keys in all, but the hard cap is twice `max_keys`.
     assert!(scene.all_stats().all(|stats| stats.values == 20));
     for daemon in scene.members() {
         scene.configs[daemon].values.max_keys = Some(30);
@@ -415,7 +430,7 @@ fn values_outlast_a_rolling_restart_and_scaling_from_seven_to_two() {
 
 #[test]
 fn idle_traffic_does_not_grow_with_the_keys() {
-    let bytes = [1, 10_000].map(|keys| {
+    let [bytes_with_one_key, bytes_with_many_keys] = [1, 10_000].map(|keys| {
         let mut scene = Scene::mesh(3);
         let source = scene.writer(0);
         scene.fill(source, 0..keys);
@@ -426,5 +441,7 @@ fn idle_traffic_does_not_grow_with_the_keys() {
         assert!(scene.all_stats().all(|stats| stats.differing_peers == 0));
         sent(&scene) - before
     });
-    assert!(bytes[0] > 0 && bytes[1] <= bytes[0] + bytes[0] / 100, "{bytes:?}");
+    assert!(bytes_with_one_key > 0);
+    let allowed_bytes = bytes_with_one_key + bytes_with_one_key / 100;
+    assert!(bytes_with_many_keys <= allowed_bytes, "{bytes_with_many_keys} bytes against {bytes_with_one_key}");
 }

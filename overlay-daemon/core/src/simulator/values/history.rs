@@ -31,7 +31,7 @@ pub(super) struct MeshFacts {
 /// What a write gives a key.
 #[derive(Clone, Debug, Default)]
 struct KeyEffect {
-    /// None deletes the key.
+    /// The key's new content. None deletes the key.
     content: Option<Vec<u8>>,
     lifetime_ms: Option<u64>,
 }

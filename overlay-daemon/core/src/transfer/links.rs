@@ -105,7 +105,7 @@ impl Links {
         self.links.remove(&id)
     }
 
-    /// None if the stream is not a link.
+    /// The link on a stream. None if the stream is not a link.
     pub(super) fn get(&self, id: StreamId) -> Option<Link> {
         self.links.get(&id).copied()
     }

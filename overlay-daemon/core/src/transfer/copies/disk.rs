@@ -72,7 +72,7 @@ impl Manifest {
         out
     }
 
-    /// Returns None if the manifest is damaged.
+    /// Decodes a manifest. Returns None if it is damaged, and an error if it is intact but has another format.
     pub(super) fn decode(bytes: &[u8]) -> Result<Option<Self>, LaterFormat> {
         let Some(mut content) = verified_content(bytes) else { return Ok(None) };
         match content.try_get_u16() {
@@ -86,9 +86,11 @@ impl Manifest {
         let tenant = TenantId(from.try_get_u128().ok()?);
         let is_keeper = from.try_get_u8().ok()? == 1;
         let mut description = Description::decode(&mut from)?;
-        // The tree takes as many bytes as it has hashes, and the lease follows them.
+        // The length of the hashes is not stored, because it follows from the layout. So the tree is given all
+        // remaining bytes, and keeps as many as it needs. The lease comes after those.
         let tree = Tree::with_hashes(description.layout, from.to_vec());
-        from.advance(tree.hashes().len().min(from.len()));
+        let tree_bytes = tree.hashes().len();
+        from.advance(tree_bytes.min(from.len()));
         description.lease = Lease::decode(&mut from);
         Some(Self { tenant, state: SavedState { is_keeper, description }, tree })
     }

@@ -42,7 +42,7 @@ impl<'a> Gate<'a> {
         Self { members, topology: topology::plan(size, fanout) }
     }
 
-    /// Returns None if the daemons with these ordinals may be stopped now.
+    /// Returns what to wait for before the daemons with these ordinals are stopped, or None if they may be stopped now.
     pub(super) fn check(&self, stopping: &Range<usize>) -> Option<Wait> {
         self.check_objects(stopping).or_else(|| self.check_sessions(stopping))
     }

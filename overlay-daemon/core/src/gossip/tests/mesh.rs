@@ -599,11 +599,13 @@ pub(super) fn envelope(publisher: PublisherId, previous: Predecessor, payload: &
     }
 }
 
-/// Makes `count` publishers, and places them at every seventh of the first `members` members, wrapping around.
+/// Makes `count` publishers, and spreads them over the first `members` members.
 pub(super) fn publishers(count: usize, members: usize) -> Vec<Publisher> {
+    // Every seventh member gets one. If that would come back to the same members, every member gets one in turn.
+    let step = if members.is_multiple_of(7) { 1 } else { 7 };
     let publisher = |n: usize| Publisher {
         id: PublisherId::new("spiffe://example.org/ns/a/client/p", PublisherNonce(n as u128)),
-        at: n * 7 % members,
+        at: n * step % members,
         last: Predecessor::NONE,
         waiting: None,
     };

@@ -228,6 +228,19 @@ fn a_doubt_keeps_its_beginning_unless_it_was_only_an_older_peer() {
     assert_eq!(test.ledger.cut_at(), Some(test.now.before(1_000)));
 }
 
+/// A subscription that waits for this review would otherwise stay in doubt until the next tick.
+#[test]
+fn the_review_of_a_new_row_is_news_although_the_daemon_stays_current() {
+    let mut test = LedgerTest::new(&[60]);
+    test.run_seconds(1);
+    assert_eq!(test.cause(), None);
+    test.ledger.take_news();
+    test.merge_row(60, Stage::Running, &[OWN, 70]);
+    test.review();
+    assert_eq!(test.cause(), None);
+    assert!(test.ledger.take_news());
+}
+
 #[test]
 fn a_daemon_that_starts_waits_five_seconds_for_one_that_nobody_has_heard_from() {
     let mut test = LedgerTest::starting(&[60]);

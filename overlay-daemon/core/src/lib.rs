@@ -58,4 +58,6 @@ pub mod readiness;
 pub mod node;
 
 #[cfg(test)]
+mod seeds;
+#[cfg(test)]
 mod simulator;

@@ -1,8 +1,11 @@
 //! Meshes of engines in virtual time, with faults from a seed. After each run every promise to
 //! subscribers is checked.
 
-mod follower;
+mod wire;
 mod mesh;
+mod publisher;
+mod checker;
+mod follower;
 mod scripted;
 
 mod absence;
@@ -26,6 +29,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::mesh::*;
+use self::publisher::*;
+use self::wire::*;
 use super::ledger::{Ledger, PeerSnapshot};
 use super::*;
 use crate::backoff::Jitter;
@@ -35,6 +40,7 @@ use crate::identity::{Incarnation, TenantId, Topic};
 use crate::message::{Envelope, MessageId, Origin, PublisherId, PublisherNonce};
 use crate::outbox::{Source, TrafficClass};
 use crate::record::{Chunk, Name, Record, split_chunks};
+use crate::seeds::for_each_seed;
 use crate::status::Reason;
 use crate::time::{Millis, Time};
 use crate::topology;
@@ -76,7 +82,7 @@ fn a_calm_mesh_delivers_fast_and_once() {
 /// Daemons are killed and come back while messages of all sizes are published.
 #[test]
 fn whatever_fails_nothing_accepted_is_lost_repeated_or_reordered() {
-    for_each_seed("whatever_fails_nothing_accepted_is_lost_repeated_or_reordered", 0..10, |seed| {
+    for_each_seed(0..10, |seed| {
         let members = 3 + usize::try_from(seed % 14).unwrap();
         let versions = [PeerVersion::Counting, PeerVersion::Two, PeerVersion::Three];
         let version = versions[seed as usize % versions.len()];
@@ -117,7 +123,7 @@ fn whatever_fails_nothing_accepted_is_lost_repeated_or_reordered() {
 /// half published meanwhile is delivered in order, or reported as a gap.
 #[test]
 fn halves_that_meet_again_reorder_nothing() {
-    for_each_seed("halves_that_meet_again_reorder_nothing", 0..6, |seed| {
+    for_each_seed(0..6, |seed| {
         let members = 6 + usize::try_from(seed % 5).unwrap();
         let mut mesh = Mesh::new(u32::try_from(members).unwrap(), seed);
         mesh.settle();

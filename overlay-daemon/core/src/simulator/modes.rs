@@ -13,10 +13,10 @@ use std::ops::Range;
 use super::coverage::Coverage;
 use super::ground_truth::Gaps;
 use super::network::MAX_DAEMONS;
-use super::random::for_each_seed;
 use super::random_scene::RandomScene;
 use super::scaling::LINGER_MS;
 use super::world::World;
+use crate::seeds::for_each_seed;
 
 /// With fewer seeds, as when one is repeated, the total coverage says nothing.
 const MIN_SEEDS: u64 = 10;

@@ -4,12 +4,8 @@
 //! including those that tests name because they lead to a rare fault.
 
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::backoff::Jitter;
-
-/// A test stops after this many of its seeds have failed.
-const MAX_FAILURES: usize = 20;
 
 pub(super) struct Random(Jitter);
 
@@ -40,28 +36,4 @@ impl Random {
             items.swap(last, other);
         }
     }
-}
-
-/// Runs a test with each seed, or with those of `OVERLAY_SEEDS`. It goes on after a failure, and at the end prints how
-/// to repeat each one.
-pub(super) fn for_each_seed(seeds: Range<u64>, mut run: impl FnMut(u64)) {
-    let test = std::thread::current().name().unwrap_or("simulator").to_owned();
-    let mut commands = Vec::new();
-    for seed in seeds_from_environment().unwrap_or(seeds) {
-        let result = catch_unwind(AssertUnwindSafe(|| run(seed)));
-        if result.is_err() {
-            eprintln!("seed {seed} has failed");
-            commands.push(format!("OVERLAY_SEEDS={seed}..{} cargo test --workspace --lib {test}", seed + 1));
-        }
-        if commands.len() == MAX_FAILURES {
-            break;
-        }
-    }
-    assert!(commands.is_empty(), "repeat with OVERLAY_TRACE=1 (or 2, for frames) and:\n{}", commands.join("\n"));
-}
-
-fn seeds_from_environment() -> Option<Range<u64>> {
-    let text = std::env::var("OVERLAY_SEEDS").ok()?;
-    let (first, end) = text.split_once("..").expect("OVERLAY_SEEDS=FIRST..END");
-    Some(first.parse().unwrap()..end.parse().unwrap())
 }

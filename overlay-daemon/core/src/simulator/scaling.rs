@@ -9,9 +9,10 @@ use super::directed::{FANOUT, NEWS, assert_cause, assert_got, started, subscribe
 use super::ground_truth::Gaps;
 use super::network::{Host, MAX_DAEMONS};
 use super::publisher::{SMALL, Workload};
-use super::random::{Random, for_each_seed};
+use super::random::Random;
 use super::world::{At, World};
 use crate::counts::Cause;
+use crate::seeds::for_each_seed;
 
 /// Sessions with former peers outlast the recovery by this much. A scenario that scales waits this long before it
 /// finishes, since the mesh must be idle then.

@@ -63,7 +63,7 @@ impl Mesh {
 /// links are.
 #[test]
 fn a_daemon_that_was_stopped_gets_everything_in_order() {
-    for_each_seed("a_daemon_that_was_stopped_gets_everything_in_order", 0..4, |seed| {
+    for_each_seed(0..4, |seed| {
         let mut mesh = Mesh::new(3, seed);
         mesh.settle();
         let stopped = 2;
@@ -85,7 +85,8 @@ fn a_daemon_that_was_stopped_gets_everything_in_order() {
 /// seconds misses nothing.
 #[test]
 fn a_daemon_that_starts_again_gets_the_history_in_order() {
-    for_each_seed("a_daemon_that_starts_again_gets_the_history_in_order", 264..267, |seed| {
+    // Any three consecutive seeds cover the three bandwidths.
+    for_each_seed(264..267, |seed| {
         let mut mesh = Mesh::new(3, seed);
         let bandwidths = [50_000, 10_000, 5_000];
         mesh.bandwidth = bandwidths[seed as usize % bandwidths.len()];

@@ -40,7 +40,7 @@ fn a_calm_mesh_announces_seldom_and_a_busy_one_often() {
 /// The frozen daemon's links stay up, so only announcements tell the daemons behind it what they lack.
 #[test]
 fn messages_get_past_a_daemon_that_freezes_in_a_calm_mesh() {
-    for_each_seed("messages_get_past_a_daemon_that_freezes_in_a_calm_mesh", 0..6, |seed| {
+    for_each_seed(0..6, |seed| {
         let (mut mesh, mut publisher) = calm_mesh(seed);
         let peers = mesh.peers[publisher.at].iter().map(|peer| *peer as usize);
         let frozen = peers.max_by_key(|peer| mesh.members[*peer].as_ref().unwrap().engine.stats().tx).unwrap();

@@ -51,7 +51,7 @@ impl Mesh {
 /// daemon can read.
 #[test]
 fn g3_a_flood_leaves_room_for_others() {
-    for_each_seed("g3_a_flood_leaves_room_for_others", 0..8, |seed| {
+    for_each_seed(0..8, |seed| {
         let members = 5 + usize::try_from(seed / 4 % 8).unwrap();
         let kind = Flood::ALL[seed as usize % 4];
         let mut mesh = Mesh::new(u32::try_from(members).unwrap(), seed);

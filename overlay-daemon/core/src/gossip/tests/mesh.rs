@@ -1,86 +1,27 @@
-//! A mesh of engines in virtual time, and the wires between them. Each engine has one subscriber, and [`Mesh::check`]
-//! judges what the subscribers got. A member is identified by its index in [`Mesh::members`].
-
-use std::ops::Range;
+//! A mesh of engines in virtual time. Each engine has one subscriber, and [`Mesh::check`] judges what the subscribers
+//! got. A member is identified by its index in [`Mesh::members`].
 
 use super::*;
 use crate::control::Follow;
 use crate::identity::TopicFilter;
 use crate::record::PageEntry;
 
-/// One direction of a link, with the frames that are queued or on their way. Messages arrive in order; control frames
-/// overtake them.
-pub(super) struct Wire {
-    pub(super) to: usize,
-    pub(super) delay_ms: u64,
-    /// Bytes of messages that it carries in a millisecond.
-    pub(super) bandwidth: u64,
-    /// When the last message will have left, in microseconds.
-    pub(super) busy_until_us: u64,
-    /// How many frames were pushed so far.
-    pub(super) frames: u64,
-    /// The frames on their way, by their time of arrival and then in the order of pushing.
-    pub(super) sent: BTreeMap<(Millis, u64), Bytes>,
-}
-
-impl Wire {
-    /// The outbox counts as full when this many frames are on their way.
-    const MAX_FRAMES: usize = 192;
-
-    pub(super) fn push(&mut self, class: TrafficClass, payload: Bytes, now: Millis) {
-        let mut leaves_at = now;
-        if class != TrafficClass::Control {
-            let begins_at_us = self.busy_until_us.max(now.0 * 1_000);
-            let duration_us = payload.len() as u64 * 1_000 / self.bandwidth;
-            self.busy_until_us = begins_at_us + duration_us;
-            leaves_at = Millis(self.busy_until_us / 1_000);
-        }
-        self.frames += 1;
-        self.sent.insert((leaves_at.after(self.delay_ms), self.frames), payload);
-    }
-
-    /// Whether a frame has reached the other end.
-    fn has_arrival(&self, now: Millis) -> bool {
-        self.sent.first_key_value().is_some_and(|((arrives_at, _), _)| *arrives_at <= now)
-    }
-
-    /// Takes the first frame that has reached the other end.
-    pub(super) fn pop(&mut self, now: Millis) -> Option<Bytes> {
-        if !self.has_arrival(now) {
-            return None;
-        }
-        self.sent.pop_first().map(|(_, payload)| payload)
-    }
-}
-
 /// A message that a subscriber got.
 pub(super) struct ReceivedMessage {
-    id: MessageId,
-    publisher: PublisherId,
+    pub(super) id: MessageId,
+    pub(super) publisher: PublisherId,
     /// The number that its publisher gave it.
     pub(super) number: u64,
-    topic: Topic,
+    pub(super) topic: Topic,
 }
 
 /// A gap that a subscriber got.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReceivedGap {
-    at: Millis,
+    pub(super) at: Millis,
     /// How many messages it says are missing.
     #[expect(dead_code, reason = "only the messages of failed assertions show it")]
     missed: u32,
-}
-
-/// The message that a publisher's next one follows.
-#[derive(Clone, Copy)]
-pub(super) struct Predecessor {
-    pub(super) id: MessageId,
-    pub(super) number: u64,
-}
-
-impl Predecessor {
-    /// What a publisher's first message follows.
-    pub(super) const NONE: Self = Self { id: MessageId::NONE, number: 0 };
 }
 
 /// A daemon, and a subscriber of everything.
@@ -96,17 +37,6 @@ pub(super) struct Member {
     pub(super) received_at: Millis,
     pub(super) received: Vec<ReceivedMessage>,
     pub(super) gaps: Vec<ReceivedGap>,
-}
-
-/// A publisher on one topic. It publishes its next message only when the previous one is accepted.
-pub(super) struct Publisher {
-    pub(super) id: PublisherId,
-    /// The member at which it publishes.
-    pub(super) at: usize,
-    /// Its last message that was accepted.
-    pub(super) last: Predecessor,
-    /// The envelope and the payload of its message that is not accepted yet.
-    pub(super) waiting: Option<(Envelope, Bytes)>,
 }
 
 pub(super) struct Mesh {
@@ -153,68 +83,6 @@ pub(super) struct Mesh {
     pub(super) slowest_ms: u64,
     /// The longest time in which any subscriber got nothing, counted from the start of its daemon.
     pub(super) longest_silence_ms: u64,
-}
-
-/// Runs a test with each seed, or with those of `OVERLAY_SEEDS`. A failing one prints how to repeat it.
-pub(super) fn for_each_seed(test: &'static str, seeds: Range<u64>, run: impl Fn(u64)) {
-    struct Replay(&'static str, u64);
-    impl Drop for Replay {
-        fn drop(&mut self) {
-            let Self(test, seed) = *self;
-            if std::thread::panicking() {
-                eprintln!("OVERLAY_SEEDS={seed}..{} cargo test --workspace --lib {test}", seed + 1);
-            }
-        }
-    }
-    let chosen = std::env::var("OVERLAY_SEEDS").ok().map(|seeds| {
-        let (first, end) = seeds.split_once("..").expect("OVERLAY_SEEDS=FIRST..END");
-        first.parse().unwrap()..end.parse().unwrap()
-    });
-    for seed in chosen.unwrap_or(seeds) {
-        let _replay = Replay(test, seed);
-        run(seed);
-    }
-}
-
-/// The outboxes of the member `own`. What its engine sends goes straight onto the wires.
-pub(super) struct Outbox<'a> {
-    pub(super) own: usize,
-    pub(super) links: &'a BTreeMap<usize, LinkId>,
-    pub(super) wires: &'a mut BTreeMap<(usize, usize), Wire>,
-    pub(super) now: Millis,
-}
-
-impl Outbox<'_> {
-    /// The member at the other end of a link.
-    fn peer_of(&self, link: LinkId) -> Option<usize> {
-        self.links.iter().find(|(_, known)| **known == link).map(|(peer, _)| *peer)
-    }
-}
-
-impl LinkOutboxes for Outbox<'_> {
-    fn has_stream(&self, link: LinkId, _: TenantId) -> bool {
-        self.links.values().any(|known| *known == link)
-    }
-    fn is_exchanging(&self, link: LinkId, tenant: TenantId) -> bool {
-        self.has_stream(link, tenant)
-    }
-    fn capacity(&self, link: LinkId, _: TenantId, _: TrafficClass, _: Source) -> usize {
-        let Some(to) = self.peer_of(link) else { return 0 };
-        let Some(wire) = self.wires.get(&(self.own, to)) else { return 0 };
-        Wire::MAX_FRAMES.saturating_sub(wire.sent.len())
-    }
-    fn is_busy(&self, link: LinkId, tenant: TenantId, class: TrafficClass) -> bool {
-        self.capacity(link, tenant, class, Source::Forwarded) < Wire::MAX_FRAMES * 3 / 4
-    }
-    fn send(&mut self, link: LinkId, _: TenantId, (class, _): (TrafficClass, Source), payload: Bytes) -> bool {
-        let Some(to) = self.peer_of(link) else { return false };
-        let Some(wire) = self.wires.get_mut(&(self.own, to)) else { return false };
-        wire.push(class, payload, self.now);
-        true
-    }
-    fn has_memory(&self, _: u64) -> bool {
-        true
-    }
 }
 
 impl Mesh {
@@ -408,60 +276,6 @@ impl Mesh {
         }
     }
 
-    /// Publishes the next message of a publisher, or repeats the one that was not accepted.
-    pub(super) fn publish(&mut self, publisher: &mut Publisher, size: usize) {
-        let (envelope, payload) = match &publisher.waiting {
-            Some(message) => message.clone(),
-            None => self.new_message(publisher, size),
-        };
-        publisher.waiting = Some((envelope.clone(), payload.clone()));
-        let time = Time { now: self.now, unix_ms: 0 };
-        let result = self.with(publisher.at, |engine, out, _| engine.publish(TENANT, envelope, payload, time, out));
-        match result {
-            // Its daemon does not run, so it tries the next member next time.
-            None => publisher.at = (publisher.at + 1) % self.members.len(),
-            Some(Ok((id, is_confirmed))) if is_confirmed => {
-                self.confirmed.insert(id);
-            }
-            Some(_) => {}
-        }
-    }
-
-    /// Makes the envelope and the payload of a publisher's next message, and notes them as published.
-    fn new_message(&mut self, publisher: &Publisher, size: usize) -> (Envelope, Bytes) {
-        let payload = Bytes::from(vec![u8::try_from(self.now.0 % 251).unwrap(); size]);
-        let envelope = envelope(publisher.id, publisher.last, &payload);
-        self.published.push((envelope.clone(), payload.clone()));
-        self.published_at.insert(envelope.id(TENANT), self.now);
-        (envelope, payload)
-    }
-
-    /// Some publishers publish a small or a large message, and a little later hear what became of it.
-    pub(super) fn publish_at_random(&mut self, publishers: &mut [Publisher]) {
-        for publisher in &mut *publishers {
-            let size = if self.random.below(10) == 0 { 150_000 } else { 50 };
-            if self.random.below(4) == 0 {
-                self.publish(publisher, size);
-            }
-        }
-        let ms = 1 + self.random.below(20);
-        self.run(ms);
-        for publisher in publishers.iter_mut() {
-            self.confirm(publisher);
-        }
-    }
-
-    /// Tells a publisher what became of its message.
-    pub(super) fn confirm(&mut self, publisher: &mut Publisher) {
-        let Some((envelope, _)) = &publisher.waiting else { return };
-        let id = envelope.id(TENANT);
-        if self.confirmed.contains(&id) {
-            publisher.last = Predecessor { id, number: envelope.number };
-            publisher.waiting = None;
-            self.accepted.insert(id);
-        }
-    }
-
     pub(super) fn run(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now = self.now.after(1);
@@ -526,90 +340,6 @@ impl Mesh {
             let _ = engine.handle_record(links[&from], TENANT, (record, payload), now, out);
         });
     }
-
-    /// Checks the subscribers of all honest members. Each is owed the accepted messages that were published since it
-    /// began. It must have got each of them once and in order, or else a later gap. Returns how many are lost.
-    pub(super) fn check(&self, seed: u64) -> usize {
-        let mut checked = 0;
-        let mut all_lost = 0;
-        for (index, member) in self.members.iter().enumerate() {
-            let Some(member) = member else { continue };
-            if self.hostile.contains(&index) {
-                continue;
-            }
-            let who = format!("seed {seed}, member {index}");
-            // What hostile members have invented is not judged.
-            let received: Vec<_> =
-                member.received.iter().filter(|message| self.published_at.contains_key(&message.id)).collect();
-            let ids: BTreeSet<MessageId> = received.iter().map(|message| message.id).collect();
-            assert_eq!(ids.len(), received.len(), "{who}: a message came twice");
-            assert_in_order(&received, &who);
-
-            let owed: Vec<_> = self.accepted.iter().filter(|id| self.published_at[*id] >= member.since).collect();
-            let lost = owed.iter().filter(|id| !ids.contains(id));
-            let lost_published_at: Vec<Millis> = lost.map(|id| self.published_at[*id]).collect();
-            let has_gap_since = |at: Millis| member.gaps.last().is_some_and(|gap| gap.at >= at);
-            let unreported = lost_published_at.iter().filter(|at| !has_gap_since(**at)).count();
-            assert_eq!(
-                unreported,
-                0,
-                "{who}: messages are lost without a gap. {} are lost in all, one of them published at {:?}",
-                lost_published_at.len(),
-                lost_published_at.first()
-            );
-            checked += owed.len();
-            all_lost += lost_published_at.len();
-        }
-        // A subscriber ends with its daemon, so restarts leave fewer deliveries to check. Enough must be left.
-        assert!(checked > self.accepted.len() / 4, "seed {seed}: only {checked} deliveries were checked");
-        all_lost
-    }
-
-    /// Runs [`Self::check`], and asserts that nothing is lost. In a mesh without hostile members, it also asserts that
-    /// no subscriber got a gap.
-    pub(super) fn check_without_loss(&self, seed: u64) {
-        assert_eq!(self.check(seed), 0, "seed {seed}: messages are lost");
-        if self.hostile.is_empty() {
-            let gaps: Vec<_> = self.members.iter().flatten().map(|member| &member.gaps[..]).collect();
-            assert!(gaps.concat().is_empty(), "seed {seed}: {gaps:?}");
-        }
-    }
-}
-
-/// Asserts that the numbers of each publisher rise on each topic.
-fn assert_in_order(received: &[&ReceivedMessage], who: &str) {
-    let mut last_numbers: BTreeMap<(PublisherId, Topic), u64> = BTreeMap::new();
-    for ReceivedMessage { publisher, number, topic, .. } in received {
-        let before = last_numbers.insert((*publisher, topic.clone()), *number).unwrap_or(0);
-        assert!(before < *number, "{who}: {number} came after {before}");
-    }
-}
-
-/// The envelope of a publisher's next message.
-pub(super) fn envelope(publisher: PublisherId, previous: Predecessor, payload: &Bytes) -> Envelope {
-    Envelope {
-        attributes: 0,
-        topic: "news".parse().unwrap(),
-        publisher,
-        number: previous.number + 1,
-        previous: previous.id,
-        headers: Bytes::new(),
-        size: u32::try_from(payload.len()).unwrap(),
-        hash: digest(payload),
-    }
-}
-
-/// Makes `count` publishers, and spreads them over the first `members` members.
-pub(super) fn publishers(count: usize, members: usize) -> Vec<Publisher> {
-    // Every seventh member gets one. If that would come back to the same members, every member gets one in turn.
-    let step = if members.is_multiple_of(7) { 1 } else { 7 };
-    let publisher = |n: usize| Publisher {
-        id: PublisherId::new("spiffe://example.org/ns/a/client/p", PublisherNonce(n as u128)),
-        at: n * step % members,
-        last: Predecessor::NONE,
-        waiting: None,
-    };
-    (0..count).map(publisher).collect()
 }
 
 /// The messages in a record.

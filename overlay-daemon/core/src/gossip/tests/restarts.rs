@@ -76,7 +76,7 @@ fn restarts_of_a_busy_mesh_hold_nobody_up() {
 /// On a busy machine, the peer that is asked first may lack the last seconds, and the new daemon may stall too.
 #[test]
 fn a_peer_that_lags_leaves_no_hole_in_the_history() {
-    for_each_seed("a_peer_that_lags", 22..32, |seed| {
+    for_each_seed(22..32, |seed| {
         let mut mesh = Mesh::with_config(5, seed, Gossip::defaults(Profile::Micronode));
         mesh.settle();
         let mut publishers = two_publishers_at(3);
@@ -102,7 +102,7 @@ fn a_peer_that_lags_leaves_no_hole_in_the_history() {
 /// Two daemons return one right after the other, so that one may ask a peer that has only a part of the history.
 #[test]
 fn a_daemon_gets_the_whole_history_beside_one_that_starts_too() {
-    for_each_seed("a_daemon_gets_the_whole_history", 0..4, |seed| {
+    for_each_seed(0..4, |seed| {
         let mut mesh =
             Mesh::with_config(5, seed, Gossip { dedupe_window_ms: 40_000, store_bytes: 8 << 20, ..small_log() });
         mesh.settle();
@@ -128,7 +128,7 @@ fn a_daemon_gets_the_whole_history_beside_one_that_starts_too() {
 /// one by one, and are replaced when both sides have dialed.
 #[test]
 fn restarts_on_a_starved_machine_lose_nothing() {
-    for_each_seed("restarts_on_a_starved_machine", 3..5, |seed| {
+    for_each_seed(3..5, |seed| {
         let mut mesh =
             Mesh::with_config(5, seed, Gossip { dedupe_window_ms: 40_000, store_bytes: 6 << 20, ..small_log() });
         mesh.settle();

@@ -225,7 +225,7 @@ fn simulate(members: u32, seed: u64, report: impl FnMut(Figures) + 'static) {
 
 #[test]
 fn a_mesh_that_loses_a_tenth_delivers_everything_and_settles() {
-    for_each_seed("a_mesh_that_loses_a_tenth_delivers_everything_and_settles", 0..1, |seed| {
+    for_each_seed(0..1, |seed| {
         let (report, figures) = std::sync::mpsc::sync_channel(16);
         simulate(120, seed, move |phase| report.send(phase).unwrap());
         let last = figures.iter().last().unwrap();

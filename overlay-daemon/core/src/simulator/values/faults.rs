@@ -3,8 +3,9 @@
 use super::job::REVOKED;
 use super::scene::{Scene, Shape, deletion, draft};
 use crate::config::Values;
+use crate::seeds::for_each_seed;
 use crate::simulator::network::{Crash, Host};
-use crate::simulator::random::{Random, for_each_seed};
+use crate::simulator::random::Random;
 use crate::simulator::world::At;
 
 /// Whether the applications make changes, or only wait for the mesh to settle.

@@ -4,8 +4,9 @@
 use super::job::{Job, Outcome};
 use super::scene::{Scene, Shape, deletion, draft};
 use crate::config::Values;
+use crate::seeds::for_each_seed;
 use crate::simulator::network::{Host, MAX_HOSTS};
-use crate::simulator::random::{Random, for_each_seed};
+use crate::simulator::random::Random;
 use crate::simulator::world::At;
 
 /// Lets a client do one job, and waits for its answer.

@@ -4,8 +4,9 @@ use super::faults::cause_fault;
 use super::job::{Job, REVOKED};
 use super::scene::{PAST_PROMISE_MS, Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
+use crate::seeds::for_each_seed;
 use crate::simulator::network::{Crash, Host};
-use crate::simulator::random::{Random, for_each_seed};
+use crate::simulator::random::Random;
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind};
 

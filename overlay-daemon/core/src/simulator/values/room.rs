@@ -5,8 +5,9 @@ use super::job::{Job, Outcome, REVOKED};
 use super::scene::{PAST_PROMISE_MS, Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
 use crate::record::COMMITS_SINCE;
+use crate::seeds::for_each_seed;
 use crate::simulator::network::{Crash, Host, MAX_HOSTS};
-use crate::simulator::random::{Random, for_each_seed};
+use crate::simulator::random::Random;
 use crate::simulator::world::At;
 use crate::values::{Entry, Kind};
 

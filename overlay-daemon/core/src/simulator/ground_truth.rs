@@ -144,6 +144,10 @@ impl GroundTruth {
         process
     }
 
+    pub(super) fn latest_process(&self, daemon: Host) -> ProcessSet {
+        self.latest_process[daemon]
+    }
+
     pub(super) fn handle_drained(&mut self, daemon: Host) {
         self.drained.add(self.latest_process[daemon]);
     }

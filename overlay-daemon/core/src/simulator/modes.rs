@@ -188,6 +188,7 @@ fn rare_faults_break_no_promise() {
         (2_359, "older messages from the other side of a cut evict a message, long after the mesh is whole"),
         (11_840_364_674_386, "a daemon ends with a new peer, of which the others know only from its row"),
         (11_840_364_673_778, "a daemon crashes with a peer that nobody else has met, and whose predecessor drained"),
+        (29_500_628_173_822, "a publisher goes on at its restarted daemon, which is cut off from its earlier messages"),
     ];
     for (seed, fault) in seeds {
         eprintln!("{fault}");

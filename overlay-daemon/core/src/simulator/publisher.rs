@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::connection::{Connection, Notice};
 use super::ground_truth::{GroundTruth, MessageIndex, PublisherMove};
 use super::network::{Host, Input, Network};
+use super::process_set::ProcessSet;
 use crate::control::{LastMessage, Operation, json};
 use crate::frame::CHUNK_BYTES;
 use crate::message::{MessageId, PublisherNonce};
@@ -61,6 +62,8 @@ pub(super) struct Publisher {
     waiting_since: u64,
     /// The daemon to which it last sent a message.
     last_daemon: Option<Host>,
+    /// The process that this daemon had then.
+    last_process: ProcessSet,
 }
 
 impl Publisher {
@@ -81,6 +84,7 @@ impl Publisher {
             in_flight: 0,
             waiting_since: 0,
             last_daemon: None,
+            last_process: ProcessSet::EMPTY,
         }
     }
 
@@ -206,12 +210,16 @@ impl Publisher {
     }
 
     /// Notes that a message goes to this daemon. If the previous one went to another, the ground truth is told of the
-    /// move.
+    /// move. A daemon that has restarted counts as another one, since it has forgotten the earlier messages.
     fn note_daemon(&mut self, daemon: Host, now: u64, truth: &mut GroundTruth) {
-        if let Some(from) = self.last_daemon.filter(|last| *last != daemon) {
+        let process = truth.latest_process(daemon);
+        if let Some(from) = self.last_daemon
+            && process != self.last_process
+        {
             truth.handle_move(PublisherMove { publisher: self.nonce, topic: self.topic, from, to: daemon, at: now });
         }
         self.last_daemon = Some(daemon);
+        self.last_process = process;
     }
 }
 

@@ -6,7 +6,7 @@
 //! | `job`, `app`, `watch_session`, `call`, `job_runner`, `client` | a client and its application |
 //! | `allowed_losses`, `history` | the checker |
 //! | `scene` | a mesh with such clients, which the tests drive |
-//! | `cases`, `faults`, `reads`, `order`, `replaces`, `room` | the tests |
+//! | `cases`, `currency`, `faults`, `reads`, `order`, `replaces`, `room` | the tests |
 
 mod job;
 mod app;
@@ -20,6 +20,7 @@ mod history;
 mod scene;
 
 mod cases;
+mod currency;
 mod faults;
 mod reads;
 mod order;

@@ -8,7 +8,8 @@ const NAMESPACE: &str = "growth";
 
 pub(crate) fn pending_pods_make_no_daemon_doubt(world: &World) -> Result<()> {
     world.restricted_namespace(NAMESPACE)?;
-    world.apply_node(NAMESPACE, "mesh", "{replicas: 3, drain: {delay: 1s}}")?;
+    // In the final ring of five, both peers of mesh-1 are new daemons.
+    world.apply_node(NAMESPACE, "mesh", "{replicas: 3, gossip: {fanout: 2}, drain: {delay: 1s}}")?;
     world.wait_ready(NAMESPACE, "mesh")?;
     let node = world.kubectl("get nodes -o name")?;
     world.kubectl(&format!("cordon {}", node.trim()))?;
@@ -27,8 +28,9 @@ pub(crate) fn pending_pods_make_no_daemon_doubt(world: &World) -> Result<()> {
 fn grow_to_five_without_new_pods(world: &World) -> Result<()> {
     const OLD: [&str; 3] = ["mesh-0", "mesh-1", "mesh-2"];
     world.kubectl(&format!("scale -n {NAMESPACE} overlaynode/mesh --replicas=5"))?;
-    for pod in OLD {
-        let has_new_peers = || Ok(world.metric(NAMESPACE, pod, "overlay_peers_configured")? == 4.0);
+    // Each keeps its two earlier peers.
+    for (pod, peers) in OLD.into_iter().zip([3.0, 4.0, 3.0]) {
+        let has_new_peers = || Ok(world.metric(NAMESPACE, pod, "overlay_peers_configured")? == peers);
         wait::until_true("a daemon to read its new peers", has_new_peers)?;
     }
     for pod in OLD {

@@ -1,8 +1,6 @@
 //! The daemons' configuration files, built from the spec. Defaults that depend on the profile come from
 //! [`overlay_core::config`].
 
-use std::collections::BTreeSet;
-
 use overlay_core::config::{self, DaemonConfig, FORMAT, Peer, PeersConfig};
 use overlay_core::identity::SpiffeId;
 use overlay_core::topology;
@@ -155,13 +153,17 @@ pub fn min_peers(node: &OverlayNode) -> u32 {
     node.spec.readiness.min_peers.min(peers.saturating_sub(MAX_UNAVAILABLE))
 }
 
-/// Builds the peers file of each daemon, by ordinal: its peers by [`topology::plan`], and `spec.peers.static`.
+/// Builds the peers file of each daemon, by ordinal: its planned peers, and `spec.peers.static`.
+///
+/// The replicas from the ordinal `first_newcomer` on are being added. Each file names those among its own daemon and
+/// that daemon's peers as newcomers.
 ///
 /// `identity` is the OverlayNode's identity, which static peers must have. `identity_of` and `address_of`
 /// give the identity and address of the replica with an ordinal.
 #[must_use]
 pub fn peers_configs(
     node: &OverlayNode,
+    first_newcomer: Option<u32>,
     identity: &SpiffeId,
     identity_of: impl Fn(u32) -> SpiffeId,
     address_of: impl Fn(u32) -> String,
@@ -178,13 +180,19 @@ pub fn peers_configs(
         identity: identity.clone(),
         transport: transport(peer.transport.unwrap_or_default()),
     });
-    let file = |(ordinal, peers): (u32, BTreeSet<u32>)| PeersConfig {
-        format: FORMAT,
-        name: names::daemon(node, ordinal),
-        newcomers: Vec::new(),
-        peers: peers.into_iter().map(replica).chain(static_peers.clone()).collect(),
-    };
-    (0..).zip(topology::plan(names::replicas(node), node.spec.gossip.fanout)).map(file).collect()
+    let is_newcomer = |ordinal: &u32| first_newcomer.is_some_and(|first| *ordinal >= first);
+    let plan = topology::plan_with_newcomers(names::replicas(node), node.spec.gossip.fanout, first_newcomer);
+    let mut files = Vec::new();
+    for (ordinal, peers) in (0..).zip(plan) {
+        let newcomers = std::iter::once(ordinal).chain(peers.iter().copied()).filter(is_newcomer);
+        files.push(PeersConfig {
+            format: FORMAT,
+            name: names::daemon(node, ordinal),
+            newcomers: newcomers.map(|newcomer| names::daemon(node, newcomer)).collect(),
+            peers: peers.into_iter().map(replica).chain(static_peers.clone()).collect(),
+        });
+    }
+    files
 }
 
 fn transport(transport: PeerTransport) -> Transport {

@@ -154,7 +154,7 @@ pub(super) fn plan(
         let mut pair = |n| Ok((loopback(port_of(&mesh, 2 * n))?, loopback(port_of(&mesh, 2 * n + 1))?));
         let addresses: Vec<_> = (0..names::replicas(node) as usize).map(&mut pair).collect::<Result<_, PlanError>>()?;
         let address_of = |other| addresses.get(other as usize).map(|(at, _)| at.to_string()).unwrap_or_default();
-        let peers = build::peers_configs(node, &identity, |_| identity.clone(), address_of);
+        let peers = build::peers_configs(node, None, &identity, |_| identity.clone(), address_of);
         for (peers, at) in peers.iter().zip(&addresses) {
             daemons.push(plan_daemon(node, index, &identity, peers, *at, root)?);
         }

@@ -57,7 +57,9 @@ fn good_manifests_give_configuration_files_that_daemons_accept() {
                 "{row}"
             );
             let id = names::identity(&node, names::DEFAULT_TRUST_DOMAIN).unwrap();
-            for peers in build::peers_configs(&node, &id, |_| id.clone(), |other| names::pod_address(&node, other)) {
+            for peers in
+                build::peers_configs(&node, None, &id, |_| id.clone(), |other| names::pod_address(&node, other))
+            {
                 let text = peers.to_toml().unwrap();
                 assert_eq!(
                     config::parse_peers(&text).unwrap_or_else(|e| panic!("{row}: {e:#?}\n{text}")),

@@ -172,10 +172,10 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     let pods = stateful_set.and_then(|set| set.spec.as_ref()?.replicas).map_or(0, i32::unsigned_abs);
     earlier_daemons::check_size(oldest, node, pods)?;
     let connected = earlier_daemons::fully_connected(oldest, node);
-    let mut valid = validate(connected.as_ref().unwrap_or(node), &context.trust_domain, source, pod_identities)?;
+    let valid =
+        validate(connected.as_ref().unwrap_or(node), &context.trust_domain, source, pod_identities, first_newcomer)?;
 
     // Build.
-    growth::name_newcomers(&mut valid.peers, first_newcomer);
     let uid = node.uid().unwrap_or_default();
     let clients = build::clients(node, &valid.identity).map_err(|error| Problem::invalid_spec(&error))?;
     let tenants = &valid.config.overlay.tenants;

@@ -30,6 +30,7 @@ pub(super) fn validate(
     trust_domain: &str,
     tls_source: TlsSource,
     pod_identities: bool,
+    first_newcomer: Option<u32>,
 ) -> Result<ValidatedNode, Problem> {
     check_sidecar_resources(node)?;
     let identity = names::identity(node, trust_domain).map_err(|e| Problem::invalid_spec(&e))?;
@@ -43,7 +44,7 @@ pub(super) fn validate(
     let identities: Vec<SpiffeId> = identities.collect::<Result<_, _>>().map_err(|e| Problem::invalid_spec(&e))?;
     let identity_of = |ordinal: u32| identities.get(ordinal as usize).unwrap_or(&identity).clone();
     let address_of = |ordinal| names::pod_address(node, ordinal);
-    let peers = build::peers_configs(node, &identity, identity_of, address_of);
+    let peers = build::peers_configs(node, first_newcomer, &identity, identity_of, address_of);
     check(&config, &peers)?;
     Ok(ValidatedNode { identity, config, peers })
 }
@@ -94,7 +95,7 @@ mod tests {
                 "spec": { "replicas": 2, "peers": { "static": [{ "name": "far", "address": address }] } },
             }))
             .unwrap();
-            let problem = validate(&node, "overlay.local", TlsSource::SelfManaged, false).err();
+            let problem = validate(&node, "overlay.local", TlsSource::SelfManaged, false, None).err();
             assert_eq!(problem.as_ref().map(|p| p.reason), rejected.then_some(Reason::InvalidSpec), "{address}");
             assert!(problem.is_none_or(|p| p.message.contains("address")));
         }

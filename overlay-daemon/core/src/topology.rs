@@ -56,6 +56,22 @@ pub fn plan(members: u32, fanout: u32) -> Vec<BTreeSet<u32>> {
     peers
 }
 
+/// The peers of each member while those from the ordinal `first_newcomer` on may not run yet: the [`plan`] for all
+/// members, and also the plan for the earlier ones alone. A member has up to twice as many peers as usual.
+///
+/// The final plan puts newcomers between earlier members, and may leave some of those connected only through newcomers.
+/// A daemon takes a newcomer that it has not met for a dead end, so it would not miss the members behind one.
+#[must_use]
+pub fn plan_with_newcomers(members: u32, fanout: u32, first_newcomer: Option<u32>) -> Vec<BTreeSet<u32>> {
+    let mut peers = plan(members, fanout);
+    let Some(first_newcomer) = first_newcomer else { return peers };
+    let earlier_plan = plan(first_newcomer.min(members), fanout);
+    for (of_member, earlier_peers) in peers.iter_mut().zip(earlier_plan) {
+        of_member.extend(earlier_peers);
+    }
+    peers
+}
+
 /// How many peers each member has in the [`plan`].
 #[must_use]
 pub fn degree(members: u32, fanout: u32) -> u32 {
@@ -160,6 +176,19 @@ mod tests {
         let pairs = (0..fanout).flat_map(|a| (a + 1..peers.len()).map(move |b| (a, b)));
         let apart = |(a, b): &(usize, usize)| !peers[*a].contains(&u32::try_from(*b).unwrap());
         pairs.filter(apart).all(|pair| disjoint_paths(peers, pair, fanout) == fanout)
+    }
+
+    #[test]
+    fn the_earlier_members_stay_connected_without_the_newcomers() {
+        for (earlier, members, fanout) in [(5, 7, 2), (3, 30, 6), (20, MOST, 6)] {
+            let mut peers = plan_with_newcomers(members, fanout, Some(earlier));
+            assert!(peers.iter().all(|of_member| of_member.len() <= 2 * fanout as usize));
+            peers.truncate(earlier as usize);
+            for of_member in &mut peers {
+                of_member.retain(|peer| *peer < earlier);
+            }
+            assert!(diameter(&peers).is_some(), "{earlier} of {members} members");
+        }
     }
 
     #[test]

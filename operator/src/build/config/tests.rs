@@ -122,25 +122,25 @@ fn min_peers_allows_replacing_one_pod() {
 fn replicas_are_peers_as_planned() {
     let node = node(|spec| spec.replicas = 3);
     let id = names::identity(&node, "overlay.local").unwrap();
-    let got = peers_configs(&node, &id, |_| id.clone(), |other| names::pod_address(&node, other)).remove(1);
+    let got = peers_configs(&node, None, &id, |_| id.clone(), |other| names::pod_address(&node, other)).remove(1);
     assert_eq!(got.name, "mesh-1");
     let peers: Vec<_> = got.peers.iter().map(|p| (p.name.as_str(), p.address.as_str())).collect();
     assert_eq!(peers, [("mesh-0", "mesh-0.mesh-peers.prod.svc:9500"), ("mesh-2", "mesh-2.mesh-peers.prod.svc:9500"),]);
     assert!(got.peers.iter().all(|p| p.identity.as_str() == "spiffe://overlay.local/ns/prod/overlaynode/mesh"));
 
     let large = self::node(|spec| spec.replicas = 100);
-    let all = peers_configs(&large, &id, |_| id.clone(), |other| names::pod_address(&large, other));
+    let all = peers_configs(&large, None, &id, |_| id.clone(), |other| names::pod_address(&large, other));
     assert_eq!(all.len(), 100);
     for (ordinal, got) in all.into_iter().enumerate() {
         assert_eq!((got.name, got.peers.len()), (format!("mesh-{ordinal}"), 6));
     }
 
-    let alone =
-        peers_configs(&self::node(|spec| spec.replicas = 1), &id, |_| unreachable!(), |_| unreachable!()).remove(0);
+    let alone = peers_configs(&self::node(|spec| spec.replicas = 1), None, &id, |_| unreachable!(), |_| unreachable!())
+        .remove(0);
     assert!(alone.peers.is_empty());
 
     let pod = |other| id.pod(&names::daemon(&node, other)).unwrap();
-    let got = peers_configs(&node, &id, pod, |other| names::pod_address(&node, other)).remove(1);
+    let got = peers_configs(&node, None, &id, pod, |other| names::pod_address(&node, other)).remove(1);
     assert!(got.peers.iter().all(|p| p.identity.as_str() == format!("{id}/pod/{}", p.name)));
 }
 
@@ -154,7 +154,7 @@ fn quic_peers_are_dialed_at_the_quic_port() {
         spec.peers.transport = PeerTransport::Quic;
     });
     let id = names::identity(&node, "overlay.local").unwrap();
-    let got = peers_configs(&node, &id, |_| id.clone(), |other| names::pod_address(&node, other)).remove(0);
+    let got = peers_configs(&node, None, &id, |_| id.clone(), |other| names::pod_address(&node, other)).remove(0);
     let got: Vec<_> = got.peers.iter().map(|p| (p.address.as_str(), p.transport)).collect();
     assert_eq!(got, [("mesh-1.mesh-peers.prod.svc:9600", Transport::Quic)]);
     let config = daemon_config(&node, &Layout::pod(&node, TlsSource::SelfManaged)).overlay;
@@ -183,7 +183,7 @@ fn static_peers_and_tor_reach_the_configuration() {
     let id = names::identity(&node, "overlay.local").unwrap();
     let pod = |other| id.pod(&names::daemon(&node, other)).unwrap();
     for ordinal in 0..2 {
-        let got = peers_configs(&node, &id, pod, |other| names::pod_address(&node, other)).remove(ordinal).peers;
+        let got = peers_configs(&node, None, &id, pod, |other| names::pod_address(&node, other)).remove(ordinal).peers;
         let of = |at: usize| (got[at].name.as_str(), got[at].address.as_str(), got[at].transport);
         assert_eq!(
             (got.len(), of(1), of(2)),
@@ -253,4 +253,18 @@ fn effective_limits_include_defaults() {
     );
     assert_eq!((l.max_sessions, l.max_handshakes_in_flight, l.memory_bytes), (1_024, 64, 128 << 20));
     assert_eq!((l.lane_depth_frames, l.burst_frames, l.dedupe_entries), (256, 2_048, 65_536));
+}
+
+#[test]
+fn a_growing_ring_names_its_newcomers_and_stays_connected_without_them() {
+    let node = node(|spec| {
+        spec.replicas = 5;
+        spec.gossip.fanout = 2;
+    });
+    let id: SpiffeId = "spiffe://e/ns/a/overlaynode/mesh".parse().unwrap();
+    let files = peers_configs(&node, Some(3), &id, |_| id.clone(), |_| "a:1".to_owned());
+    let newcomers: Vec<String> = files.iter().map(|file| file.newcomers.join(" ")).collect();
+    assert_eq!(newcomers, ["mesh-4", "mesh-3 mesh-4", "mesh-3", "mesh-3", "mesh-4"]);
+    let peers_of_second: Vec<&str> = files[1].peers.iter().map(|peer| peer.name.as_str()).collect();
+    assert_eq!(peers_of_second, ["mesh-0", "mesh-2", "mesh-3", "mesh-4"]);
 }

@@ -31,7 +31,7 @@ fn build_with(node: &OverlayNode, leaf: TlsSecret) -> Result<Objects, BuildError
         TlsSecret::Absent | TlsSecret::Cleared => TlsSource::PodCertificate,
     };
     let config = daemon_config(node, &Layout::pod(node, source));
-    let peers = peers_configs(node, &id, |_| id.clone(), |m| names::pod_address(node, m));
+    let peers = peers_configs(node, None, &id, |_| id.clone(), |m| names::pod_address(node, m));
     let some = |text: &str| text.as_bytes().to_vec();
     let credentials = Credentials {
         tls_secret: leaf,
@@ -377,7 +377,8 @@ fn the_spec_completes_or_overrides_the_image() {
 
 /// The files for `node`, whose pods have identities below `id`, and the peers that they should name.
 fn files_of(node: &OverlayNode, id: &SpiffeId) -> Result<(BTreeMap<String, String>, Vec<PeersConfig>), BuildError> {
-    let peers = peers_configs(node, id, |m| id.pod(&names::daemon(node, m)).unwrap(), |m| names::pod_address(node, m));
+    let peers =
+        peers_configs(node, None, id, |m| id.pod(&names::daemon(node, m)).unwrap(), |m| names::pod_address(node, m));
     let source = TlsSource::PodCertificate;
     let config = daemon_config(node, &Layout::pod(node, source));
     let objects = objects(&Inputs {

@@ -37,9 +37,9 @@ pub(super) struct Gate<'a> {
 }
 
 impl<'a> Gate<'a> {
-    pub(super) fn new(members: &'a [Member], fanout: u32) -> Self {
+    pub(super) fn new(members: &'a [Member], fanout: u32, first_newcomer: Option<u32>) -> Self {
         let size = u32::try_from(members.len()).unwrap_or(u32::MAX);
-        Self { members, topology: topology::plan(size, fanout) }
+        Self { members, topology: topology::plan_with_newcomers(size, fanout, first_newcomer) }
     }
 
     /// Returns what to wait for before the daemons with these ordinals are stopped, or None if they may be stopped now.

@@ -2,7 +2,7 @@
 //!
 //! A running daemon can't tell a peer whose pod is still pending from one that accepts writes behind a partition. So the
 //! peers files name the added daemons as *newcomers*. A newcomer accepts nothing before the running mesh has met it, and
-//! the others therefore stay current however long its pod is pending.
+//! the others therefore stay current however long its pod is pending. They also keep each other as peers until then.
 //!
 //! An annotation of the StatefulSet holds the lowest ordinal of a newcomer, and is written together with the replicas.
 //! When a mesh grows from three daemons to five, it is 3. It becomes 4 when the pod with ordinal 3 is ready, and is
@@ -13,7 +13,8 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use overlay_core::config::PeersConfig;
+use overlay_core::config::MAX_PEERS;
+use overlay_core::topology;
 
 use super::{stateful_set, survey};
 use crate::api::OverlayNode;
@@ -27,7 +28,7 @@ const FIRST_NEWCOMER: &str = "overlay.rustyonions.io/first-newcomer";
 /// Daemons before this version reject a peers file that names newcomers.
 const NEWCOMERS_SINCE: Version = Version { major: 0, minor: 4 };
 /// In a larger mesh, the names of the newcomers might not fit into the ConfigMap with all peers files.
-const MAX_REPLICAS: usize = 256;
+const MAX_REPLICAS: u32 = 256;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Version {
@@ -44,17 +45,17 @@ pub(in crate::reconcile) async fn first_newcomer(
     node: &OverlayNode,
     set: Option<&StatefulSet>,
     image: &str,
-) -> Result<Option<usize>, Problem> {
+) -> Result<Option<u32>, Problem> {
     let Some(set) = set else { return Ok(None) };
     // The daemons in another image may be too old to know newcomers, and none of them can be asked yet.
     if stateful_set::image(set) != Some(image) {
         return Ok(None);
     }
-    let current = stateful_set::replicas(set);
-    let target = names::replicas(node) as usize;
-    let annotated: Option<usize> = set.annotations().get(FIRST_NEWCOMER).and_then(|text| text.parse().ok());
+    let current = u32::try_from(stateful_set::replicas(set)).unwrap_or(u32::MAX);
+    let target = names::replicas(node);
+    let annotated = stored_first_newcomer(set);
     let is_growing = annotated.is_some() || current < target;
-    if !is_growing || target > MAX_REPLICAS {
+    if !is_growing || !has_room_for_newcomers(node) {
         return Ok(None);
     }
 
@@ -66,6 +67,14 @@ pub(in crate::reconcile) async fn first_newcomer(
     }
     let may_name_newcomers = may_name_newcomers(set, &pods).await;
     Ok(may_name_newcomers.then_some(current))
+}
+
+/// Whether the peers files can take the names of the newcomers, and each daemon's earlier peers beside its final ones.
+fn has_room_for_newcomers(node: &OverlayNode) -> bool {
+    let replicas = names::replicas(node);
+    let final_peers = topology::degree(replicas, node.spec.gossip.fanout);
+    let most_peers = (2 * final_peers).min(replicas.saturating_sub(1));
+    replicas <= MAX_REPLICAS && most_peers as usize + node.spec.peers.static_peers.len() <= MAX_PEERS
 }
 
 /// Whether all pods have the same template, and their daemons accept a peers file that names newcomers.
@@ -94,23 +103,16 @@ fn version_in(readyz: &str) -> Option<Version> {
     Some(Version { major, minor })
 }
 
-/// Names the daemons from the ordinal `first` on as newcomers. `files` are the peers files of all daemons, by ordinal.
-/// Each file names only the newcomers among its own daemon and that daemon's peers.
-pub(in crate::reconcile) fn name_newcomers(files: &mut [PeersConfig], first: Option<usize>) {
-    let added = first.and_then(|first| files.get(first..)).unwrap_or_default();
-    let newcomers: BTreeSet<String> = added.iter().map(|file| file.name.clone()).collect();
-    for file in files {
-        let peer_names = file.peers.iter().map(|peer| &peer.name);
-        let names = std::iter::once(&file.name).chain(peer_names);
-        file.newcomers = names.filter(|name| newcomers.contains(*name)).cloned().collect();
-    }
-}
-
 /// Stores the lowest ordinal of a newcomer for the next reconciliation.
-pub(in crate::reconcile) fn annotate(set: &mut StatefulSet, first: Option<usize>) {
+pub(in crate::reconcile) fn annotate(set: &mut StatefulSet, first: Option<u32>) {
     if let Some(first) = first {
         set.annotations_mut().insert(FIRST_NEWCOMER.to_owned(), first.to_string());
     }
+}
+
+/// What [`annotate`] has stored.
+pub(super) fn stored_first_newcomer(set: &StatefulSet) -> Option<u32> {
+    set.annotations().get(FIRST_NEWCOMER)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -127,13 +129,13 @@ mod tests {
     }
 
     #[test]
-    fn each_file_names_the_newcomers_among_its_daemon_and_its_peers() {
-        let spec = serde_json::from_str(r#"{"replicas": 5, "gossip": {"fanout": 2}}"#).unwrap();
-        let node = OverlayNode::new("mesh", spec);
-        let id: overlay_core::identity::SpiffeId = "spiffe://e/ns/a/overlaynode/mesh".parse().unwrap();
-        let mut files = crate::build::peers_configs(&node, &id, |_| id.clone(), |_| "a:1".to_owned());
-        name_newcomers(&mut files, Some(3));
-        let named: Vec<String> = files.iter().map(|file| file.newcomers.join(" ")).collect();
-        assert_eq!(named, ["mesh-4", "mesh-3 mesh-4", "mesh-3", "mesh-3", "mesh-4"]);
+    fn newcomers_are_named_only_if_their_names_and_the_earlier_peers_fit() {
+        for (replicas, fanout, fits) in
+            [(256, 16, true), (257, 6, false), (100, 32, true), (100, 34, false), (65, 64, true)]
+        {
+            let spec = serde_json::json!({ "replicas": replicas, "gossip": { "fanout": fanout } });
+            let node = OverlayNode::new("mesh", serde_json::from_value(spec).unwrap());
+            assert_eq!(has_room_for_newcomers(&node), fits, "{replicas} replicas with a fanout of {fanout}");
+        }
     }
 }

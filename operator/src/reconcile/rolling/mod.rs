@@ -9,7 +9,7 @@
 //! | `stateful_set`, `survey` | What state is the mesh in? |
 //! | `value_gate`, `gate` | May these daemons be stopped now? |
 //! | `notes`, `loss` | What is the user told about a wait or a loss? |
-//! | `scale`, `growth` | How does the mesh shrink and grow? |
+//! | `growth`, `scale` | How does the mesh grow and shrink? |
 //! | `restart` | Which pod is replaced next? |
 //! | `upgrade` | Which mesh gets a new default image next? |
 //! | `earlier_daemons` | What do daemons of version 0.1 need? |
@@ -21,8 +21,8 @@ mod value_gate;
 mod gate;
 mod notes;
 pub(super) mod loss;
-pub(super) mod scale;
 pub(super) mod growth;
+pub(super) mod scale;
 pub(super) mod restart;
 pub(super) mod upgrade;
 pub(super) mod earlier_daemons;

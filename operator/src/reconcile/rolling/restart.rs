@@ -28,7 +28,7 @@ use self::order::Restart;
 use super::notes::Notes;
 use super::survey::Member;
 use super::value_gate::ValueSettings;
-use super::{stateful_set, survey};
+use super::{growth, stateful_set, survey};
 use crate::api::OverlayNode;
 use crate::build::{Objects, labels, names};
 use crate::key_secrets::CaRenewal;
@@ -150,6 +150,7 @@ impl Pacer<'_> {
             blocked_evictions: self.blocked_evictions,
             has_storage: self.node.spec.storage.is_some(),
             fanout: self.node.spec.gossip.fanout,
+            first_newcomer: growth::stored_first_newcomer(&set),
             value_settings: &self.value_settings,
             stop_regardless: self.node.spec.stop_regardless,
         };

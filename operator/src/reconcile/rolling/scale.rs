@@ -12,7 +12,7 @@ use super::gate::{Gate, Wait};
 use super::notes::Notes;
 use super::survey::{self, Member};
 use super::value_gate::{ValueGate, ValueSettings};
-use super::{loss, stateful_set};
+use super::{growth, loss, stateful_set};
 use crate::api::OverlayNode;
 use crate::build::names;
 use crate::reconcile::dereference::Reader;
@@ -43,6 +43,7 @@ pub(in crate::reconcile) async fn step(
         current,
         target,
         fanout: node.spec.gossip.fanout,
+        first_newcomer: live.as_ref().and_then(growth::stored_first_newcomer),
         value_settings: &value_settings,
     };
     let step = if node.spec.stop_regardless { scale_down.stop_at_once() } else { scale_down.next_step() };
@@ -61,6 +62,8 @@ struct ScaleDown<'a> {
     current: usize,
     target: usize,
     fanout: u32,
+    /// The lowest ordinal of a newcomer, if the peers files name any.
+    first_newcomer: Option<u32>,
     value_settings: &'a ValueSettings,
 }
 
@@ -89,7 +92,7 @@ impl ScaleDown<'_> {
 
         let wait = self
             .check_enough_remain(size)
-            .or_else(|| Gate::new(self.mesh(), self.fanout).check(&stopping))
+            .or_else(|| Gate::new(self.mesh(), self.fanout, self.first_newcomer).check(&stopping))
             .or_else(|| self.value_gate().check_stop(&stopping).map(Wait::Values));
         match wait {
             Some(wait) => self.stay(Notes::waiting(highest_alive, &wait)),

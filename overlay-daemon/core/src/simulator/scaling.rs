@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::directed::{FANOUT, NEWS, assert_cause, assert_got, started, subscribe};
-use super::ground_truth::Gaps;
+use super::ground_truth::{Gaps, RECOVERY_MS};
 use super::network::{Host, MAX_DAEMONS};
 use super::publisher::{SMALL, Workload};
 use super::random::Random;
@@ -32,6 +32,7 @@ fn grow(world: &mut World, members: usize) {
     }
     world.await_ready();
     world.newcomers.clear();
+    world.replan(members);
     world.reload_all_peers();
 }
 
@@ -164,6 +165,42 @@ fn a_member_that_is_cut_off_with_newcomers_causes_doubt() {
     world.start_all();
     let publisher = world.add_publisher("news", At::Only(2), None);
     world.run(5_000);
+    world.publish(publisher, 2, SMALL);
+    world.run(20_000);
+    assert_cause(&mut world, applications, Some(Cause::Partition));
+    world.finish();
+    assert_got(&mut world, applications, 2);
+}
+
+/// In the final ring of seven, both peers of daemon 2 are newcomers.
+#[test]
+fn a_member_between_pending_newcomers_notices_a_cut_and_finds_the_mesh_again() {
+    let ring_fanout = 2;
+    let mut world = started(World::new(Random::new(1), 5, ring_fanout, Gaps::Never));
+    let applications = subscribe(&mut world, NEWS, At::Only(2));
+    let publisher = world.add_publisher("news", At::Only(4), None);
+    world.announce_newcomers(7);
+    world.cut(&[2], &[0, 1, 3, 4]);
+    world.publish(publisher, 2, SMALL);
+    world.run(40_000);
+    assert_cause(&mut world, applications, Some(Cause::Isolated));
+    world.heal();
+    world.run(RECOVERY_MS);
+    assert_cause(&mut world, applications, None);
+    assert_got(&mut world, applications, 2);
+    world.finish();
+}
+
+/// The last row that the others have of this member is too old to show that it has newcomers among its peers.
+#[test]
+fn a_member_that_was_cut_off_before_the_mesh_grew_causes_doubt() {
+    let mut world = mesh_of(3, Gaps::Never);
+    let applications = subscribe(&mut world, NEWS, At::Only(0));
+    world.cut(&[0, 1], &[2, 3, 4]);
+    world.announce_newcomers(5);
+    world.start_all();
+    let publisher = world.add_publisher("news", At::Only(2), None);
+    world.run(20_000);
     world.publish(publisher, 2, SMALL);
     world.run(20_000);
     assert_cause(&mut world, applications, Some(Cause::Partition));

@@ -19,7 +19,7 @@ use super::subscriber::Subscriber;
 use super::values::ValueClient;
 use crate::config::DaemonConfig;
 use crate::identity::TenantId;
-use crate::topology::plan;
+use crate::topology::plan_with_newcomers;
 
 const CHECK_INTERVAL_MS: u64 = 1_000;
 /// A process spins if its next timeout is already due after this many timeouts in a row.
@@ -113,7 +113,8 @@ impl World {
     /// Plans the mesh for this many members. Running daemons learn of it by [`Self::reload_peers`].
     pub(super) fn replan(&mut self, members: usize) {
         self.plan.clear();
-        for peers in plan(members as u32, self.fanout) {
+        let first_newcomer = self.newcomers.first().map(|host| *host as u32);
+        for peers in plan_with_newcomers(members as u32, self.fanout, first_newcomer) {
             self.plan.push(peers.iter().map(|peer| *peer as Host).collect());
         }
         self.update_connectivity();

@@ -4,7 +4,7 @@ use super::*;
 use crate::reconcile::rolling::testing::{Daemon, FANOUT, down, mesh, on_lost_node, ready, unready};
 
 fn wait(daemons: [Daemon; 3]) -> Option<Wait> {
-    Gate::new(&mesh(&daemons), FANOUT).check(&(0..1))
+    Gate::new(&mesh(&daemons), FANOUT, None).check(&(0..1))
 }
 
 /// A ready daemon that has a session with both of its peers.
@@ -74,6 +74,17 @@ fn a_static_peer_does_not_stand_in_for_one_of_the_mesh() {
     assert_eq!(wait([daemon.sessions(2); 3]), None);
     // The static peer runs, so the other two may lack their session with each other.
     assert!(wait([daemon.sessions(3), daemon.sessions(2), daemon.sessions(2)]).is_some());
+}
+
+#[test]
+fn the_earlier_peers_of_a_growing_mesh_are_expected_to_have_sessions() {
+    // A ring grows from three to five. In the final ring, both peers of m-1 are newcomers.
+    let wait = |second: Daemon| {
+        let members = mesh(&[connected(), second, connected(), down(), down()]);
+        Gate::new(&members, 2, Some(3)).check(&(0..1))
+    };
+    assert_eq!(wait(connected()), None);
+    assert_eq!(wait(ready().sessions(1)), Some(Wait::Sessions { name: "m-1".into(), sessions: 1, peers: 2 }));
 }
 
 #[test]

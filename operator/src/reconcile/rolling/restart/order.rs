@@ -31,6 +31,8 @@ pub(super) struct Restart<'a> {
     /// The pods have disks, on which objects survive while a daemon is down.
     pub has_storage: bool,
     pub fanout: u32,
+    /// The lowest ordinal of a newcomer, if the peers files name any.
+    pub first_newcomer: Option<u32>,
     pub value_settings: &'a ValueSettings,
     /// The value of `spec.stopRegardless`.
     pub stop_regardless: bool,
@@ -226,7 +228,7 @@ impl Restart<'_> {
         if self.stop_regardless {
             return None;
         }
-        let wait = Gate::new(self.mesh(), self.fanout).check(&(next.ordinal..next.ordinal + 1));
+        let wait = Gate::new(self.mesh(), self.fanout, self.first_newcomer).check(&(next.ordinal..next.ordinal + 1));
         wait.or_else(|| self.value_gate().check_replacement(next.ordinal).map(Wait::Values))
     }
 

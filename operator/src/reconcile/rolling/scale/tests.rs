@@ -7,7 +7,8 @@ use crate::reconcile::rolling::testing::{
 fn step_to_two(current: usize, daemons: &[Daemon]) -> ScaleStep {
     let members = &mesh(daemons);
     let value_settings = &default_value_settings();
-    let step = ScaleDown { members, current, target: 2, fanout: FANOUT, value_settings }.next_step();
+    let step =
+        ScaleDown { members, current, target: 2, fanout: FANOUT, first_newcomer: None, value_settings }.next_step();
     assert_eq!(step.notes.next.is_some(), step.replicas > 2, "the operator polls until it has reached the target");
     step
 }
@@ -89,7 +90,8 @@ fn scaling_to_zero_waits_for_values_without_a_source() {
     ] {
         let members = &mesh(&daemons);
         let value_settings = &default_value_settings();
-        let scale_down = ScaleDown { members, current: 2, target: 0, fanout: FANOUT, value_settings };
+        let scale_down =
+            ScaleDown { members, current: 2, target: 0, fanout: FANOUT, first_newcomer: None, value_settings };
         let step = scale_down.next_step();
         assert_eq!(step.replicas, if waits { 2 } else { 0 }, "{daemons:?}");
         assert_eq!(step.notes.waiting.is_some(), waits, "{daemons:?}");

@@ -6,17 +6,18 @@
 //!    Until then they have [`UNMET`] in its place.
 //!
 //! For example, a mesh of three grows to six. The three new daemons all appear as the one name `UNMET`, and one missing
-//! daemon is no cause for doubt. If one of their peers goes missing too, that makes two, and the mesh is in doubt.
+//! daemon is no cause for doubt. If any other daemon goes missing too, it may have met them, and the mesh is in doubt.
+//!
+//! This relies on the other daemons being connected without the newcomers: see [`crate::topology::plan_with_newcomers`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::membership::Membership;
 use super::peer_snapshot::PeerSnapshot;
+use super::reachability::UNMET;
 use crate::record::{Contact, Name};
 use crate::time::Millis;
 
-/// The name that stands for every newcomer that the mesh has not met. No daemon has it.
-const UNMET: Name = Name(u64::MAX);
 /// How long a newcomer must be within reach before a row names it. Its first sessions often end at once, because both
 /// sides have dialed, and a named daemon that is out of reach would cause doubt.
 const STEADY_MS: u64 = 1_000;

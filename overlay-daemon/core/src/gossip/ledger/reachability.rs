@@ -20,6 +20,8 @@ use crate::record::{Contact, Name, Row, Stage};
 /// The most pairs of peers that are examined. With more, the mesh counts as split.
 const MAX_PAIRS: usize = 65_536;
 
+/// The name that a row gives to every newcomer that the mesh has not met. No daemon has this name.
+pub(super) const UNMET: Name = Name(u64::MAX);
 /// The name that a row gives to a peer that is stopping and is no longer in the peers file. No daemon has this name.
 pub(in crate::gossip) const REMOVED: Name = Name(u64::MAX - 1);
 
@@ -301,6 +303,8 @@ impl AbsentNames {
                 }
             }
         }
+        // Any absent daemon may have met a newcomer. Its last row may be from before the mesh grew, and not show that.
+        absent.has_confirming_pair |= absent.names.contains(&UNMET) && absent.names.len() > 1;
         absent
     }
 }

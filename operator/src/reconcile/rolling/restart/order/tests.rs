@@ -31,6 +31,7 @@ impl Setup {
             blocked_evictions: self.blocked_evictions,
             has_storage: self.has_storage,
             fanout: FANOUT,
+            first_newcomer: None,
             value_settings: &default_value_settings(),
             stop_regardless: self.stop_regardless,
         };

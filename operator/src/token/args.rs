@@ -5,12 +5,26 @@ use std::time::Duration;
 
 use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
 
-use super::version1::ActionName;
 use crate::api;
 use crate::build::names;
 
 /// The longest lifetime of a token.
 const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// An action of `--actions`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum ActionName {
+    /// Publish on the topics
+    Publish,
+    /// Subscribe to the topics
+    Subscribe,
+    /// Read objects
+    Get,
+    /// Store and remove objects
+    Put,
+    /// Read the daemon's state. Only on its Unix socket
+    Admin,
+}
 
 /// Create capability tokens
 #[derive(Clone, Debug, clap::Args)]

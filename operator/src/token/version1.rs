@@ -3,23 +3,9 @@
 use overlay_core::grant::{Claims, LOCAL_SUBJECT, Version1Action, Version1Claims};
 use overlay_core::identity::SpiffeId;
 
+use super::args::ActionName;
 use super::{CreateArgs, TokenError, option};
 use crate::build::names;
-
-/// An action of `--actions`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum ActionName {
-    /// Publish on the topics
-    Publish,
-    /// Subscribe to the topics
-    Subscribe,
-    /// Read objects
-    Get,
-    /// Store and remove objects
-    Put,
-    /// Read the daemon's state. Only on its Unix socket
-    Admin,
-}
 
 impl From<ActionName> for Version1Action {
     fn from(name: ActionName) -> Self {

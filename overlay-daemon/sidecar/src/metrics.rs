@@ -17,7 +17,7 @@ use prometheus::{
 };
 
 use super::feed::Item;
-use super::values::CURRENT;
+use crate::format::doubt::CURRENT;
 
 /// The beginning of a path, and its label `route`. Other requests are not counted.
 const ROUTES: [(&str, &str); 5] = [

@@ -1,9 +1,13 @@
-//! How the sidecar and `sub` say whether a subscription is current.
+//! How the sidecar and `sub` say whether a subscription or a value is current.
 
+use axum::http::HeaderName;
 use overlay_core::subscriber::Doubt;
 use serde::Serialize;
 
 use crate::format::time::rfc3339;
+
+/// The header that says whether the values in a response are current.
+pub(crate) const CURRENT: HeaderName = HeaderName::from_static("overlay-current");
 
 /// The state as JSON. Programs depend on the member names.
 #[derive(Debug, Serialize)]

@@ -24,6 +24,7 @@ use overlay_core::values::Entry;
 
 use super::Sidecar;
 use super::authorization::BearerToken;
+use crate::format::doubt::CURRENT;
 use crate::format::time::rfc3339;
 
 pub(super) use bulk::{begin_replace, delete_prefix, fill, replace};
@@ -51,7 +52,6 @@ fn etag(entry: &Entry) -> String {
     ["\"", &hash.to_hex()[..32], "\""].concat()
 }
 
-pub(super) const CURRENT: HeaderName = HeaderName::from_static("overlay-current");
 const REMEMBERS_SINCE: HeaderName = HeaderName::from_static("overlay-remembers-since");
 
 fn insert(headers: &mut HeaderMap, name: HeaderName, text: Option<String>) {

@@ -109,6 +109,7 @@ impl Rejection {
         Self { code: frame.code, name: printable(&name), message: printable(&message), retry_after }
     }
 
+    /// Released daemons give these rejections the same codes as others, so only their texts tell them apart.
     pub(crate) fn special(&self) -> Option<SpecialRejection> {
         if self.message == UNCONFIRMED.message {
             Some(SpecialRejection::UnconfirmedWrite)

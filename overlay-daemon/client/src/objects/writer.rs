@@ -56,40 +56,41 @@ impl Objects {
         loop {
             let may_pause = !is_sized && sessions.is_none() && self.connector.is_mesh();
             let session = sessions.as_mut().and_then(Vec::pop);
-            let error = match self.attempt(session, start.clone(), &mut upload, may_pause).await {
-                Ok(Some(info)) => return Ok(info),
-                Ok(None) => None,
+            let needs_most_capacity = match self.attempt(session, start.clone(), &mut upload, may_pause).await {
+                Ok(Attempt::Stored(info)) => return Ok(info),
+                Ok(Attempt::Paused) => true,
                 Err(error) if upload.kept.is_none() || upload.read_at.elapsed() >= MAX_PAUSE => return Err(error),
-                Err(error) => Some(error),
+                Err(error) => {
+                    let is_daemon_full = matches!(error, ObjectError::Rejected(Rejection { code: 429, .. }));
+                    let delay = policy.handle_failure(error)?;
+                    sleep(delay).await;
+                    is_daemon_full
+                }
             };
-            let lacks_capacity = matches!(error, None | Some(ObjectError::Rejected(Rejection { code: 429, .. })));
-            if let Some(error) = error {
-                let delay = policy.handle_failure(error)?;
-                sleep(delay).await;
-            }
-            if lacks_capacity && sessions.is_none() {
+            if needs_most_capacity && sessions.is_none() {
                 sessions = Some(self.by_capacity().await);
             }
         }
     }
 
-    /// Returns None if it `may_pause`, and the object is too large to be sent twice. One of unknown size then goes to the
-    /// daemon that has the most capacity.
+    /// Sends the object to one daemon.
     async fn attempt(
         &self,
         session: Option<AnySession>,
         start: Start,
         upload: &mut Upload<impl AsyncRead + Unpin>,
         may_pause: bool,
-    ) -> Result<Option<ObjectInfo>, ObjectError> {
+    ) -> Result<Attempt, ObjectError> {
         let (mut request, first) = self.open_once(session, start).await?;
         let sending = async {
-            let Some(name) = upload.send(&mut request, credit(&first)?, may_pause).await? else { return Ok(None) };
+            let Some(name) = upload.send(&mut request, credit(&first)?, may_pause).await? else {
+                return Ok(Attempt::Paused);
+            };
             request.send(&ObjectRecord::Done(name))?;
             loop {
                 let answer = request.next().await?;
                 if credit(&answer).is_err() {
-                    return ObjectInfo::of(name, answer).map(Some);
+                    return ObjectInfo::of(name, answer).map(Attempt::Stored);
                 }
             }
         };
@@ -115,6 +116,14 @@ impl Objects {
         task.spawn(async move { objects.put(source.chain(end), options).await });
         ObjectWriter { task, pipe, finished }
     }
+}
+
+/// How an attempt to store an object has ended without an error.
+enum Attempt {
+    Stored(ObjectInfo),
+    /// The object has no known size, and is about to become too large to be sent twice. So it must begin again now, at
+    /// the daemon that has the most capacity.
+    Paused,
 }
 
 fn credit(record: &ObjectRecord) -> Result<u32, SessionError> {

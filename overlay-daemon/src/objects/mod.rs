@@ -28,7 +28,7 @@ use folder::Folder;
 /// # Errors
 /// The folder of `[storage]` cannot be used.
 pub fn load(config: &DaemonConfig, (daemon, peers): (Incarnation, usize), clock: Clock) -> anyhow::Result<Engine> {
-    let new = |disk: Option<Box<dyn Disk>>| Engine::new((daemon, peers), config.object_limits(), disk, clock.time());
+    let new = |disk: Option<Box<dyn Disk>>| Engine::new(daemon, peers, config.object_limits(), disk, clock.time());
     let Some(storage) = &config.storage else { return Ok(new(None)) };
     let field = |path: &std::path::Path| format!("storage.path: {}", path.display());
     let (folder, manifests) = Folder::open(&storage.path).with_context(|| field(&storage.path))?;

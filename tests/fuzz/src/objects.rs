@@ -81,7 +81,7 @@ pub fn objects(data: &[u8]) {
     assert!(HONEST.is_some());
     let Some((Description { layout, .. }, records)) = &*HONEST else { return };
     let time = |ms| Time { now: Millis(ms), unix_ms: ms };
-    let mut engine = Engine::new((Incarnation(9), 3), LIMITS, None, time(0));
+    let mut engine = Engine::new(Incarnation(9), 3, LIMITS, None, time(0));
     let mut ms = 0;
     let stream = |session| StreamId { session, corr_id: 1 };
     for &[number, step, offset, bits] in data.as_chunks().0.iter().take(256) {

@@ -34,7 +34,7 @@ impl LinkOutboxes for Sent {
         false
     }
 
-    fn send(&mut self, _: LinkId, _: TenantId, _: (TrafficClass, Source), payload: Bytes) -> bool {
+    fn send(&mut self, _: LinkId, _: TenantId, _: TrafficClass, _: Source, payload: Bytes) -> bool {
         self.0.push(payload);
         true
     }
@@ -62,7 +62,8 @@ pub fn values(data: &[u8]) {
     let mut sent = Sent::default();
     let mut view = View::default();
     let mut gossip = gossip::Engine::new(
-        (Incarnation(1), "a".into()),
+        Incarnation(1),
+        "a".into(),
         Gossip::defaults(Profile::Micronode),
         &[TENANT],
         vec!["b".into()],

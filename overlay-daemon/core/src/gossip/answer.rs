@@ -91,7 +91,7 @@ impl Responder {
         cx.spend_quota(link, frames.iter().map(|frame| frame.len() as u64).sum());
         let class = if frames.len() == 1 && fits_small_lane { TrafficClass::Interactive } else { TrafficClass::Bulk };
         for frame in frames {
-            cx.send(link, tenant, (class, Source::Forwarded), frame, out);
+            cx.send(link, tenant, class, Source::Forwarded, frame, out);
         }
     }
 }

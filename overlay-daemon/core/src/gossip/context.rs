@@ -119,11 +119,12 @@ impl Context {
         &mut self,
         link: LinkId,
         tenant: TenantId,
-        lane: (TrafficClass, Source),
+        class: TrafficClass,
+        source: Source,
         payload: Bytes,
         out: &mut impl LinkOutboxes,
     ) -> bool {
-        let is_sent = out.send(link, tenant, lane, payload);
+        let is_sent = out.send(link, tenant, class, source, payload);
         if is_sent {
             self.stats.tx += 1;
         }
@@ -138,7 +139,7 @@ impl Context {
         record: &Record,
         out: &mut impl LinkOutboxes,
     ) -> bool {
-        self.send(link, tenant, (TrafficClass::Control, Source::Local), record.encode(), out)
+        self.send(link, tenant, TrafficClass::Control, Source::Local, record.encode(), out)
     }
 
     /// Queues a record that concerns all tenants, on the stream of the first one that the link carries. Returns false

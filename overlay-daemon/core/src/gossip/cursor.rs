@@ -44,6 +44,15 @@ struct RequestedStart {
     wants_history: bool,
 }
 
+/// What a subscription is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SubscriptionKind {
+    /// Only messages and gaps.
+    Plain,
+    /// Also its position and its doubt.
+    Follower,
+}
+
 #[derive(Debug)]
 enum Phase {
     /// The daemon can't say yet where the subscription begins.
@@ -88,9 +97,10 @@ impl Cursor {
         cx: &Context,
         tenant: TenantId,
         request: Follow,
-        is_follower: bool,
+        kind: SubscriptionKind,
         now: Millis,
     ) -> Option<(Self, Progress)> {
+        let is_follower = kind == SubscriptionKind::Follower;
         let ledger = cx.ledger(tenant)?;
         let Follow { topics, counts, since_ms, after } = request;
         let wants_only_new_messages = counts.is_none() && since_ms.is_none() && after.is_none();

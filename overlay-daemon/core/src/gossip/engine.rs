@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::answer::Responder;
 use super::compat::{self, Compat, OlderRecord, version1};
 use super::context::{Context, GossipStats};
-use super::cursor::Cursor;
+use super::cursor::{Cursor, SubscriptionKind};
 use super::events::Step;
 use super::fetch::Fetcher;
 use super::handover::{self, Handover};
@@ -56,7 +56,8 @@ impl Engine {
     /// An engine without links, for the process `daemon` of the daemon `name`.
     #[must_use]
     pub fn new(
-        (daemon, name): (Incarnation, Name),
+        daemon: Incarnation,
+        name: Name,
         config: Gossip,
         tenants: &[TenantId],
         peers: Vec<Name>,
@@ -166,7 +167,8 @@ impl Engine {
         &mut self,
         link: LinkId,
         tenant: TenantId,
-        (record, frame): (Record, Bytes),
+        record: Record,
+        frame: Bytes,
         now: Millis,
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
@@ -252,7 +254,7 @@ impl Engine {
         let order = self.pipeline.sequencer.version1_mut();
         let translated = version1::screen_record(&mut self.cx, order, link, tenant, received, time);
         let Some(record) = translated else { return Ok(()) };
-        self.handle_record(link, tenant, (record.clone(), record.encode()), time.now, out)
+        self.handle_record(link, tenant, record.clone(), record.encode(), time.now, out)
     }
 
     /// Queues the acknowledgements of everything that was received since the last call.
@@ -357,17 +359,17 @@ impl Engine {
 
 /// Subscriptions.
 impl Engine {
-    /// Begins a subscription. If it `follows`, it is told counted positions, beginning with the progress that is
+    /// Begins a subscription. A follower is told counted positions, beginning with the progress that is
     /// returned here. None if the tenant is not carried here.
     #[must_use]
     pub fn subscribe(
         &self,
         tenant: TenantId,
         request: Follow,
-        follows: bool,
+        kind: SubscriptionKind,
         now: Millis,
     ) -> Option<(Cursor, Progress)> {
-        Cursor::new(&self.cx, tenant, request, follows, now)
+        Cursor::new(&self.cx, tenant, request, kind, now)
     }
 
     /// Whether [`Self::review_cursor`] must be called for every subscription, before the next delivery.

@@ -83,7 +83,7 @@ mod tests;
 pub use announce_timer::{ANNOUNCE_MS, CALM_ANNOUNCE_MS};
 pub use confirmations::CONFIRM_MS;
 pub use context::GossipStats;
-pub use cursor::Cursor;
+pub use cursor::{Cursor, SubscriptionKind};
 pub use engine::Engine;
 pub use events::{Events, Step};
 pub use ledger::{DaemonDoubt, Loss};

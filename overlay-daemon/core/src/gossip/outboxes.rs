@@ -19,7 +19,7 @@ pub trait LinkOutboxes {
     /// others.
     fn is_busy(&self, link: LinkId, tenant: TenantId, class: TrafficClass) -> bool;
     /// Queues a record. Returns false if there is no capacity.
-    fn send(&mut self, link: LinkId, tenant: TenantId, lane: (TrafficClass, Source), payload: Bytes) -> bool;
+    fn send(&mut self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source, payload: Bytes) -> bool;
     /// Whether the daemon's memory budget has capacity for `bytes` more.
     fn has_memory(&self, bytes: u64) -> bool;
 }

@@ -92,7 +92,7 @@ pub(super) fn push(cx: &mut Context, link: LinkId, message: &Message, out: &mut 
     }
     let is_numbered = cx.links.version(link) == Some(PeerVersion::Counting);
     for frame in message.frames(is_numbered) {
-        cx.send(link, message.tenant, (class, message.source), frame, out);
+        cx.send(link, message.tenant, class, message.source, frame, out);
     }
     true
 }

@@ -38,13 +38,13 @@ impl Context {
         (identity, incarnation): (SpiffeId, Incarnation),
         now: Millis,
     ) -> Self {
-        let own = (incarnation, peers.name.as_str().into());
+        let name = peers.name.as_str().into();
         let names = peers.peers.iter().map(|peer| peer.name.as_str().into()).collect();
-        let mut engine = Engine::new(own, config.gossip.clone(), &config.overlay.tenants, names, now);
+        let mut engine = Engine::new(incarnation, name, config.gossip.clone(), &config.overlay.tenants, names, now);
         engine.handle_newcomers(&peers.newcomers, now);
         Self {
             engine,
-            values: values::Engine::new(own.0, config.value_limits(), &config.overlay.tenants),
+            values: values::Engine::new(incarnation, config.value_limits(), &config.overlay.tenants),
             peers: PeerTable::new(&peers.peers),
             identity,
             hello: DaemonHello::new(peers.name.clone(), incarnation, crate::record::VERSION),

@@ -204,8 +204,7 @@ impl Node {
         if record == Record::DialTransfers {
             return self.transfers.want();
         }
-        let result =
-            self.cx.engine.handle_record(link, frame.tenant, (record, payload), time.now, &mut self.cx.sessions);
+        let result = self.cx.engine.handle_record(link, frame.tenant, record, payload, time.now, &mut self.cx.sessions);
         self.finish_gossip(result, time.now);
     }
 

@@ -11,6 +11,7 @@ use super::session_state::{ClientRecords, SessionKind, StreamKind, Upload};
 use super::{Node, admission, answers};
 use crate::control::{Follow, LastMessage, LaterOperation, MAX_TOPICS, Operation, parse_start};
 use crate::frame::{AppProto, CHUNK_BYTES, Flags, Frame};
+use crate::gossip::SubscriptionKind;
 use crate::grant::{Action, Grant, Principal};
 use crate::identity::TopicFilter;
 use crate::message::{MessageId, PublisherId, PublisherNonce};
@@ -23,6 +24,7 @@ use crate::transfer::{Event, Purpose};
 pub(super) type VerifiedToken = Option<Result<Grant, Rejection>>;
 
 const NO_SUCH_OPERATION: Rejection = Rejection::new(Status::BadRequest, "this app_proto_id has no such operation");
+/// Clients recognise a daemon that is too old for them by the beginning of this text.
 const NO_OPERATION: Rejection = Rejection::new(
     Status::BadRequest,
     "the START's payload is not an operation within the limits: 16 KiB, 256 members, and 64 topics of a subscription",
@@ -184,7 +186,8 @@ impl Node {
         let Some(operation) = parse_start(&start.payload) else {
             let (action, purpose) = match parse_start(&start.payload).ok_or(NO_OPERATION)? {
                 LaterOperation::Follow(request) => {
-                    let (kind, progress) = self.subscribe(id, start, (request, true), &grant, time.now)?;
+                    let (kind, progress) =
+                        self.subscribe(id, start, request, SubscriptionKind::Follower, &grant, time.now)?;
                     *answer = Record::Progress(progress).encode();
                     return Ok(Some(kind));
                 }
@@ -210,7 +213,8 @@ impl Node {
             }
             (AppProto::PUBSUB, Operation::Subscribe { topics, since_ms, after }) => {
                 let request = Follow { topics, counts: None, since_ms, after };
-                self.subscribe(id, start, (request, false), &grant, time.now).map(|(kind, _)| Some(kind))
+                self.subscribe(id, start, request, SubscriptionKind::Plain, &grant, time.now)
+                    .map(|(kind, _)| Some(kind))
             }
             (AppProto::GOSSIP, Operation::Gossip {}) => {
                 grant.permit(Action::Gossip, start.tenant)?;
@@ -256,7 +260,8 @@ impl Node {
         &mut self,
         id: SessionId,
         start: &Frame,
-        (request, follows): (Follow, bool),
+        request: Follow,
+        kind: SubscriptionKind,
         grant: &Grant,
         now: Millis,
     ) -> Result<(StreamKind, Progress), Rejection> {
@@ -274,7 +279,7 @@ impl Node {
         if self.cx.is_draining {
             return Err(STOPPING);
         }
-        let (cursor, progress) = self.cx.engine.subscribe(start.tenant, request, follows, now).ok_or(FOREIGN_TENANT)?;
+        let (cursor, progress) = self.cx.engine.subscribe(start.tenant, request, kind, now).ok_or(FOREIGN_TENANT)?;
         let kind = admission::admit_stream(&self.cx, StreamKind::Subscribe(cursor))?;
         if let StreamKind::Subscribe(subscription) = &kind {
             self.streams.subscriptions.topics.add(start.tenant, subscription.topics(), (id, start.corr_id));

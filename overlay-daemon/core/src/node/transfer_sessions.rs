@@ -71,7 +71,7 @@ impl TransferSessions {
             if let Some(peer) = dialed {
                 cx.sessions.output(Output::DialTransfers(peer));
             } else {
-                cx.sessions.send(link, tenant, (TrafficClass::Control, Source::Local), Record::DialTransfers.encode());
+                cx.sessions.send(link, tenant, TrafficClass::Control, Source::Local, Record::DialTransfers.encode());
             }
         }
     }

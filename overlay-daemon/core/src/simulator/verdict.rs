@@ -11,19 +11,26 @@ use super::world::World;
 /// How long an idle mesh is watched. Each daemon pings its peers within this time.
 const IDLE_MS: u64 = 11_000;
 
+#[derive(PartialEq, Eq)]
+enum Expected {
+    Current,
+    NotCurrent,
+}
+
 impl World {
     /// Asserts that all applications that have had the time to catch up are current.
     pub(super) fn assert_current(&mut self) {
-        self.truth.coverage.current += self.assert_states(true);
+        self.truth.coverage.current += self.assert_states(Expected::Current);
     }
 
     /// Asserts that none of the applications that have had the time to catch up is current.
     pub(super) fn assert_not_current(&mut self) {
-        self.truth.coverage.not_current += self.assert_states(false);
+        self.truth.coverage.not_current += self.assert_states(Expected::NotCurrent);
     }
 
     /// Returns how many applications it has checked.
-    fn assert_states(&mut self, is_current: bool) -> u64 {
+    fn assert_states(&mut self, expected: Expected) -> u64 {
+        let is_current = expected == Expected::Current;
         let now = self.now();
         let mut checked = 0;
         for id in self.applications() {

@@ -63,7 +63,8 @@ impl Engine {
     /// An engine without objects and links, for the process `daemon` with this many configured peers.
     #[must_use]
     pub fn new(
-        (daemon, peers): (Incarnation, usize),
+        daemon: Incarnation,
+        peers: usize,
         limits: ObjectLimits,
         disk: Option<Box<dyn Disk>>,
         time: Time,

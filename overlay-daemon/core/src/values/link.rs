@@ -15,9 +15,8 @@ use crate::identity::TenantId;
 use crate::outbox::{Source, TrafficClass};
 use crate::time::Millis;
 
-const CONTROL_LANE: (TrafficClass, Source) = (TrafficClass::Control, Source::Local);
 /// All entries take one lane, so that they stay in order, and that no small message waits behind many of them.
-const ENTRIES_LANE: (TrafficClass, Source) = (TrafficClass::Bulk, Source::Local);
+const ENTRIES_LANE: TrafficClass = TrafficClass::Bulk;
 
 /// The outbox of one link, during one flush.
 pub(super) struct Lanes<'a, O> {
@@ -35,7 +34,7 @@ impl<'a, O: LinkOutboxes> Lanes<'a, O> {
 
     /// Returns whether the lane has taken the record.
     fn send_control(&mut self, record: Bytes) -> bool {
-        let is_sent = self.out.send(self.link, self.tenant, CONTROL_LANE, record);
+        let is_sent = self.out.send(self.link, self.tenant, TrafficClass::Control, Source::Local, record);
         if !is_sent {
             self.is_blocked = true;
         }
@@ -44,10 +43,9 @@ impl<'a, O: LinkOutboxes> Lanes<'a, O> {
 
     /// Sends the records of `next_record` until it has none, or the lane is full.
     fn send_entries(&mut self, mut next_record: impl FnMut() -> Option<Bytes>) {
-        let (class, source) = ENTRIES_LANE;
-        while self.out.capacity(self.link, self.tenant, class, source) > 0 {
+        while self.out.capacity(self.link, self.tenant, ENTRIES_LANE, Source::Local) > 0 {
             let Some(record) = next_record() else { return };
-            self.out.send(self.link, self.tenant, ENTRIES_LANE, record);
+            self.out.send(self.link, self.tenant, ENTRIES_LANE, Source::Local, record);
         }
         self.is_blocked = true;
     }

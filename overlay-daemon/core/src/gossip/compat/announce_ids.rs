@@ -219,7 +219,7 @@ pub(super) fn handle_graft(
     if has_quota {
         cx.spend_quota(link, message.bytes());
         for frame in frames {
-            cx.send(link, tenant, (message.class(), message.source), frame, out);
+            cx.send(link, tenant, message.class(), message.source, frame, out);
         }
     }
 }

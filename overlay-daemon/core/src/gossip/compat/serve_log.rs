@@ -78,7 +78,7 @@ fn send_pages(
     for page in answer.pages {
         let payload = Record::LogPage(page).encode();
         cost += payload.len() as u64;
-        cx.send(link, stream, (TrafficClass::Bulk, Source::Forwarded), payload, out);
+        cx.send(link, stream, TrafficClass::Bulk, Source::Forwarded, payload, out);
     }
     cx.spend_quota(link, cost);
     true

@@ -64,8 +64,7 @@ impl Follower {
     pub(super) fn with(test: &mut Scripted, request: Follow) -> Self {
         test.discard_deliveries();
         let counts = request.counts.clone();
-        let is_follower = true;
-        let (cursor, progress) = test.engine.subscribe(TENANT, request, is_follower, test.now).unwrap();
+        let (cursor, progress) = test.engine.subscribe(TENANT, request, SubscriptionKind::Follower, test.now).unwrap();
         let mut follower = Self { cursor, counts, is_exact: true, cause: None, told: Vec::new() };
         follower.handle(Record::Progress(progress));
         follower.told.clear();

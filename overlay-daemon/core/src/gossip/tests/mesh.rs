@@ -152,10 +152,9 @@ impl Mesh {
         let process = Incarnation(self.processes);
         let now = self.now;
         let peers = self.peers[member].iter().map(|peer| Name((*peer).into())).collect();
-        let engine = Engine::new((process, Name(member as u64)), self.config.clone(), &[TENANT], peers, now);
+        let engine = Engine::new(process, Name(member as u64), self.config.clone(), &[TENANT], peers, now);
         let request = Follow { topics: vec![TopicFilter::all()], since_ms, ..Follow::default() };
-        let is_follower = false;
-        let (cursor, _) = engine.subscribe(TENANT, request, is_follower, now).unwrap();
+        let (cursor, _) = engine.subscribe(TENANT, request, SubscriptionKind::Plain, now).unwrap();
         // The first millisecond is not owed, because a message of that millisecond may precede the subscription.
         let since = now.before(since_ms.unwrap_or(0)).after(1);
         self.members[member] = Some(Member {
@@ -337,7 +336,7 @@ impl Mesh {
             }
         }
         self.with(to, |engine, out, links| {
-            let _ = engine.handle_record(links[&from], TENANT, (record, payload), now, out);
+            let _ = engine.handle_record(links[&from], TENANT, record, payload, now, out);
         });
     }
 }

@@ -289,8 +289,7 @@ fn positions_are_not_counted_beside_an_older_peer() {
 fn a_daemon_alone_becomes_ready_and_serves_once_it_has_no_peers() {
     let mut test = Scripted::starting(1, PeerVersion::Counting);
     test.engine.handle_link_down(test.links[LINK_A], &mut test.out);
-    test.engine =
-        Engine::new((OWN, Name(1)), test.engine.cx().config.clone(), &[TENANT], vec![peer(LINK_A).name], START);
+    test.engine = Engine::new(OWN, Name(1), test.engine.cx().config.clone(), &[TENANT], vec![peer(LINK_A).name], START);
     let mut follower = Follower::from_now(&mut test, "*");
     assert!(test.engine.is_starting(START.after(4_999)));
     assert!(!test.engine.is_starting(START.after(5_000)));

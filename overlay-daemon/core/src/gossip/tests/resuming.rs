@@ -118,8 +118,7 @@ fn history_begins_with_the_millisecond_that_was_asked_for() {
 fn a_subscription_without_counts_has_its_history_to_read() {
     let test = with_origin();
     let needs_reading = |request| {
-        let is_follower = false;
-        let (cursor, _) = test.engine.subscribe(TENANT, request, is_follower, test.now).unwrap();
+        let (cursor, _) = test.engine.subscribe(TENANT, request, SubscriptionKind::Plain, test.now).unwrap();
         cursor.needs_reading()
     };
     assert!(needs_reading(history(1)));

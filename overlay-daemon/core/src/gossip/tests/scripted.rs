@@ -36,7 +36,7 @@ impl LinkOutboxes for RecordedOutbox {
     fn is_busy(&self, _: LinkId, _: TenantId, _: TrafficClass) -> bool {
         false
     }
-    fn send(&mut self, link: LinkId, tenant: TenantId, _: (TrafficClass, Source), payload: Bytes) -> bool {
+    fn send(&mut self, link: LinkId, tenant: TenantId, _: TrafficClass, _: Source, payload: Bytes) -> bool {
         self.records.push((link, tenant, Record::decode(payload).unwrap()));
         true
     }
@@ -132,7 +132,7 @@ impl Scripted {
     pub(super) fn starting(links: usize, version: PeerVersion) -> Self {
         let config = Gossip::defaults(Profile::Micronode);
         let names = (0..links).map(|index| peer(index).name).collect();
-        let engine = Engine::new((Incarnation(1), Name(1)), config, &[TENANT, OTHER], names, START);
+        let engine = Engine::new(Incarnation(1), Name(1), config, &[TENANT, OTHER], names, START);
         let mut test = Self { engine, links: Vec::new(), out: RecordedOutbox::default(), now: START };
         test.links = (0..links).map(|index| test.connect(peer(index), version)).collect();
         test.run(0);
@@ -179,7 +179,7 @@ impl Scripted {
 
     pub(super) fn receive_for(&mut self, link: usize, tenant: TenantId, record: Record) -> Result<(), Reason> {
         let frame = record.encode();
-        let result = self.engine.handle_record(self.links[link], tenant, (record, frame), self.now, &mut self.out);
+        let result = self.engine.handle_record(self.links[link], tenant, record, frame, self.now, &mut self.out);
         self.engine.flush(&mut self.out);
         result
     }

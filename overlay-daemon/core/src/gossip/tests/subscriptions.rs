@@ -200,8 +200,7 @@ fn in_a_drain_a_follower_reads_what_it_was_not_offered_before_its_last_position(
     let mut test = with_origin();
     let mut follower = Follower::from_now(&mut test, "*");
     let request = Follow { topics: vec!["*".parse().unwrap()], ..Follow::default() };
-    let is_follower = false;
-    let (mut older, _) = test.engine.subscribe(TENANT, request, is_follower, test.now).unwrap();
+    let (mut older, _) = test.engine.subscribe(TENANT, request, SubscriptionKind::Plain, test.now).unwrap();
     for cursor in [&mut follower.cursor, &mut older] {
         cursor.handle_drain(test.engine.log_end());
     }

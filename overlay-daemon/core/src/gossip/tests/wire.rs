@@ -77,7 +77,7 @@ impl LinkOutboxes for Outbox<'_> {
     fn is_busy(&self, link: LinkId, tenant: TenantId, class: TrafficClass) -> bool {
         self.capacity(link, tenant, class, Source::Forwarded) < Wire::MAX_FRAMES * 3 / 4
     }
-    fn send(&mut self, link: LinkId, _: TenantId, (class, _): (TrafficClass, Source), payload: Bytes) -> bool {
+    fn send(&mut self, link: LinkId, _: TenantId, class: TrafficClass, _: Source, payload: Bytes) -> bool {
         let Some(to) = self.peer_of(link) else { return false };
         let Some(wire) = self.wires.get_mut(&(self.own, to)) else { return false };
         wire.push(class, payload, self.now);

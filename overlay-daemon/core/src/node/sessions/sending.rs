@@ -135,7 +135,8 @@ impl SessionTable {
     pub(in crate::node) fn push_message(
         &mut self,
         id: SessionId,
-        (class, source): (TrafficClass, Source),
+        class: TrafficClass,
+        source: Source,
         frame: Frame,
     ) -> bool {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.closing) else { return false };
@@ -289,7 +290,7 @@ impl LinkOutboxes for SessionTable {
         self.link_stream(link, tenant).is_some_and(|(_, entry, _)| entry.outbox.is_busy(class))
     }
 
-    fn send(&mut self, link: LinkId, tenant: TenantId, lane: (TrafficClass, Source), payload: Bytes) -> bool {
+    fn send(&mut self, link: LinkId, tenant: TenantId, class: TrafficClass, source: Source, payload: Bytes) -> bool {
         let Some((id, entry, corr_id)) = self.link_stream(link, tenant) else { return false };
         let old_peer = entry.state.peer().filter(|peer| peer.records < ENVELOPES_SINCE);
         let payload = match old_peer.map(|peer| to_version1(&payload, &peer.identity.without_pod())) {
@@ -297,7 +298,7 @@ impl LinkOutboxes for SessionTable {
             Some(Some(translated)) => translated,
             Some(None) => return true, // it needs no such record
         };
-        self.push_message(id, lane, Frame::new(Flags::REQ, AppProto::GOSSIP, tenant, corr_id, payload))
+        self.push_message(id, class, source, Frame::new(Flags::REQ, AppProto::GOSSIP, tenant, corr_id, payload))
     }
 
     fn has_memory(&self, bytes: u64) -> bool {

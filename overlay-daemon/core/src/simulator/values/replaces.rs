@@ -162,7 +162,8 @@ fn more_prefixes_can_be_deleted_than_daemons_remember() {
 #[test]
 fn a_key_whose_content_is_lost_is_unknown_everywhere_until_it_is_set_again() {
     let mut scene = Scene::mesh_with(3, Values { tombstone_lifetime_ms: Some(10_000), ..Values::default() });
-    let [writer, near, unconcerned] = ["models/*", "models/*", "flags/*"].map(|keys| scene.watcher(keys, 2));
+    let [writer, near] = scene.watchers("models/*", [2, 2]);
+    let unconcerned = scene.watcher("flags/*", 2);
     // The simulated application reads each content as text, so the object's name and size consist of digits.
     let large = Entry::new(Kind::Object, "models/a", "", &[b'7'; 40], None).unwrap();
     scene.write(writer, large);

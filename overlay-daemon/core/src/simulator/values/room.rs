@@ -159,7 +159,9 @@ fn of_two_overlapping_replaces_that_a_purge_has_passed_only_one_succeeds() {
 #[test]
 fn replaces_at_two_daemons_stay_below_the_hard_cap() {
     let mut scene = Scene::mesh_with(3, limits());
-    let sources = [("a/*", 0), ("b/*", 2)].map(|(prefix, daemon)| (prefix, scene.watcher(prefix, daemon)));
+    let source_of_a = scene.watcher("a/*", 0);
+    let source_of_b = scene.watcher("b/*", 2);
+    let sources = [("a/*", source_of_a), ("b/*", source_of_b)];
     let replace = |prefix: &'static str, first| Job::replace(drafts(&prefix[..2], first..first + 20), prefix);
     for (round, count) in [2, 1, 2, 2].into_iter().enumerate() {
         for (prefix, source) in &sources[..count] {

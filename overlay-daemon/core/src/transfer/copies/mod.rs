@@ -152,7 +152,10 @@ impl Copies {
 
     /// Adds the result of an upload, and writes the manifest of a keeper for it. After an error, all is as before.
     pub(super) fn add_uploaded(&mut self, cx: &mut Context, key: ObjectKey, uploaded: Uploaded) -> Result<(), Refusal> {
-        let new_body = uploaded.body.and_then(|body| self.keep_if_not_worse(key, body));
+        let new_body = match uploaded.body {
+            Some(body) => self.keep_if_not_worse(key, body),
+            None => None,
+        };
         let file = match (&new_body, self.whole(key)) {
             (Some(body), _) => body.file(),
             (None, Some(copy)) => copy.body.file(),

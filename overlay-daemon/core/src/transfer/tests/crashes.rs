@@ -155,7 +155,7 @@ fn format_1_is_read_and_a_later_one_is_named() {
         let checksum = blake3::hash(&content);
         [&content[..], checksum.as_bytes()].concat()
     };
-    let mut engine = Engine::new((Incarnation(1), 0), ON_DISK, None, Time::default());
+    let mut engine = Engine::new(Incarnation(1), 0, ON_DISK, None, Time::default());
     engine.load(1, &manifest(1)).unwrap();
     assert_eq!(engine.stats().kept, 1);
     assert!(engine.load(2, &manifest(2)).unwrap_err().to_string().starts_with("has format 2"));

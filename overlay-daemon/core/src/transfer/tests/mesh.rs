@@ -178,7 +178,7 @@ impl Mesh {
     pub(super) fn start(&mut self, member: usize) {
         let disk: Box<dyn Disk> = Box::new(self.disks[member].clone());
         let incarnation = Incarnation(self.random.below(u64::MAX));
-        let mut engine = Engine::new((incarnation, self.peers[member].len()), self.limits, Some(disk), self.time());
+        let mut engine = Engine::new(incarnation, self.peers[member].len(), self.limits, Some(disk), self.time());
         let manifests = self.disks[member].files().manifests.clone();
         // As in the daemon, a file without a manifest is removed at the start.
         self.disks[member].files().bytes.retain(|file, _| manifests.contains_key(file));

@@ -206,7 +206,7 @@ impl Checker {
         }
         for (index, message) in truth.messages.iter().enumerate() {
             let is_lacking = gap.concerns(message.topic) && !self.delivered.contains(&index);
-            if is_lacking && truth.loss(index, now).is_some() {
+            if is_lacking && truth.loss(index, self.heard_by_daemon, now).is_some() {
                 self.reported.insert(index);
             }
         }

@@ -123,13 +123,19 @@ impl Connectivity {
         let now = mesh.network.now;
         // The daemons that were apart before this change have been so until now.
         self.record_unreachable(now, truth);
-        self.unreachable.clear();
+        let unreachable_before = std::mem::take(&mut self.unreachable);
+        let spots_before = std::mem::take(&mut self.blind_spots);
         for host in 0..MAX_DAEMONS {
             let unheard = mesh.unheard_by(host);
-            let spots_before = std::mem::take(&mut self.blind_spots[host]);
+            let unheard_before = unreachable_before.iter().filter(|pair| pair.to == host).map(|pair| pair.from);
+            let regained: Vec<Host> =
+                unheard_before.filter(|other| mesh.daemons.contains_key(other) && !unheard.contains(other)).collect();
             for spot in mesh.blind_spots(host, &unheard) {
-                let since = spots_before.get(&spot).copied().unwrap_or(now);
-                self.blind_spots[host].insert(spot, since);
+                let own_since = spots_before[host].get(&spot).copied().unwrap_or(now);
+                // A daemon that comes back within reach passes on what it has heard. It may have lost sight of the spot
+                // later than this one did.
+                let since_of_regained = regained.iter().filter_map(|other| spots_before[*other].get(&spot).copied());
+                self.blind_spots[host].insert(spot, since_of_regained.fold(own_since, u64::max));
             }
             for from in unheard {
                 self.unreachable.push(Unreachable { from, to: host });

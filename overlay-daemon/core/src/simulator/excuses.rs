@@ -19,6 +19,9 @@ pub(super) enum Loss {
     Evicted,
     /// Both of its holders have ended: the process that accepted it, and the one that confirmed it.
     HoldersEnded,
+    /// One holder has ended, and the application's daemon has never heard of the other. That happens if all other
+    /// daemons restart while that holder is paused or cut off.
+    SurvivorUnknown,
     /// Because of a fault, a later message of its publisher may have been delivered first.
     Overtaken,
 }
@@ -36,8 +39,8 @@ pub(super) enum Exemption {
 }
 
 impl GroundTruth {
-    /// Why a message that was sent may be lost by now.
-    pub(super) fn loss(&self, index: MessageIndex, now: u64) -> Option<Loss> {
+    /// Why a message that was sent may be lost by now, for an application whose daemon has heard of these processes.
+    pub(super) fn loss(&self, index: MessageIndex, heard_by_daemon: ProcessSet, now: u64) -> Option<Loss> {
         let message = &self.messages[index];
         let sent_at = message.sent_at?;
         if now - sent_at >= self.retention.ms {
@@ -51,6 +54,11 @@ impl GroundTruth {
         }
         if message.accepted_at.is_some() && !message.holders.overlaps(self.living) {
             return Some(Loss::HoldersEnded);
+        }
+        let has_lost_a_holder = !message.holders.is_subset_of(self.living);
+        let survivor = message.holders.intersection(self.living);
+        if has_lost_a_holder && !survivor.overlaps(heard_by_daemon) {
+            return Some(Loss::SurvivorUnknown);
         }
         self.may_be_overtaken(index, sent_at).then_some(Loss::Overtaken)
     }

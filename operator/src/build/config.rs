@@ -155,8 +155,7 @@ pub fn min_peers(node: &OverlayNode) -> u32 {
 
 /// Builds the peers file of each daemon, by ordinal: its planned peers, and `spec.peers.static`.
 ///
-/// The replicas from the ordinal `first_newcomer` on are being added. Each file names those among its own daemon and
-/// that daemon's peers as newcomers.
+/// The ordinals from `first_newcomer` up are newcomers. Each file lists the newcomers that appear in it.
 ///
 /// `identity` is the OverlayNode's identity, which static peers must have. `identity_of` and `address_of`
 /// give the identity and address of the replica with an ordinal.

@@ -171,7 +171,7 @@ fn config_map(inputs: &Inputs<'_>) -> Result<ConfigMap, BuildError> {
     }
     let is_large = names::replicas(inputs.node) > MAX_SMALL_MESH;
     for peers in inputs.peers {
-        // A daemon that gets newcomers as peers keeps its earlier peers too, and is new enough to read the compact form.
+        // A file with newcomers has up to twice the peers. Every daemon that knows newcomers reads the compact form.
         let is_compact = is_large || !peers.newcomers.is_empty();
         let text = if is_compact { peers.to_compact_toml() } else { peers.to_toml() };
         data.insert(names::peers_file(&peers.name), text.map_err(|e| toml_error(&e))?);

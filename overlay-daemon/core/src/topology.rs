@@ -56,11 +56,10 @@ pub fn plan(members: u32, fanout: u32) -> Vec<BTreeSet<u32>> {
     peers
 }
 
-/// The peers of each member while those from the ordinal `first_newcomer` on may not run yet: the [`plan`] for all
-/// members, and also the plan for the earlier ones alone. A member has up to twice as many peers as usual.
+/// The peers of each member of a growing mesh. The ordinals from `first_newcomer` up are newcomers, which may not run yet.
 ///
-/// The final plan puts newcomers between earlier members, and may leave some of those connected only through newcomers.
-/// A daemon takes a newcomer that it has not met for a dead end, so it would not miss the members behind one.
+/// The final [`plan`] puts newcomers between earlier members, and may leave some of those connected only through
+/// newcomers. So the connections of the smaller mesh are kept too, and a member has up to twice as many peers as usual.
 #[must_use]
 pub fn plan_with_newcomers(members: u32, fanout: u32, first_newcomer: Option<u32>) -> Vec<BTreeSet<u32>> {
     let mut peers = plan(members, fanout);

@@ -2,7 +2,8 @@
 //!
 //! A running daemon can't tell a peer whose pod is still pending from one that accepts writes behind a partition. So the
 //! peers files name the added daemons as *newcomers*. A newcomer accepts nothing before the running mesh has met it, and
-//! the others therefore stay current however long its pod is pending. They also keep each other as peers until then.
+//! the others therefore stay current however long its pod is pending. The running daemons stay connected to each other
+//! until all newcomers are ready.
 //!
 //! An annotation of the StatefulSet holds the lowest ordinal of a newcomer, and is written together with the replicas.
 //! When a mesh grows from three daemons to five, it is 3. It becomes 4 when the pod with ordinal 3 is ready, and is

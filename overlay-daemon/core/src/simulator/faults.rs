@@ -1,6 +1,8 @@
 //! What a scenario can do to the daemons and the network: start, stop, crash and pause a daemon, cut links, and set
 //! clocks. Each method also tells the checks what it has done.
 
+use std::collections::BTreeSet;
+
 use super::daemon::{Daemon, peers_file};
 use super::network::{Crash, Host, Input};
 use super::world::World;
@@ -58,7 +60,10 @@ impl World {
         let mut running = self.members();
         running.retain(|host| self.daemons.contains_key(host));
         for host in self.shuffled(running) {
-            self.reload_peers(host);
+            // A draining daemon may have ended while the others read their files.
+            if self.daemons.contains_key(&host) {
+                self.reload_peers(host);
+            }
             self.run_within(0..300);
         }
     }
@@ -69,6 +74,17 @@ impl World {
         self.newcomers.extend(self.plan.len()..members);
         self.replan(members);
         self.reload_all_peers();
+    }
+
+    /// Makes ordinary members of the newcomers up to the first that is not ready, as the operator does.
+    pub(super) fn promote_ready_newcomers(&mut self) {
+        let is_ready = |host: &Host| self.daemons.get(host).is_some_and(|daemon| !daemon.is_starting(self.now()));
+        let remaining: BTreeSet<Host> = self.newcomers.iter().copied().skip_while(is_ready).collect();
+        if remaining != self.newcomers {
+            self.newcomers = remaining;
+            self.replan(self.plan.len());
+            self.reload_all_peers();
+        }
     }
 
     pub(super) fn shuffled(&mut self, hosts: impl IntoIterator<Item = Host>) -> Vec<Host> {

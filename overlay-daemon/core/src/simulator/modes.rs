@@ -167,6 +167,45 @@ fn whatever_fails_while_a_mesh_grows_an_application_has_everything_or_knows() {
     });
 }
 
+/// The peers files change during the faults: the mesh grows several times, and ready newcomers become members.
+fn with_changing_peers(seed: u64) -> RandomScene {
+    let mut scene = RandomScene::new(seed, Gaps::Allowed, |_| {});
+    for _ in 0..4 {
+        scene.cause_any_fault();
+        let world = &mut scene.world;
+        let added = world.random().index(3);
+        world.announce_newcomers(MAX_DAEMONS.min(world.plan.len() + added));
+        for newcomer in world.newcomers.clone() {
+            if world.random().one_in(2) {
+                world.start(newcomer);
+            }
+        }
+        let max_ms = world.random().pick(&[100, 3_000, 30_000]);
+        scene.run_clients(0..max_ms);
+        scene.world.promote_ready_newcomers();
+    }
+    scene.run_clients(LINGER_MS..30_000);
+    scene
+}
+
+#[test]
+fn whenever_the_peers_of_a_growing_mesh_change_an_application_has_everything_or_knows() {
+    // Few of these meshes end with five daemons, which the check of short positions needs.
+    run_seeds(0..50, with_changing_peers);
+}
+
+#[test]
+fn rare_faults_in_a_growing_mesh_break_no_promise() {
+    let seeds = [
+        (524, "a newcomer bridges an old cut, just after a second cut on its other side"),
+        (1_056, "all daemons restart but one that is paused, and that has a message which an application lacks"),
+    ];
+    for (seed, fault) in seeds {
+        eprintln!("{fault}");
+        with_changing_peers(seed).world.finish();
+    }
+}
+
 #[test]
 fn whatever_fails_an_application_has_everything_or_knows() {
     let total = run_seeds(0..25, with_any_faults);

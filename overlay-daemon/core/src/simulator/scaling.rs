@@ -28,12 +28,11 @@ fn grow(world: &mut World, members: usize) {
     for host in world.shuffled(added) {
         let pending_ms = world.random().pick(&[1, 1, 100, 15_000]);
         world.run_within(0..pending_ms);
+        world.promote_ready_newcomers();
         world.start(host);
     }
     world.await_ready();
-    world.newcomers.clear();
-    world.replan(members);
-    world.reload_all_peers();
+    world.promote_ready_newcomers();
 }
 
 /// Stops the last members at once. The others read their new peers while those still drain.
@@ -107,6 +106,11 @@ fn rare_orders_of_scaling_make_no_reader_doubt() {
     }
 }
 
+fn ring_of(members: usize) -> World {
+    let fanout = 2;
+    started(World::new(Random::new(1), members, fanout, Gaps::Never))
+}
+
 fn mesh_of(members: usize, gaps: Gaps) -> World {
     started(World::new(Random::new(1), members, FANOUT, gaps))
 }
@@ -175,8 +179,7 @@ fn a_member_that_is_cut_off_with_newcomers_causes_doubt() {
 /// In the final ring of seven, both peers of daemon 2 are newcomers.
 #[test]
 fn a_member_between_pending_newcomers_notices_a_cut_and_finds_the_mesh_again() {
-    let ring_fanout = 2;
-    let mut world = started(World::new(Random::new(1), 5, ring_fanout, Gaps::Never));
+    let mut world = ring_of(5);
     let applications = subscribe(&mut world, NEWS, At::Only(2));
     let publisher = world.add_publisher("news", At::Only(4), None);
     world.announce_newcomers(7);
@@ -196,16 +199,35 @@ fn a_member_between_pending_newcomers_notices_a_cut_and_finds_the_mesh_again() {
 fn a_member_that_was_cut_off_before_the_mesh_grew_causes_doubt() {
     let mut world = mesh_of(3, Gaps::Never);
     let applications = subscribe(&mut world, NEWS, At::Only(0));
-    world.cut(&[0, 1], &[2, 3, 4]);
-    world.announce_newcomers(5);
+    world.cut(&[0, 1], &[2, 3]);
+    world.announce_newcomers(4);
     world.start_all();
     let publisher = world.add_publisher("news", At::Only(2), None);
     world.run(20_000);
     world.publish(publisher, 2, SMALL);
     world.run(20_000);
     assert_cause(&mut world, applications, Some(Cause::Partition));
+    world.promote_ready_newcomers();
+    assert!(world.newcomers.is_empty());
+    world.run(20_000);
+    assert_cause(&mut world, applications, Some(Cause::Partition));
     world.finish();
     assert_got(&mut world, applications, 2);
+}
+
+/// Daemon 4 stays a newcomer because daemon 3 is pending. In the ring of ten, both of its peers are pending too.
+#[test]
+fn a_running_newcomer_that_a_second_growth_separates_from_the_mesh_is_in_doubt() {
+    let mut world = ring_of(3);
+    world.announce_newcomers(5);
+    world.start(4);
+    world.run(10_000);
+    let applications = subscribe(&mut world, NEWS, At::Only(4));
+    world.announce_newcomers(10);
+    world.cut(&[4], OLD);
+    world.run(60_000);
+    assert_cause(&mut world, applications, Some(Cause::Isolated));
+    world.finish();
 }
 
 #[test]

@@ -94,7 +94,7 @@ impl Ledger {
     /// Updates this daemon's row, and decides which origins have ended, whether the daemon is still starting, and
     /// whether it is current.
     pub(super) fn review(&mut self, snapshot: &PeerSnapshot, now: Millis) {
-        // Subscriptions that have just caught up stay in doubt until new rows are reviewed, and wait for this.
+        // This wakes the subscriptions that stay in doubt until new rows are reviewed.
         self.has_news |= self.needs_review();
         self.review_own_row(snapshot, now);
         if snapshot.peers.is_empty() {

@@ -8,7 +8,7 @@
 //! For example, a mesh of three grows to six. The three new daemons all appear as the one name `UNMET`, and one missing
 //! daemon is no cause for doubt. If any other daemon goes missing too, it may have met them, and the mesh is in doubt.
 //!
-//! This relies on the other daemons being connected without the newcomers: see [`crate::topology::plan_with_newcomers`].
+//! Meanwhile, the other daemons must be connected without the newcomers: see [`crate::topology::plan_with_newcomers`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

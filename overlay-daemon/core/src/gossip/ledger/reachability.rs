@@ -38,7 +38,7 @@ pub(super) struct Reachability {
     pub(super) reachable: BTreeSet<Incarnation>,
     /// Whether a reachable origin has a peer of an older version, which keeps no counts of messages.
     pub(super) has_older: bool,
-    /// Whether two peers of each other are out of reach, and may be running.
+    /// Whether two daemons are out of reach that may be running, and may be peers of each other.
     pub(super) is_split: bool,
     /// Whether the mesh has a daemon whose row has never come.
     pub(super) has_unknown_daemon: bool,
@@ -71,15 +71,16 @@ impl Reachability {
             unreachable.entry(row.name).or_default().push(row);
         }
         let absent = AbsentNames::find(&reachable_rows, &unreachable);
-        let unknown_daemons = absent.names.iter().filter(|name| !unreachable.contains_key(name)).count();
+        let has_unknown_daemon = absent.names.iter().any(|name| !unreachable.contains_key(name));
+        // A daemon without a row may be a peer of any other absent one, whose row may be from before the mesh grew.
+        let may_have_unknown_pair = has_unknown_daemon && absent.names.len() > 1;
 
         let own_row = rows.get(&own);
         let mut result = Self {
             reachable,
             has_older: reachable_rows.iter().any(|row| has_older_peer(row)),
-            // Two daemons without rows may be peers of each other.
-            is_split: absent.has_confirming_pair || unknown_daemons > 1,
-            has_unknown_daemon: unknown_daemons > 0,
+            is_split: absent.has_confirming_pair || may_have_unknown_pair,
+            has_unknown_daemon,
             rank: running.iter().filter(|origin| **origin < own).count() as u64,
             has_dependant: own_row.is_some_and(|row| has_dependant(rows, row, &running)),
             lacks_session: own_row.is_some_and(|row| lacks_session(row, &reachable_rows)),
@@ -289,6 +290,12 @@ impl AbsentNames {
                 }
             }
         }
+        // An unmet newcomer has no row to follow, and the unreachable origins may all be running behind it.
+        if to_visit.contains(&UNMET) {
+            let undrained = unreachable.values().flatten().filter(|row| row.stage != Stage::Done);
+            let their_peers = undrained.flat_map(|row| absent_peers(row, &present));
+            to_visit.extend(their_peers.filter(|name| *name != REMOVED));
+        }
 
         let mut absent = Self::default();
         while let Some(name) = to_visit.pop() {
@@ -303,8 +310,6 @@ impl AbsentNames {
                 }
             }
         }
-        // Any absent daemon may have met a newcomer. Its last row may be from before the mesh grew, and not show that.
-        absent.has_confirming_pair |= absent.names.contains(&UNMET) && absent.names.len() > 1;
         absent
     }
 }

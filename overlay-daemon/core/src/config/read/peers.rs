@@ -41,6 +41,8 @@ pub(super) fn parse(
                 list.push(Peer { name, address, identity, transport });
             }
         }
+        // TOML gives a line at the end of the file to the last table.
+        t.refuse("newcomers", "must come before the first [[peer]]", e);
         t.finish(e);
         if list.len() > MAX_PEERS {
             root.error("peer", format!("must name at most {MAX_PEERS} peers, counting each ordinal"), e);

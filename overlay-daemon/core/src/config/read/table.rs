@@ -172,6 +172,14 @@ impl<'a, 'i> TomlTable<'a, 'i> {
         errors.push(self.line_of(key, errors), self.field(key), message);
     }
 
+    /// Reports a field that belongs elsewhere, if this table has it.
+    pub(super) fn refuse(&mut self, key: &'static str, message: &str, errors: &mut Errors<'_>) {
+        if self.entries.is_some_and(|entries| entries.contains_key(key)) {
+            self.known.push(key);
+            self.error(key, message, errors);
+        }
+    }
+
     fn value(&mut self, key: &'static str, errors: &Errors<'_>) -> Option<Found<'a, 'i>> {
         self.known.push(key);
         let value = self.entries?.get(key)?;

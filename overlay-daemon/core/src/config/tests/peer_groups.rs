@@ -56,3 +56,10 @@ fn newcomers_are_the_daemon_itself_or_its_peers_in_both_forms() {
     let refusal = r#"line 3: newcomers: must name only this daemon and its peers, but names "mesh-4""#;
     assert_eq!(report(with(r#"["mesh-4"]"#)), [refusal]);
 }
+
+#[test]
+fn newcomers_at_the_end_of_the_file_are_refused_with_their_right_place() {
+    let errors = report(parse_peers(&format!("{GROUP}newcomers = [\"mesh-0\"]\n")));
+    assert_eq!(errors.len(), 1, "{errors:?}");
+    assert!(errors[0].ends_with("newcomers: must come before the first [[peer]]"), "{errors:?}");
+}

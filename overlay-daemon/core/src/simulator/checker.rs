@@ -111,7 +111,8 @@ impl Checker {
 
     /// The application gets its first position, from a feed that was last up to date at `up_to_date_at`.
     pub(super) fn handle_first_position(&mut self, up_to_date_at: u64, now: u64, truth: &mut GroundTruth) {
-        let undisturbed_until = truth.disturbed_since.unwrap_or(now);
+        // A daemon in doubt lets messages wait for their predecessors, and a new subscription gets those that overtake.
+        let undisturbed_until = truth.disturbed_since.unwrap_or(now).min(truth.two_down_since.unwrap_or(now));
         let history_until = undisturbed_until.min(up_to_date_at).saturating_sub(DELAY_MS);
         self.beginning = Some(Beginning { at: now, history_until, known_holders: ProcessSet::ALL });
         let is_own_history = |message: &&Message| self.topics.contains(&message.topic) && self.is_history(message);

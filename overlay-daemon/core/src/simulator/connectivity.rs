@@ -99,6 +99,12 @@ impl MeshView<'_> {
         (0..self.plan.len()).any(|origin| origin != host && has_confirmer(origin))
     }
 
+    /// Whether at least two members don't run, and not all of those are newcomers.
+    fn has_two_down(&self) -> bool {
+        let down: BTreeSet<Host> = (0..self.plan.len()).filter(|host| !self.daemons.contains_key(host)).collect();
+        down.len() >= 2 && !down.is_subset(self.newcomers)
+    }
+
     /// Whether exactly the members run, and nothing is cut or paused.
     fn is_whole(&self) -> bool {
         let runs_members = self.daemons.keys().copied().eq(0..self.plan.len());
@@ -145,6 +151,10 @@ impl Connectivity {
         if mesh.has_faults || !self.unreachable.is_empty() {
             truth.disturbed_since.get_or_insert(now);
         }
+        // Before the first message, the mesh is only starting.
+        if mesh.has_two_down() && !truth.messages.is_empty() {
+            truth.two_down_since.get_or_insert(now);
+        }
         self.whole_since = mesh.is_whole().then_some(now);
     }
 
@@ -153,6 +163,7 @@ impl Connectivity {
         self.record_unreachable(now, truth);
         if self.is_settled(now) {
             truth.disturbed_since = None;
+            truth.two_down_since = None;
         }
     }
 

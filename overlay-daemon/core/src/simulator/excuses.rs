@@ -34,6 +34,8 @@ pub(super) enum Exemption {
     /// Both holders have ended, and nobody has heard of one whose predecessor drained. To the survivors, that looks
     /// like a restart and a single crash.
     UnheardSuccessor,
+    /// The same for the first process of a newcomer. To the survivors, it seems never to have started.
+    UnheardNewcomer,
     /// The application resumed at a time, and its clock had been set back past the message.
     ClockSetBack,
 }
@@ -92,6 +94,9 @@ impl GroundTruth {
         let are_all_unheard = unheard == holders;
         if are_all_unheard {
             return Some(Exemption::UnheardHolders);
+        }
+        if unheard.overlaps(self.added) {
+            return Some(Exemption::UnheardNewcomer);
         }
         unheard.overlaps(self.started_after_drain).then_some(Exemption::UnheardSuccessor)
     }

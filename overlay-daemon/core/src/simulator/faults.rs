@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::daemon::{Daemon, peers_file};
 use super::network::{Crash, Host, Input};
+use super::process_set::ProcessSet;
 use super::world::World;
 
 impl World {
@@ -21,7 +22,12 @@ impl World {
         trace!(self.network, "daemon {host} has the peers {:?}", self.plan[host]);
         let config = self.configs[host].clone();
         let peers = peers_file(host, &self.plan[host], &self.newcomers);
+        let is_first_start = self.truth.latest_process(host) == ProcessSet::EMPTY;
         let mut daemon = Daemon::start(host, config, &peers, &mut self.network, &mut self.truth);
+        if is_first_start && self.newcomers.contains(&host) {
+            let process = self.truth.latest_process(host);
+            self.truth.added.add(process);
+        }
         if let Some(node) = self.nodes.get(host) {
             daemon.node.set_node(format!("node-{node}"));
         }

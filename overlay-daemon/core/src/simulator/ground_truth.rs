@@ -91,6 +91,8 @@ pub(super) struct GroundTruth {
     drained: ProcessSet,
     /// The processes whose predecessor on the same host has drained.
     pub(super) started_after_drain: ProcessSet,
+    /// The first process of each newcomer.
+    pub(super) added: ProcessSet,
     /// The latest process of each daemon.
     latest_process: [ProcessSet; MAX_DAEMONS],
     starts: u32,
@@ -99,6 +101,8 @@ pub(super) struct GroundTruth {
 
     /// When the present disturbance began.
     pub(super) disturbed_since: Option<u64>,
+    /// When two members were first down together, since the mesh was last settled. The others take that for a cut.
+    pub(super) two_down_since: Option<u64>,
     /// When each cut began that was not the first of its disturbance.
     further_cuts: Vec<u64>,
     /// `last_unreachable_at[from][to]` is the last time at which no path led from one daemon to the other.
@@ -119,10 +123,12 @@ impl GroundTruth {
             heard_by_survivors: ProcessSet::EMPTY,
             drained: ProcessSet::EMPTY,
             started_after_drain: ProcessSet::EMPTY,
+            added: ProcessSet::EMPTY,
             latest_process: Default::default(),
             starts: 0,
             retention: Retention::UNLIMITED,
             disturbed_since: None,
+            two_down_since: None,
             further_cuts: Vec::new(),
             last_unreachable_at: Default::default(),
             gaps,

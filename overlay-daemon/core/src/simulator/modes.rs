@@ -145,26 +145,35 @@ fn with_any_faults(seed: u64) -> RandomScene {
 }
 
 /// Faults strike while newcomers wait for their start or their introduction.
+fn with_pending_newcomers(seed: u64) -> RandomScene {
+    let mut scene = RandomScene::new(seed, Gaps::Allowed, |_| {});
+    let members = scene.world.plan.len() + 2 + scene.world.random().index(2);
+    scene.world.announce_newcomers(members);
+    let faults = scene.world.random().within(2..6);
+    for _ in 0..faults {
+        match scene.world.random().index(3) {
+            0 => scene.cut(),
+            _ => scene.cause_any_fault(),
+        }
+        let newcomer = members - 1 - scene.world.random().index(2);
+        scene.world.start(newcomer);
+        let max_ms = scene.world.random().pick(&[100, 3_000, 30_000]);
+        scene.run_clients(0..max_ms);
+    }
+    scene.world.run(LINGER_MS);
+    scene
+}
+
 #[test]
 fn whatever_fails_while_a_mesh_grows_an_application_has_everything_or_knows() {
-    run_seeds(0..10, |seed| {
-        let mut scene = RandomScene::new(seed, Gaps::Allowed, |_| {});
-        let members = scene.world.plan.len() + 2 + scene.world.random().index(2);
-        scene.world.announce_newcomers(members);
-        let faults = scene.world.random().within(2..6);
-        for _ in 0..faults {
-            match scene.world.random().index(3) {
-                0 => scene.cut(),
-                _ => scene.cause_any_fault(),
-            }
-            let newcomer = members - 1 - scene.world.random().index(2);
-            scene.world.start(newcomer);
-            let max_ms = scene.world.random().pick(&[100, 3_000, 30_000]);
-            scene.run_clients(0..max_ms);
-        }
-        scene.world.run(LINGER_MS);
-        scene
-    });
+    run_seeds(0..10, with_pending_newcomers);
+}
+
+/// This is a limit of the promise: see `Exemption::UnheardNewcomer`.
+#[test]
+fn a_newcomer_that_ends_unheard_with_its_only_peer_can_lose_a_message_without_a_gap() {
+    let coverage = with_pending_newcomers(13_001_928_013_183).world.finish();
+    assert!(coverage.exempt > 0);
 }
 
 /// The peers files change during the faults: the mesh grows several times, and ready newcomers become members.
@@ -199,6 +208,8 @@ fn rare_faults_in_a_growing_mesh_break_no_promise() {
     let seeds = [
         (524, "a newcomer bridges an old cut, just after a second cut on its other side"),
         (1_056, "all daemons restart but one that is paused, and that has a message which an application lacks"),
+        (13_001_928_009_584, "a subscription begins while a message waits for its predecessor, because two are down"),
+        (13_001_928_013_337, "a daemon that is still starting gets the successors of a message that a cut hides"),
     ];
     for (seed, fault) in seeds {
         eprintln!("{fault}");

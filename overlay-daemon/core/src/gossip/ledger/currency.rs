@@ -119,6 +119,11 @@ impl Currency {
             cause = Some(Cause::OlderPeer);
         }
         self.set_cause(cause, now);
+        // A daemon that is starting reports only that, even if it is in a partition too.
+        let starts_in_partition = cause == Some(Cause::Starting) && reachability.is_split;
+        if starts_in_partition || matches!(cause, Some(Cause::Isolated | Cause::Partition)) {
+            self.cut_at = Some(now);
+        }
 
         self.doubt != doubt_before || self.is_mesh_mixed() != was_mixed
     }
@@ -148,9 +153,6 @@ impl Currency {
     fn set_cause(&mut self, cause: Option<Cause>, now: Millis) {
         if self.doubt.is_some() {
             self.current_since = now;
-        }
-        if matches!(cause, Some(Cause::Isolated | Cause::Partition)) {
-            self.cut_at = Some(now);
         }
         let Some(cause) = cause else {
             self.doubt = None;

@@ -455,7 +455,11 @@ impl Cursor {
         if let Some(doubt) = ledger.doubt() {
             return Some(doubt);
         }
-        if ledger.positions().has_unknown(&self.selection.covered) {
+        let positions = ledger.positions();
+        let covered = &self.selection.covered;
+        // A peer that returns may know the origins of the position. Their old messages must then be fetched first.
+        let was_unknown = self.reporter.as_ref().is_some_and(ProgressReporter::was_told_unknown_position);
+        if positions.has_unknown(covered) || (was_unknown && positions.lacks_history(covered)) {
             return Some(DaemonDoubt { cause: Cause::UnknownPosition, since: self.began_at });
         }
         let was_current = self.reporter.as_ref().is_some_and(ProgressReporter::was_told_current);

@@ -201,6 +201,9 @@ impl Application {
             Some(cause) => {
                 self.causes.insert(cause);
                 self.checker.handle_not_current(network.now, truth);
+                if cause == Cause::UnknownPosition {
+                    self.checker.handle_unknown_position(truth);
+                }
             }
             None => self.checker.handle_current(network.now, truth),
         }

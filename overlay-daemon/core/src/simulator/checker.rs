@@ -146,6 +146,12 @@ impl Checker {
         }
     }
 
+    /// The application is told that its daemon does not know its position. Messages that the mesh has forgotten may
+    /// return later with a daemon that was away, and are then delivered as new. That is a limit of the promise.
+    pub(super) fn handle_unknown_position(&mut self, truth: &GroundTruth) {
+        self.narrow_history(truth);
+    }
+
     fn narrow_history(&mut self, truth: &GroundTruth) {
         let Some(beginning) = &mut self.beginning else { return };
         if truth.disturbed_since.is_some() {

@@ -239,6 +239,8 @@ fn rare_faults_break_no_promise() {
         (11_840_364_674_386, "a daemon ends with a new peer, of which the others know only from its row"),
         (11_840_364_673_778, "a daemon crashes with a peer that nobody else has met, and whose predecessor drained"),
         (29_500_628_173_822, "a publisher goes on at its restarted daemon, which is cut off from its earlier messages"),
+        (5_559_684_693_405, "a paused daemon returns with the origins of a position that was unknown until then"),
+        (5_559_684_694_398, "a paused daemon returns with forgotten messages while an application is away"),
     ];
     for (seed, fault) in seeds {
         eprintln!("{fault}");

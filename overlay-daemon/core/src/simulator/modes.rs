@@ -194,6 +194,8 @@ fn with_changing_peers(seed: u64) -> RandomScene {
         scene.world.promote_ready_newcomers();
     }
     scene.run_clients(LINGER_MS..30_000);
+    // The news that a session with a former peer has ended must cross a ring of twelve before the mesh is idle.
+    scene.world.run(2_000);
     scene
 }
 

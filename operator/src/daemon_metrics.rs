@@ -49,6 +49,11 @@ impl<'a> DaemonMetrics<'a> {
         self.samples(name).count()
     }
 
+    /// How many objects the daemon keeps without a second keeper, although it has peers.
+    pub(crate) fn unpaired_objects(self) -> u64 {
+        self.value("overlay_objects_unpaired").unwrap_or(0)
+    }
+
     /// The daemon's version.
     pub(crate) fn version(self) -> Option<&'a str> {
         let labels = self.samples("overlay_build_info").next()?.labels;

@@ -22,18 +22,36 @@ pub(super) struct FailedCondition {
     pub(super) reason: String,
 }
 
-/// The result of probing a daemon. `sessions` is the number of open sessions, if `/metrics` has it.
+/// What a daemon's `/metrics` say.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Gauges {
+    /// The number of open sessions, if the daemon reports it.
+    pub(super) sessions: Option<u64>,
+    /// The number of objects that lack their second keeper.
+    pub(super) unpaired_objects: u64,
+}
+
+/// The result of probing a daemon. It has `gauges` if the probe has read `/metrics`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ProbeResult {
     Ready {
-        sessions: Option<u64>,
+        gauges: Option<Gauges>,
     },
     NotReady {
         failed: Vec<FailedCondition>,
-        sessions: Option<u64>,
+        gauges: Option<Gauges>,
     },
     /// The daemon did not answer.
     Unreachable,
+}
+
+impl ProbeResult {
+    pub(super) fn gauges(&self) -> Option<Gauges> {
+        match self {
+            Self::Ready { gauges } | Self::NotReady { gauges, .. } => *gauges,
+            Self::Unreachable => None,
+        }
+    }
 }
 
 /// The state of a daemon.
@@ -92,21 +110,17 @@ impl Lifecycle {
     pub(super) fn handle_probe(&mut self, now: Duration, result: ProbeResult) -> bool {
         let Phase::Running { ready_since, failed, sessions } = &mut self.phase else { return false };
         let was_ready = ready_since.is_some();
+        *sessions = result.gauges().and_then(|gauges| gauges.sessions);
         match result {
-            ProbeResult::Ready { sessions: open } => {
+            ProbeResult::Ready { .. } => {
                 *ready_since = ready_since.or(Some(now));
                 failed.clear();
-                *sessions = open;
             }
-            ProbeResult::NotReady { failed: conditions, sessions: open } => {
+            ProbeResult::NotReady { failed: conditions, .. } => {
                 *ready_since = None;
                 *failed = conditions;
-                *sessions = open;
             }
-            ProbeResult::Unreachable => {
-                *ready_since = None;
-                *sessions = None;
-            }
+            ProbeResult::Unreachable => *ready_since = None,
         }
         was_ready != ready_since.is_some()
     }
@@ -185,7 +199,7 @@ mod tests {
     }
 
     fn ready() -> ProbeResult {
-        ProbeResult::Ready { sessions: Some(2) }
+        ProbeResult::Ready { gauges: Some(Gauges { sessions: Some(2), unpaired_objects: 0 }) }
     }
 
     /// A daemon that exits at once: the delay doubles up to its maximum.
@@ -229,7 +243,7 @@ mod tests {
         assert!(lifecycle.poll_start(s(0)));
         assert!(lifecycle.handle_probe(s(1), ready()));
         assert!(!lifecycle.handle_probe(s(2), ready()), "nothing changed");
-        assert!(lifecycle.handle_probe(s(50), ProbeResult::NotReady { failed: failed(), sessions: Some(0) }));
+        assert!(lifecycle.handle_probe(s(50), ProbeResult::NotReady { failed: failed(), gauges: None }));
         assert_eq!(lifecycle.why_not_ready().unwrap(), "not ready: peers (0 of 2), kms");
         assert!(lifecycle.handle_probe(s(51), ready()));
         assert_eq!(lifecycle.phase(), &Phase::Running { ready_since: Some(s(51)), failed: vec![], sessions: Some(2) });

@@ -26,6 +26,7 @@ mod child;
 mod command;
 mod probe;
 mod lifecycle;
+mod object_gate;
 mod members;
 mod events;
 mod table;

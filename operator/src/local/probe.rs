@@ -1,5 +1,4 @@
-//! Probes a daemon as a kubelet does: `/readyz` for its readiness, `/metrics` for the number of its
-//! sessions.
+//! Probes a daemon as a kubelet does: `/readyz` for its readiness, and `/metrics` for its sessions and objects.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,9 +6,9 @@ use std::time::Duration;
 use hyper::StatusCode;
 use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::lifecycle::{FailedCondition, ProbeResult};
+use super::lifecycle::{FailedCondition, Gauges, ProbeResult};
 use crate::admin_client::get;
 use crate::daemon_metrics::DaemonMetrics;
 
@@ -40,24 +39,33 @@ pub(super) enum Probe {
     Sidecar(SocketAddr),
 }
 
-/// Probes the program again and again, and sends the results with its index. Ends when nobody receives them.
+/// One probe of one member.
+pub(super) struct ProbeReport {
+    pub(super) member: usize,
+    pub(super) began_at: Instant,
+    pub(super) result: ProbeResult,
+}
+
+/// Probes the program again and again, and sends the results. Ends when nobody receives them.
 /// While `calm` is true, it asks seldom and only for readiness.
 pub(super) async fn watch(
-    (member, members): (usize, usize),
+    member: usize,
+    member_count: usize,
     target: Probe,
     mut calm: watch::Receiver<bool>,
-    results: mpsc::Sender<(usize, ProbeResult)>,
+    results: mpsc::Sender<ProbeReport>,
 ) {
-    let min_interval = SPACING * u32::try_from(members).unwrap_or(u32::MAX);
+    let min_interval = SPACING * u32::try_from(member_count).unwrap_or(u32::MAX);
     loop {
         let is_calm = *calm.borrow_and_update();
+        let began_at = Instant::now();
         let result = timeout(TIMEOUT, probe(target, !is_calm)).await.ok().flatten().unwrap_or(ProbeResult::Unreachable);
         let interval = match result {
             ProbeResult::Ready { .. } if is_calm => CALM_INTERVAL,
             ProbeResult::Ready { .. } => READY_INTERVAL,
             ProbeResult::NotReady { .. } | ProbeResult::Unreachable => STARTING_INTERVAL,
         };
-        if results.send((member, result)).await.is_err() {
+        if results.send(ProbeReport { member, began_at, result }).await.is_err() {
             return;
         }
         tokio::select! {
@@ -68,21 +76,25 @@ pub(super) async fn watch(
 }
 
 /// `None` if there is no HTTP response.
-async fn probe(target: Probe, counts_sessions: bool) -> Option<ProbeResult> {
+async fn probe(target: Probe, reads_metrics: bool) -> Option<ProbeResult> {
     let admin = match target {
         Probe::Daemon(admin) => admin,
         Probe::Sidecar(listen) => {
-            return get(listen, "/healthz", MAX_RESPONSE).await.map(|_| ProbeResult::Ready { sessions: None });
+            return get(listen, "/healthz", MAX_RESPONSE).await.map(|_| ProbeResult::Ready { gauges: None });
         }
     };
     let (status, readyz) = get(admin, "/readyz", MAX_RESPONSE).await?;
-    let metrics = if counts_sessions { get(admin, "/metrics", MAX_RESPONSE).await } else { None };
+    let metrics = if reads_metrics { get(admin, "/metrics", MAX_RESPONSE).await } else { None };
     let metrics = metrics.filter(|(status, _)| *status == StatusCode::OK);
-    let sessions = metrics.and_then(|(_, text)| DaemonMetrics(&text).sum(SESSIONS));
+    let gauges = metrics.map(|(_, text)| gauges_of(DaemonMetrics(&text)));
     Some(match status {
-        StatusCode::OK => ProbeResult::Ready { sessions },
-        _ => ProbeResult::NotReady { failed: failed_conditions(&readyz), sessions },
+        StatusCode::OK => ProbeResult::Ready { gauges },
+        _ => ProbeResult::NotReady { failed: failed_conditions(&readyz), gauges },
     })
+}
+
+fn gauges_of(metrics: DaemonMetrics<'_>) -> Gauges {
+    Gauges { sessions: metrics.sum(SESSIONS), unpaired_objects: metrics.unpaired_objects() }
 }
 
 /// The part of the `/readyz` response that matters here.
@@ -139,7 +151,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         listener.set_nonblocking(true).unwrap();
         let listener = TcpListener::from_std(listener).unwrap();
-        let metrics = "HTTP/1.1 200 OK\r\n\r\noverlay_sessions_active 2\n";
+        let metrics = "HTTP/1.1 200 OK\r\n\r\noverlay_sessions_active 2\noverlay_objects_unpaired 3\n";
         servers.spawn(async move {
             for response in [readyz, metrics] {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -155,16 +167,16 @@ mod tests {
     async fn responses_become_a_probe_result() {
         let ok = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
         let no = "HTTP/1.1 503 Service Unavailable\r\n\r\n{\"conditions\":[{\"name\":\"peers\",\"ok\":false,\"reason\":\"0 of 2\"}]}";
-        let sessions = Some(2);
+        let gauges = Some(Gauges { sessions: Some(2), unpaired_objects: 3 });
         let mut servers = JoinSet::new();
-        assert_eq!(probe(Probe::Daemon(serve(&mut servers, ok)), true).await, Some(ProbeResult::Ready { sessions }));
+        assert_eq!(probe(Probe::Daemon(serve(&mut servers, ok)), true).await, Some(ProbeResult::Ready { gauges }));
         assert_eq!(
             probe(Probe::Daemon(serve(&mut servers, no)), true).await,
-            Some(ProbeResult::NotReady { failed: no_peers(), sessions })
+            Some(ProbeResult::NotReady { failed: no_peers(), gauges })
         );
         assert_eq!(probe(Probe::Daemon(serve(&mut servers, "SSH-2.0-x\r\n\r\n")), true).await, None, "not HTTP");
         let refusal = "HTTP/1.1 401 Unauthorized\r\n\r\n";
-        let answered = Some(ProbeResult::Ready { sessions: None });
+        let answered = Some(ProbeResult::Ready { gauges: None });
         assert_eq!(probe(Probe::Daemon(serve(&mut servers, ok)), false).await, answered, "without /metrics");
         assert_eq!(probe(Probe::Sidecar(serve(&mut servers, refusal)), true).await, answered);
         assert_eq!(probe(Probe::Daemon("127.0.0.1:1".parse().unwrap()), true).await, None, "nobody listens");

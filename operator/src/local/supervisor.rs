@@ -21,11 +21,11 @@ use super::command::UserCommand;
 use super::events::Event;
 use super::file_jobs::JobNotice;
 use super::files::Files;
-use super::lifecycle::ProbeResult;
 use super::members::{Member, Members};
 use super::output::{self, Output, OutputFormat};
+use super::probe::{self, ProbeReport};
 use super::setup::{Setup, SetupError, Work};
-use super::{probe, summary, table};
+use super::{object_gate, summary, table};
 
 /// Log lines that wait to be printed. Further ones are dropped.
 const MAX_QUEUED_LINES: usize = 1_024;
@@ -77,7 +77,7 @@ pub(super) struct Supervisor<'a, O, E> {
     exit_code: u8,
     lines: mpsc::Sender<LogLine>,
     children: JoinSet<Exit>,
-    results: mpsc::Sender<(usize, ProbeResult)>,
+    results: mpsc::Sender<ProbeReport>,
     probes: JoinSet<()>,
     calm: watch::Sender<bool>,
 }
@@ -125,11 +125,12 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
                     Err(error) => this.fail(&format!("a task failed: {error}")),
                 },
                 Some(_) = this.probes.join_next() => {}
-                Some((id, result)) = received_results.recv() => this.handle_probe(id, result),
+                Some(report) = received_results.recv() => this.handle_probe(report),
                 Some(line) = received_lines.recv() => this.print_log(&line),
                 Some(notice) = received_notices.recv() => this.print_notice(notice),
                 Some(code) = OptionFuture::from(this.command.as_mut().map(UserCommand::wait)) => {
-                    (this.command, this.exit_code) = (None, code);
+                    this.command = None;
+                    this.exit_code = code;
                     this.stop("stopping");
                     // Nobody needs what the daemons would hand over to each other.
                     this.members.kill();
@@ -205,6 +206,9 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
         {
             self.output.warn(&format!("cannot renew the tokens: {error}"));
         }
+        if self.members.are_in_transition(self.now()) {
+            return;
+        }
         if !self.setup.inputs.poll_edit() {
             return;
         }
@@ -224,13 +228,13 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
 
     fn handle_work(&mut self, Work { programs, jobs }: Work) {
         self.files.handle_jobs(jobs);
-        let new = self.members.handle_programs(programs);
+        let new = self.members.handle_programs(programs, self.now());
         let count = self.members.all.len();
         for member in self.members.all.iter().filter(|member| new.contains(&member.id)) {
             let calm = self.calm.subscribe();
             let results = self.results.clone();
             let mut requests = member.requests.subscribe();
-            let probing = probe::watch((member.id, count), member.program.probe(), calm, results);
+            let probing = probe::watch(member.id, count, member.program.probe(), calm, results);
             self.probes.spawn(async move {
                 tokio::select! {
                     () = probing => {}
@@ -286,10 +290,11 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
         }
     }
 
-    fn handle_probe(&mut self, id: usize, result: ProbeResult) {
+    fn handle_probe(&mut self, report: ProbeReport) {
+        self.update_gate(&report);
         let now = self.now();
-        let Some(member) = self.members.get(id) else { return };
-        let changed = member.lifecycle.handle_probe(now, result);
+        let Some(member) = self.members.get(report.member) else { return };
+        let changed = member.lifecycle.handle_probe(now, report.result);
         if changed && self.output.format() == OutputFormat::Plain {
             let (address, admin, _) = member.program.addresses();
             let admin = admin.map(|admin| format!(", admin {admin}")).unwrap_or_default();
@@ -297,6 +302,21 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
                 None => format!("{} is ready, address {address}{admin}", member.label),
                 Some(reason) => format!("{}: {reason}", member.label),
             };
+            self.output.report(&text, None);
+        }
+    }
+
+    /// If the probed daemon is the next to restart, tells its gate about its objects.
+    fn update_gate(&mut self, report: &ProbeReport) {
+        let Some(gauges) = report.result.gauges() else { return };
+        let Some(member) = self.members.get(report.member) else { return };
+        let Some(gate) = member.gate() else { return };
+        let began_at = report.began_at.duration_since(self.started_at);
+        let was_waiting = gate.awaits_copies();
+        gate.handle_probe(began_at, gauges.unpaired_objects);
+        if gate.awaits_copies() && !was_waiting {
+            let seconds = object_gate::TIMEOUT.as_secs();
+            let text = format!("{} restarts once a peer has copied its objects, or in {seconds} s", member.label);
             self.output.report(&text, None);
         }
     }
@@ -311,7 +331,8 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
         let event =
             if self.was_ready { Event::Changed { daemons, sidecars } } else { Event::Ready { daemons, sidecars } };
         self.output.report(&text, Some(&event));
-        (self.was_ready, self.is_edited) = (true, false);
+        self.was_ready = true;
+        self.is_edited = false;
         self.output.print_details(&self.lines_of_table(None));
         match (&self.stop_condition, &self.setup.chosen) {
             (StopCondition::Ready(_), _) => self.stop("stopping"),

@@ -101,7 +101,7 @@ fn shell_quote(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::lifecycle::{FailedCondition, ProbeResult};
+    use super::super::lifecycle::{FailedCondition, Gauges, ProbeResult};
     use super::*;
 
     fn lifecycles() -> [Lifecycle; 6] {
@@ -111,7 +111,10 @@ mod tests {
             lifecycle
         };
         let mut ready = running();
-        ready.handle_probe(Duration::ZERO, ProbeResult::Ready { sessions: Some(2) });
+        ready.handle_probe(
+            Duration::ZERO,
+            ProbeResult::Ready { gauges: Some(Gauges { sessions: Some(2), unpaired_objects: 0 }) },
+        );
         let mut not_ready = running();
         not_ready.handle_probe(
             Duration::ZERO,
@@ -119,7 +122,7 @@ mod tests {
                 failed: ["peers", "kms"]
                     .map(|name| FailedCondition { name: name.into(), reason: "none".into() })
                     .into(),
-                sessions: Some(0),
+                gauges: Some(Gauges { sessions: Some(0), unpaired_objects: 0 }),
             },
         );
         let mut exited = running();

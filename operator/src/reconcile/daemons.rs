@@ -56,7 +56,7 @@ impl Report {
         let sessions = count(metrics.value("overlay_peers_connected"));
         let configured_peers = count(metrics.value("overlay_peers_configured"));
         let kept_objects = count(metrics.value_with("overlay_objects", r#"role="kept""#)).unwrap_or(0);
-        let unpaired_objects = count(metrics.value("overlay_objects_unpaired")).unwrap_or(0);
+        let unpaired_objects = usize::try_from(metrics.unpaired_objects()).unwrap_or(usize::MAX);
         let is_alone = configured_peers == Some(0);
         Self {
             sessions,

@@ -101,3 +101,37 @@ fn edits_apply_while_it_runs_and_keep_addresses_and_objects() -> Result<()> {
     let mut has = Command::new(programs::built("overlay-daemon")?);
     objects::output(has.args(["has", &name.to_string(), "--socket"]).arg(&daemons[0].socket)).map(drop)
 }
+
+/// A copy takes five seconds at this rate, and the drain has only one. So the restart itself must wait.
+#[test]
+fn a_restart_waits_until_the_restarted_peer_has_copied_the_objects() -> Result<()> {
+    let spec = "replicas: 2, cache: {rate: 1Mi}";
+    let mesh = Mesh::start(&one_mesh("mesh", Profile::Micronode, spec))?;
+    let daemons = mesh.ready()?;
+    let name = objects::put(&daemons[0].socket, 5_000_000)?;
+
+    mesh.edit(&one_mesh("mesh", Profile::Micronode, &format!("{spec}, logging: {{format: Text}}")))?;
+    mesh.event("changed")?;
+    objects::get(&daemons[1].socket, name)
+}
+
+/// The daemons that are removed need seconds to hand over their objects, and a second signal would end them at once.
+#[test]
+fn an_edit_waits_until_removed_daemons_have_handed_over_their_objects() -> Result<()> {
+    let manifest = |spec: &str| one_mesh("mesh", Profile::Micronode, spec).replace("timeout: 1s", "timeout: 30s");
+    let mesh = Mesh::start(&manifest("replicas: 3, cache: {rate: 1Mi}"))?;
+    let daemons = mesh.ready()?;
+    // The daemon that stays is paused, so that the two others become the keepers.
+    let staying = mesh.process_of(&daemons[0])?;
+    kill_process(staying, Signal::STOP)?;
+    let name = objects::put(&daemons[2].socket, 6_000_000)?;
+    kill_process(staying, Signal::CONT)?;
+    let mut has = objects::command(&daemons[0].socket, &["has", &name.to_string()])?;
+    wait::until_true("a session with a keeper", || Ok(objects::output(&mut has).is_ok()))?;
+
+    mesh.edit(&manifest("replicas: 1, cache: {rate: 1Mi}"))?;
+    wait::until_true("the drain", || Ok(!daemons[2].is_ready()))?;
+    mesh.edit(&manifest("replicas: 1, cache: {rate: 2Mi}"))?;
+    mesh.event("changed")?;
+    objects::get(&daemons[0].socket, name).with_context(|| mesh.operator.log())
+}

@@ -456,19 +456,16 @@ impl Cursor {
             return Some(doubt);
         }
         let positions = ledger.positions();
-        let covered = &self.selection.covered;
-        // A peer that returns may know the origins of the position. Their old messages must then be fetched first.
-        let was_unknown = self.reporter.as_ref().is_some_and(ProgressReporter::was_told_unknown_position);
-        if positions.has_unknown(covered) || (was_unknown && positions.lacks_history(covered)) {
+        if positions.has_unknown(&self.selection.covered) {
             return Some(DaemonDoubt { cause: Cause::UnknownPosition, since: self.began_at });
         }
         let was_current = self.reporter.as_ref().is_some_and(ProgressReporter::was_told_current);
         let is_behind = match self.phase {
             Phase::Waiting(_) => true,
             Phase::Behind { .. } => !was_current || log.lag_ms(self.next, now) > MAX_LAG_MS,
-            // A peer's announcement may have ended the follower's doubt and also show that messages are lost. So the
-            // follower stays in doubt until the ledger has reviewed that announcement.
-            Phase::Live => !was_current && ledger.needs_review(),
+            // The announcement that ends a follower's doubt may also show that messages are lost, or name origins with
+            // old messages. So the doubt lasts until the ledger has reviewed it, and has fetched these.
+            Phase::Live => !was_current && (ledger.needs_review() || positions.lacks_history()),
         };
         is_behind.then_some(DaemonDoubt { cause: Cause::Behind, since: now })
     }

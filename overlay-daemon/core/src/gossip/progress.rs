@@ -50,10 +50,6 @@ impl ProgressReporter {
         self.told_cause.is_none()
     }
 
-    pub(super) fn was_told_unknown_position(&self) -> bool {
-        self.told_cause == Some(Cause::UnknownPosition)
-    }
-
     pub(super) fn is_position_due(&self) -> bool {
         self.is_position_due
     }

@@ -114,10 +114,9 @@ impl<'a> Positions<'a> {
         counts.iter().any(|serial| !self.table.sequences.contains(serial.origin))
     }
 
-    /// Whether the log lacks announced messages of an origin that these counts name, or of one that is out of reach.
-    pub(in crate::gossip) fn lacks_history(self, counts: &Counts) -> bool {
-        let mut behind = self.table.sequences.listed().filter(|(_, sequence)| sequence.heard() > sequence.logged());
-        behind.any(|(origin, _)| counts.lists(origin) || !self.table.membership.reaches(origin))
+    /// Whether the log lacks messages that their origin had already when this daemon first heard its count.
+    pub(in crate::gossip) fn lacks_history(self) -> bool {
+        self.table.sequences.listed().any(|(_, sequence)| sequence.lacks_history())
     }
 
     /// Whether this daemon would by now have heard of every origin that existed at the time `since`.

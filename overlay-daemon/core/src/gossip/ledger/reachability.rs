@@ -290,7 +290,8 @@ impl AbsentNames {
                 }
             }
         }
-        // An unmet newcomer has no row to follow, and the unreachable origins may all be running behind it.
+        // An unmet newcomer has no row to follow, and the unreachable origins may all be running behind it. So the
+        // search also begins at each of their peers.
         if to_visit.contains(&UNMET) {
             let undrained = unreachable.values().flatten().filter(|row| row.stage != Stage::Done);
             let their_peers = undrained.flat_map(|row| absent_peers(row, &present));
@@ -304,6 +305,7 @@ impl AbsentNames {
             }
             absent.names.insert(name);
             for row in unreachable.get(&name).into_iter().flatten() {
+                // A removed peer counts here, since it may still be confirming messages behind the cut.
                 for peer in absent_peers(row, &present) {
                     absent.has_confirming_pair |= may_confirm_each_other(row, peer, unreachable);
                     to_visit.push(peer);

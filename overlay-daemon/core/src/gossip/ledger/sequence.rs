@@ -83,6 +83,8 @@ pub(in crate::gossip) struct Sequence {
     retirements: BTreeMap<u64, Serial>,
     logged: u64,
     heard: u64,
+    /// The first count that this daemon has heard. The messages up to it may be of any age.
+    first_count: Option<u64>,
     written: u64,
 }
 
@@ -110,6 +112,17 @@ impl Sequence {
 
     pub(super) fn hear(&mut self, number: u64) {
         self.heard = self.heard.max(number);
+    }
+
+    /// As [`Self::hear`], for a count that a daemon has announced.
+    pub(super) fn hear_count(&mut self, number: u64) {
+        self.first_count.get_or_insert(number);
+        self.hear(number);
+    }
+
+    /// Whether the log has not reached the first count yet.
+    pub(super) fn lacks_history(&self) -> bool {
+        self.first_count.is_some_and(|count| self.logged < count)
     }
 
     /// The number of the origin's last write of values that may have been accepted. Gossip only passes it on.

@@ -229,7 +229,7 @@ impl Sequences {
 
     /// Notes that an origin's messages up to this number may have been accepted.
     pub(super) fn hear(&mut self, Serial { origin, number }: Serial) {
-        self.change(origin, |sequence| sequence.hear(number));
+        self.change(origin, |sequence| sequence.hear_count(number));
     }
 
     /// Notes that this daemon's own messages up to this number may have been accepted.

@@ -60,6 +60,25 @@ fn an_unknown_origin_is_reported_without_a_ping() {
 }
 
 #[test]
+fn a_follower_is_behind_until_the_old_messages_of_a_new_origin_are_fetched() {
+    let mut test = Scripted::new(2);
+    test.offer(LINK_A, 2);
+    let mut follower = Follower::resuming(&mut test, "*", &[(ORIGIN, 1)]);
+    test.run(100);
+    assert_eq!(follower.read(&mut test), NOTHING);
+    assert_eq!(follower.cause, Some(Cause::Behind));
+
+    // A newer message is not waited for, since a busy origin always has one.
+    test.offer(LINK_A, 3);
+    for n in [1, 2] {
+        test.push_numbered(LINK_A, n, &message(n));
+    }
+    test.run(100);
+    assert_eq!(follower.read(&mut test), ["2"]);
+    assert_eq!(follower.cause, None);
+}
+
+#[test]
 fn a_daemon_that_starts_lets_a_subscription_wait() {
     let mut test = Scripted::starting(2, PeerVersion::Counting);
     let mut follower = Follower::from_now(&mut test, "*");

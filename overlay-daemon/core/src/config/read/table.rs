@@ -174,10 +174,14 @@ impl<'a, 'i> TomlTable<'a, 'i> {
 
     /// Reports a field that belongs elsewhere, if this table has it.
     pub(super) fn refuse(&mut self, key: &'static str, message: &str, errors: &mut Errors<'_>) {
-        if self.entries.is_some_and(|entries| entries.contains_key(key)) {
+        if self.contains(key) {
             self.known.push(key);
             self.error(key, message, errors);
         }
+    }
+
+    fn contains(&self, key: &str) -> bool {
+        self.entries.is_some_and(|entries| entries.contains_key(key))
     }
 
     fn value(&mut self, key: &'static str, errors: &Errors<'_>) -> Option<Found<'a, 'i>> {
@@ -208,7 +212,7 @@ impl<'a, 'i> TomlTable<'a, 'i> {
         range: RangeInclusive<u64>,
         errors: &mut Errors<'_>,
     ) -> Option<Option<u64>> {
-        let is_present = self.entries.is_some_and(|entries| entries.contains_key(key));
+        let is_present = self.contains(key);
         self.integer(key, range, 0, errors).map(|value| is_present.then_some(value))
     }
 
@@ -303,7 +307,7 @@ impl<'a, 'i> TomlTable<'a, 'i> {
         read: impl Fn(&DeValue<'i>) -> Result<T, String>,
         errors: &mut Errors<'_>,
     ) -> Option<Vec<T>> {
-        if !self.entries.is_some_and(|entries| entries.contains_key(key)) {
+        if !self.contains(key) {
             self.known.push(key);
             return Some(default);
         }
@@ -332,7 +336,7 @@ impl<'a, 'i> TomlTable<'a, 'i> {
         read: impl Fn(&DeValue<'i>) -> Result<T, String>,
         errors: &mut Errors<'_>,
     ) -> Option<Option<Vec<T>>> {
-        let is_present = self.entries.is_some_and(|entries| entries.contains_key(key));
+        let is_present = self.contains(key);
         self.list(key, count, Vec::new(), read, errors).map(|list| is_present.then_some(list))
     }
 

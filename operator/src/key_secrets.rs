@@ -191,7 +191,8 @@ impl TrustState {
     pub(crate) fn reset_if_unknown(&mut self, desired: &DesiredKey) {
         let (rotation, private) = self.part(desired.kind);
         if !rotation.trusted().any(|key| *key == desired.public) {
-            (*rotation, *private) = (Rotation::new(desired.public.clone()), desired.private.clone());
+            *rotation = Rotation::new(desired.public.clone());
+            *private = desired.private.clone();
         }
     }
 

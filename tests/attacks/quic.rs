@@ -243,7 +243,8 @@ fn t8_invalid_datagrams_are_not_amplified() -> Result<()> {
     for attacker in &mut attackers {
         attacker.discard(PEEK)?;
         attacker.check_amplification()?;
-        (sent, received) = (sent + attacker.sent, received + attacker.received);
+        sent += attacker.sent;
+        received += attacker.received;
     }
     ensure!(received <= sent, "{received} bytes received for {sent} bytes sent");
     target.finish("t8", honest)

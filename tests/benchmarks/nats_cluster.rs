@@ -54,7 +54,9 @@ impl NatsCluster {
             })
         };
         let mut offer = TlsOptions::accepted(authority.ca_der(), authority.leaf(CLIENT)?)?;
-        (offer.certificate, offer.groups, offer.alpn) = (None, vec![kx_group::X25519], Vec::new());
+        offer.certificate = None;
+        offer.groups = vec![kx_group::X25519];
+        offer.alpn = Vec::new();
         Ok(Self {
             servers: ports.into_iter().map(start).collect::<Result<_>>()?,
             tls: (security == Security::Tls).then_some(Arc::new(offer.config()?).into()),

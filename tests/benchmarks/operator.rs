@@ -91,7 +91,8 @@ fn manifest(object: &Value) -> Value {
     object["metadata"] =
         ["name", "labels", "annotations"].into_iter().map(|key| (key, object["metadata"][key].clone())).collect();
     if object["kind"] == "Service" && object["spec"]["clusterIP"] != "None" {
-        (object["spec"]["clusterIP"], object["spec"]["clusterIPs"]) = (Value::Null, Value::Null);
+        object["spec"]["clusterIP"] = Value::Null;
+        object["spec"]["clusterIPs"] = Value::Null;
     }
     object
 }

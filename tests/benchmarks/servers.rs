@@ -110,9 +110,12 @@ pub(crate) fn peers_program() -> Result<PathBuf> {
 /// Raises limits that a benchmark would otherwise measure.
 pub(crate) fn raise_limits(config: &mut DaemonConfig) {
     let overlay = &mut config.overlay;
-    (overlay.rps, overlay.per_peer_rps) = (10_000_000, 10_000_000);
-    (overlay.inflight, overlay.per_peer_inflight) = (1_000_000, 1_000_000);
-    (overlay.max_sessions, overlay.max_pending) = (16_384, 16_384);
+    overlay.rps = 10_000_000;
+    overlay.per_peer_rps = 10_000_000;
+    overlay.inflight = 1_000_000;
+    overlay.per_peer_inflight = 1_000_000;
+    overlay.max_sessions = 16_384;
+    overlay.max_pending = 16_384;
     overlay.memory_bytes = 4 << 30;
     overlay.idle_timeout_ms = 3_600_000;
     config.gossip.lane_depth_frames = 16_384;

@@ -139,7 +139,8 @@ impl Sender {
                 let number = receiver.number().await?;
                 ensure!(number == expected, "payload {number} came instead of {expected}");
                 arrivals.send_if_modified(|(deliveries, at): &mut (usize, Instant)| {
-                    (*deliveries, *at) = (*deliveries + 1, now());
+                    *deliveries += 1;
+                    *at = now();
                     *deliveries % total == 0
                 });
             }

@@ -23,7 +23,9 @@ fn start_pods(world: &World) -> Result<()> {
     for name in PODS {
         let mut pod = template("exec cat");
         pod["spec"]["containers"][0]["stdin"] = true.into();
-        (pod["apiVersion"], pod["kind"], pod["metadata"]["name"]) = (json!("v1"), json!("Pod"), json!(name));
+        pod["apiVersion"] = json!("v1");
+        pod["kind"] = json!("Pod");
+        pod["metadata"]["name"] = json!(name);
         world.create_pod(NAMESPACE, &pod)?;
     }
     world.kubectl(&format!("wait -n {NAMESPACE} --for=condition=Ready --timeout=10m pod {}", PODS.join(" "))).map(drop)

@@ -70,7 +70,9 @@ pub(crate) fn answers_dashboard_and_alerts(world: &World) -> Result<()> {
     let patch = r#"{"spec":{"sidecar":{"metricsPort":9581}}}"#;
     world.kubectl(&format!("patch overlaynode mesh -n {APPS} --type=merge -p {patch}"))?;
     let mut pod = template(&format!("{CURL} --rate 1/s -d hello \"$OVERLAY_URL/topics/news[1-9999]\""));
-    (pod["apiVersion"], pod["kind"], pod["metadata"]["name"]) = ("v1".into(), "Pod".into(), "monitored".into());
+    pod["apiVersion"] = "v1".into();
+    pod["kind"] = "Pod".into();
+    pod["metadata"]["name"] = "monitored".into();
     world.until("new sidecars to have the port", || {
         let create = ["create", "-n", APPS, "--dry-run=server", "-o", "json", "-f", "-"];
         let admitted = world.admin().run_with(&create, Some(&pod.to_string()))?;

@@ -14,10 +14,12 @@ const NAMESPACE: &str = "values";
 fn start_pod(world: &World, name: &str) -> Result<()> {
     let image = world.kubectl(&format!("get pod -n {NAMESPACE} mesh-0 -o jsonpath={{.spec.containers[0].image}}"))?;
     let mut pod = template("");
-    (pod["apiVersion"], pod["kind"], pod["metadata"]["name"]) = (json!("v1"), json!("Pod"), json!(name));
+    pod["apiVersion"] = json!("v1");
+    pod["kind"] = json!("Pod");
+    pod["metadata"]["name"] = json!(name);
     let container = &mut pod["spec"]["containers"][0];
-    (container["image"], container["command"]) =
-        (json!(image), json!(["overlay-daemon", "value", "watch", "models/*"]));
+    container["image"] = json!(image);
+    container["command"] = json!(["overlay-daemon", "value", "watch", "models/*"]);
     world.create_pod(NAMESPACE, &pod)?;
     world.kubectl(&format!("wait -n {NAMESPACE} --for=condition=Ready --timeout=10m pod/{name}")).map(drop)
 }
@@ -37,8 +39,8 @@ pub(crate) fn outlast_a_rolling_restart_and_scaling_from_seven_to_two(world: &Wo
     world.apply_node(NAMESPACE, "mesh", spec)?;
     world.wait_ready(NAMESPACE, "mesh")?;
     start_pod(world, "early")?;
-    let (keys, model): (Map<_, _>, _) =
-        ((0..1_000).map(|key| (format!("revoked/{key}"), json!(true))).collect(), "m".repeat(1_000_000));
+    let keys: Map<_, _> = (0..1_000).map(|key| (format!("revoked/{key}"), json!(true))).collect();
+    let model = "m".repeat(1_000_000);
     run(world, "early", "pub news hello", "")?;
     run(world, "early", "value fill --complete revoked/*", &Value::Object(keys).to_string())?;
     run(world, "early", "value set models/prod --file -", &model)?;

@@ -115,7 +115,8 @@ impl<'a> Load<'a> {
 
     fn create(&self, program: &str, node: Node, topic: &str) -> Result<()> {
         let mut pod = applications::pod(program, &self.pod(program, node), topic, "0.05");
-        (pod["spec"]["nodeName"], pod["spec"]["restartPolicy"]) = (node.name().into(), "Never".into());
+        pod["spec"]["nodeName"] = node.name().into();
+        pod["spec"]["restartPolicy"] = "Never".into();
         self.world.create_pod(APPS, &pod)
     }
 

@@ -154,7 +154,8 @@ impl<'a> Checker<'a> {
                 if id < *here || (id < *anywhere && is_news) {
                     self.verdict.violations.push(Violation::Reordered(id));
                 }
-                (*here, *anywhere) = (id.max(*here), id.max(*anywhere));
+                *here = id.max(*here);
+                *anywhere = id.max(*anywhere);
             }
         }
     }

@@ -13,7 +13,9 @@ use overlay_tests::http;
 fn a_daemon_on_all_addresses_serves_both_families() -> Result<()> {
     let daemon = Daemon::start(Profile::Micronode, |config| {
         let all = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-        (config.overlay.listen, config.overlay.listen_quic, config.observability.metrics) = (all, Some(all), all);
+        config.overlay.listen = all;
+        config.overlay.listen_quic = Some(all);
+        config.observability.metrics = all;
     })?;
     let client = daemon.tls_options("spiffe://overlay.test/ns/test/client/addresses")?;
     let hosts = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];

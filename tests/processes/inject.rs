@@ -90,8 +90,9 @@ fn a_sidecar_goes_with_its_label_or_with_the_pods_network() -> Result<()> {
     assert_eq!(printed, Some(object("Pod", json!({}), bare.clone())));
     ensure!(said.contains("Pod cart: its sidecar is removed"), "{said}");
 
-    (spec["hostNetwork"], bare["hostNetwork"], metadata["labels"]) =
-        (true.into(), true.into(), json!({ LABEL: "mesh" }));
+    spec["hostNetwork"] = true.into();
+    bare["hostNetwork"] = true.into();
+    metadata["labels"] = json!({ LABEL: "mesh" });
     let (printed, said) = inject(&object("Pod", metadata.clone(), spec))?;
     metadata["annotations"][ANNOTATION] = "none, because the pod uses hostNetwork".into();
     assert_eq!(printed, Some(object("Pod", metadata, bare)));

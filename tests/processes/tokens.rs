@@ -166,7 +166,8 @@ fn k1_a_removed_key_ends_the_streams_of_its_tokens(profile: Profile) -> Result<(
 
 /// Merges two JSON Web Key Sets.
 fn merge_keys(one: &str, other: &str) -> Result<String> {
-    let (mut one, mut other): (Value, Value) = (serde_json::from_str(one)?, serde_json::from_str(other)?);
+    let mut one: Value = serde_json::from_str(one)?;
+    let mut other: Value = serde_json::from_str(other)?;
     let others = other["keys"].as_array_mut().context("no keys")?;
     one["keys"].as_array_mut().context("no keys")?.append(others);
     Ok(one.to_string())

@@ -168,7 +168,9 @@ fn renewed(daemon: &Daemon, token: &Bytes) -> Result<Bytes> {
     let claims = token.split(|byte| *byte == b'.').nth(1).context("no claims")?;
     let mut claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    (claims["aud"], claims["nbf"], claims["exp"]) = (NODE.into(), now.into(), (now + 86_400).into());
+    claims["aud"] = NODE.into();
+    claims["nbf"] = now.into();
+    claims["exp"] = (now + 86_400).into();
     daemon.authority.sign(&json!({"alg": "EdDSA", "typ": "JWT", "kid": daemon.authority.kid()}), &claims)
 }
 

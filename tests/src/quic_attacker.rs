@@ -408,7 +408,8 @@ impl QuicAttacker {
             return Ok(());
         };
         if let Some((updated, next)) = updated {
-            (keys.local.packet, keys.remote.packet) = (updated.local, updated.remote);
+            keys.local.packet = updated.local;
+            keys.remote.packet = updated.remote;
             self.next_secrets = Some(next);
             self.key_phase ^= KEY_PHASE;
         }

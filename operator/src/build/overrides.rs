@@ -58,7 +58,9 @@ fn merge_into(pod: &mut PodSpec, mut overrides: PodSpec) {
 fn fixed(mut pod: PodSpec) -> PodSpec {
     pod.restart_policy = Some("Always".to_owned());
     pod.service_account.clone_from(&pod.service_account_name);
-    (pod.host_network, pod.host_pid, pod.host_ipc) = (Some(false), Some(false), Some(false));
+    pod.host_network = Some(false);
+    pod.host_pid = Some(false);
+    pod.host_ipc = Some(false);
     let shared = pod.security_context.get_or_insert_default();
     let user = shared.run_as_user;
     let seccomp = shared.seccomp_profile.clone();

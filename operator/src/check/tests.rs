@@ -109,11 +109,14 @@ fn report_full(facts: &mut Facts) {
 
 fn progress_since(facts: &mut Facts, time: Timestamp) {
     let ready = &mut node(facts).status.as_mut().unwrap().conditions[0];
-    (ready.status, ready.reason, ready.last_transition_time.0) = ("False".into(), "Progressing".into(), time);
+    ready.status = "False".into();
+    ready.reason = "Progressing".into();
+    ready.last_transition_time.0 = time;
 }
 
 fn as_operator(facts: &mut Facts) -> &mut Facts {
-    (facts.dependents, facts.workloads) = (Ok(vec![node(facts).clone()]), None);
+    facts.dependents = Ok(vec![node(facts).clone()]);
+    facts.workloads = None;
     facts
 }
 

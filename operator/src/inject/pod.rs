@@ -18,7 +18,8 @@ pub(super) fn sidecar_of(sidecar: &SidecarStatus, name: &str, is_beside_mesh: bo
         return (is_beside_mesh && !sidecar.volumes.is_empty()).then(|| sidecar.clone());
     };
     let mut own = sidecar.clone();
-    (own.hash, own.volumes) = (application.latest_hash().to_owned(), application.volumes.clone());
+    own.hash = application.latest_hash().to_owned();
+    own.volumes = application.volumes.clone();
     if let Some(settings) = &application.sidecar {
         own.container.env = Some(settings.env.clone());
     }
@@ -185,7 +186,9 @@ mod tests {
     fn an_older_sidecar_is_replaced() {
         let mut fresh = pod(&json!({ "containers": [{ "name": "a" }], "initContainers": [{ "name": "i" }] }));
         let mut older = sidecar();
-        (older.hash, older.container.image, older.env[0].value) = ("old".into(), Some("old".into()), Some("0".into()));
+        older.hash = "old".into();
+        older.container.image = Some("old".into());
+        older.env[0].value = Some("0".into());
         let mut replaced = fresh.clone();
         add(&mut replaced, &older).unwrap();
         assert_eq!(take_sidecar(&mut replaced).unwrap()["image"], "old");

@@ -111,7 +111,8 @@ impl Owner {
         let metadata = &value["metadata"];
         if let Some(kind) = value["kind"].as_str() {
             let name = metadata["name"].as_str().or(metadata["generateName"].as_str()).unwrap_or_default();
-            (owner.title, owner.name) = (format!("{location}: {kind} {name}"), name.to_owned());
+            owner.title = format!("{location}: {kind} {name}");
+            owner.name = name.to_owned();
         }
         if let Some(namespace) = metadata["namespace"].as_str().filter(|namespace| !namespace.is_empty()) {
             owner.namespace = Some(namespace.to_owned());

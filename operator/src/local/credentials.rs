@@ -89,7 +89,8 @@ impl Credentials {
                 self.certify(dir, &sidecar.directory, &sidecar.identity, now)?;
             }
         }
-        (self.files, self.sidecars) = (files, sidecars.to_vec());
+        self.files = files;
+        self.sidecars = sidecars.to_vec();
         self.renew(now)?;
         sidecars.iter().flat_map(|sidecar| &sidecar.shared_token).for_each(|file| dir.remove_at_end(file));
         Ok(())

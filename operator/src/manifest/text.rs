@@ -50,7 +50,8 @@ pub(super) fn split(text: &str) -> Vec<RawDocument<'_>> {
         let text = object.trim_start();
         let last_line = first_line + line_feeds(object.as_bytes());
         documents.push(RawDocument { text, first_line: last_line - line_feeds(text.as_bytes()) });
-        (rest, first_line) = (after, last_line);
+        rest = after;
+        first_line = last_line;
     }
     let mut start = 0;
     let mut at = 0;
@@ -58,7 +59,8 @@ pub(super) fn split(text: &str) -> Vec<RawDocument<'_>> {
         let end = at + line.len();
         if is_separator(line) {
             documents.push(RawDocument { text: &rest[start..at], first_line });
-            (start, first_line) = (end, number + 1);
+            start = end;
+            first_line = number + 1;
         }
         at = end;
     }

@@ -325,7 +325,8 @@ fn trim_pod(mut pod: Pod) -> Pod {
 
 fn trim_event(mut event: Event) -> Event {
     event.message = event.message.map(|message| truncate(message, MAX_EVENT_MESSAGE));
-    (event.metadata.managed_fields, event.metadata.annotations) = (None, None);
+    event.metadata.managed_fields = None;
+    event.metadata.annotations = None;
     event
 }
 

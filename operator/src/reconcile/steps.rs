@@ -252,7 +252,8 @@ fn choose_image(
     let all = || context.reader.caches.nodes.state();
     let upgrade::Decision { image, upgrade, wait } =
         upgrade::decide(node, set, &context.daemon_image, context.max_concurrent_upgrades, Timestamp::now(), all);
-    (progress.upgrade, progress.next_upgrade_step) = (upgrade, wait);
+    progress.upgrade = upgrade;
+    progress.next_upgrade_step = wait;
     let is_applied = node.status.as_ref().is_some_and(|status| status.last_applied() == node.metadata.generation);
     let restarts =
         |set| restarts_pods(context, node, &image, set, tls_source::source_of_set(set), cluster_assigns_user);

@@ -142,7 +142,8 @@ pub(super) fn start(client: &Client, scope: &Scope, health: &Arc<Health>, metric
     let (nodes, cached_nodes) =
         reflect(client, scope, nodes, reporter(Watch::OverlayNode), |node: &mut OverlayNode| {
             // They are the user's, up to 256 KiB, and the operator does not read them.
-            (node.metadata.annotations, node.metadata.managed_fields) = (None, None);
+            node.metadata.annotations = None;
+            node.metadata.managed_fields = None;
         });
     let nodes = nodes.applied_objects().predicate_filter(predicates::generation, PredicateConfig::default()).boxed();
     let (stateful_sets, cached_stateful_sets) = managed(client, scope, reporter(Watch::StatefulSet));

@@ -93,7 +93,8 @@ impl Throttle {
             });
             return false;
         };
-        (episode.reason, episode.ends_at) = (reason, ends_at);
+        episode.reason = reason;
+        episode.ends_at = ends_at;
         let elapsed = now - episode.window_start;
         if elapsed < WINDOW {
             return false;
@@ -102,7 +103,8 @@ impl Throttle {
         // The mean of the rates, not of the intervals: one stall then at most halves the estimate.
         let mean = |last: Duration| last.mul_f64(2.0 * interval.div_duration_f64(last + interval));
         episode.interval = Some(episode.interval.map_or(interval, mean).max(Duration::from_nanos(1)));
-        (episode.window_start, episode.accepted_before_window) = (now, self.progress.accepted);
+        episode.window_start = now;
+        episode.accepted_before_window = self.progress.accepted;
         true
     }
 

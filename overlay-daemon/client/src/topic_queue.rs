@@ -285,7 +285,9 @@ impl TopicQueue {
 
     /// The session has ended. Messages in flight will be repeated, in another one.
     pub(super) fn handle_disconnect(&mut self) {
-        (self.stream, self.abandoned, self.resume_at) = (None, None, None);
+        self.stream = None;
+        self.abandoned = None;
+        self.resume_at = None;
         self.requeue_unanswered();
     }
 
@@ -365,7 +367,8 @@ impl TopicQueue {
     /// Gives up all messages that may have been accepted. Later ones come from a new publisher, so that none gets the
     /// number of one of these.
     fn forget_publisher(&mut self, reason: &str) {
-        (self.nonce, self.last) = (None, None);
+        self.nonce = None;
+        self.last = None;
         self.abandon_stream();
         while self.queued.front().is_some_and(|message| message.may_be_accepted) {
             let _ = self.queued.pop_front().map(|mut message| message.finish_unknown(reason));

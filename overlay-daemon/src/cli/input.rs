@@ -29,7 +29,8 @@ struct PayloadBuilder {
 impl PayloadBuilder {
     fn add(&mut self, part: &[u8]) {
         if self.is_oversized || self.bytes.len() + part.len() > MAX_MESSAGE_BYTES {
-            (self.bytes, self.is_oversized) = (BytesMut::new(), true);
+            self.bytes = BytesMut::new();
+            self.is_oversized = true;
         } else {
             self.bytes.extend_from_slice(part);
         }

@@ -247,9 +247,11 @@ mod tests {
             assert!(token.split('.').all(|part| !shown.contains(part)), "{shown}");
         }
         let mut late = local_claims();
-        (late["nbf"], late["exp"]) = ((NOW_MS / 1_000 - 200).into(), (NOW_MS / 1_000 - 90).into());
+        late["nbf"] = (NOW_MS / 1_000 - 200).into();
+        late["exp"] = (NOW_MS / 1_000 - 90).into();
         assert!(inspected(root.issue(&late).as_bytes(), None).1.contains("expired 1m30s ago"));
-        (late["nbf"], late["exp"]) = ((NOW_MS / 1_000 + 60).into(), (NOW_MS / 1_000 + 200_000).into());
+        late["nbf"] = (NOW_MS / 1_000 + 60).into();
+        late["exp"] = (NOW_MS / 1_000 + 200_000).into();
         let shown = inspected(root.issue(&late).as_bytes(), None).1;
         assert!(shown.contains("not valid for another 1m0s") && shown.contains("2d7h left"), "{shown}");
     }

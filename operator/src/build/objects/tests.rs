@@ -408,10 +408,13 @@ fn configuration_too_large_for_a_config_map_is_an_error() {
 #[test]
 fn the_largest_mesh_with_the_longest_names_fits() {
     let mut node = node(|spec| {
-        (spec.replicas, spec.gossip.fanout) = (overlay_core::topology::MAX_MEMBERS.cast_signed(), 16);
-        (spec.peers.transport, spec.transports.quic.port) = (crate::api::PeerTransport::Quic, u16::MAX);
+        spec.replicas = overlay_core::topology::MAX_MEMBERS.cast_signed();
+        spec.gossip.fanout = 16;
+        spec.peers.transport = crate::api::PeerTransport::Quic;
+        spec.transports.quic.port = u16::MAX;
     });
-    (node.metadata.name, node.metadata.namespace) = (Some("m".repeat(48)), Some("n".repeat(63)));
+    node.metadata.name = Some("m".repeat(48));
+    node.metadata.namespace = Some("n".repeat(63));
     let (files, peers) = files_of(&node, &names::identity(&node, &"t".repeat(255)).unwrap()).unwrap();
     for peers in peers {
         assert_eq!(parse_peers(&files[&names::peers_file(&peers.name)]), Ok(peers));

@@ -74,7 +74,9 @@ impl Schedule {
             Entry { since, pods, last_diagnosis: None, diagnoses: 0, changed: false, cause: None }
         });
         if entry.pods != pods {
-            (entry.pods, entry.diagnoses, entry.changed) = (pods, 0, true);
+            entry.pods = pods;
+            entry.diagnoses = 0;
+            entry.changed = true;
         }
         let due = match entry.last_diagnosis {
             None => entry.since + GRACE,
@@ -90,7 +92,8 @@ impl Schedule {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(entry) = entries.get_mut(&ObjectRef::from_obj(node)) else { return INTERVAL };
         entry.diagnoses = if entry.cause == cause { entry.diagnoses.saturating_add(1) } else { 1 };
-        (entry.last_diagnosis, entry.changed) = (Some(now), false);
+        entry.last_diagnosis = Some(now);
+        entry.changed = false;
         entry.cause = cause;
         interval(entry.diagnoses)
     }

@@ -192,7 +192,8 @@ fn the_same_facts_later_give_the_same_status() {
 fn hash_and_certificate_stay_while_the_spec_is_not_applied() {
     let first = status(&facts(None, pods(3, 3, 3, true), 0));
     let mut stalled = facts(Some(&first), pods(3, 3, 3, true), 1);
-    (stalled.built, stalled.problem) = (Some(built("h2")), Some(problem(Reason::NameConflict)));
+    stalled.built = Some(built("h2"));
+    stalled.problem = Some(problem(Reason::NameConflict));
     let second = status(&stalled);
     assert_eq!((second.config_hash.as_deref(), second.tls), (Some("h1"), first.tls));
     let never = status(&Facts {

@@ -277,7 +277,8 @@ impl GossipStreams {
 
     pub(super) fn set_tokens(&mut self, cx: &mut Context, tokens: PeerTokens) {
         if tokens != self.tokens {
-            (self.tokens, self.generation) = (tokens, self.generation + 1);
+            self.tokens = tokens;
+            self.generation += 1;
             for id in cx.sessions.linked() {
                 self.retry_gossip(cx, id);
                 self.renew_gossip(cx, id);

@@ -61,7 +61,8 @@ impl StreamTokens {
 
     /// Replaces the trusted keys. Returns the streams whose token was signed with another key.
     pub(super) fn handle_keys(&mut self, generation: u64, keys: BTreeSet<TokenKey>) -> Vec<(SessionId, u64)> {
-        (self.generation, self.trusted) = (generation, keys);
+        self.generation = generation;
+        self.trusted = keys;
         self.tokens.iter().filter(|(_, token)| !self.trusts(token.signed_by)).map(|(stream, _)| *stream).collect()
     }
 

@@ -194,7 +194,8 @@ impl Keys {
         };
         match built {
             Ok(set) => {
-                (state.current, state.rejected) = (digest, None);
+                state.current = digest;
+                state.rejected = None;
                 self.current.send_replace(Arc::new(set));
                 Reload::Replaced
             }

@@ -89,7 +89,10 @@ impl Signer {
             .scope
             .watch(&self.reader.client, store.clone(), watch)
             // Anyone may add large annotations, and the signer does not read them.
-            .modify(|request| (request.metadata.managed_fields, request.metadata.annotations) = (None, None))
+            .modify(|request| {
+                request.metadata.managed_fields = None;
+                request.metadata.annotations = None;
+            })
             .reflect(writer)
             .touched_objects();
         let metrics = self.metrics.clone();

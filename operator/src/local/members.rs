@@ -142,6 +142,18 @@ impl Members {
         is_any_stopping || awaits_readiness
     }
 
+    /// The daemons that must restart, and are the only replica of their mesh.
+    pub(super) fn restarting_alone(&self) -> impl Iterator<Item = &Member> {
+        let outdated = self.all.iter().filter(|member| member.edit == Edit::Outdated);
+        outdated.filter(|member| member.program.daemon().is_some_and(|daemon| self.replicas(daemon.node) == 1))
+    }
+
+    /// How many daemons the OverlayNode with this index has, without those that are being removed.
+    fn replicas(&self, node: usize) -> usize {
+        let staying = self.all.iter().filter(|member| member.edit != Edit::Removed);
+        staying.filter_map(|member| member.program.daemon()).filter(|daemon| daemon.node == node).count()
+    }
+
     /// Whether all programs are ready, and run as the manifests say.
     pub(super) fn are_settled(&self) -> bool {
         self.all.iter().all(|member| member.edit == Edit::None && member.lifecycle.is_ready())

@@ -71,7 +71,9 @@ pub(super) struct Supervisor<'a, O, E> {
     started_at: Instant,
     /// Whether all daemons have been ready at the same time.
     was_ready: bool,
-    /// The manifests were edited, and the result is not reported yet.
+    /// The manifests were edited, and that is not applied yet.
+    has_pending_edit: bool,
+    /// An edit was applied, and its result is not reported yet.
     is_edited: bool,
     stopping: bool,
     exit_code: u8,
@@ -105,6 +107,7 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
             output,
             started_at: Instant::now(),
             was_ready: false,
+            has_pending_edit: false,
             is_edited: false,
             stopping: false,
             exit_code: 0,
@@ -153,6 +156,7 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
 
     /// Does what the last event has made due. Returns whether the run goes on.
     fn advance(&mut self) -> bool {
+        self.apply_pending_edit();
         for member in self.members.advance(self.now()) {
             if let Err(error) = self.setup.dir.remove_directory(member.program.directory()) {
                 self.output.warn(&error.to_string());
@@ -206,12 +210,15 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
         {
             self.output.warn(&format!("cannot renew the tokens: {error}"));
         }
-        if self.members.are_in_transition(self.now()) {
+        self.has_pending_edit |= self.setup.inputs.poll_edit();
+    }
+
+    /// Applies the edited manifests, unless a program is stopping or starting.
+    fn apply_pending_edit(&mut self) {
+        if !self.has_pending_edit || self.stopping || self.members.are_in_transition(self.now()) {
             return;
         }
-        if !self.setup.inputs.poll_edit() {
-            return;
-        }
+        self.has_pending_edit = false;
         self.output.clear_table();
         match self.setup.inputs.load().map_err(SetupError::from).and_then(|manifests| self.setup.apply(&manifests)) {
             Ok(work) => {
@@ -229,6 +236,10 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
     fn handle_work(&mut self, Work { programs, jobs }: Work) {
         self.files.handle_jobs(jobs);
         let new = self.members.handle_programs(programs, self.now());
+        for Member { label, .. } in self.members.restarting_alone() {
+            self.output
+                .warn(&format!("warning: {label} is the only replica, so its restart loses what it has in memory"));
+        }
         let count = self.members.all.len();
         for member in self.members.all.iter().filter(|member| new.contains(&member.id)) {
             let calm = self.calm.subscribe();

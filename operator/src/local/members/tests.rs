@@ -93,3 +93,12 @@ fn a_daemon_that_has_crashed_restarts_first() {
     assert_eq!(advance(&mut members, LATER, 0), NOBODY);
     assert!(members.all[0].lifecycle.poll_start(LATER));
 }
+
+#[test]
+fn a_daemon_restarts_alone_if_the_same_edit_removes_its_peer() {
+    for (replicas, log_format, want) in [(1, "Text", 1), (1, "JSON", 0), (2, "Text", 0)] {
+        let mut members = running(2);
+        members.handle_programs(daemons(replicas, log_format), LATER);
+        assert_eq!(members.restarting_alone().count(), want, "{replicas} replicas with {log_format}");
+    }
+}

@@ -243,6 +243,7 @@ fn rare_faults_break_no_promise() {
         (29_500_628_173_822, "a publisher goes on at its restarted daemon, which is cut off from its earlier messages"),
         (5_559_684_693_405, "a paused daemon returns with the origins of a position that was unknown until then"),
         (5_559_684_694_398, "a paused daemon returns with forgotten messages while an application is away"),
+        (6_216_630_873_077, "an application resumes by time after a message was evicted before an earlier one"),
     ];
     for (seed, fault) in seeds {
         eprintln!("{fault}");

@@ -172,6 +172,13 @@ impl<'a> Positions<'a> {
                     gaps.insert(topic.cloned());
                 }
             }
+            // A message that is gone enters the summary only once all earlier ones of its origin are gone too.
+            for (_, slot) in sequence.slots_after(sequence.base()) {
+                let Slot::Gone { topic, published_at } = slot else { continue };
+                if *published_at >= since && is_wanted(topics, topic.as_ref()) {
+                    gaps.insert(topic.clone());
+                }
+            }
         }
         gaps
     }

@@ -8,6 +8,7 @@ use super::outboxes::LinkOutboxes;
 use crate::counts::Cause;
 use crate::identity::TenantId;
 use crate::record::Name;
+use crate::time::Millis;
 
 /// The mesh of one tenant, as a daemon sees it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,6 +21,8 @@ pub(crate) struct Situation {
     pub(crate) has_all_peers: bool,
     /// Whether some daemon of the mesh is of an older version.
     pub(crate) has_older: bool,
+    /// If the mesh ran before this daemon, until when news from the earlier daemons may still be on their way.
+    pub(crate) joins_until: Option<Millis>,
     /// How many daemons it knows of.
     pub(crate) daemons: usize,
     /// How often it has reported a gap because two peers ended together. The other daemons are in doubt until one has.
@@ -42,6 +45,7 @@ impl Situation {
             has_peers: !cx.peers.is_empty(),
             has_all_peers: cx.peers.names().iter().all(is_present),
             has_older: ledger.membership().has_older(),
+            joins_until: ledger.joins_until(cx.started_at),
             daemons: ledger.membership().daemons(),
             losses: ledger.joint_losses(),
             working,

@@ -26,9 +26,14 @@ impl Horizon {
         self.began_ms.max(self.lost_ms)
     }
 
+    /// Whether the daemon knows when the mesh began to remember.
+    pub(super) fn has_begun(&self) -> bool {
+        self.began_ms != Self::UNSET.began_ms
+    }
+
     /// Lets the memory of the mesh begin now, unless a peer has told an earlier beginning.
     pub(super) fn begin_if_unset(&mut self, now_ms: u64) {
-        if self.began_ms == Self::UNSET.began_ms {
+        if !self.has_begun() {
             self.began_ms = now_ms;
         }
     }

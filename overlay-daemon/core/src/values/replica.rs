@@ -304,7 +304,7 @@ impl Replica {
         self.peers.situation = situation;
         self.update_clock(None);
         let now_ms = self.clock.mesh_ms(now);
-        self.review_loading(now_ms);
+        self.review_loading(now);
         self.backlog = self.peers.backlog(now);
 
         let sees_whole_mesh = currency::hidden_by(situation.cause, self.is_loaded).is_none();
@@ -342,13 +342,18 @@ impl Replica {
     }
 
     /// Ends the start of the daemon once its peers have sent their entries.
-    fn review_loading(&mut self, now_ms: u64) {
+    fn review_loading(&mut self, now: Millis) {
         if self.is_loaded || self.peers.situation.cause == Some(Cause::Starting) {
+            return;
+        }
+        // The first peers may have just started too. That they have nothing doesn't show that the mesh has forgotten.
+        let is_joining = self.peers.situation.joins_until.is_some_and(|until| now < until);
+        if is_joining && !self.table.horizon.has_begun() {
             return;
         }
         if self.peers.have_sent_their_entries() {
             self.is_loaded = true;
-            self.table.horizon.begin_if_unset(now_ms);
+            self.table.horizon.begin_if_unset(self.clock.mesh_ms(now));
         }
     }
 

@@ -329,6 +329,13 @@ impl Ledger {
         now.since(self.mesh_started_at)
     }
 
+    /// By when a daemon that has started at this time has heard from the whole mesh. None if it has started together
+    /// with the mesh.
+    pub(super) fn joins_until(&self, started_at: Millis) -> Option<Millis> {
+        let was_mesh_running = started_at.since(self.mesh_started_at) >= ended::SPREAD_MS;
+        was_mesh_running.then(|| started_at.after(ended::SPREAD_MS))
+    }
+
     /// While the daemon is current, it has every message that was published after this time.
     pub(super) fn complete_since(&self) -> Millis {
         self.mesh_started_at.max(self.table.sequences.newest_gone_at())

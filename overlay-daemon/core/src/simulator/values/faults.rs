@@ -125,6 +125,7 @@ fn rare_faults_break_no_promise() {
         ),
         (3_911_697_307_965, "a paused daemon answers a ping before it says that it is not current"),
         (34_410_082_955_645, "a paused daemon reads that a holder has drained, and never gets its entries"),
+        (6_216_630_871_884, "two daemons start together, and meet each other before the one that has the values"),
     ];
     for (seed, fault) in seeds {
         eprintln!("{fault}");

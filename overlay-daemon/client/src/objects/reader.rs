@@ -91,12 +91,10 @@ impl ObjectReader {
             self.asked = more.end - index;
             request.send(&ObjectRecord::Read(layout.name, vec![more]))?;
         }
-        let verified = match request.next().await? {
-            ObjectRecord::Piece { proof, bytes, .. } => layout.verify(index, &proof, &bytes),
-            _ => None,
+        let bytes = match request.next().await? {
+            ObjectRecord::Piece { proof, bytes, .. } if layout.verify(index, &proof, &bytes) => bytes,
+            _ => return Err(SessionError::Protocol("the daemon sent bytes that don't match the object's name")),
         };
-        let bytes =
-            verified.ok_or(SessionError::Protocol("the daemon sent bytes that don't match the object's name"))?;
         let piece = layout.piece(index);
         let within = |offset: u64| usize::try_from(offset.min(piece.end) - piece.start).unwrap_or(bytes.len());
         let wanted = bytes.slice(within(self.rest.start)..within(self.rest.end));

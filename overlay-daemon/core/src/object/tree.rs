@@ -1,14 +1,15 @@
 //! Verifies each piece of an object against its name. BLAKE3 is a hash tree, so the hashes on the path from the root to
-//! a piece prove it. Proofs have the encoding of Bao, and `bao-tree` checks them.
+//! a piece prove it. Proofs have the encoding of Bao, and `bao-tree` checks the path. The piece itself is
+//! hashed here, and compared with the end of that path.
 
 use std::io::{self, Read};
 use std::ops::Range;
 
-use bao_tree::io::BaoContentItem;
 use bao_tree::io::outboard::PostOrderMemOutboard;
 use bao_tree::io::sync::{DecodeResponseIter, Outboard, OutboardMut, ReadAt, encode_ranges_validated};
+use bao_tree::io::{BaoContentItem, Parent};
 use bao_tree::iter::BaoChunk;
-use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges};
+use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges, TreeNode};
 use blake3::hazmat::{ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root};
 use bytes::{Bytes, BytesMut};
 
@@ -20,6 +21,8 @@ use crate::frame::CHUNK_BYTES;
 pub const PIECE_BYTES: u64 = CHUNK_BYTES as u64;
 /// The same as a power of two of BLAKE3's chunks, which have 1 KiB.
 const PIECE: BlockSize = BlockSize::from_chunk_log(6);
+/// Bytes of the two hashes below a node.
+const PAIR_BYTES: usize = 2 * blake3::OUT_LEN;
 
 /// An object's name and size: all that it takes to verify its pieces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,10 +47,37 @@ impl Layout {
         start.min(self.size)..(start + PIECE_BYTES).min(self.size)
     }
 
-    /// A copy of a piece, if its proof holds.
+    /// Whether these are the bytes of a piece, by its proof.
     #[must_use]
-    pub fn verify(self, index: u32, proof: &[u8], bytes: &[u8]) -> Option<Bytes> {
-        self.decode(&self.piece(index), proof, bytes).map(|(_, bytes)| bytes)
+    pub fn verify(self, index: u32, proof: &[u8], bytes: &[u8]) -> bool {
+        self.verified_parents(index, proof, bytes).is_some()
+    }
+
+    /// The pairs of hashes from the root down to a piece, if its proof holds. `bao-tree` is not given the piece,
+    /// because it would copy it.
+    fn verified_parents(self, index: u32, proof: &[u8], bytes: &[u8]) -> Option<Vec<Parent>> {
+        let piece = self.piece(index);
+        if piece.is_empty() || piece.end - piece.start != bytes.len() as u64 {
+            return None;
+        }
+        let chunks = chunks(&piece);
+        let depth = path(self.tree(), &chunks).count();
+        if proof.len() != depth * PAIR_BYTES {
+            return None;
+        }
+        let mut parents = Vec::with_capacity(depth);
+        for item in self.decode(proof, &chunks).take(depth) {
+            let BaoContentItem::Parent(parent) = item.ok()? else { return None };
+            parents.push(parent);
+        }
+        let matches = match parents.last() {
+            None => self.name == ObjectName::of(bytes),
+            Some(Parent { node, pair: (left, right) }) => {
+                let expected = if piece.start < node.mid().to_bytes() { left } else { right };
+                *expected == hash_piece(piece.start, bytes)
+            }
+        };
+        matches.then_some(parents)
     }
 
     /// Whether the object has this size. Only its last bytes prove that.
@@ -55,27 +85,18 @@ impl Layout {
     pub fn verify_size(self, proof: &[u8]) -> bool {
         match self.size {
             0 => proof.is_empty() && self.name == ObjectName::of(&[]),
-            size => size <= MAX_OBJECT_BYTES && self.decode(&(size - 1..size), proof, &[]).is_some(),
+            size => size <= MAX_OBJECT_BYTES && self.verify_range(&(size - 1..size), proof),
         }
     }
 
-    fn decode(self, range: &Range<u64>, proof: &[u8], bytes: &[u8]) -> Option<(Vec<bao_tree::io::Parent>, Bytes)> {
-        if range.is_empty() {
-            return None;
-        }
-        let chunks = chunks(range);
-        let mut encoded = proof.chain(bytes);
-        let buffer = BytesMut::with_capacity(bytes.len());
-        let mut parents = Vec::new();
-        let mut leaf = None;
-        for item in DecodeResponseIter::new_with_buffer(self.name.0.into(), self.tree(), &mut encoded, &chunks, buffer)
-        {
-            match item.ok()? {
-                BaoContentItem::Parent(parent) => parents.push(parent),
-                BaoContentItem::Leaf(verified) => leaf = Some(verified.data),
-            }
-        }
-        matches!(encoded.into_inner(), ([], [])).then_some((parents, leaf?))
+    /// Whether `encoded` is exactly Bao's encoding of these offsets.
+    fn verify_range(self, range: &Range<u64>, mut encoded: &[u8]) -> bool {
+        let is_valid = self.decode(&mut encoded, &chunks(range)).all(|item| item.is_ok());
+        is_valid && encoded.is_empty()
+    }
+
+    fn decode<R: Read>(self, encoded: R, chunks: &ChunkRanges) -> DecodeResponseIter<'_, R> {
+        DecodeResponseIter::new_with_buffer(self.name.0.into(), self.tree(), encoded, chunks, BytesMut::new())
     }
 
     fn tree(self) -> BaoTree {
@@ -85,6 +106,20 @@ impl Layout {
 
 fn chunks(bytes: &Range<u64>) -> ChunkRanges {
     ChunkRanges::from(ChunkNum::full_chunks(bytes.start)..ChunkNum::chunks(bytes.end))
+}
+
+/// The nodes from the root down to the piece with these chunks.
+fn path(tree: BaoTree, chunks: &ChunkRanges) -> impl Iterator<Item = TreeNode> {
+    let items = tree.ranges_pre_order_chunks_iter_ref(chunks, PIECE.chunk_log());
+    items.filter_map(|item| match item {
+        BaoChunk::Parent { node, .. } => Some(node),
+        BaoChunk::Leaf { .. } => None,
+    })
+}
+
+/// The hash of the piece at this offset, in an object that has several.
+fn hash_piece(offset: u64, bytes: &[u8]) -> ChainingValue {
+    blake3::Hasher::new().set_input_offset(offset).update(bytes).finalize_non_root()
 }
 
 /// The hashes above the pieces of an object, as far as they are known: 64 bytes for each piece.
@@ -122,10 +157,10 @@ impl Tree {
     }
 
     /// As [`Layout::verify`], and keeps the proof.
-    pub fn insert(&mut self, index: u32, proof: &[u8], bytes: &[u8]) -> Option<Bytes> {
-        let (parents, bytes) = self.layout.decode(&self.layout.piece(index), proof, bytes)?;
-        parents.iter().try_for_each(|parent| self.hashes.save(parent.node, &parent.pair)).ok()?;
-        Some(bytes)
+    #[must_use]
+    pub fn insert(&mut self, index: u32, proof: &[u8], bytes: &[u8]) -> bool {
+        let Some(parents) = self.layout.verified_parents(index, proof, bytes) else { return false };
+        parents.iter().try_for_each(|parent| self.hashes.save(parent.node, &parent.pair)).is_ok()
     }
 
     /// The proof of a piece that is here.
@@ -133,10 +168,8 @@ impl Tree {
     pub fn proof(&self, index: u32) -> Bytes {
         let chunks = chunks(&self.layout.piece(index));
         let mut proof = Vec::new();
-        for item in self.hashes.tree.ranges_pre_order_chunks_iter_ref(&chunks, PIECE.chunk_log()) {
-            if let BaoChunk::Parent { node, .. } = item
-                && let Ok(Some((left, right))) = self.hashes.load(node)
-            {
+        for node in path(self.hashes.tree, &chunks) {
+            if let Ok(Some((left, right))) = self.hashes.load(node) {
                 proof.extend_from_slice(left.as_bytes());
                 proof.extend_from_slice(right.as_bytes());
             }
@@ -183,7 +216,7 @@ impl TreeBuilder {
             return None;
         }
         let index = u32::try_from(self.leaves.len()).ok()?;
-        self.leaves.push(blake3::Hasher::new().set_input_offset(self.size).update(&piece).finalize_non_root());
+        self.leaves.push(hash_piece(self.size, &piece));
         self.size += piece.len() as u64;
         self.last_piece = piece;
         Some(index)
@@ -250,10 +283,18 @@ mod tests {
                 let proof = tree.proof(index);
                 let mut changed = piece.to_vec();
                 *flipped.get_mut(&mut changed) ^= 1;
-                prop_assert!(copy.insert(index, &proof, &changed).is_none());
-                prop_assert!(copy.insert(index + 1, &proof, piece).is_none());
-                prop_assert!(copy.insert(index, &proof, &[piece, &[0]].concat()).is_none());
-                prop_assert!(copy.insert(index, &proof, piece).is_some_and(|verified| verified == piece));
+                prop_assert!(!copy.insert(index, &proof, &changed));
+                prop_assert!(!copy.insert(index + 1, &proof, piece));
+                prop_assert!(!copy.insert(index, &proof, &[piece, &[0]].concat()));
+                prop_assert!(!copy.insert(index, &[&proof[..], &[0; PAIR_BYTES]].concat(), piece));
+                if !proof.is_empty() {
+                    let mut changed_proof = proof.to_vec();
+                    *flipped.get_mut(&mut changed_proof) ^= 1;
+                    prop_assert!(!copy.insert(index, &changed_proof, piece));
+                    prop_assert!(!copy.insert(index, &proof[..proof.len() - PAIR_BYTES], piece));
+                }
+                prop_assert!(layout.verify_range(&layout.piece(index), &[&proof, piece].concat()), "the library agrees");
+                prop_assert!(copy.insert(index, &proof, piece));
                 prop_assert_eq!(copy.proof(index), proof);
             }
         }

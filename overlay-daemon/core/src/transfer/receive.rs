@@ -124,7 +124,7 @@ pub(super) fn handle_piece(state: &mut State, link: StreamId, key: ObjectKey, pi
     let is_verified = if is_for_fetch {
         copies.add_piece(cx, key, index, proof, bytes)
     } else if is_for_pass_through && let Some(layout) = pass_throughs.layout(key) {
-        layout.verify(index, proof, bytes).is_some()
+        layout.verify(index, proof, bytes)
     } else {
         return PieceOutcome::Ignored;
     };

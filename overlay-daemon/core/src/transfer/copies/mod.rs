@@ -12,6 +12,8 @@ mod capacity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use bytes::Bytes;
+
 use self::disk::{Manifest, SavedState};
 use self::store::{Medium, Store};
 use super::context::Context;
@@ -212,9 +214,12 @@ impl Copies {
         bytes: &[u8],
     ) -> bool {
         let Some(copy) = self.copies.get_mut(&key) else { return false };
-        let Some(piece) = copy.tree.insert(index, proof, bytes) else { return false };
+        if !copy.tree.insert(index, proof, bytes) {
+            return false;
+        }
         copy.used_at = cx.time.now;
-        let written = self.store.write(&mut copy.body, index, piece);
+        // The bytes are copied, since a slice would keep the whole read buffer alive.
+        let written = self.store.write(&mut copy.body, index, Bytes::copy_from_slice(bytes));
         if let Err(error) = written {
             self.handle_disk_error(cx, key, &error);
         } else if let Some(fetch) = &mut copy.fetch {
@@ -237,7 +242,7 @@ impl Copies {
             }
         };
         let proof = copy.tree.proof(index);
-        if copy.is_on_disk() && layout.verify(index, &proof, &bytes).is_none() {
+        if copy.is_on_disk() && !layout.verify(index, &proof, &bytes) {
             cx.totals.false_pieces += 1;
             self.handle_disk_error(cx, key, &io::Error::other("its file doesn't match its name"));
             return None;

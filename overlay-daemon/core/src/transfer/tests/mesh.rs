@@ -409,7 +409,7 @@ impl Mesh {
         let layout = offer.description.layout;
         let first_missing = match &record {
             ObjectRecord::Piece { index, proof, bytes, .. } => {
-                assert!(layout.verify(*index, proof, bytes).is_some());
+                assert!(layout.verify(*index, proof, bytes));
                 index + 1
             }
             _ => client.first_piece,

@@ -75,7 +75,7 @@ impl Node {
                     Some(StreamKind::Publish { .. }) => {
                         answers::reject_message(&mut self.cx, id, header.corr_id, rejection.clone())
                     }
-                    Some(StreamKind::Objects | StreamKind::Values(_)) => {
+                    Some(StreamKind::Objects | StreamKind::Values { .. }) => {
                         self.streams.reset_stream(&mut self.cx, id, header.corr_id, rejection);
                     }
                     _ => self.cx.sessions.reject(id, &header, rejection, false),
@@ -154,7 +154,7 @@ impl Node {
         match stream.map(|stream| &stream.kind) {
             Some(StreamKind::Publish { .. }) => self.handle_publish(id, frame, time),
             Some(StreamKind::Objects) => self.handle_object_record(id, frame),
-            Some(StreamKind::Values(_)) => self.handle_value_request(id, &frame, time),
+            Some(StreamKind::Values { .. }) => self.handle_value_request(id, &frame, time),
             Some(StreamKind::GossipIn) => self.handle_gossip(id, frame, time),
             Some(StreamKind::Subscribe(_) | StreamKind::GossipOut { .. }) => {
                 let rejection = Rejection::new(Status::BadRequest, "a subscription takes no requests");

@@ -34,7 +34,10 @@ impl HeldPongs {
 }
 
 fn has_reading_stream(state: &SessionState) -> bool {
-    state.protocol.streams().any(|(_, stream)| matches!(stream.kind, StreamKind::Subscribe(_) | StreamKind::Values(_)))
+    state
+        .protocol
+        .streams()
+        .any(|(_, stream)| matches!(stream.kind, StreamKind::Subscribe(_) | StreamKind::Values { .. }))
 }
 
 impl Node {
@@ -92,7 +95,7 @@ impl Node {
         let Some(state) = self.cx.sessions.get(id) else { return false };
         state.protocol.streams().any(|(corr_id, stream)| match &stream.kind {
             StreamKind::Subscribe(cursor) => cursor.behind_at().is_some_and(|next| next < log_end),
-            StreamKind::Values(_) => self.cx.values.may_withhold_update(stream_id(id, corr_id), stream.tenant),
+            StreamKind::Values { .. } => self.cx.values.may_withhold_update(stream_id(id, corr_id), stream.tenant),
             _ => false,
         })
     }

@@ -114,8 +114,12 @@ pub(super) enum StreamKind {
     Subscribe(Cursor),
     /// Anything that [`crate::transfer`] handles.
     Objects,
-    /// Anything that [`crate::values`] handles, with the bytes of its request.
-    Values(usize),
+    /// Anything that [`crate::values`] handles.
+    Values {
+        request_bytes: usize,
+        /// The number of keys and prefixes, if it is a watch.
+        watched: usize,
+    },
     /// A peer's gossip.
     GossipIn,
     /// This daemon's gossip.
@@ -137,8 +141,8 @@ impl StreamKind {
                     subscription.memory() + subscription.topics().iter().map(|it| topic_bytes(it.as_str())).sum::<u64>()
                 }
                 Self::Publish { topic, .. } => topic_bytes(topic.as_str()),
-                // A watcher keeps its filters, and a writer some stamps.
-                Self::Values(request_bytes) => 4_096 + 4 * *request_bytes as u64,
+                // A watcher keeps its filters, and a writer some stamps. Each filter of a watch is also in an index.
+                Self::Values { request_bytes, watched } => (4_096 + 4 * request_bytes + 128 * watched) as u64,
                 Self::Objects | Self::GossipIn | Self::GossipOut { .. } => 0,
             }
     }

@@ -115,7 +115,7 @@ impl Node {
                 self.streams.subscriptions.topics.add(tenant, topics, (id, start.corr_id));
             }
             StreamKind::GossipIn => grant.permit(Action::Gossip, tenant)?,
-            StreamKind::Objects | StreamKind::Values(_) | StreamKind::GossipOut { .. } => {
+            StreamKind::Objects | StreamKind::Values { .. } | StreamKind::GossipOut { .. } => {
                 return Err(Rejection::new(Status::NotFound, "the stream to renew is not open"));
             }
         }

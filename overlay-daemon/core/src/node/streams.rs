@@ -84,7 +84,7 @@ impl Streams {
                 cx.sessions.finish_requests(id, publisher.unconfirmed());
             }
             StreamKind::Objects => drop(self.objects.push(Event::Closed(stream_id(id, corr_id)))),
-            StreamKind::Values(_) => cx.values.handle_closed(stream_id(id, corr_id), stream.tenant),
+            StreamKind::Values { .. } => cx.values.handle_closed(stream_id(id, corr_id), stream.tenant),
             StreamKind::GossipIn | StreamKind::GossipOut { .. } => {}
         }
         Some(stream)
@@ -101,7 +101,7 @@ impl Streams {
     ) -> Option<AppProto> {
         let Stream { app, tenant, kind, .. } = self.close_stream(cx, id, corr_id)?;
         let end = Frame::rejection(app, tenant, corr_id, rejection);
-        if matches!(kind, StreamKind::Subscribe(_) | StreamKind::Objects | StreamKind::Values(_)) {
+        if matches!(kind, StreamKind::Subscribe(_) | StreamKind::Objects | StreamKind::Values { .. }) {
             cx.sessions.push_last(id, end);
         } else {
             cx.sessions.push(id, end);

@@ -39,7 +39,9 @@ impl Node {
             _ if self.cx.is_draining => return Err(STOPPING),
             _ => {}
         }
-        let kind = admission::admit_stream(&self.cx, StreamKind::Values(start.payload.len()))?;
+        let watched = if let Request::Watch { keys } = &request { keys.len() } else { 0 };
+        let kind = StreamKind::Values { request_bytes: start.payload.len(), watched };
+        let kind = admission::admit_stream(&self.cx, kind)?;
         let version = match self.cx.sessions.get(id).and_then(|state| state.records.as_ref()) {
             Some(ClientRecords::Current) => ClientVersion::Current,
             _ => ClientVersion::BeforeCommits,

@@ -42,6 +42,11 @@ impl StoreCursor {
         self.position
     }
 
+    /// Moves to a later position. No change before it may concern the cursor's filters.
+    pub(super) fn skip_to(&mut self, position: u64) {
+        self.position = position;
+    }
+
     pub(super) fn is_listing(&self) -> bool {
         !self.unlisted.is_empty()
     }

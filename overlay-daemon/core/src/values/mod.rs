@@ -25,7 +25,7 @@
 //! | `promise`, `clock`, `catch_up`, `write_counts`, `currency` | the time of the mesh, and whether a daemon is current |
 //! | `inbound`, `feed`, `outbound`, `link`, `peers`, `replica`, `purging`, `admission` | how tables become equal, and when a write is confirmed |
 //! | `stage`, `versioning`, `storing`, `write_rights`, `commit`, `legacy_write`, `writer` | which version a write gets, and what it changes |
-//! | `watcher`, `watchers`, `tenant`, `tenants`, `objects`, `stats`, `engine` | the streams of clients, and the rest of the daemon |
+//! | `watcher`, `watch_index`, `watchers`, `tenant`, `tenants`, `objects`, `stats`, `engine` | the streams of clients, and the rest of the daemon |
 //! | `state`, `interests`, `selection`, `mirror_entries`, `mirror` | a client's copy of the keys that it uses |
 //! | `recent`, `client_clock`, `view`, `drafts`, `write` | what a client shows its application, and how it writes |
 
@@ -74,6 +74,7 @@ mod legacy_write;
 mod writer;
 
 mod watcher;
+mod watch_index;
 mod watchers;
 mod tenant;
 mod tenants;

@@ -35,6 +35,19 @@ fn bytes_for_name(filter: &TopicFilter) -> u64 {
     if filter.prefix().is_some() { 2 * bytes } else { bytes }
 }
 
+/// The positions of a table's latest entry and latest note.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Heads {
+    pub(super) entries: u64,
+    pub(super) notes: u64,
+}
+
+impl Heads {
+    pub(super) fn of(table: &ValueTable) -> Self {
+        Self { entries: table.store().head(), notes: table.notes().head() }
+    }
+}
+
 #[derive(Debug)]
 enum WatcherKind {
     Watch {
@@ -95,6 +108,20 @@ impl Watcher {
             WatcherKind::Watch { .. } => 0,
             WatcherKind::Copy { name_bytes, .. } => name_bytes,
         }
+    }
+
+    /// The keys of a watch. None for a copy, whose keys change.
+    pub(super) fn fixed_keys(&self) -> Option<&[TopicFilter]> {
+        match &self.kind {
+            WatcherKind::Watch { keys, .. } => Some(keys),
+            WatcherKind::Copy { .. } => None,
+        }
+    }
+
+    /// Moves past entries and notes that do not concern it.
+    pub(super) fn skip_to(&mut self, heads: Heads) {
+        self.cursor.skip_to(heads.entries);
+        self.notes_position = heads.notes;
     }
 
     pub(super) fn grant_of_copy(&self) -> Option<&Grant> {

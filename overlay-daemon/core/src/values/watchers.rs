@@ -1,14 +1,17 @@
-//! All watchers of one tenant. A daemon flushes far more often than its values change, so this remembers when every
-//! watcher is up to date, and then asks none of them.
+//! All watchers of one tenant. Most changes concern few of them: a thousand followers of a key write a thousand reports,
+//! which only the status watches. So a flush asks only the watchers that are *due*, which means that they may lack
+//! something.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::client_record::KeyChange;
+use super::notes::Note;
 use super::standing::{ClientVersion, Standing};
 use super::table::ValueTable;
-use super::watcher::Watcher;
+use super::watch_index::WatchIndex;
+use super::watcher::{Heads, Watcher};
 use crate::gossip::LinkOutboxes;
 use crate::grant::Grant;
 use crate::identity::TopicFilter;
@@ -29,14 +32,17 @@ pub trait Outboxes: LinkOutboxes {
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
     by_stream: BTreeMap<StreamId, Watcher>,
+    index: WatchIndex,
+    /// The watchers that may lack something. All others have everything that concerns them up to `flushed`.
+    due: BTreeSet<StreamId>,
+    /// The table's heads at the last flush.
+    flushed: Heads,
     /// The daemon's standing at the last flush.
     standing: Option<Standing>,
     /// The table's count of changes to lost contents at that time. A watch is told of those in its standing.
     lost_changes: u64,
     /// It grows whenever one of those two changes.
     generation: u64,
-    /// The sum of the heads of entries and notes when every watcher was up to date. None if one may lack something.
-    flushed_position: Option<u64>,
     /// The memory for the names of the keys of all copies.
     name_bytes: u64,
 }
@@ -61,14 +67,18 @@ impl Watchers {
         client: ClientVersion,
         table: &ValueTable,
     ) {
-        self.by_stream.insert(stream, Watcher::watch(keys, client, table));
-        self.flushed_position = None;
+        self.add(stream, Watcher::watch(keys, client, table));
     }
 
     /// Adds a copy without keys.
     pub(super) fn add_copy(&mut self, stream: StreamId, grant: Grant, table: &ValueTable) {
-        self.by_stream.insert(stream, Watcher::copy(grant, table));
-        self.flushed_position = None;
+        self.add(stream, Watcher::copy(grant, table));
+    }
+
+    fn add(&mut self, stream: StreamId, watcher: Watcher) {
+        self.index.insert(stream, &watcher);
+        self.due.insert(stream);
+        self.by_stream.insert(stream, watcher);
     }
 
     /// What the token of a stream allows, if that stream is a copy.
@@ -88,8 +98,8 @@ impl Watchers {
         spare_bytes: u64,
         table: &ValueTable,
     ) -> Result<(), Rejection> {
+        self.make_due(stream);
         let Some(watcher) = self.by_stream.get_mut(&stream) else { return Ok(()) };
-        self.flushed_position = None;
         self.name_bytes -= watcher.name_bytes();
         let result = watcher.handle_change(change, spare_bytes, table);
         self.name_bytes += watcher.name_bytes();
@@ -99,12 +109,16 @@ impl Watchers {
     pub(super) fn remove(&mut self, stream: StreamId) {
         if let Some(watcher) = self.by_stream.remove(&stream) {
             self.name_bytes -= watcher.name_bytes();
+            self.index.remove(stream, &watcher);
+            self.due.remove(&stream);
         }
     }
 
     /// Removes all watchers, and returns their streams.
     pub(super) fn take_streams(&mut self) -> impl Iterator<Item = StreamId> {
         self.name_bytes = 0;
+        self.index = WatchIndex::default();
+        self.due.clear();
         std::mem::take(&mut self.by_stream).into_keys()
     }
 
@@ -117,35 +131,68 @@ impl Watchers {
         commands: &mut Vec<Command>,
         out: &mut impl Outboxes,
     ) -> bool {
-        let lost_changes = table.stats().lost_changes;
-        if self.standing.as_ref() != Some(&standing) || self.lost_changes != lost_changes {
-            self.standing = Some(standing.clone());
-            self.lost_changes = lost_changes;
-            self.generation += 1;
-            self.flushed_position = None;
+        let has_new_standing = self.note_standing(table, &standing);
+        let concerned = if has_new_standing { self.all_streams() } else { self.concerned_by_changes(table) };
+        for stream in concerned {
+            self.make_due(stream);
         }
-        let position = table.store().head() + table.notes().head();
-        if self.flushed_position == Some(position) {
-            return true;
-        }
-        let mut has_sent_all = true;
-        let mut too_slow = Vec::new();
-        for (stream, watcher) in &mut self.by_stream {
+        self.flushed = Heads::of(table);
+
+        for stream in std::mem::take(&mut self.due) {
+            let Some(watcher) = self.by_stream.get_mut(&stream) else { continue };
             if watcher.may_have_missed_deletion(table) {
-                too_slow.push(*stream);
-            } else {
-                watcher.is_blocked = !out.has_room(*stream);
-                let next_update = || watcher.poll(table, &standing, self.generation);
-                let is_served = send_updates(*stream, next_update, out);
-                has_sent_all &= is_served;
+                commands.push(Command::Reject(stream, TOO_SLOW, String::new()));
+                self.remove(stream);
+                continue;
+            }
+            watcher.is_blocked = !out.has_room(stream);
+            let next_update = || watcher.poll(table, &standing, self.generation);
+            let is_served = send_updates(stream, next_update, out);
+            if !is_served {
+                self.due.insert(stream);
             }
         }
-        for stream in too_slow {
-            commands.push(Command::Reject(stream, TOO_SLOW, String::new()));
-            self.remove(stream);
+        self.due.is_empty()
+    }
+
+    /// Returns whether the standing has changed since the last flush.
+    fn note_standing(&mut self, table: &ValueTable, standing: &Standing) -> bool {
+        let lost_changes = table.stats().lost_changes;
+        if self.standing.as_ref() == Some(standing) && self.lost_changes == lost_changes {
+            return false;
         }
-        self.flushed_position = has_sent_all.then_some(position);
-        has_sent_all
+        self.standing = Some(standing.clone());
+        self.lost_changes = lost_changes;
+        self.generation += 1;
+        true
+    }
+
+    fn all_streams(&self) -> Vec<StreamId> {
+        self.by_stream.keys().copied().collect()
+    }
+
+    /// The watchers that the entries and notes since the last flush may concern.
+    fn concerned_by_changes(&self, table: &ValueTable) -> Vec<StreamId> {
+        let are_all_due = self.due.len() == self.by_stream.len();
+        if are_all_due || self.flushed == Heads::of(table) {
+            return Vec::new();
+        }
+        // Nobody knows the key of an entry that has come and gone. Cutoffs are too rare to be worth a search.
+        let has_unseen_removal = table.store().last_removed_position() > self.flushed.entries;
+        let may_have_cutoff = table.notes().after(self.flushed.notes).any(|(_, note)| matches!(note, Note::Prefix(..)));
+        if has_unseen_removal || may_have_cutoff {
+            return self.all_streams();
+        }
+        let changed_keys = table.store().after(self.flushed.entries).map(|(_, entry)| entry.key());
+        self.index.concerned_by(changed_keys)
+    }
+
+    fn make_due(&mut self, stream: StreamId) {
+        let Some(watcher) = self.by_stream.get_mut(&stream) else { return };
+        let was_up_to_date = self.due.insert(stream);
+        if was_up_to_date {
+            watcher.skip_to(self.flushed);
+        }
     }
 }
 
@@ -159,56 +206,4 @@ fn send_updates(stream: StreamId, mut next_update: impl FnMut() -> Option<Bytes>
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::gossip::LinkId;
-    use crate::identity::TenantId;
-    use crate::outbox::{Source, TrafficClass};
-
-    /// A client's session that takes so many more updates, in a daemon without peers.
-    struct Room(usize);
-
-    impl Outboxes for Room {
-        fn has_room(&self, _: StreamId) -> bool {
-            self.0 > 0
-        }
-        fn send_update(&mut self, _: StreamId, _: Bytes) {
-            self.0 -= 1;
-        }
-    }
-
-    impl LinkOutboxes for Room {
-        fn has_stream(&self, _: LinkId, _: TenantId) -> bool {
-            false
-        }
-        fn is_exchanging(&self, _: LinkId, _: TenantId) -> bool {
-            false
-        }
-        fn capacity(&self, _: LinkId, _: TenantId, _: TrafficClass, _: Source) -> usize {
-            0
-        }
-        fn is_busy(&self, _: LinkId, _: TenantId, _: TrafficClass) -> bool {
-            false
-        }
-        fn send(&mut self, _: LinkId, _: TenantId, _: TrafficClass, _: Source, _: Bytes) -> bool {
-            false
-        }
-        fn has_memory(&self, _: u64) -> bool {
-            true
-        }
-    }
-
-    /// Otherwise a watcher that keeps up would never get the answer to its ping.
-    #[test]
-    fn an_update_is_not_withheld_if_it_has_only_filled_the_session() {
-        let table = ValueTable::new();
-        let stream = StreamId { session: 1, corr_id: 3 };
-        let mut watchers = Watchers::default();
-        watchers.add_watch(stream, &["a".parse().unwrap()], ClientVersion::BeforeCommits, &table);
-        for (is_full, room, is_withheld) in [(false, 1, false), (true, 0, true), (true, 1, false)] {
-            let standing = Standing { doubt: None, is_full, horizon: table.horizon, sources: Vec::new() };
-            watchers.flush(&table, standing, &mut Vec::new(), &mut Room(room));
-            assert_eq!(watchers.may_withhold_update(stream), is_withheld, "room for {room}");
-        }
-    }
-}
+mod tests;

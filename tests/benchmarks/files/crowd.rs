@@ -97,9 +97,9 @@ async fn roll_out_ms(fleet: &Fleet, key: &Topic, count: u32) -> Result<f64> {
     let goal = Goal { followers: count as usize, content: Some(overlay_client::ObjectName::of(&content)) };
     let began = now();
     values.set(key, &content, SetOptions::default()).await?;
-    while survey.status(key).verdict(goal) != Verdict::Applied {
+    while survey.verdict(key, goal) != Verdict::Applied {
         let changed = timeout(DEADLINE.saturating_sub(began.elapsed()), survey.changed()).await;
-        changed.with_context(|| format!("{:?}", survey.status(key).verdict(goal)))??;
+        changed.with_context(|| format!("{:?}", survey.verdict(key, goal)))??;
     }
     Ok(began.elapsed().as_secs_f64() * 1e3)
 }

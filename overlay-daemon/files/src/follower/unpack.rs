@@ -17,7 +17,8 @@ use crate::content::Mode;
 const MAX_HEADER_BYTES: u64 = 64 << 10;
 /// The most bytes of a path in an archive, which also bounds its depth.
 const MAX_PATH_BYTES: usize = 1_024;
-const BUFFER_BYTES: usize = 256 << 10;
+/// A download gives one piece for each read, so a larger buffer would only be zeroed.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// What one version may take.
 #[derive(Clone, Copy, Debug)]

@@ -92,6 +92,52 @@ pub enum Verdict {
     Pending(String),
 }
 
+/// A key's content, and the number of its followers in each state. A verdict needs no more than these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Totals {
+    pub(super) content: Option<ObjectName>,
+    applied: usize,
+    pending: usize,
+    refused: usize,
+}
+
+impl Totals {
+    /// One of the followers that it counts has changed its state.
+    pub(super) fn handle_change(&mut self, before: FollowerState, after: FollowerState) {
+        *self.count_mut(after) += 1;
+        *self.count_mut(before) -= 1;
+    }
+
+    fn count_mut(&mut self, state: FollowerState) -> &mut usize {
+        match state {
+            FollowerState::Applied => &mut self.applied,
+            FollowerState::Pending => &mut self.pending,
+            FollowerState::Refused => &mut self.refused,
+        }
+    }
+
+    pub(super) fn verdict(self, key: &str, doubt: Option<&str>, goal: Goal) -> Verdict {
+        let Some(content) = self.content else {
+            return Verdict::Pending(doubt.map_or_else(|| format!("{key} has no value"), str::to_owned));
+        };
+        if let Some(wanted) = goal.content.filter(|wanted| *wanted != content) {
+            return Verdict::Pending(format!("{key} is {}, and not {}", short_name(content), short_name(wanted)));
+        }
+        if self.refused > 0 {
+            return Verdict::Refused;
+        }
+        let pending = self.pending;
+        let total = self.applied + pending;
+        Verdict::Pending(match doubt {
+            _ if total == 0 => format!("no follower of {key} has reported"),
+            _ if total < goal.followers => format!("only {total} of {} followers have reported", goal.followers),
+            _ if pending > 0 => format!("{pending} of {total} have not applied it yet"),
+            Some(doubt) => doubt.to_owned(),
+            None => return Verdict::Applied,
+        })
+    }
+}
+
 impl KeyStatus {
     /// The number of followers in a state.
     #[must_use]
@@ -102,25 +148,16 @@ impl KeyStatus {
     /// Judges whether the goal is reached.
     #[must_use]
     pub fn verdict(&self, goal: Goal) -> Verdict {
-        let key = &self.key;
-        let Some(content) = self.content else {
-            return Verdict::Pending(self.doubt.clone().unwrap_or_else(|| format!("{key} has no value")));
-        };
-        if let Some(wanted) = goal.content.filter(|wanted| *wanted != content) {
-            return Verdict::Pending(format!("{key} is {}, and not {}", short_name(content), short_name(wanted)));
+        self.totals().verdict(&self.key, self.doubt.as_deref(), goal)
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        Totals {
+            content: self.content,
+            applied: self.count(FollowerState::Applied),
+            pending: self.count(FollowerState::Pending),
+            refused: self.count(FollowerState::Refused),
         }
-        if self.count(FollowerState::Refused) > 0 {
-            return Verdict::Refused;
-        }
-        let total = self.followers.len();
-        let pending = self.count(FollowerState::Pending);
-        Verdict::Pending(match &self.doubt {
-            _ if total == 0 => format!("no follower of {key} has reported"),
-            _ if total < goal.followers => format!("only {total} of {} followers have reported", goal.followers),
-            _ if pending > 0 => format!("{pending} of {total} have not applied it yet"),
-            Some(doubt) => doubt.clone(),
-            None => return Verdict::Applied,
-        })
     }
 
     /// Says who has what in one line, and then gives a line for each of the most common reasons.

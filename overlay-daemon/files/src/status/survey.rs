@@ -6,7 +6,7 @@ use futures::FutureExt;
 use overlay_client::{Change, ObjectName, Topic, TopicFilter, Unknown, Value, ValueError, ValueState, Values};
 use tokio::time::Instant;
 
-use super::key_status::KeyStatus;
+use super::key_status::{Goal, KeyStatus, Verdict};
 use super::settling::Settling;
 use super::tally::Tally;
 use crate::changes::{Changes, Event};
@@ -19,8 +19,8 @@ const MAX_BATCH: usize = 4_096;
 
 /// Watches up to 63 keys and the reports of their followers, in one session. The mesh's room for reports bounds its memory.
 ///
-/// Call [`Self::changed`] in a loop, and [`Self::status`] after each return. The token must allow reading the keys, and
-/// [`report_keys`].
+/// Call [`Self::changed`] in a loop, and [`Self::verdict`] or [`Self::status`] after each return. The token must allow
+/// reading the keys, and [`report_keys`].
 pub struct Survey {
     values: Values,
     watched: Vec<TopicFilter>,
@@ -126,16 +126,27 @@ impl Survey {
         if self.is_surveyed(value.key()) {
             return self.tally.handle_value(value.key(), Revision::of(value));
         }
-        self.tally.handle_deleted(value.key());
-        let Some(report) = value.bytes().and_then(|content| Report::decode(&content)) else { return };
-        self.watch.settling.handle_report(Duration::from_millis(report.since_ms.unwrap_or(written_ms)));
-        if self.is_surveyed(&report.key) {
-            self.tally.handle_report(value.key(), report);
+        let report = value.bytes().and_then(|content| Report::decode(&content));
+        if let Some(report) = &report {
+            self.watch.settling.handle_report(Duration::from_millis(report.since_ms.unwrap_or(written_ms)));
+        }
+        match report.filter(|report| self.is_surveyed(&report.key)) {
+            Some(report) => self.tally.handle_report(value.key(), report),
+            None => self.tally.handle_deleted(value.key()),
         }
     }
 
     fn is_surveyed(&self, key: &str) -> bool {
         self.watched.iter().any(|watched| watched.as_str() == key)
+    }
+
+    /// The verdict of [`Self::status`]. It needn't look at every follower, so a wait can ask after each report.
+    pub fn verdict(&mut self, key: &Topic, goal: Goal) -> Verdict {
+        if !self.has_answer() {
+            return self.status(key).verdict(goal);
+        }
+        let totals = self.tally.totals(key.as_str());
+        totals.verdict(key.as_str(), self.doubt(totals.content).as_deref(), goal)
     }
 
     /// The followers of one of the keys.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::key_status::{FollowerState, FollowerStatus, KeyStatus};
+use super::key_status::{FollowerState, FollowerStatus, KeyStatus, Totals};
 use crate::content::Revision;
 use crate::report::{Author, FORMAT, Outcome, Report, is_superseded, shorten};
 
@@ -18,6 +18,9 @@ pub(crate) struct Tally {
     /// The last reports of followers that have fallen silent while they lagged.
     silent: BTreeMap<String, Report>,
     max_silent: usize,
+    /// A cache of the totals of each key. A report that replaces another adjusts it, since a rollout causes one from every
+    /// follower. Any other change clears it.
+    totals: BTreeMap<String, Totals>,
 }
 
 impl Tally {
@@ -26,22 +29,43 @@ impl Tally {
     }
 
     pub(crate) fn handle_value(&mut self, key: &str, value: Revision) {
+        self.totals.clear();
         self.values.insert(key.to_owned(), value);
     }
 
     pub(crate) fn handle_report(&mut self, report_key: &str, report: Report) {
+        self.adjust_totals(report_key, &report);
         self.silent.remove(report_key);
         self.reports.insert(report_key.to_owned(), report);
     }
 
+    fn adjust_totals(&mut self, report_key: &str, report: &Report) {
+        let Some(replaced) = self.reports.get(report_key).filter(|replaced| replaced.key == report.key) else {
+            return self.totals.clear();
+        };
+        let is_counted = Author::of_report_key(report_key).is_some() && !is_superseded(report_key, &self.reports);
+        // Without a value, all followers are pending whatever they report.
+        if is_counted
+            && let Some(&value) = self.values.get(&report.key)
+            && let Some(totals) = self.totals.get_mut(&report.key)
+        {
+            totals.handle_change(state(&replaced.outcome, value), state(&report.outcome, value));
+        }
+    }
+
     /// A value or a report was deleted. A follower deletes its report when it is stopped.
     pub(crate) fn handle_deleted(&mut self, key: &str) {
-        self.values.remove(key);
-        self.reports.remove(key);
-        self.silent.remove(key);
+        let was_value = self.values.remove(key).is_some();
+        let was_report = self.reports.remove(key).is_some();
+        let was_silent = self.silent.remove(key).is_some();
+        // The reports on all other keys come here too.
+        if was_value || was_report || was_silent {
+            self.totals.clear();
+        }
     }
 
     pub(crate) fn handle_expired(&mut self, key: &str) {
+        self.totals.clear();
         self.values.remove(key);
         if let Some(report) = self.reports.remove(key) {
             self.handle_silence(key.to_owned(), report);
@@ -50,6 +74,7 @@ impl Tally {
 
     /// A new watch sends everything again, except for what has expired or is lost.
     pub(crate) fn handle_new_watch(&mut self) {
+        self.totals.clear();
         for (report_key, report) in std::mem::take(&mut self.reports) {
             self.handle_silence(report_key, report);
         }
@@ -61,6 +86,16 @@ impl Tally {
         if self.silent.len() < self.max_silent && self.values.get(&report.key).is_some_and(lags) {
             self.silent.insert(report_key, report);
         }
+    }
+
+    /// The totals of a key's status.
+    pub(super) fn totals(&mut self, key: &str) -> Totals {
+        if let Some(totals) = self.totals.get(key) {
+            return *totals;
+        }
+        let totals = self.status_against(key, key).totals();
+        self.totals.insert(key.to_owned(), totals);
+        totals
     }
 
     /// How the followers of `key` stand to the value of `other`, if the watch has no doubt. That is the same key or its candidate.
@@ -111,5 +146,58 @@ fn judge(author: Author<'_>, report: &Report, value: Option<Revision>) -> Follow
         reason,
         answer: report.answer.filter(|_| state == FollowerState::Applied),
         guidance: report.guidance,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_client::{ObjectName, REPORT_PREFIX};
+
+    use super::*;
+    use crate::report::{Guidance, Problem, ProblemKind};
+
+    const KEYS: [&str; 2] = ["conf", "other"];
+
+    fn revision(random: &mut fastrand::Rng) -> Revision {
+        let number = random.u8(1..=2);
+        Revision::new(format!("{number:032x}").parse().unwrap(), ObjectName([number; 32]))
+    }
+
+    fn report(random: &mut fastrand::Rng) -> Report {
+        let applied = revision(random);
+        let version = revision(random).version.to_string();
+        let problem = random.bool().then(|| Problem { version, kind: ProblemKind::Refused, reason: String::new() });
+        let applied_version = Some(applied.version.to_string());
+        let outcome = Outcome { applied: Some(applied.content), applied_version, problem };
+        let key = KEYS[usize::from(random.u8(..8) == 0)].to_owned();
+        Report { format: FORMAT, key, outcome, guidance: Guidance::default(), answer: None, since_ms: None }
+    }
+
+    #[test]
+    fn the_totals_are_always_those_of_the_status() {
+        // The second supersedes the first, and the last has no author.
+        let report_keys =
+            ["app/a/1", "app//a/1", "app/b/1", "app//c/1", "d"].map(|key| format!("{REPORT_PREFIX}{key}"));
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut tally = Tally::default();
+        tally.keep_silent_followers();
+        let mut adjustments = 0;
+        for _ in 0..10_000 {
+            let report_key = &report_keys[random.usize(..report_keys.len())];
+            let before = tally.totals(KEYS[0]);
+            match random.u8(..32) {
+                0 => tally.handle_new_watch(),
+                1 => tally.handle_deleted(KEYS[0]),
+                2 => tally.handle_deleted(report_key),
+                3..=4 => tally.handle_expired(report_key),
+                5..=8 => tally.handle_value(KEYS[random.usize(..2)], revision(&mut random)),
+                _ => tally.handle_report(report_key, report(&mut random)),
+            }
+            adjustments += usize::from(tally.totals.get(KEYS[0]).is_some_and(|after| *after != before));
+            for key in KEYS {
+                assert_eq!(tally.totals(key), tally.status_against(key, key).totals());
+            }
+        }
+        assert!(adjustments > 100, "the totals were adjusted only {adjustments} times");
     }
 }

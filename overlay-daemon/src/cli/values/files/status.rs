@@ -86,7 +86,7 @@ async fn wait_for_verdict(survey: &mut Survey, key: &Topic, goal: Goal) -> Resul
     let mut notes = interval_at(Instant::now() + NOTE_INTERVAL, NOTE_INTERVAL);
     notes.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut noted = String::new();
-    while let Verdict::Pending(reason) = survey.status(key).verdict(goal) {
+    while let Verdict::Pending(reason) = survey.verdict(key, goal) {
         tokio::select! {
             changed = survey.changed() => changed?,
             _ = notes.tick(), if reason != noted => {

@@ -69,6 +69,15 @@ impl Connection {
             },
         }
     }
+
+    /// What happens next, if that has been read already.
+    fn next_buffered(&mut self) -> Option<Event> {
+        let Self::Open(session) = self else { return None };
+        match session.next_buffered() {
+            Ok(frame) => frame.map(Event::Frame),
+            Err(error) => Some(Event::Disconnected(error)),
+        }
+    }
 }
 
 /// How many messages may wait for an answer. It halves if the daemon is busy, and grows by one for each window of
@@ -148,6 +157,8 @@ impl Publisher {
     pub(super) async fn run(mut self) {
         // It may fire early. That costs less than a new timer for each message.
         let mut timer = pin!(sleep_until(Instant::now()));
+        let mut commands = Vec::new();
+        // A turn looks at every waiting message. To keep turns few, each handles a whole batch of commands or frames.
         loop {
             let now = Instant::now();
             self.handle_timeout(now).await;
@@ -161,20 +172,41 @@ impl Publisher {
             tokio::select! {
                 // Commands come first, so that one write takes all their messages. The backlog bounds their number.
                 biased;
-                command = self.commands.recv() => match command {
-                    Some(Command::Publish(message)) => self.push(message),
-                    Some(Command::Connect(answer)) => self.handle_connect(answer),
-                    Some(Command::Close(done)) => {
+                count = self.commands.recv_many(&mut commands, MAX_WINDOW) => {
+                    if count == 0 {
+                        return;
+                    }
+                    if let Some(done) = self.handle_commands(commands.drain(..)) {
                         self.handle_close();
                         self.close().await;
                         let _ = done.send(());
                         return;
                     }
-                    None => return,
-                },
-                event = self.connection.next() => self.handle_event(event, Instant::now()),
+                }
+                event = self.connection.next() => self.handle_events(event),
                 () = &mut timer => {}
             }
+        }
+    }
+
+    /// Carries out the commands up to the first [`Command::Close`], and returns the sender of that one.
+    fn handle_commands(&mut self, commands: impl Iterator<Item = Command>) -> Option<oneshot::Sender<()>> {
+        for command in commands {
+            match command {
+                Command::Publish(message) => self.push(message),
+                Command::Connect(answer) => self.handle_connect(answer),
+                Command::Close(done) => return Some(done),
+            }
+        }
+        None
+    }
+
+    /// Handles an event, and the other frames of the same read.
+    fn handle_events(&mut self, first: Event) {
+        let now = Instant::now();
+        self.handle_event(first, now);
+        while let Some(event) = self.connection.next_buffered() {
+            self.handle_event(event, now);
         }
     }
 

@@ -17,7 +17,7 @@ use super::error::{Rejection, SessionError};
 use super::send_queue::SendQueue;
 use super::timeouts;
 
-/// Minimum capacity of each read, in bytes.
+/// Minimum capacity of each read, in bytes, unless it completes a larger frame.
 const READ_BYTES: usize = 16 * 1024;
 /// Maximum number of events that may arrive before the answer to the START of their stream.
 const MAX_EARLY_EVENTS: usize = 64;
@@ -253,6 +253,19 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         }
     }
 
+    /// As [`Self::next`], but returns `None` instead of reading or writing.
+    pub(super) fn next_buffered(&mut self) -> Result<Option<Frame>, SessionError> {
+        if let Some(frame) = self.early_events.pop_front() {
+            return Ok(Some(frame));
+        }
+        while let Some(frame) = codec::decode(&mut self.received)? {
+            if let Some(frame) = self.handle_frame(frame)? {
+                return Ok(Some(frame));
+            }
+        }
+        Ok(None)
+    }
+
     /// As [`Self::next`], but returns `None` for each ping of either side, and for each answer to one.
     pub(super) async fn next_or_ping(&mut self) -> Result<Option<Frame>, SessionError> {
         match self.early_events.pop_front() {
@@ -348,8 +361,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         if is_prompted && self.pending_ping.is_none() {
             return self.send_ping();
         }
-        let missing = codec::frame_len(&self.received)?.map_or(0, |len| len.saturating_sub(self.received.len()));
-        self.received.reserve(missing.max(READ_BYTES));
+        self.reserve_read()?;
         let deadline = match self.pending_ping {
             None => self.asked_at.unwrap_or(self.last_received) + timeouts::PING_AFTER,
             Some((_, sent)) => sent.max(self.last_received) + (timeouts::IDLE - timeouts::PING_AFTER),
@@ -368,6 +380,17 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 _ => self.last_received = Instant::now(),
             },
             () = sleep_until(deadline) => return self.handle_ping_timeout(),
+        }
+        Ok(())
+    }
+
+    /// Makes room for the next read. A buffer that grows is copied, so a large frame gets its whole size at once, with
+    /// room for the header that tells the size of the next one.
+    fn reserve_read(&mut self) -> Result<(), SessionError> {
+        let buffered = self.received.len();
+        match codec::frame_len(&self.received)?.filter(|len| *len > buffered.max(READ_BYTES)) {
+            Some(len) => self.received.reserve(len - buffered + HEADER_LEN),
+            None => self.received.reserve(READ_BYTES),
         }
         Ok(())
     }

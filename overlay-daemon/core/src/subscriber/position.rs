@@ -124,7 +124,8 @@ impl Position {
         }
         counts.encode(&mut bytes);
         bytes.extend(checksum(&bytes));
-        write!(f, "v2.{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
+        f.write_str("v2.")?;
+        f.write_str(&BASE64_URL_SAFE_NO_PAD.encode(bytes))
     }
 }
 

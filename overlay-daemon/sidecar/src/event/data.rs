@@ -1,5 +1,7 @@
 //! The data of an event: JSON, text or base64, as its content type says.
 
+use std::borrow::Cow;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
@@ -21,18 +23,18 @@ pub enum OctetStream {
     Base64,
 }
 
-/// The members of an event that have its data.
+/// The members of an event that have its data. They borrow from the payload where they can.
 #[derive(Debug)]
-pub(super) enum Data {
-    Json(Box<RawValue>),
+pub(super) enum Data<'a> {
+    Json(Cow<'a, RawValue>),
     /// JSON that was published with a byte order mark, and its exact bytes. CloudEvents allows only one of the two members,
     /// but programs for version 0.3 read the second.
-    JsonAndBase64(Box<RawValue>, String),
-    Text(String),
+    JsonAndBase64(Cow<'a, RawValue>, String),
+    Text(Cow<'a, str>),
     Base64(String),
 }
 
-impl Data {
+impl<'a> Data<'a> {
     pub(super) fn write_to(&self, event: &mut ObjectWriter<'_>) {
         match self {
             Self::Json(json) | Self::JsonAndBase64(json, _) => event.json("data", json.get()),
@@ -44,13 +46,22 @@ impl Data {
         }
     }
 
+    pub(super) fn into_owned(self) -> Data<'static> {
+        match self {
+            Self::Json(json) => Data::Json(Cow::Owned(json.into_owned())),
+            Self::JsonAndBase64(json, encoded) => Data::JsonAndBase64(Cow::Owned(json.into_owned()), encoded),
+            Self::Text(text) => Data::Text(text.into_owned().into()),
+            Self::Base64(encoded) => Data::Base64(encoded),
+        }
+    }
+
     /// A payload in the form of its content type. Corrects that attribute where it would not describe the data.
-    pub(super) fn of(payload: &[u8], attributes: &mut Attributes) -> Self {
+    pub(super) fn of(payload: &'a [u8], attributes: &mut Attributes) -> Self {
         let Some(declared) = content_type(attributes) else {
             let Ok(text) = str::from_utf8(payload) else { return Self::base64(payload) };
             // Without a content type, `data` would be JSON.
             redeclare(attributes, "text/plain; charset=utf-8");
-            return Self::Text(text.to_owned());
+            return Self::Text(text.into());
         };
         let form = Form::of(declared);
         if form == Some(Form::Binary) {
@@ -58,27 +69,29 @@ impl Data {
         }
         match form.and_then(|form| Readable::of(payload, form)) {
             Some(Readable::Json(json)) if without_bom(payload).len() < payload.len() => {
-                Self::JsonAndBase64(json.to_owned(), STANDARD.encode(payload))
+                Self::JsonAndBase64(Cow::Borrowed(json), STANDARD.encode(payload))
             }
-            Some(Readable::Json(json)) => Self::Json(json.to_owned()),
+            Some(Readable::Json(json)) => Self::Json(Cow::Borrowed(json)),
             Some(Readable::Text(text)) => {
                 if text.as_bytes() != payload {
                     redeclare(attributes, &format!("{}; charset=utf-8", essence(declared)));
                 }
-                Self::Text(text.into_owned())
+                Self::Text(text)
             }
             None => Self::opaque(payload, attributes),
         }
     }
 
     /// A payload as [`OctetStream::Text`] has it: the bytes decide, and the content type only tells JSON from text.
-    pub(super) fn by_content(payload: &[u8], content_type: Option<&str>) -> Self {
+    pub(super) fn by_content(payload: &'a [u8], content_type: Option<&str>) -> Self {
         let is_json = content_type.map(essence).is_some_and(|essence| {
             essence.split_once('/').is_some_and(|(_, subtype)| subtype == "json" || subtype.ends_with("+json"))
         });
         let data = match str::from_utf8(payload) {
-            Ok(text) if is_json => RawValue::from_string(text.replace(['\n', '\r'], " ")).ok().map(Self::Json),
-            Ok(text) => Some(Self::Text(text.to_owned())),
+            Ok(text) if is_json => {
+                RawValue::from_string(text.replace(['\n', '\r'], " ")).ok().map(Cow::Owned).map(Self::Json)
+            }
+            Ok(text) => Some(Self::Text(text.into())),
             Err(_) => None,
         };
         data.unwrap_or_else(|| Self::base64(payload))

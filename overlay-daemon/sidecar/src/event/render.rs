@@ -1,7 +1,9 @@
 //! Writes messages and the sidecar's own notices as events.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
-use overlay_client::{Headers, ReceivedMessage};
+use overlay_client::{Headers, ReceivedMessage, Topic};
 use overlay_core::application::ApplicationName;
 use overlay_core::message::{Envelope, MessageId};
 use serde_json::Value;
@@ -19,7 +21,7 @@ use crate::format::time::rfc3339;
 const REPLACED: [&str; 3] = ["overlaytopic", "overlayapplication", POSITION];
 /// Every event begins with these attributes.
 const REQUIRED: [&str; 4] = ["specversion", "id", "source", "type"];
-/// A larger buffer is not kept for the next event.
+/// Nothing of a larger event is kept for the next one.
 const MAX_KEPT_BYTES: usize = 16 << 10;
 
 /// What the headers of a message say, whatever its payload is.
@@ -51,10 +53,42 @@ impl ParsedHeaders {
     }
 }
 
-/// Writes the messages of one feed. It keeps the headers and the time of the last one, since the next often has the same.
+/// The members of an event between its id and its time, and what they were written from.
+struct WrittenAttributes {
+    attributes: Attributes,
+    topic: Topic,
+    members: String,
+}
+
+impl WrittenAttributes {
+    fn new(attributes: Attributes, topic: &Topic, application: Option<&ApplicationName>) -> Self {
+        let mut members = String::new();
+        let mut event = ObjectWriter::new(&mut members);
+        event.text("source", text_or(&attributes, "source", "/messages"));
+        event.text("type", text_or(&attributes, "type", "io.rustyonions.overlay.message"));
+        for (name, value) in &attributes {
+            if !REQUIRED.contains(&name.as_str()) && !REPLACED.contains(&name.as_str()) {
+                event.value(name, value);
+            }
+        }
+        if let Some(application) = application {
+            event.text("overlayapplication", application.as_str());
+        }
+        event.text("overlaytopic", topic.as_str());
+        if !topic.as_str().trim().is_empty() && !attributes.contains_key("subject") {
+            event.text("subject", topic.as_str());
+        }
+        Self { attributes, topic: topic.clone(), members }
+    }
+}
+
+/// Writes the messages of one feed. It keeps the headers, the attributes and the time of the last one, since the next often
+/// has the same.
 pub(crate) struct Renderer {
     octet_stream: OctetStream,
     parsed: ParsedHeaders,
+    /// It is cleared whenever `parsed` changes.
+    written: Option<WrittenAttributes>,
     time_ms: u64,
     time: Option<String>,
     line: String,
@@ -62,7 +96,8 @@ pub(crate) struct Renderer {
 
 impl Renderer {
     pub(crate) fn new(octet_stream: OctetStream) -> Self {
-        Self { octet_stream, parsed: ParsedHeaders::default(), time_ms: 0, time: rfc3339(0), line: String::new() }
+        let parsed = ParsedHeaders::default();
+        Self { octet_stream, parsed, written: None, time_ms: 0, time: rfc3339(0), line: String::new() }
     }
 
     /// The message with this id as one line of JSON, without spare capacity. The event's id is the same wherever it is
@@ -70,6 +105,7 @@ impl Renderer {
     pub(crate) fn message(&mut self, message: &ReceivedMessage, id: MessageId) -> Bytes {
         if !self.parsed.are_those_of(&message.envelope) {
             self.parsed = ParsedHeaders::of(&message.envelope);
+            self.written = None;
         }
         if self.time_ms != message.origin.time_ms {
             self.time_ms = message.origin.time_ms;
@@ -77,33 +113,26 @@ impl Renderer {
         }
         self.write_line(message, id);
         if self.line.capacity() > MAX_KEPT_BYTES {
+            self.written = None;
             return std::mem::take(&mut self.line).into_bytes().into_boxed_slice().into();
         }
         Bytes::copy_from_slice(self.line.as_bytes())
     }
 
     fn write_line(&mut self, message: &ReceivedMessage, id: MessageId) {
-        let topic = message.envelope.topic.as_str();
-        let (attributes, data) = self.attributes_and_data(&message.payload, topic);
+        let topic = &message.envelope.topic;
+        let (attributes, data) = self.attributes_and_data(&message.payload, topic.as_str());
+        self.written.take_if(|written| written.topic != *topic || written.attributes != attributes);
+        let application = self.parsed.application.as_ref();
+        let WrittenAttributes { attributes, members, .. } =
+            self.written.get_or_insert_with(|| WrittenAttributes::new(attributes, topic, application));
         let hash = blake3::Hash::from(id.0).to_hex();
         let id = self.parsed.headers.get(EVENT_ID).filter(|id| is_id(id)).unwrap_or(&hash);
 
         let mut event = ObjectWriter::new(&mut self.line);
-        for (name, default) in REQUIRED.into_iter().zip(["1.0", id, "/messages", "io.rustyonions.overlay.message"]) {
-            event.text(name, attributes.get(name).and_then(Value::as_str).unwrap_or(default));
-        }
-        for (name, value) in &attributes {
-            if !REQUIRED.contains(&name.as_str()) && !REPLACED.contains(&name.as_str()) {
-                event.value(name, value);
-            }
-        }
-        if let Some(application) = &self.parsed.application {
-            event.text("overlayapplication", application.as_str());
-        }
-        event.text("overlaytopic", topic);
-        if !topic.trim().is_empty() && !attributes.contains_key("subject") {
-            event.text("subject", topic);
-        }
+        event.text("specversion", text_or(attributes, "specversion", "1.0"));
+        event.text("id", text_or(attributes, "id", id));
+        event.members(members);
         if let Some(time) = self.time.as_ref().filter(|_| !attributes.contains_key("time")) {
             event.text("time", time);
         }
@@ -113,7 +142,7 @@ impl Renderer {
         event.finish();
     }
 
-    fn attributes_and_data(&self, payload: &[u8], topic: &str) -> (Attributes, Option<Data>) {
+    fn attributes_and_data<'a>(&self, payload: &'a [u8], topic: &str) -> (Attributes, Option<Data<'a>>) {
         let (mut attributes, data) = match self.octet_stream {
             OctetStream::Base64 => published(&self.parsed.headers, payload),
             OctetStream::Text => wrapped(&self.parsed.headers, payload, topic),
@@ -152,7 +181,7 @@ pub(crate) fn notice(notice: Notice, id: &str, others: &Value) -> String {
 }
 
 /// The attributes and data of [`OctetStream::Text`], where every message is the data of an event of the sidecar.
-fn wrapped(headers: &Headers, payload: &[u8], topic: &str) -> (Attributes, Option<Data>) {
+fn wrapped<'a>(headers: &Headers, payload: &'a [u8], topic: &str) -> (Attributes, Option<Data<'a>>) {
     let declared = headers.get("content-type");
     let attributes = [("subject", Some(topic)), (CONTENT_TYPE, declared)].into_iter();
     let attributes = attributes.filter_map(|(name, value)| Some((name.to_owned(), value?.into())));
@@ -160,7 +189,7 @@ fn wrapped(headers: &Headers, payload: &[u8], topic: &str) -> (Attributes, Optio
 }
 
 /// The publisher's attributes and data. An event that is not valid counts as a message like any other.
-fn published(headers: &Headers, payload: &[u8]) -> (Attributes, Option<Data>) {
+fn published<'a>(headers: &Headers, payload: &'a [u8]) -> (Attributes, Option<Data<'a>>) {
     let declared = headers.get("content-type");
     if declared.is_some_and(|declared| essence(declared) == structured::MEDIA_TYPE)
         && headers.get("content-encoding").is_none()
@@ -182,11 +211,15 @@ fn published(headers: &Headers, payload: &[u8]) -> (Attributes, Option<Data>) {
         && let Some(json) = portable_json::parse(without_bom(payload))
     {
         // The Python SDK sends JSON without a content type.
-        Some(Data::Json(json))
+        Some(Data::Json(Cow::Borrowed(json)))
     } else {
         Some(Data::of(payload, &mut attributes))
     };
     (attributes, data)
+}
+
+fn text_or<'a>(attributes: &'a Attributes, name: &str, default: &'a str) -> &'a str {
+    attributes.get(name).and_then(Value::as_str).unwrap_or(default)
 }
 
 /// The value of a header as that of an attribute, which has no control characters.

@@ -1,5 +1,6 @@
 //! Reads an event in structured mode: the payload has the attributes and the data.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use base64::Engine;
@@ -14,7 +15,7 @@ use crate::format::readable::without_bom;
 
 pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";
 
-pub(super) fn parse(payload: &[u8]) -> Result<(Attributes, Option<Data>), InvalidEvent> {
+pub(super) fn parse(payload: &[u8]) -> Result<(Attributes, Option<Data<'_>>), InvalidEvent> {
     let mut members: BTreeMap<String, &RawValue> = serde_json::from_slice(without_bom(payload))?;
     let data = members.remove("data");
     members.retain(|_, value| value.get() != "null");
@@ -38,18 +39,22 @@ pub(super) fn parse(payload: &[u8]) -> Result<(Attributes, Option<Data>), Invali
     Ok((attributes, data))
 }
 
-fn from_base64(json: &RawValue, attributes: &mut Attributes) -> Result<Data, InvalidEvent> {
+fn from_base64(json: &RawValue, attributes: &mut Attributes) -> Result<Data<'static>, InvalidEvent> {
     let bytes = serde_json::from_str::<String>(json.get()).ok().and_then(|text| STANDARD.decode(text).ok());
     let bytes = bytes.ok_or_else(|| InvalidEvent::Member("data_base64".to_owned(), "must be base64"))?;
-    Ok(if content_type(attributes).is_some() { Data::of(&bytes, attributes) } else { Data::base64(&bytes) })
+    Ok(if content_type(attributes).is_some() {
+        Data::of(&bytes, attributes).into_owned()
+    } else {
+        Data::base64(&bytes)
+    })
 }
 
-fn from_json(json: &RawValue, form: Option<Form>, attributes: &mut Attributes) -> Data {
+fn from_json<'a>(json: &'a RawValue, form: Option<Form>, attributes: &mut Attributes) -> Data<'a> {
     let bytes = json.get().as_bytes();
     let text = || serde_json::from_str::<String>(json.get()).ok();
     let data = match form {
-        Some(Form::Json) => portable_json::parse(bytes).map(Data::Json),
-        Some(Form::Text(_)) => text().map(Data::Text),
+        Some(Form::Json) => portable_json::parse(bytes).map(Cow::Borrowed).map(Data::Json),
+        Some(Form::Text(_)) => text().map(Cow::Owned).map(Data::Text),
         Some(Form::Binary) => text().map(|text| Data::base64(text.as_bytes())),
         None => None,
     };

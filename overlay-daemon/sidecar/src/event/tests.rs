@@ -6,6 +6,7 @@ use axum::http::HeaderValue;
 use bytes::Bytes;
 use overlay_client::testing::{ORIGIN, envelope};
 use overlay_client::{ReceivedMessage, TenantId};
+use overlay_core::application::{HEADER, NAMED};
 use serde_json::{Value, json};
 
 use super::*;
@@ -26,9 +27,13 @@ fn line<'a>(headers: impl IntoIterator<Item = (&'a str, &'a str)>, payload: &[u8
 }
 
 fn line_as<'a>(form: OctetStream, headers: impl IntoIterator<Item = (&'a str, &'a str)>, payload: &[u8]) -> String {
+    message(&received(headers, payload), form)
+}
+
+fn received<'a>(headers: impl IntoIterator<Item = (&'a str, &'a str)>, payload: &[u8]) -> ReceivedMessage {
     let mut envelope = envelope(1, payload.len(), blake3::hash(payload).into());
     Arc::make_mut(&mut envelope).headers = Value::from_iter(headers).to_string().into();
-    message(&ReceivedMessage { origin: ORIGIN, envelope, payload: Bytes::copy_from_slice(payload) }, form)
+    ReceivedMessage { origin: ORIGIN, envelope, payload: Bytes::copy_from_slice(payload) }
 }
 
 /// The event for a request, and the `warnings` that its publisher gets.
@@ -59,6 +64,37 @@ fn structured(members: &Value) -> Vec<u8> {
 fn assert_has(event: &Value, members: &Value) {
     for (name, value) in members.as_object().unwrap() {
         assert_eq!(&event[name], value, "{name} of {event}");
+    }
+}
+
+#[test]
+fn an_event_does_not_depend_on_the_message_before_it() {
+    let mut on_another_topic = received([], b"text");
+    Arc::make_mut(&mut on_another_topic.envelope).topic = "other".parse().unwrap();
+    let mut named = received([], b"text");
+    let named_envelope = Arc::make_mut(&mut named.envelope);
+    named_envelope.attributes = NAMED;
+    named_envelope.headers = json!({ HEADER: "shop" }).to_string().into();
+    assert!(message(&named, OctetStream::Base64).contains(r#""overlayapplication":"shop""#));
+    let messages = [
+        received([], b"text"),
+        received([], b"\xff"),
+        received([JSON], b"[1]"),
+        received([JSON], b"no JSON"),
+        received(BINARY, b"text"),
+        received([STRUCTURED], &structured(&json!({"subject": "one"}))),
+        received([STRUCTURED], &structured(&json!({"subject": "two"}))),
+        on_another_topic,
+        named,
+    ];
+    for form in [OctetStream::Base64, OctetStream::Text] {
+        for before in &messages {
+            for next in &messages {
+                let mut renderer = Renderer::new(form);
+                renderer.message(before, before.envelope.id(TenantId(0)));
+                assert_eq!(renderer.message(next, next.envelope.id(TenantId(0))), message(next, form));
+            }
+        }
     }
 }
 

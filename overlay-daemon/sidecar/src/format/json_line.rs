@@ -45,14 +45,24 @@ impl<'a> ObjectWriter<'a> {
         }
     }
 
+    /// Adds the members that another writer has written without finishing. There must be at least one.
+    pub(crate) fn members(&mut self, unfinished: &str) {
+        self.push_comma();
+        self.line.push_str(unfinished.strip_prefix('{').unwrap_or(unfinished));
+    }
+
     pub(crate) fn finish(self) {
         self.line.push('}');
     }
 
-    fn push_name(&mut self, name: &str) {
+    fn push_comma(&mut self) {
         if self.line.len() > 1 {
             self.line.push(',');
         }
+    }
+
+    fn push_name(&mut self, name: &str) {
+        self.push_comma();
         self.push_string(name);
         self.line.push(':');
     }

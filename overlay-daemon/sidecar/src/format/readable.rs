@@ -22,7 +22,7 @@ impl<'a> Readable<'a> {
     #[must_use]
     pub fn of(content: &'a [u8], form: Form) -> Option<Self> {
         match form {
-            Form::Json => portable_json::check(without_bom(content)).map(Self::Json),
+            Form::Json => portable_json::parse(without_bom(content)).map(Self::Json),
             Form::Text(encoding) if encoding == UTF_8 => Some(Self::Text(str::from_utf8(content).ok()?.into())),
             Form::Text(encoding) => {
                 let (text, _, has_errors) = encoding.decode(content);

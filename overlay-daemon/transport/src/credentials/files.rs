@@ -228,7 +228,7 @@ pub fn parse_token(bytes: &[u8]) -> Result<Bytes, String> {
     let is_token_byte = |b: &u8| b.is_ascii_alphanumeric() | matches!(b, b'-'..=b'.') | (*b == b'_');
     // The compiler checks many bytes at once only if the loop never ends early.
     let has_only_token_bytes = text.iter().fold(true, |all, byte| all & is_token_byte(byte));
-    if !has_only_token_bytes || text.iter().filter(|b| **b == b'.').count() != 2 {
+    if !has_only_token_bytes || memchr::memchr_iter(b'.', text).count() != 2 {
         return Err("does not hold a token (three base64url parts joined by dots)".into());
     }
     Ok(zeroed_on_drop(Zeroizing::new(text.to_vec())))

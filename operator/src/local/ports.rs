@@ -7,6 +7,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::RangeInclusive;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 
 /// The lowest port to use. Ports below belong to well-known services.
@@ -19,6 +21,8 @@ pub(super) struct Ports {
     candidates: Vec<u16>,
     given: BTreeMap<(PathBuf, usize), u16>,
     used: BTreeSet<u16>,
+    /// They keep other runs away from the ports whose process does not listen yet, or is restarting.
+    reservations: Vec<UnixDatagram>,
 }
 
 impl Ports {
@@ -29,7 +33,7 @@ impl Ports {
 
     fn outside(ephemeral: &RangeInclusive<u16>) -> Self {
         let candidates = (LOWEST..=u16::MAX).filter(|port| !ephemeral.contains(port)).collect();
-        Self { candidates, given: BTreeMap::new(), used: BTreeSet::new() }
+        Self { candidates, given: BTreeMap::new(), used: BTreeSet::new(), reservations: Vec::new() }
     }
 
     /// One of the ports of `owner`. It stays the same in this run. It is also the same in the next run if nobody has taken
@@ -43,14 +47,24 @@ impl Ports {
         owner.hash(&mut seed);
         let first = usize::try_from(seed.finish() % self.candidates.len().max(1) as u64).unwrap_or(0);
         let candidates = self.candidates.iter().cycle().skip(first + index).take(self.candidates.len());
-        let free = candidates.filter(|port| !self.used.contains(port)).find_map(|port| bind(*port).ok());
-        let mut port = free.map_or_else(|| bind(0), Ok)?;
+        let free = candidates.filter(|port| !self.used.contains(port)).find_map(|port| reserve(*port).ok());
+        let (free_port, reservation) = free.unzip();
+        self.reservations.extend(reservation);
+        let mut port = free_port.map_or_else(|| bind(0), Ok)?;
         while !self.used.insert(port) {
             port = bind(0)?;
         }
         self.given.insert(key, port);
         Ok(port)
     }
+}
+
+/// Reserves a port if it is free. The reservation is an abstract socket with the port in its name. Like the port, that
+/// name exists once in a network namespace, and is released when the process ends.
+fn reserve(port: u16) -> io::Result<(u16, UnixDatagram)> {
+    let name = SocketAddr::from_abstract_name(format!("overlay-operator/port/{port}"))?;
+    let reservation = UnixDatagram::bind_addr(&name)?;
+    Ok((bind(port)?, reservation))
 }
 
 /// Returns the port if it can be bound for TCP and UDP. 0 stands for any port.
@@ -80,6 +94,14 @@ mod tests {
     }
 
     #[test]
+    fn another_run_does_not_get_a_port_before_its_process_listens() {
+        let owner = Path::new("slow");
+        let mut first = Ports::new();
+        let port = first.get(owner, 0).unwrap();
+        assert_ne!(Ports::new().get(owner, 0).unwrap(), port);
+    }
+
+    #[test]
     fn a_port_depends_only_on_its_owner_and_stays_while_that_uses_it() {
         let sidecar = Path::new("sidecar");
         let mut crowded = Ports::new();
@@ -88,6 +110,7 @@ mod tests {
         assert_eq!(crowded.get(sidecar, 0).unwrap(), port);
         let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
         assert_eq!(crowded.get(sidecar, 0).unwrap(), port);
+        drop(crowded);
         assert_ne!(Ports::new().get(sidecar, 0).unwrap(), port);
     }
 }

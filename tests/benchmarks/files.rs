@@ -107,7 +107,9 @@ fn one_file(followers: usize, scale: Scale) -> Result<()> {
     let pods = begin_table(followers)?;
     let consul = Consul::start(followers)?;
     let following = pods.follow("file")?;
-    let original = tempfile::NamedTempFile::new()?;
+    // `sync` would wait for a temporary file, which stays open for writing.
+    let folder = tempfile::tempdir()?;
+    let original = folder.path().join("file");
     let mut ours = Figures::new();
     let mut theirs = Figures::new();
     for round in 0..scale.repeat {
@@ -117,9 +119,9 @@ fn one_file(followers: usize, scale: Scale) -> Result<()> {
             let content = format!("{round:8}{version:8}").repeat(FILE_BYTES / 16);
             fs::write(&original, content)?;
             sleep(PAUSE);
-            our_round.push(following.sync_ms(original.path())?);
+            our_round.push(following.sync_ms(&original)?);
             sleep(PAUSE);
-            their_round.push(consul.put_ms(original.path())?);
+            their_round.push(consul.put_ms(&original)?);
         }
         ours.push(our_round.median());
         theirs.push(their_round.median());

@@ -68,11 +68,13 @@ impl Following<'_> {
     pub(super) fn sync_ms(&self, original: &Path) -> Result<f64> {
         let copies: Vec<PathBuf> =
             (0..self.pods.sidecars.len()).map(|pod| self.folder.path().join(pod.to_string())).collect();
+        // As in the kubelet's volume, the links to new entries come a moment after `..data`.
         let switched = |copy: &PathBuf| if original.is_dir() { copy.join("..data") } else { copy.clone() };
+        let versions: Vec<PathBuf> = copies.iter().map(switched).collect();
         let mut sync = Command::new(programs::built("overlay-daemon")?);
         self.pods.enter(0, &mut sync).args(["value", "sync", "--quiet"]).arg(original).arg(&self.key);
-        let elapsed = arrival::measure(&mut sync, &Vec::from_iter(copies.iter().map(switched)))?.since_start_ms;
-        copies.iter().try_for_each(|copy| ensure_equal(original, copy))?;
+        let elapsed = arrival::measure(&mut sync, &versions)?.since_start_ms;
+        versions.iter().try_for_each(|version| ensure_equal(original, version))?;
         Ok(elapsed)
     }
 

@@ -4,7 +4,8 @@
 //! 1. It reports the messages as lost that somebody had and that no peer offers any more.
 //! 2. Once the origin is complete, it retires it.
 //!
-//! Both steps wait at least [`SPREAD_MS`], because news that is still on its way may make them unnecessary.
+//! Both steps wait for at least [`SPREAD_MS`] after the last news of the origin, because more news may be on its way
+//! and make them unnecessary.
 //!
 //! An origin that is only missing may never return either, so it gets the first step too. It is not retired, because
 //! its last row says with whom it may still accept messages.
@@ -27,14 +28,42 @@ pub(super) const CUT_DETECTION_MS: u64 = 10_000;
 /// skipped all at once.
 const MAX_LOST_SLOTS: u64 = 1_024;
 
+/// What this daemon knows of an ended origin. Any change of it is news.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct OriginState {
+    /// See [`Sequence::have`].
+    have: u64,
+    /// See [`Sequence::heard`].
+    heard: u64,
+    /// Whether a peer offers numbers that this daemon lacks.
+    is_offered: bool,
+    /// The version of its last row. A peer that returns can bring a later one, even right after the retirement.
+    ///
+    /// None without a row, and while the origin is only missing, since it may then go on writing rows for ever.
+    last_row: Option<u64>,
+    /// Whether its retirement comes with a gap.
+    is_gap_due: bool,
+}
+
+impl OriginState {
+    fn of(origin: Incarnation, sequence: &Sequence, table: &OriginTable, snapshot: &PeerSnapshot) -> Self {
+        let reachability = table.membership.reachability();
+        let last_row = table.membership.row(origin).filter(|_| reachability.ended.contains(&origin));
+        Self {
+            have: sequence.have(),
+            heard: sequence.heard(),
+            is_offered: snapshot.offers.contains_key(&origin),
+            last_row: last_row.map(|row| row.version),
+            is_gap_due: reachability.gap_due.contains(&origin),
+        }
+    }
+}
+
 /// How far an ended origin has come.
 #[derive(Clone, Copy, Debug)]
 struct LastProgress {
-    /// See [`Sequence::have`].
-    have: u64,
-    /// Whether its retirement comes with a gap.
-    is_gap_due: bool,
-    /// When the origin ended, or when one of the other fields last changed.
+    state: OriginState,
+    /// When the origin ended, or when the last news of it came.
     at: Millis,
 }
 
@@ -53,7 +82,7 @@ impl EndedOrigins {
 
     /// Finds the origins that have ended. While the mesh is split or has older daemons, there is no way to tell, and
     /// all waits begin anew.
-    pub(super) fn update(&mut self, table: &mut OriginTable, now: Millis) {
+    pub(super) fn update(&mut self, table: &mut OriginTable, snapshot: &PeerSnapshot, now: Millis) {
         let before = std::mem::take(&mut self.origins);
         let reachability = table.membership.reachability();
         if reachability.is_split || reachability.has_older {
@@ -67,33 +96,27 @@ impl EndedOrigins {
             if !has_ended(origin, sequence, table) {
                 continue;
             }
-            let is_gap_due = reachability.gap_due.contains(&origin);
+            let state = OriginState::of(origin, sequence, table, snapshot);
             let progress = match before.get(&origin) {
-                Some(progress) if progress.have == sequence.have() && progress.is_gap_due == is_gap_due => *progress,
-                _ => LastProgress { have: sequence.have(), is_gap_due, at: now },
+                Some(progress) if progress.state == state => *progress,
+                _ => LastProgress { state, at: now },
             };
             self.origins.insert(origin, progress);
         }
     }
 
     /// Reports the missing messages that no peer offers as lost. It waits as long as old messages keep arriving.
-    pub(super) fn give_up_missing(
-        &mut self,
-        table: &mut OriginTable,
-        snapshot: &PeerSnapshot,
-        old_message_at: Millis,
-        now: Millis,
-    ) {
+    pub(super) fn give_up_missing(&mut self, table: &mut OriginTable, old_message_at: Millis, now: Millis) {
         let sequences = &mut table.sequences;
         let mut slots_left = MAX_LOST_SLOTS;
         for (&origin, progress) in &mut self.origins {
-            let heard = sequences.get(origin).map_or(0, Sequence::heard);
-            let missing = heard.saturating_sub(progress.have);
+            let heard = progress.state.heard;
+            let missing = heard.saturating_sub(progress.state.have);
             let quiet_ms = now.since(progress.at.max(old_message_at));
             // A missing origin's second holder may be behind a cut that is not noticed yet, and both may return.
             let may_return = table.membership.reachability().missing.contains(&origin);
             let wait_ms = if may_return { CUT_DETECTION_MS } else { SPREAD_MS };
-            if missing == 0 || snapshot.offers.contains_key(&origin) || quiet_ms < wait_ms {
+            if missing == 0 || progress.state.is_offered || quiet_ms < wait_ms {
                 continue;
             }
             if missing <= slots_left {
@@ -105,7 +128,9 @@ impl EndedOrigins {
                 let any_topic = Trace { topic: None, number: heard, age_ms: 0 };
                 sequences.skip(Serial { origin, number: heard }, &[any_topic], now);
             }
-            progress.have = sequences.have(origin);
+            // What this daemon has done itself is no news.
+            progress.state.have = sequences.have(origin);
+            progress.state.heard = sequences.get(origin).map_or(0, Sequence::heard);
         }
     }
 

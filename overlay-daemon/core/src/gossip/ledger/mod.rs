@@ -129,8 +129,8 @@ impl Ledger {
     }
 
     fn review_ended_origins(&mut self, snapshot: &PeerSnapshot, now: Millis) {
-        self.ended.update(&mut self.table, now);
-        self.ended.give_up_missing(&mut self.table, snapshot, self.old_message_at, now);
+        self.ended.update(&mut self.table, snapshot, now);
+        self.ended.give_up_missing(&mut self.table, self.old_message_at, now);
         if !self.is_starting() && self.membership().own_stage() == Stage::Running {
             self.ended.retire_due(&mut self.table, now);
         }

@@ -161,6 +161,46 @@ fn what_a_retired_origin_had_and_nobody_offers_is_lost() {
     assert_eq!(test.cause(), None);
 }
 
+/// The number is heard of before a peer offers it, since an announcement travels faster than the message.
+#[test]
+fn a_number_that_is_heard_of_late_gets_the_whole_wait() {
+    // Behind two lower daemons, this one would retire the origin after 15 s.
+    let mut test = LedgerTest::new(&[10, 20]);
+    test.hear(ENDED, 0);
+    test.run_seconds(10);
+    test.hear(ENDED, 1);
+    test.run_seconds(4);
+    assert!(test.take_lost_numbers().is_empty());
+    test.run_seconds(1);
+    assert_eq!(test.take_lost_numbers(), [1]);
+}
+
+/// The peer's session may have dropped only for a moment.
+#[test]
+fn a_number_that_is_no_longer_offered_gets_the_whole_wait() {
+    let mut test = LedgerTest::new(&[60]);
+    test.hear(ENDED, 1);
+    test.snapshot.offers.insert(ENDED, 1);
+    test.run_seconds(10);
+    test.snapshot.offers.clear();
+    test.run_seconds(4);
+    assert!(test.take_lost_numbers().is_empty());
+    test.run_seconds(1);
+    assert_eq!(test.take_lost_numbers(), [1]);
+}
+
+#[test]
+fn the_new_rows_of_a_missing_origin_do_not_prolong_the_wait_for_its_numbers() {
+    let mut test = LedgerTest::new(&[60, 70]);
+    test.set_contact(70, Contact::None);
+    test.hear(Incarnation(70), 1);
+    for _ in 0..10 {
+        test.merge_row(70, Stage::Running, &[OWN]);
+        test.run_seconds(1);
+    }
+    assert_eq!(test.take_lost_numbers(), [1]);
+}
+
 #[test]
 fn many_lost_numbers_are_reported_together() {
     for (heard, losses) in [(1_100, 100), (5_000, 1)] {
@@ -397,6 +437,32 @@ fn a_missing_daemon_and_its_peer_are_one_gap_once_that_peer_is_replaced() {
         assert_eq!(test.take_lost_numbers().len(), retired.len(), "{case}");
         assert_eq!(test.cause(), retired.is_empty().then_some(Cause::Partition), "{case}");
     }
+}
+
+/// The missing daemon brings a later row of the crashed one, and is within reach only a moment after that.
+#[test]
+fn a_daemon_that_returns_right_after_the_gap_of_its_pair_causes_no_second_one() {
+    // The daemon with the name 60 is within reach, and 70 is missing. 61 is an earlier process of 60.
+    let session = |name, origin| vec![(Name(name), Contact::Live(Incarnation(origin)))];
+    let missing = Row { peers: session(60, 61), ..Row::new(Incarnation(70), Name(70)) };
+    let replaced = Row { peers: session(70, 70), ..Row::new(Incarnation(61), Name(60)) };
+    let mut test = LedgerTest::new(&[60]);
+    test.snapshot.peers.push((Name(70), Contact::None));
+    for row in [missing, replaced.clone()] {
+        test.hear(row.origin, 0);
+        test.ledger.merge_row(row);
+    }
+    test.run_seconds(5);
+    assert_eq!(test.take_lost_numbers().len(), 1);
+
+    test.ledger.merge_row(Row { version: replaced.version + 1, ..replaced });
+    test.run_seconds(1);
+    assert_eq!(test.cause(), Some(Cause::Partition));
+    test.set_contact(70, Contact::Live(Incarnation(70)));
+    test.merge_row(70, Stage::Running, &[OWN, 60]);
+    test.run_seconds(60);
+    assert!(test.take_lost_numbers().is_empty());
+    assert_eq!(test.cause(), None);
 }
 
 #[test]

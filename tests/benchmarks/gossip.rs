@@ -13,10 +13,10 @@ use anyhow::Result;
 use clap::ValueEnum;
 use overlay_tests::process::cpu_time;
 
-use self::load::{Load, Pace, Round};
+use self::load::{Load, Pace};
 use self::mesh::{Daemons, Mesh, NODES, Peers};
 use crate::Scale;
-use crate::figures::{Figures, Grouped, percentile, print_head};
+use crate::figures::{Figures, percentile, print_head};
 use crate::link::loopback_bytes;
 
 /// Size of a message.
@@ -78,11 +78,18 @@ pub(crate) fn rows(scale: Scale, meshes: &[Kind], publishers: u8) -> Result<()> 
         "messages/s at full speed",
         "idle: % of a core, all nodes",
     ]);
-    for kind in meshes {
-        let mut mesh = kind.start()?;
-        row(kind.name(), "a start", mesh.as_ref(), scale, publishers)?;
-        mesh.restart(KILLED)?;
-        row(kind.name(), "8 restarts", mesh.as_ref(), scale, publishers)?;
+    let mut rows_of_meshes = vec![[Row::default(), Row::default()]; meshes.len()];
+    for _ in 0..scale.repeat {
+        for (kind, [after_start, after_restarts]) in meshes.iter().zip(&mut rows_of_meshes) {
+            let mut mesh = kind.start()?;
+            after_start.measure(mesh.as_ref(), scale, publishers)?;
+            mesh.restart(KILLED)?;
+            after_restarts.measure(mesh.as_ref(), scale, publishers)?;
+        }
+    }
+    for (kind, [after_start, after_restarts]) in meshes.iter().zip(&rows_of_meshes) {
+        println!("| {} | a start | {} |", kind.name(), after_start.cells());
+        println!("| {} | {KILLED} restarts | {} |", kind.name(), after_restarts.cells());
     }
     Ok(())
 }
@@ -101,7 +108,7 @@ pub(crate) fn starts(count: u32, scale: Scale, meshes: &[Kind], publishers: u8) 
             let round = warm_up(mesh.as_ref(), publishers)?.run(PACED, scale.time(SPAN))?;
             let median = percentile(&round.delays, 50);
             medians.push(median);
-            cells.push(format!("{median:.1}{}", losses(&round)));
+            cells.push(format!("{median:.1}{}", losses(round.lost())));
         }
         println!("| {number} | {} |", cells.join(" | "));
     }
@@ -117,43 +124,72 @@ fn warm_up(mesh: &dyn Mesh, publishers: u8) -> Result<Load> {
     Ok(load)
 }
 
-/// Measures a mesh and prints a line of the table.
-fn row(name: &str, after: &str, mesh: &dyn Mesh, scale: Scale, publishers: u8) -> Result<()> {
-    let span = scale.time(SPAN);
-    let mut load = warm_up(mesh, publishers)?;
-    // In this order: asking for duplicates costs CPU time and bytes. The load uses Unix sockets, which are not counted.
-    let duplicates = mesh.duplicates()?;
-    let cpu = cpu_of(mesh)?;
-    let wire = loopback_bytes()?;
-    let paced = load.run(PACED, span)?;
-    let wire = loopback_bytes()? - wire;
-    let cpu = cpu_of(mesh)? - cpu;
-    let duplicates = mesh.duplicates()?.saturating_sub(duplicates);
-    let saturated = load.run(SATURATED, span)?;
-    drop(load);
-    std::thread::park_timeout(SETTLE);
-    let before = cpu_of(mesh)?;
-    std::thread::park_timeout(span);
-    let idle = (cpu_of(mesh)? - before).as_secs_f64() / span.as_secs_f64();
-    let deliveries = (paced.sent * (NODES - 1)) as f64;
-    println!(
-        "| {name} | {after} | {:.1}, {:.1}{} | {:.2} | {} | {} | {}{} | {:.1} |",
-        percentile(&paced.delays, 50),
-        percentile(&paced.delays, 99),
-        losses(&paced),
-        1.0 + duplicates as f64 / deliveries,
-        Grouped(wire as f64 / deliveries),
-        Grouped(cpu.as_secs_f64() * 1e6 / (paced.sent * NODES) as f64),
-        Grouped(saturated.rate),
-        losses(&saturated),
-        100.0 * idle,
-    );
-    Ok(())
+/// The figures of one mesh in one state, from all rounds.
+#[derive(Clone, Default)]
+struct Row {
+    p50_ms: Figures,
+    p99_ms: Figures,
+    copies: Figures,
+    wire_bytes: Figures,
+    cpu_us: Figures,
+    rate: Figures,
+    idle_percent: Figures,
+    /// The largest part of the messages that any round has lost, at 50 a second.
+    lost_when_paced: f64,
+    /// The same at full speed.
+    lost_when_saturated: f64,
 }
 
-/// What follows a figure of a round in which messages were lost.
-fn losses(round: &Round) -> String {
-    if round.lost() > 0.0 { format!(", and {:.2} % lost", 100.0 * round.lost()) } else { String::new() }
+impl Row {
+    /// Adds a round.
+    fn measure(&mut self, mesh: &dyn Mesh, scale: Scale, publishers: u8) -> Result<()> {
+        let span = scale.time(SPAN);
+        let mut load = warm_up(mesh, publishers)?;
+        // The order matters, since asking for duplicates costs CPU time and bytes. The load uses Unix sockets, which are
+        // not counted.
+        let duplicates = mesh.duplicates()?;
+        let cpu = cpu_of(mesh)?;
+        let wire = loopback_bytes()?;
+        let paced = load.run(PACED, span)?;
+        let wire = loopback_bytes()? - wire;
+        let cpu = cpu_of(mesh)? - cpu;
+        let duplicates = mesh.duplicates()?.saturating_sub(duplicates);
+        let saturated = load.run(SATURATED, span)?;
+        drop(load);
+        std::thread::park_timeout(SETTLE);
+        let before = cpu_of(mesh)?;
+        std::thread::park_timeout(span);
+        let idle_cpu = cpu_of(mesh)? - before;
+
+        let deliveries = (paced.sent * (NODES - 1)) as f64;
+        self.p50_ms.push(percentile(&paced.delays, 50));
+        self.p99_ms.push(percentile(&paced.delays, 99));
+        self.copies.push(1.0 + duplicates as f64 / deliveries);
+        self.wire_bytes.push(wire as f64 / deliveries);
+        self.cpu_us.push(cpu.as_secs_f64() * 1e6 / (paced.sent * NODES) as f64);
+        self.rate.push(saturated.rate);
+        self.idle_percent.push(100.0 * idle_cpu.as_secs_f64() / span.as_secs_f64());
+        self.lost_when_paced = self.lost_when_paced.max(paced.lost());
+        self.lost_when_saturated = self.lost_when_saturated.max(saturated.lost());
+        Ok(())
+    }
+
+    fn cells(&self) -> String {
+        let cells = [
+            format!("{:.1}, {:.1}{}", self.p50_ms, self.p99_ms, losses(self.lost_when_paced)),
+            format!("{:.2}", self.copies),
+            format!("{:.0}", self.wire_bytes),
+            format!("{:.0}", self.cpu_us),
+            format!("{:.0}{}", self.rate, losses(self.lost_when_saturated)),
+            format!("{:.1}", self.idle_percent),
+        ];
+        cells.join(" | ")
+    }
+}
+
+/// What follows a figure if this part of the messages was lost.
+fn losses(lost: f64) -> String {
+    if lost > 0.0 { format!(", and up to {:.2} % lost", 100.0 * lost) } else { String::new() }
 }
 
 /// CPU time of all nodes.

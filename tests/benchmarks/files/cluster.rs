@@ -100,7 +100,7 @@ pub(super) fn rows(scale: Scale) -> Result<()> {
     world.kubectl(&format!("delete namespace {APPS}"))?;
     reloader::load_image(&world)?;
     startup::rows(&world, scale)?;
-    rollouts::rows(&world)
+    rollouts::rows(&world, scale)
 }
 
 /// Returns the UIDs of the pods, once they have their first files.

@@ -1,6 +1,6 @@
 //! A good change and two harmful ones to 12 pods: by `rollout` and by a rolling restart, both with their defaults.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use overlay_tests::cluster::world::World;
 use overlay_tests::wait;
 use serde_json::{Value, json};
 
-use crate::figures::print_head;
+use crate::Scale;
+use crate::figures::{Figures, print_head};
 
 const PODS: usize = 12;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
@@ -20,30 +21,70 @@ const LIMIT: Duration = Duration::from_secs(75);
 const CALM: Duration = Duration::from_secs(5);
 const VERSIONS: [(&str, &str); 3] =
     [("good", "is good"), ("unready", "fails the probe"), ("crash", "crashes after 1 s")];
+const WAYS: [(Way, &str); 2] = [(Way::Rollout, "`rollout: {}`"), (Way::RollingRestart, "a rolling restart")];
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Way {
     Rollout,
     RollingRestart,
 }
 
-pub(super) fn rows(world: &World) -> Result<()> {
+/// What one change did to the pods.
+struct Outcome {
+    fewest_ready: usize,
+    /// Restarts and new pods.
+    starts: usize,
+    /// None if the change has not ended within [`LIMIT`].
+    ended_after: Option<Duration>,
+}
+
+/// The outcomes of all rounds, by the way and the content of the version.
+type Outcomes = BTreeMap<(Way, &'static str), Vec<Outcome>>;
+
+pub(super) fn rows(world: &World, scale: Scale) -> Result<()> {
+    let mut outcomes = Outcomes::new();
+    for round in 0..scale.repeat {
+        let namespace = &format!("rollouts-{round}");
+        measure_round(Shop { world, namespace }, &mut outcomes)?;
+    }
     println!();
     let end = "s until it has ended, and all are ready";
     print_head(&["the version", "by", &format!("fewest ready of {PODS}"), "restarts and new pods", end]);
-    let shop = Shop { world, namespace: "rollouts" }.open("rollout: {}", NOTIFY)?;
-    for (way, name) in [(Way::Rollout, "`rollout: {}`"), (Way::RollingRestart, "a rolling restart")] {
+    for (way, name) in WAYS {
+        for (content, effect) in VERSIONS {
+            println!("| {effect} | {name} | {} |", cells(&outcomes[&(way, content)]));
+        }
+    }
+    Ok(())
+}
+
+fn cells(rounds: &[Outcome]) -> String {
+    let fewest_ready = Figures::of_rounds(rounds.iter().map(|round| round.fewest_ready as f64));
+    let starts = Figures::of_rounds(rounds.iter().map(|round| round.starts as f64));
+    let seconds: Vec<f64> =
+        rounds.iter().filter_map(|round| round.ended_after).map(|time| time.as_secs_f64()).collect();
+    let time = match rounds.len() - seconds.len() {
+        0 => format!("{:.1}", Figures::of_rounds(seconds)),
+        unfinished => format!("not within {}, in {unfinished} of {} rounds", LIMIT.as_secs(), rounds.len()),
+    };
+    format!("{fewest_ready:.0} | {starts:.0} | {time}")
+}
+
+fn measure_round(shop: Shop<'_>, outcomes: &mut Outcomes) -> Result<()> {
+    let shop = shop.open("rollout: {}", NOTIFY)?;
+    for (way, _) in WAYS {
         let mut pod = template("web");
         if way == Way::RollingRestart {
             pod["metadata"]["labels"] = json!({ "app": "web" });
             shop.kubectl("delete overlaynode/mesh deployment/web --cascade=foreground")?;
         }
         shop.deploy(&pod, PODS)?;
-        for (content, effect) in VERSIONS {
+        for (content, _) in VERSIONS {
             if way == Way::Rollout {
                 shop.expect_applied(PODS)?;
             }
-            println!("| {effect} | {name} | {} |", change(shop, way, content)?);
+            let outcome = change(shop, way, content)?;
+            outcomes.entry((way, content)).or_default().push(outcome);
             shop.configure("good")?;
             if way == Way::RollingRestart && content == "unready" {
                 shop.kubectl("rollout undo deployment/web")?;
@@ -51,11 +92,12 @@ pub(super) fn rows(world: &World) -> Result<()> {
             }
         }
     }
+    // Otherwise its pods would still be stopping in the next round.
+    shop.kubectl("delete deployment/web --cascade=foreground")?;
     shop.close()
 }
 
-/// Returns the cells of a row.
-fn change(shop: Shop<'_>, way: Way, content: &str) -> Result<String> {
+fn change(shop: Shop<'_>, way: Way, content: &str) -> Result<Outcome> {
     let run = |pod: &Value| {
         let restarts = pod["status"]["containerStatuses"][0]["restartCount"].as_u64().unwrap_or(0);
         format!("{} {restarts}", pod["metadata"]["uid"])
@@ -82,8 +124,7 @@ fn change(shop: Shop<'_>, way: Way, content: &str) -> Result<String> {
         ended = (is_over && ready == PODS).then(|| ended.unwrap_or(began.elapsed()));
         sleep(SAMPLE_INTERVAL);
     }
-    let time = ended.map_or(format!("not within {}", LIMIT.as_secs()), |ended| format!("{:.1}", ended.as_secs_f64()));
-    Ok(format!("{fewest} | {} | {time}", runs.len() - before.len()))
+    Ok(Outcome { fewest_ready: fewest, starts: runs.len() - before.len(), ended_after: ended })
 }
 
 fn is_decided(shop: Shop<'_>, version: &str) -> Result<bool> {

@@ -28,8 +28,8 @@ pub(super) trait Generator {
     /// Runs for `span`. Returns the deliveries since the clients connected.
     fn run(&mut self, span: Duration) -> Result<u64>;
 
-    /// Ends publishing, and fails unless every subscriber gets every message. Returns all deliveries, or `None` if the
-    /// server writes without a publisher.
+    /// Ends publishing. Returns all deliveries, or `None` if the server writes without a publisher. A lost message is
+    /// an error, except with zenoh, whose losses are printed.
     fn finish(self) -> Result<Option<u64>>;
 }
 

@@ -58,6 +58,11 @@ impl Generator for Clients {
 
     fn finish(mut self) -> Result<Option<u64>> {
         self.control.get_ref().shutdown(Shutdown::Write)?;
-        self.read_deliveries().map(Some)
+        let delivered = self.read_deliveries()?;
+        let lost = self.read_deliveries()?;
+        if lost > 0 {
+            eprintln!("zenoh has lost {lost} of {} deliveries in a round", delivered + lost);
+        }
+        Ok(Some(delivered))
     }
 }

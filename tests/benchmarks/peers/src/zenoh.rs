@@ -31,7 +31,8 @@ pub fn router(trust: &Path) -> Result<()> {
 }
 
 /// Publishes at full speed until standard input ends, and answers each line of it with the deliveries so far. Then
-/// prints all deliveries, or fails unless every subscriber gets every message.
+/// prints all deliveries, and in a further line those that are lost. A session of zenoh can end under this load, and
+/// lacks the messages until it has connected again.
 pub fn clients(trust: &Path, router: SocketAddr, subscribers: usize, bytes: usize) -> Result<()> {
     let subscribers = (0..subscribers).map(|_| Subscriber::new(connect(trust, router)?, bytes));
     let subscribers = subscribers.collect::<Result<Vec<_>>>()?;
@@ -42,11 +43,12 @@ pub fn clients(trust: &Path, router: SocketAddr, subscribers: usize, bytes: usiz
     let publisher = session.declare_publisher(TOPIC).congestion_control(CongestionControl::Block);
     let publisher = publisher.wait().map_err(Error::from_boxed)?;
     let put = |payload: ZBytes| publisher.put(payload).wait().map_err(Error::from_boxed);
-    // The router does not confirm a subscription.
-    wait_until("every subscription is active", || {
+    let probe = || {
         put(ZBytes::new())?;
         Ok(subscribers.iter().all(|subscriber| subscriber.received.probe.load(Relaxed)))
-    })?;
+    };
+    // The router does not confirm a subscription.
+    wait_until("every subscription is active", probe)?;
 
     let counters: Vec<_> = subscribers.iter().map(|subscriber| Arc::clone(&subscriber.received)).collect();
     let reporter = thread::spawn(move || {
@@ -61,10 +63,14 @@ pub fn clients(trust: &Path, router: SocketAddr, subscribers: usize, bytes: usiz
         published += 1;
     }
     reporter.join().map_err(|_| anyhow!("standard output is closed"))?;
-    wait_until("every subscriber has every message", || {
-        Ok(subscribers.iter().all(|subscriber| subscriber.received.messages.load(Relaxed) == published))
-    })?;
-    println!("{}", published * subscribers.len() as u64);
+    // Messages stay in order, so a subscriber that gets a new probe has all that it will get.
+    for subscriber in &subscribers {
+        subscriber.received.probe.store(false, Relaxed);
+    }
+    wait_until("every subscriber has caught up", probe)?;
+    let delivered: u64 = subscribers.iter().map(|subscriber| subscriber.received.messages.load(Relaxed)).sum();
+    println!("{delivered}");
+    println!("{}", published * subscribers.len() as u64 - delivered);
     Ok(())
 }
 

@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::metrics::{Metrics, Route, TEXT_FORMAT};
+use crate::metrics::{AdminRoute, Metrics, TEXT_FORMAT};
 use crate::reload::RunningConfig;
 use overlay_transport::clock::Clock;
 
@@ -75,18 +75,18 @@ fn router(admin: Admin) -> Router {
     let admin = Arc::new(admin);
     let measured = |route| from_fn_with_state((Arc::clone(&admin), route), measure);
     Router::new()
-        .route("/metrics", get(metrics).layer(measured(Route::AdminMetrics)))
-        .route("/healthz", get(healthz).layer(measured(Route::AdminHealthz)))
-        .route("/readyz", get(readyz).layer(measured(Route::AdminReadyz)))
-        .route("/version", get(version).layer(measured(Route::AdminVersion)))
+        .route("/metrics", get(metrics).layer(measured(AdminRoute::Metrics)))
+        .route("/healthz", get(healthz).layer(measured(AdminRoute::Healthz)))
+        .route("/readyz", get(readyz).layer(measured(AdminRoute::Readyz)))
+        .route("/version", get(version).layer(measured(AdminRoute::Version)))
         .with_state(admin)
 }
 
 /// Measures the latency of a response, and forbids to cache it.
-async fn measure(State((admin, route)): State<(Arc<Admin>, Route)>, request: Request, next: Next) -> Response {
+async fn measure(State((admin, route)): State<(Arc<Admin>, AdminRoute)>, request: Request, next: Next) -> Response {
     let began = admin.clock.instant();
     let mut response = next.run(request).await;
-    admin.metrics.latency(route).observe(began.elapsed().as_secs_f64());
+    admin.metrics.admin_latency(route).observe(began.elapsed().as_secs_f64());
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }

@@ -85,12 +85,16 @@ impl ReadinessMonitor {
         // Held to the end, so that an older result never replaces a newer one.
         let (tracker, expiry) = &mut *self.trackers.lock().unwrap_or_else(PoisonError::into_inner);
         let time = self.sources.clock.time();
-        tracker.handle_config(&self.sources.config.borrow());
-        let report = tracker.handle_observations(&self.sources.observe(), time);
+        let thresholds = self.sources.config.borrow().clone();
+        let observed = self.sources.observe();
+        tracker.handle_config(&thresholds);
+        let report = tracker.handle_observations(&observed, time);
+        let shedding = tracker.shedding();
+        self.metrics.saturation.set_pressure(&observed, &thresholds, shedding);
         self.metrics.set_ready(report.ready);
         log_change(&self.state.borrow().report, &report);
         let expiry = expiry.check(&self.sources.keys.current(), &self.metrics.reloads, time.unix_ms);
-        let state = ReadinessState { report, shedding: tracker.is_shedding(), expiry };
+        let state = ReadinessState { report, shedding, expiry };
         if *self.state.borrow() != state {
             self.state.send_replace(state);
         }

@@ -131,8 +131,8 @@ impl Scope {
 
 /// Limits the requests of a session, or of the whole daemon: so many a second, and so many in flight.
 ///
-/// Call [`Self::admit`] for a new request, [`Self::enter`] when its answer is queued, and [`Self::leave`]
-/// when the answer is sent.
+/// Call [`Self::check_slot`] and [`Self::take_rate`] for a new request, [`Self::enter`] when it begins to wait, and
+/// [`Self::leave`] when it is answered.
 #[derive(Clone, Debug)]
 pub struct Quota {
     scope: Scope,
@@ -157,14 +157,22 @@ impl Quota {
         self.max_inflight = max_inflight;
     }
 
-    /// Admits one request.
+    /// Checks that another request may be in flight.
     ///
     /// # Errors
     /// 429, with the time to wait.
-    pub fn admit(&mut self, now: Millis) -> Result<(), Rejection> {
+    pub fn check_slot(&self) -> Result<(), Rejection> {
         if self.inflight >= self.max_inflight {
             return Err(self.scope.too_many_in_flight(self.max_inflight));
         }
+        Ok(())
+    }
+
+    /// Takes one request from the limit on requests a second.
+    ///
+    /// # Errors
+    /// 429, with the time to wait.
+    pub fn take_rate(&mut self, now: Millis) -> Result<(), Rejection> {
         if !self.bucket.take(now) {
             return Err(self.scope.too_many_a_second(self.rps, self.bucket.wait_ms(now)));
         }
@@ -209,7 +217,13 @@ impl Quota {
     /// How much of the in-flight limit is used, 0 to 100.
     #[must_use]
     pub fn utilization(&self) -> u8 {
-        utilization(u64::from(self.inflight), u64::from(self.max_inflight))
+        self.utilization_without(0)
+    }
+
+    /// The utilization if `requests` fewer were in flight.
+    #[must_use]
+    pub fn utilization_without(&self, requests: u32) -> u8 {
+        utilization(self.inflight.saturating_sub(requests).into(), self.max_inflight.into())
     }
 }
 
@@ -227,7 +241,7 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     pub(crate) fn handle_tick(&mut self, inflight: u32) {
-        self.overdue = self.from_last_tick;
+        self.overdue = self.from_last_tick.min(inflight);
         self.from_last_tick = inflight;
     }
 
@@ -283,7 +297,8 @@ mod tests {
             (Scope::Daemon, 0, 1, "overlay.rps"),
             (Scope::Daemon, 1, 0, "overlay.inflight"),
         ] {
-            let rejection = Quota::new(scope, rps, inflight, Millis(0)).admit(Millis(0)).unwrap_err();
+            let mut quota = Quota::new(scope, rps, inflight, Millis(0));
+            let rejection = quota.check_slot().and(quota.take_rate(Millis(0))).unwrap_err();
             assert!(rejection.message.contains(&format!("raise the quota {field}")), "{rejection:?}");
         }
     }
@@ -292,12 +307,12 @@ mod tests {
     fn requests_in_flight_are_limited() {
         let mut quota = Quota::new(SESSION, 100, 2, Millis(0));
         for _ in 0..2 {
-            assert!(quota.admit(Millis(0)).is_ok());
+            assert!(quota.check_slot().is_ok());
             quota.enter();
         }
-        assert_eq!(quota.admit(Millis(0)).unwrap_err().status.code(), 429);
+        assert_eq!(quota.check_slot().unwrap_err().status.code(), 429);
         assert_eq!((quota.inflight(), quota.utilization()), (2, 100));
         quota.leave(1);
-        assert!(quota.admit(Millis(0)).is_ok());
+        assert!(quota.check_slot().is_ok());
     }
 }

@@ -13,15 +13,17 @@
 //! | message ids kept to detect duplicates | their names and table entries | the gossip engine |
 //! | messages evicted from the log but still queued | their bytes | the gossip engine |
 //! | readers' buffers | their capacity | one frame for each reader |
+//! | writes of values that are not stored yet | their bytes | rejected at each batch |
 //! | records of objects that wait, in either direction | their bytes | windows, and a limit for each session |
 //!
-//! Objects have a limit of their own, and what they take is subtracted from the budget: a full cache is no pressure.
+//! Stored values and objects have limits of their own, and shedding writes would not free them. So they are no pressure.
+//! They are subtracted from the budget, and utilization is measured against the rest, the [`working_memory`].
 //!
 //! All queues share a message's payload, so the gossip engine counts it once for as long as any
 //! queue holds it. Counting it for each queue would shed writes for a 64 KiB message to a
 //! thousand subscribers, as if it took 64 MiB.
 //!
-//! A full budget rejects sessions, streams and uploads, and subscribers miss messages. Publishing is
+//! A full budget rejects sessions, streams and uploads, and subscribers miss messages. Writes are
 //! rejected earlier, at `readiness.shed_at_percent` (I-6).
 
 use crate::admission::utilization;
@@ -43,6 +45,18 @@ pub const TOPIC_BYTES: u64 = 256;
 pub const FRAME_BYTES: u64 = 2 * size_of::<crate::frame::Frame>() as u64;
 /// Bytes that a writer encodes at a time. A larger frame is encoded alone.
 pub const WRITE_BYTES: usize = 64 * 1024;
+
+/// Bytes of a `budget` that stored objects and values leave for sessions, queues and messages.
+///
+/// The largest shares for objects and values add up to the whole budget, and a daemon that is so full must still serve
+/// its clients. So it always has an eighth of its budget, but at least 4 MiB and at most 16 MiB.
+#[must_use]
+pub fn working_memory(budget: u64, object_bytes: u64, value_bytes: u64) -> u64 {
+    // Objects that are kept may exceed a budget that was lowered.
+    let beside_objects = budget.saturating_sub(object_bytes).max(budget / 8);
+    let reserve = (budget / 8).clamp(4 << 20, 16 << 20);
+    beside_objects.saturating_sub(value_bytes).max(reserve)
+}
 
 /// Tracks how much of a fixed number of bytes is reserved.
 ///

@@ -2,7 +2,9 @@
 //!
 //! The shell reports what it observes, at least once a second. [`ReadinessTracker`] turns that into named
 //! conditions with reasons. Under pressure, writes are rejected first and `/readyz` fails later. Both recover
-//! together, well below the level at which they began, so that they don't flap.
+//! together, well below the level at which they began, so that they don't flap. Shedding can't always get a daemon that
+//! far down, for example if its sessions alone take more. So both also recover after [`MAX_HOLD_MS`] below the level at
+//! which shedding begins.
 //!
 //! ```
 //! use overlay_core::config::Readiness;
@@ -13,7 +15,7 @@
 //! let mut tracker = ReadinessTracker::new(Readiness::default()); // sheds at 80 %, unready at 90 %
 //! let observed = Observations { listeners: true, memory_percent: 85, ..Observations::default() };
 //! let report = tracker.handle_observations(&observed, time);
-//! assert!(report.ready && tracker.is_shedding());
+//! assert!(report.ready && tracker.shedding().is_on());
 //! ```
 
 use crate::config::Readiness;
@@ -96,12 +98,60 @@ const MAX_HUB_SILENCE_MS: u64 = 1_000;
 /// the longest pause between two dials.
 pub const JOIN_TIMEOUT_MS: u64 = 90_000;
 
+/// For how long a resource below `shed_at_percent` keeps a daemon overloaded, at most.
+pub const MAX_HOLD_MS: u64 = 30_000;
+
+/// Whether a daemon sheds writes, and why.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Shedding {
+    /// Writes are accepted.
+    #[default]
+    Off,
+    /// Only memory is short. Deletions free memory, so they are still accepted.
+    ForMemory,
+    /// Queues or file descriptors are short.
+    ForLoad,
+}
+
+impl Shedding {
+    /// Whether writes are rejected with 503.
+    #[must_use]
+    pub fn is_on(self) -> bool {
+        self != Self::Off
+    }
+}
+
+/// The overload of one resource. Each has its own, so that a resource that never reached the threshold does not prolong
+/// the overload of another.
+#[derive(Debug, Default)]
+struct Pressure {
+    /// When shedding ends at the latest. None if the resource causes no shedding.
+    sheds_until: Option<Millis>,
+    is_unready: bool,
+}
+
+impl Pressure {
+    fn update(&mut self, percent: u8, config: &Readiness, now: Millis) {
+        if percent >= config.shed_at_percent {
+            self.sheds_until = Some(now.after(MAX_HOLD_MS));
+        } else if percent < config.recover_at_percent || self.sheds_until.is_none_or(|until| until <= now) {
+            *self = Self::default();
+        }
+        self.is_unready |= percent >= config.unready_at_percent;
+    }
+
+    fn sheds(&self) -> bool {
+        self.sheds_until.is_some()
+    }
+}
+
 /// Follows the conditions over time.
 #[derive(Debug)]
 pub struct ReadinessTracker {
     config: Readiness,
-    shedding: bool,
-    overloaded: bool,
+    queues: Pressure,
+    memory: Pressure,
+    descriptors: Pressure,
     /// When too few peers were first observed: [`Millis::NEVER`] while there are enough, and none until there have been.
     peers_lost_at: Option<Millis>,
     /// From when on the daemon counts as joined. None before the first observation.
@@ -113,7 +163,15 @@ impl ReadinessTracker {
     /// Creates a tracker that has observed nothing.
     #[must_use]
     pub fn new(config: Readiness) -> Self {
-        Self { config, shedding: false, overloaded: false, peers_lost_at: None, joined_at: None, previous: Vec::new() }
+        Self {
+            config,
+            queues: Pressure::default(),
+            memory: Pressure::default(),
+            descriptors: Pressure::default(),
+            peers_lost_at: None,
+            joined_at: None,
+            previous: Vec::new(),
+        }
     }
 
     /// Changes the thresholds. They apply from the next observations on.
@@ -125,7 +183,9 @@ impl ReadinessTracker {
 
     /// Updates the conditions.
     pub fn handle_observations(&mut self, observed: &Observations, time: Time) -> ReadinessReport {
-        self.update_pressure(observed);
+        self.queues.update(observed.queues_percent, &self.config, time.now);
+        self.memory.update(observed.memory_percent, &self.config, time.now);
+        self.descriptors.update(observed.descriptors_percent, &self.config, time.now);
         let mut conditions = self.conditions(observed, time.now);
         for (index, condition) in conditions.iter_mut().enumerate() {
             let unchanged = self.previous.get(index).filter(|previous| previous.ok == condition.ok);
@@ -141,13 +201,6 @@ impl ReadinessTracker {
         ReadinessReport { ready, has_joined: *joined_at <= time.now, conditions }
     }
 
-    fn update_pressure(&mut self, observed: &Observations) {
-        let pressure = observed.queues_percent.max(observed.memory_percent).max(observed.descriptors_percent);
-        let stays = pressure >= self.config.recover_at_percent;
-        self.shedding = pressure >= self.config.shed_at_percent || (self.shedding && stays);
-        self.overloaded = pressure >= self.config.unready_at_percent || (self.overloaded && stays);
-    }
-
     /// Whether there are enough peers, or were until a moment ago.
     fn has_peers(&mut self, connected: u32, now: Millis) -> bool {
         if connected >= self.config.min_peers {
@@ -161,7 +214,6 @@ impl ReadinessTracker {
     fn conditions(&mut self, observed: &Observations, now: Millis) -> Vec<Condition> {
         let Observations { queues_percent, memory_percent, descriptors_percent, ready_peers, .. } = *observed;
         let has_peers = self.has_peers(ready_peers, now);
-        let is_calm = |percent: u8| !self.overloaded || percent < self.config.recover_at_percent;
         let min_peers = self.config.min_peers;
         vec![
             condition("listeners", observed.listeners, "accepting connections fails"),
@@ -175,7 +227,7 @@ impl ReadinessTracker {
             ),
             detailed(
                 "queues",
-                is_calm(queues_percent.max(memory_percent)),
+                !self.queues.is_unready && !self.memory.is_unready,
                 format!("{queues_percent}% full, {memory_percent}% of memory used"),
             ),
             detailed("peers", has_peers, peers_reason(observed, min_peers)),
@@ -184,15 +236,21 @@ impl ReadinessTracker {
                 !observed.is_starting,
                 "since its start, the daemon has not got recent messages and the values from its peers",
             ),
-            detailed("descriptors", is_calm(descriptors_percent), format!("{descriptors_percent}% in use")),
+            detailed("descriptors", !self.descriptors.is_unready, format!("{descriptors_percent}% in use")),
             condition(DRAINING, !observed.draining, "the daemon is stopping"),
         ]
     }
 
     /// Whether writes are rejected with 503 now.
     #[must_use]
-    pub fn is_shedding(&self) -> bool {
-        self.shedding
+    pub fn shedding(&self) -> Shedding {
+        if self.queues.sheds() || self.descriptors.sheds() {
+            Shedding::ForLoad
+        } else if self.memory.sheds() {
+            Shedding::ForMemory
+        } else {
+            Shedding::Off
+        }
     }
 }
 

@@ -1,6 +1,6 @@
-//! The answers with 503 that every healthy mesh gives. They send a client to another daemon, or follow from a rejection
-//! that was counted already. So unlike other answers with 503, they don't count as [`Reason::Degraded`], which raises an
-//! alert.
+//! The rejections that every healthy mesh sends. They send a client to another daemon, follow from a rejection that was
+//! counted already, or say that an object does not exist. Only these don't count in `overlay_rejected_total`, on which
+//! alerts rest.
 
 use crate::status::{Reason, Rejection, Status};
 
@@ -17,10 +17,14 @@ pub(crate) const OUT_OF_TURN: Rejection = Rejection::retry_after(
     "an earlier message of this stream was rejected, and has to be repeated first",
     0,
 );
+pub(crate) const NO_SUCH_OBJECT: Rejection = Rejection::new(
+    Status::NotFound,
+    "no daemon has the object: it has expired, was removed, or was never put in this tenant",
+);
 
 /// The `reason` of `overlay_rejected_total` that counts a rejection. None if it is routine.
 pub(crate) fn counted_reason(rejection: &Rejection) -> Option<Reason> {
-    let routine = [STOPPING, STARTING, LOADING, NEWCOMER, OUT_OF_TURN];
+    let routine = [STOPPING, STARTING, LOADING, NEWCOMER, OUT_OF_TURN, NO_SUCH_OBJECT];
     let is_routine = routine.iter().any(|routine| routine.message == rejection.message);
     (!is_routine).then(|| rejection.status.reason())
 }

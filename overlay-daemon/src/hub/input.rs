@@ -8,7 +8,7 @@ use overlay_core::config::{DaemonConfig, PeerIndex, PeerTable};
 use overlay_core::frame::Frame;
 use overlay_core::grant::{Grant, PeerTokens, TokenKey};
 use overlay_core::node::{CredentialExpiry, NewSession, SessionId};
-use overlay_core::readiness::ReadinessReport;
+use overlay_core::readiness::{ReadinessReport, Shedding};
 use overlay_core::status::{Rejection, Status};
 use overlay_core::transfer::{Command, Naming, ObjectStats};
 use overlay_sync::{CountedBytes, ReadGate};
@@ -16,7 +16,6 @@ use prometheus::IntGauge;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::metrics::Route;
 use overlay_transport::credentials::KeyExchangeGroup;
 
 /// Frames for a writer, in the order in which they are sent.
@@ -50,8 +49,6 @@ pub enum Input {
         id: SessionId,
         /// The frame.
         frame: Frame,
-        /// What a request is for, for the metrics.
-        route: Option<Route>,
         /// The verified capability token of a START.
         grant: Option<Result<Grant, Rejection>>,
         /// When the frame was complete.
@@ -109,7 +106,7 @@ pub struct ReadinessState {
     /// The conditions, for the status report.
     pub report: ReadinessReport,
     /// Whether to reject writes with 503.
-    pub shedding: bool,
+    pub shedding: Shedding,
     /// When the daemon's credentials expire, for the status report.
     pub expiry: CredentialExpiry,
 }

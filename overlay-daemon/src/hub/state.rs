@@ -7,16 +7,16 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 use overlay_core::config::PeerIndex;
 use overlay_core::frame::AppProto;
-use overlay_core::gossip::GossipStats;
-use overlay_core::node::{ApplicationStats, Node, Output, SessionId};
+use overlay_core::node::{ApplicationStats, Arrival, Node, Output, SessionId};
 use overlay_core::time::{Millis, Time};
 use overlay_sync::ReadGate;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::heartbeat::Heartbeat;
 use super::input::{BatchSender, Input, Peers, ReadinessState};
 use super::outages::Outages;
-use crate::metrics::{ActiveSession, Metrics, Route};
+use crate::metrics::{ActiveSession, Metrics};
 use overlay_transport::clock::Clock;
 use overlay_transport::credentials::KeyExchangeGroup;
 
@@ -36,6 +36,8 @@ struct SessionHandle {
 pub(super) struct HubState {
     node: Node,
     clock: Clock,
+    /// The moment from which [`Arrival::received_at`] counts.
+    origin: Instant,
     /// When this turn began.
     time: Time,
     metrics: Arc<Metrics>,
@@ -47,7 +49,6 @@ pub(super) struct HubState {
     has_news: bool,
     sessions: HashMap<SessionId, SessionHandle, RandomState>,
     /// What the metrics already include.
-    gossip_stats: GossipStats,
     application_stats: Vec<ApplicationStats>,
 }
 
@@ -60,10 +61,10 @@ impl HubState {
         heartbeat: watch::Sender<Heartbeat>,
     ) -> Self {
         let sessions = HashMap::default();
-        let gossip_stats = GossipStats::default();
         Self {
             node,
             clock,
+            origin: clock.instant_at(Millis(0)),
             time: clock.time(),
             last_heartbeat: Heartbeat::default(),
             has_news: true,
@@ -72,7 +73,6 @@ impl HubState {
             outages: Outages::default(),
             heartbeat,
             sessions,
-            gossip_stats,
             application_stats: Vec::new(),
         }
     }
@@ -109,20 +109,13 @@ impl HubState {
                     self.remove_session(id);
                 }
             }
-            Input::Frame { id, frame, route, grant, received, memory } => {
-                // The reader may have seen a ping before HELLO was answered.
-                let is_ping = route == Some(Route::Hello) && self.node.is_established(id);
-                let route = if is_ping { Some(Route::Ping) } else { route };
+            Input::Frame { id, frame, grant, received, memory } => {
                 let may_establish = frame.app == AppProto::CONTROL;
-                let responses = self.node.response_count();
-                self.node.handle_frame(id, frame, grant, self.time);
+                let arrival = Arrival { time: self.time, received_at: received.duration_since(self.origin) };
+                self.node.handle_frame(id, frame, grant, arrival);
                 drop(memory);
                 if may_establish {
                     self.open_gate(id);
-                }
-                // A chunk of a message that is not complete has no response.
-                if let Some(route) = route.filter(|_| self.node.response_count() != responses) {
-                    self.metrics.latency(route).observe(received.elapsed().as_secs_f64());
                 }
             }
             Input::NotDecompressed(id, frame, rejection) => {
@@ -241,6 +234,10 @@ impl HubState {
             // A daemon that stops ends its own sessions, and serves no reader any more.
             Output::Current(_) if self.node.is_draining() => {}
             Output::Current(doubt) => self.outages.handle_doubt(doubt, self.time.now),
+            Output::RequestEnded { route, received_at } => {
+                let latency = self.origin.elapsed().saturating_sub(received_at);
+                self.metrics.latency(route).observe(latency.as_secs_f64());
+            }
             Output::Rejected(reason) => self.metrics.rejected(reason).inc(),
             Output::PauseReading(id, until) => {
                 if let Some(session) = self.sessions.get(&id) {
@@ -268,9 +265,7 @@ impl HubState {
     }
 
     fn publish_state(&mut self, now: Millis, drained: bool) {
-        let stats = self.node.gossip_stats();
-        self.metrics.gossip.add(self.gossip_stats, stats);
-        self.gossip_stats = stats;
+        self.metrics.gossip.update(self.node.gossip_frames(), self.node.gossip_stats());
         let last = self.last_heartbeat;
         let empty = self.node.is_draining() && !self.node.has_sessions();
         // The rest costs more than a turn.
@@ -288,7 +283,8 @@ impl HubState {
         let values = self.node.value_stats();
         self.metrics.values.update(values);
         self.outages.handle_value_losses(values.losses);
-        self.metrics.set_memory(self.node.memory_used());
+        self.metrics.saturation.set_memory(self.node.memory_used());
+        self.metrics.saturation.set_limits(self.node.limits());
         self.metrics.gossip.set_history(self.node.history_ms(now), self.node.max_lag_ms(now));
         self.metrics.gossip.set_doubt(self.node.doubt());
         self.metrics.gossip.set_peers(self.peers.table.iter().count(), self.node.ready_peers());

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use overlay_core::counts::Cause;
 use overlay_core::gossip::GossipStats;
+use overlay_core::node::GossipFrames;
 use prometheus::{Error, Gauge, IntCounter, IntGauge};
 
 use super::registry::MetricsRegistry;
@@ -26,7 +27,7 @@ impl GossipMetrics {
     pub(super) fn new(registry: &MetricsRegistry) -> Result<Self, Error> {
         let frames = registry.counters(
             "overlay_gossip_frames_total",
-            "Gossip frames, by direction: sent to peers (tx) or received from them (rx).",
+            "Gossip frames of messages and values, by direction: sent to peers (tx) or received from them (rx).",
             "dir",
         )?;
         let not_current = registry.gauges(
@@ -79,17 +80,18 @@ impl GossipMetrics {
         self.not_current.iter().for_each(|(cause, gauge)| gauge.set(i64::from(doubt == Some(*cause))));
     }
 
-    /// Adds what happened between two readings of the core's counters.
-    pub fn add(&self, before: GossipStats, after: GossipStats) {
-        for (counter, before, after) in [
-            (&self.sent, before.tx, after.tx),
-            (&self.received, before.rx, after.rx),
-            (&self.duplicates, before.duplicates, after.duplicates),
-            (&self.grafts, before.grafts, after.grafts),
-            (&self.lost, before.lost, after.lost),
+    /// Takes over a reading of the core's counters.
+    pub fn update(&self, frames: GossipFrames, stats: GossipStats) {
+        for (counter, total) in [
+            (&self.sent, frames.sent),
+            (&self.received, frames.received),
+            (&self.duplicates, stats.duplicates),
+            (&self.grafts, stats.grafts),
+            (&self.lost, stats.lost),
         ] {
-            if after > before {
-                counter.inc_by(after - before);
+            let added = total.saturating_sub(counter.get());
+            if added > 0 {
+                counter.inc_by(added);
             }
         }
     }

@@ -2,6 +2,7 @@
 //! that updates are cheap. Label values come from closed enums, except `peer` and `application`, whose
 //! values are configured.
 
+use overlay_core::node::Route;
 use overlay_core::status::Reason;
 use prometheus::{Error, Histogram, IntCounter, IntGauge, IntGaugeVec};
 
@@ -14,6 +15,7 @@ mod objects;
 mod registry;
 mod reloads;
 mod route;
+mod saturation;
 mod sessions;
 mod values;
 #[cfg(test)]
@@ -23,7 +25,8 @@ pub use applications::ApplicationMetrics;
 pub use gossip::GossipMetrics;
 pub use objects::ObjectMetrics;
 pub use reloads::ReloadMetrics;
-pub use route::Route;
+pub use route::AdminRoute;
+pub use saturation::SaturationMetrics;
 pub use sessions::{ActiveSession, SessionMetrics};
 pub use values::ValueMetrics;
 
@@ -47,10 +50,12 @@ pub struct Metrics {
     pub values: ValueMetrics,
     /// Configuration and keys.
     pub reloads: ReloadMetrics,
+    /// Memory, limits and shedding.
+    pub saturation: SaturationMetrics,
     inflight: IntGaugeVec,
     rejected: [IntCounter; Reason::ALL.len()],
     latency: [Histogram; Route::ALL.len()],
-    memory: IntGauge,
+    admin_latency: [Histogram; AdminRoute::ALL.len()],
     ready: IntGauge,
     confined: [IntGauge; Measure::ALL.len()],
     log_suppressed: IntCounter,
@@ -72,14 +77,14 @@ impl Metrics {
         )?;
         let rejected = registry.counters(
             "overlay_rejected_total",
-            "Rejected connections, streams and messages, by reason.",
+            "Rejected connections, streams and requests, by reason.",
             "reason",
         )?;
         // From 64 µs, doubling to 16.8 s.
         let buckets = prometheus::exponential_buckets(64e-6, 2.0, 19)?;
         let latency = registry.histograms(
             "request_latency_seconds",
-            "Seconds from a request to its response, by route.",
+            "Seconds from a complete request to its answer, by route.",
             "route",
             buckets,
         )?;
@@ -95,6 +100,7 @@ impl Metrics {
             objects: ObjectMetrics::new(&registry)?,
             values: ValueMetrics::new(&registry)?,
             reloads: ReloadMetrics::new(&registry, config_hash)?,
+            saturation: SaturationMetrics::new(&registry)?,
             inflight: registry.gauges(
                 "overlay_inflight",
                 "Requests without a response yet, by peer. Sessions of other clients count as other.",
@@ -102,8 +108,7 @@ impl Metrics {
             )?,
             rejected: Reason::ALL.map(|reason| rejected.with_label_values(&[reason.label()])),
             latency: Route::ALL.map(|route| latency.with_label_values(&[route.label()])),
-            memory: registry
-                .gauge("overlay_memory_bytes", "Bytes of the memory budget that sessions, queues and messages use.")?,
+            admin_latency: AdminRoute::ALL.map(|route| latency.with_label_values(&[route.label()])),
             ready: registry.gauge("overlay_ready", "Whether /readyz returns 200.")?,
             confined: Measure::ALL.map(|measure| confined.with_label_values(&[measure.label()])),
             log_suppressed: registry.counter(
@@ -139,9 +144,10 @@ impl Metrics {
         &self.latency[route as usize]
     }
 
-    /// Sets how many bytes of the memory budget are in use.
-    pub fn set_memory(&self, bytes: u64) {
-        self.memory.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+    /// The seconds from request to response on a route of the admin server.
+    #[must_use]
+    pub fn admin_latency(&self, route: AdminRoute) -> &Histogram {
+        &self.admin_latency[route as usize]
     }
 
     /// Sets whether `/readyz` returns 200.

@@ -2,8 +2,8 @@
 
 use prometheus::core::Collector;
 use prometheus::{
-    Encoder, Error, Gauge, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    Registry, TextEncoder,
+    Encoder, Error, Gauge, GaugeVec, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
+    Opts, Registry, TextEncoder,
 };
 
 /// A registry that labels every metric with `amnesia`.
@@ -37,6 +37,10 @@ impl MetricsRegistry {
 
     pub(super) fn gauges(&self, name: &str, help: &str, label: &str) -> Result<IntGaugeVec, Error> {
         self.register(IntGaugeVec::new(Opts::new(name, help), &[label])?)
+    }
+
+    pub(super) fn ratios(&self, name: &str, help: &str, label: &str) -> Result<GaugeVec, Error> {
+        self.register(GaugeVec::new(Opts::new(name, help), &[label])?)
     }
 
     /// A gauge that is always 1 and carries its information in a label.

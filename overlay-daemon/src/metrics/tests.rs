@@ -1,6 +1,7 @@
 //! The names, labels and number of series.
 
 use overlay_core::gossip::GossipStats;
+use overlay_core::node::GossipFrames;
 
 use super::*;
 use overlay_transport::credentials::KeyExchangeGroup;
@@ -16,8 +17,8 @@ fn the_golden_set() {
     metrics.inflight(None).set(2);
     metrics.rejected(Reason::Quota).inc();
     metrics.rejected(Reason::Stale).inc_by(2);
-    metrics.gossip.add(GossipStats::default(), GossipStats { rx: 5, ..GossipStats::default() });
-    metrics.latency(Route::AdminVersion).observe(0.001);
+    metrics.gossip.update(GossipFrames { sent: 0, received: 5 }, GossipStats::default());
+    metrics.admin_latency(AdminRoute::Version).observe(0.001);
     metrics.sessions.count_handshake(KeyExchangeGroup::Hybrid);
     let active = metrics.sessions.activate(Some(KeyExchangeGroup::Hybrid));
     drop(metrics.sessions.activate(None));
@@ -77,8 +78,8 @@ fn a3_series_do_not_grow() {
 #[test]
 fn latencies_have_fixed_buckets() {
     let text = String::from_utf8(Metrics::new(true, "").unwrap().render().unwrap()).unwrap();
-    for route in Route::ALL {
-        let of_route = format!("request_latency_seconds_bucket{{route=\"{}\",", route.label());
+    for route in Route::ALL.map(Route::label).into_iter().chain(AdminRoute::ALL.map(AdminRoute::label)) {
+        let of_route = format!("request_latency_seconds_bucket{{route=\"{route}\",");
         let bounds: Vec<&str> = text
             .lines()
             .filter(|line| line.starts_with(&of_route))
@@ -96,5 +97,6 @@ fn latencies_have_fixed_buckets() {
 fn enums_are_in_the_order_of_declaration() {
     assert!(Reason::ALL.iter().enumerate().all(|(i, reason)| *reason as usize == i));
     assert!(Route::ALL.iter().enumerate().all(|(i, route)| *route as usize == i));
+    assert!(AdminRoute::ALL.iter().enumerate().all(|(i, route)| *route as usize == i));
     assert!(KeyExchangeGroup::ALL.iter().enumerate().all(|(i, group)| *group as usize == i));
 }

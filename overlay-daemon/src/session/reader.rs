@@ -23,7 +23,6 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::context::SessionContext;
 use super::task_end::{DAEMON_STOPS, READ_TIMEOUT, TaskEnd};
 use crate::hub::Input;
-use crate::metrics::Route;
 
 /// The free space of the buffer before a read, while the client sends much. A frame of which only the
 /// header has arrived allocates no more than this.
@@ -146,7 +145,7 @@ impl Reader {
         }
     }
 
-    /// Sends a frame to the hub. Decompression, signature checks and finding the metrics route take CPU time, so they
+    /// Sends a frame to the hub. Decompression and signature checks take CPU time, so they
     /// run here: in parallel once sessions are many, and else one frame at a time between the hub's turns.
     /// Returns false if the hub has stopped.
     async fn forward(&self, mut frame: Frame) -> bool {
@@ -162,10 +161,9 @@ impl Reader {
         }
         let grant = frame.flags.has(Flags::START).then(|| self.verify_token(&frame));
         frame.cap = Bytes::new();
-        let route = Route::of_request(&frame, self.gate.is_established());
         let memory = self.context.read_bytes.count(frame.wire_len());
         let Some(hub) = self.context.reserve().await else { return false };
-        hub.send(Input::Frame { id: self.id, frame, route, grant, received, memory });
+        hub.send(Input::Frame { id: self.id, frame, grant, received, memory });
         true
     }
 

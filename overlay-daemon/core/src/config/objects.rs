@@ -7,6 +7,9 @@ use serde::Serialize;
 use super::DaemonConfig;
 use crate::object::MAX_OBJECT_BYTES;
 
+/// Far more than the one thread for objects can verify, so that the default slows no transfer.
+const DEFAULT_BYTES_PER_SECOND: u64 = 10_000_000_000;
+
 /// `[cache]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Cache {
@@ -17,7 +20,7 @@ pub struct Cache {
     pub ttl_ms: Option<u64>,
     /// Bytes of one object, at most. By default, whatever fits.
     pub max_object_bytes: Option<u64>,
-    /// Bytes of objects that are sent to all peers together in a second. By default there is no limit.
+    /// Bytes of objects that are sent to all peers together in a second. By default 10 GB.
     pub bytes_per_second: Option<u64>,
 }
 
@@ -66,7 +69,7 @@ impl DaemonConfig {
             disk_bytes: self.storage.as_ref().map_or(0, |storage| storage.size_bytes),
             ttl_ms: cache.ttl_ms.unwrap_or(600_000),
             max_object_bytes: cache.max_object_bytes.unwrap_or(MAX_OBJECT_BYTES),
-            bytes_per_second: cache.bytes_per_second.unwrap_or(u64::MAX),
+            bytes_per_second: cache.bytes_per_second.unwrap_or(DEFAULT_BYTES_PER_SECOND),
         }
     }
 }

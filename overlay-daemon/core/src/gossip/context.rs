@@ -21,10 +21,8 @@ use crate::time::{Deadline, Millis};
 /// Counters for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GossipStats {
-    /// Gossip frames queued to links.
+    /// The records that the engine has queued for links.
     pub tx: u64,
-    /// Gossip frames received from links.
-    pub rx: u64,
     /// Messages received again.
     pub duplicates: u64,
     /// Requests for messages.

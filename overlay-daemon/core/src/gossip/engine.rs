@@ -82,6 +82,11 @@ impl Engine {
         self.cx.config = config.clone();
     }
 
+    /// Keeps at most `bytes` of messages, even if `store_bytes` allows more. The excess is evicted within a second.
+    pub fn limit_history(&mut self, bytes: u64) {
+        self.cx.log.set_max_bytes(bytes.min(self.cx.config.store_bytes));
+    }
+
     /// Sets the names of the configured peers. If there are any, a message is accepted only when one of them has it.
     pub fn handle_peers(&mut self, peers: Vec<Name>, now: Millis) {
         self.cx.peers.set_names(peers);
@@ -177,7 +182,6 @@ impl Engine {
         now: Millis,
         out: &mut impl LinkOutboxes,
     ) -> Result<(), Reason> {
-        self.cx.stats.rx += 1;
         if !self.cx.ledgers.contains_key(&tenant) {
             return Err(Reason::Auth);
         }

@@ -218,6 +218,11 @@ impl Log {
         self.limits = limits;
     }
 
+    /// Changes only the limit on bytes.
+    pub(super) fn set_max_bytes(&mut self, bytes: u64) {
+        self.limits.store_bytes = bytes;
+    }
+
     /// Whether a message is here, or was here lately.
     pub(super) fn knows(&self, id: &MessageId) -> bool {
         self.seen.by_id.contains_key(id) || self.held.contains_key(id)

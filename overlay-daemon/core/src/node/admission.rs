@@ -1,14 +1,18 @@
-//! Whether a session, stream or write may start. Cheap limits are checked first, then the memory budget.
+//! Whether a session, request or stream may start. Cheap limits are checked first, then the memory budget.
 
 use super::context::Context;
-use super::events::{NewSession, SessionId};
+use super::events::{Arrival, NewSession, SessionId};
+use super::request::Request;
+use super::request_kind::{Access, InFlight, RequestKind};
 use super::session_state::StreamKind;
+use super::sessions::BATCH_BYTES;
 use crate::grant::Principal;
 use crate::memory::SESSION_BYTES;
 use crate::message::chunk_count;
+use crate::readiness::Shedding;
 use crate::routine::STOPPING;
 use crate::status::{Reason, Rejection, Status};
-use crate::time::{Millis, Time};
+use crate::time::Millis;
 use crate::transport::Transport;
 
 /// Sessions that are kept open at once only until their rejection is sent. Further ones are closed
@@ -38,6 +42,11 @@ const SHEDDING: Rejection = Rejection::retry_after(
 const SHORT_OF_MEMORY: Rejection = Rejection::retry_after(
     Status::Unavailable,
     "the daemon sheds writes, because memory is short: raise overlay.memory_bytes (spec.limits.memory)",
+    500,
+);
+const UNREAD_ANSWERS: Rejection = Rejection::retry_after(
+    Status::QuotaExhausted,
+    "the session has not read its earlier answers, and the daemon's memory is too short to queue more",
     500,
 );
 
@@ -126,23 +135,94 @@ pub(super) fn close_idle_under_pressure(cx: &mut Context, now: Millis) {
     closing.into_iter().for_each(|id| cx.sessions.close(id, Some(Reason::Quota)));
 }
 
-/// Admits a request with a payload of `bytes` by all quotas (I-9). For its application, each chunk counts.
-pub(super) fn admit_request(cx: &mut Context, id: SessionId, bytes: u64, time: Time) -> Result<(), Rejection> {
-    cx.sessions.admit_for_session(id, time.now)?;
-    let chunks = chunk_count(u32::try_from(bytes).unwrap_or(u32::MAX));
-    cx.sessions.admit_for_daemon(id, chunks.max(1), time.now)
+/// Begins a request with a payload of `bytes`, if the rules of its kind admit it (I-6, I-9).
+///
+/// # Errors
+/// The request has ended, and the caller sends this rejection.
+pub(super) fn begin_request(
+    cx: &mut Context,
+    id: SessionId,
+    kind: RequestKind,
+    bytes: u64,
+    arrival: Arrival,
+) -> Result<Request, Rejection> {
+    let request = Request { kind, received_at: arrival.received_at, has_slot: false };
+    match admit_request(cx, id, kind, bytes, arrival.time.now) {
+        Ok(()) => Ok(request),
+        Err(rejection) => {
+            cx.sessions.end_request(id, request);
+            Err(rejection)
+        }
+    }
 }
 
-/// Admits a write of `bytes`: writes are the first to fail under pressure (I-6). Memory is looked
-/// at here too, since much can be used up between two updates of readiness.
-pub(super) fn admit_write(cx: &Context, bytes: u64) -> Result<(), Rejection> {
-    if cx.is_draining {
+fn admit_request(cx: &mut Context, id: SessionId, kind: RequestKind, bytes: u64, now: Millis) -> Result<(), Rejection> {
+    let rules = kind.rules();
+    cx.sessions.check_slot(id, rules.in_flight)?;
+    // In the quota of an application, each chunk counts.
+    let chunks = chunk_count(u32::try_from(bytes).unwrap_or(u32::MAX));
+    cx.sessions.take_rate(id, rules.rate, chunks.max(1), now)?;
+    check_pressure(cx, rules.access, bytes)
+}
+
+/// Admits a batch of a write of values. `kind` is what a request with only this batch would be.
+///
+/// The first batch completes the start of the request, and so does the first batch with values after deletions or
+/// reports. Any other batch only needs memory, since a write does not announce its size.
+pub(super) fn admit_batch(
+    cx: &mut Context,
+    id: SessionId,
+    corr_id: u64,
+    kind: RequestKind,
+    bytes: u64,
+) -> Result<(), Rejection> {
+    let Some(kind_so_far) = cx.sessions.pending_kind(id, corr_id) else { return Ok(()) };
+    let rules = kind.rules();
+    let changes_kind = match kind_so_far {
+        RequestKind::UnclassifiedWrite => true,
+        RequestKind::Report | RequestKind::ValueDelete => kind == RequestKind::ValueWrite,
+        _ => false,
+    };
+    if !changes_kind {
+        return check_memory(cx, rules.access, bytes);
+    }
+    cx.sessions.set_pending_kind(id, corr_id, kind);
+    if kind_so_far.rules().in_flight == InFlight::Exempt {
+        cx.sessions.check_slot(id, rules.in_flight)?;
+    }
+    check_pressure(cx, rules.access, bytes)
+}
+
+/// Writes are the first to fail under pressure (I-6).
+fn check_pressure(cx: &Context, access: Access, bytes: u64) -> Result<(), Rejection> {
+    if cx.is_draining && access != Access::Control {
         return Err(STOPPING);
     }
-    if !cx.sessions.has_memory_for(bytes, cx.config.readiness.shed_at_percent) {
-        return Err(SHORT_OF_MEMORY);
+    // Much memory can be used up between two updates of readiness.
+    check_memory(cx, access, bytes)?;
+    match (access, cx.shedding) {
+        (Access::Write | Access::Delete, Shedding::ForLoad) => Err(SHEDDING),
+        (Access::Write, Shedding::ForMemory) => Err(SHORT_OF_MEMORY),
+        (Access::Delete, Shedding::ForMemory) | (Access::Control | Access::Read, _) | (_, Shedding::Off) => Ok(()),
     }
-    if cx.is_shedding { Err(SHEDDING) } else { Ok(()) }
+}
+
+fn check_memory(cx: &Context, access: Access, bytes: u64) -> Result<(), Rejection> {
+    match access {
+        Access::Write if !cx.sessions.has_memory_for(bytes, cx.config.readiness.shed_at_percent) => {
+            Err(SHORT_OF_MEMORY)
+        }
+        Access::Delete if !cx.sessions.has_memory_for(bytes, 100) => Err(OUT_OF_MEMORY),
+        Access::Write | Access::Delete | Access::Control | Access::Read => Ok(()),
+    }
+}
+
+/// Admits an answer that is queued at once, however slowly the session reads. Sessions that are behind are refused
+/// before their answers make the daemon shed writes.
+pub(super) fn admit_answer(cx: &Context, id: SessionId) -> Result<(), Rejection> {
+    let is_behind = cx.sessions.unsent_bytes(id) >= BATCH_BYTES as u64;
+    let is_memory_short = !cx.sessions.has_memory_for(0, cx.config.readiness.shed_at_percent / 4 * 3);
+    if is_behind && is_memory_short { Err(UNREAD_ANSWERS) } else { Ok(()) }
 }
 
 /// Admits a stream if there is memory for it. Hundreds of streams take more than their session.

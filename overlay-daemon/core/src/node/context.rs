@@ -10,6 +10,7 @@ use crate::control::DaemonHello;
 use crate::gossip::Engine;
 use crate::grant::Principal;
 use crate::identity::{Incarnation, SpiffeId, TenantId};
+use crate::readiness::Shedding;
 use crate::record::LEASES_SINCE;
 use crate::session::Stream;
 use crate::time::Millis;
@@ -27,7 +28,7 @@ pub(super) struct Context {
     pub(super) sessions: SessionTable,
     pub(super) engine: Engine,
     pub(super) values: values::Engine,
-    pub(super) is_shedding: bool,
+    pub(super) shedding: Shedding,
     pub(super) is_draining: bool,
 }
 
@@ -49,7 +50,7 @@ impl Context {
             identity,
             hello: DaemonHello::new(peers.name.clone(), incarnation, crate::record::VERSION),
             sessions: SessionTable::new(&config, now),
-            is_shedding: false,
+            shedding: Shedding::Off,
             is_draining: false,
             config,
         }

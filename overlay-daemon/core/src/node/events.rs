@@ -1,12 +1,15 @@
 //! What the node exchanges with the shell around it.
 
+use std::time::Duration;
+
 use super::peer_problem::PeerProblem;
+use super::request_kind::Route;
 use crate::config::PeerIndex;
 use crate::counts::Cause;
 use crate::grant::Principal;
 use crate::memory::QUIC_BYTES;
 use crate::status::Reason;
-use crate::time::Millis;
+use crate::time::{Millis, Time};
 use crate::transport::Transport;
 
 /// Identifies a session. Numbers are never used again by the same process.
@@ -54,6 +57,31 @@ impl NewSession {
     }
 }
 
+/// When a frame has arrived.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival {
+    /// When the node gets the frame.
+    pub time: Time,
+    /// When the frame was read, since any fixed moment. Latencies need more precision than [`Time`] has. The node only
+    /// hands this back in [`Output::RequestEnded`].
+    pub received_at: Duration,
+}
+
+impl From<Time> for Arrival {
+    fn from(time: Time) -> Self {
+        Self { time, received_at: Duration::from_millis(time.now.0) }
+    }
+}
+
+/// The frames of gossip streams since the start, for messages and for values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GossipFrames {
+    /// Those that were queued for peers.
+    pub sent: u64,
+    /// Those that came from peers.
+    pub received: u64,
+}
+
 /// Something that the shell must do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
@@ -88,6 +116,13 @@ pub enum Output {
     },
     /// Log that the daemon is current again, or why it is not.
     Current(Option<Cause>),
+    /// Record the latency of a request, which has ended just now.
+    RequestEnded {
+        /// What the request was for.
+        route: Route,
+        /// The [`Arrival::received_at`] of its last frame.
+        received_at: Duration,
+    },
     /// Count a rejection.
     Rejected(Reason),
     /// Note that HELLO was answered.

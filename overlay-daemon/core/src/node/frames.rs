@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 
-use super::events::{Output, SessionId};
-use super::object_queue::{MAX_WAITING_BYTES, stream_id};
+use super::events::{Arrival, Output, SessionId};
 use super::peer_problem::PeerProblem;
+use super::request_kind::RequestKind;
 use super::session_state::{ClientRecords, SessionKind, SessionState, StreamKind};
-use super::sessions::PARTIAL;
-use super::{Node, answers, flow_control, uploads};
+use super::{Node, admission, answers, flow_control, uploads};
 use crate::control::{DaemonHello, Hello, HelloReply};
 use crate::frame::{AppProto, Flags, Frame};
 use crate::grant::Grant;
@@ -17,11 +16,19 @@ use crate::session::Event;
 use crate::session::State;
 use crate::status::{Reason, Rejection, Status};
 use crate::time::{Millis, Time};
-use crate::{transfer, values};
+use crate::values;
 
 impl Node {
     /// A frame arrived. `token` is the verified capability token of a START.
-    pub fn handle_frame(&mut self, id: SessionId, frame: Frame, token: Option<Result<Grant, Rejection>>, time: Time) {
+    pub fn handle_frame(
+        &mut self,
+        id: SessionId,
+        frame: Frame,
+        token: Option<Result<Grant, Rejection>>,
+        arrival: impl Into<Arrival>,
+    ) {
+        let arrival = arrival.into();
+        let time = arrival.time;
         let header = frame.header();
         let Some(event) = self.process_frame(id, frame, &header, time) else { return };
         // Every frame of a peer is a heartbeat, also that of a renewal. A record counts where it is handled.
@@ -32,9 +39,9 @@ impl Node {
         }
         match event {
             Event::Ignored => self.cx.sessions.count_useless(id, 1),
-            Event::Ping(ping) => self.handle_ping(id, &ping, time.now),
+            Event::Ping(ping) => self.handle_ping(id, &ping, arrival),
             Event::Pong(asked_at) => self.handle_pong(id, asked_at, time.now),
-            Event::Hello(frame, hello) => self.handle_hello(id, &frame, hello, time),
+            Event::Hello(frame, hello) => self.handle_hello(id, &frame, hello, arrival),
             Event::HelloAccepted(reply) => {
                 self.cx.sessions.output(Output::Established(id));
                 self.cx.sessions.schedule(id);
@@ -46,8 +53,8 @@ impl Node {
                 }
                 self.cx.sessions.close(id, None);
             }
-            Event::Start(start) => self.handle_start(id, &start, token, time),
-            Event::Request(frame) => self.handle_request(id, frame, time),
+            Event::Start(start) => self.handle_start(id, &start, token, arrival),
+            Event::Request(frame) => self.handle_request(id, frame, arrival),
             Event::End(frame) => {
                 self.cx.sessions.count_useless(id, 1);
                 self.streams.handle_end(&mut self.cx, id, &frame);
@@ -76,7 +83,7 @@ impl Node {
                         answers::reject_message(&mut self.cx, id, header.corr_id, rejection.clone())
                     }
                     Some(StreamKind::Objects | StreamKind::Values { .. }) => {
-                        self.streams.reset_stream(&mut self.cx, id, header.corr_id, rejection);
+                        self.streams.reset_stream(&mut self.cx, id, header.corr_id, rejection.clone());
                     }
                     _ => self.cx.sessions.reject(id, &header, rejection, false),
                 }
@@ -114,7 +121,17 @@ impl Node {
         }
     }
 
-    fn handle_hello(&mut self, id: SessionId, frame: &Frame, hello: Hello, time: Time) {
+    fn handle_hello(&mut self, id: SessionId, frame: &Frame, hello: Hello, arrival: Arrival) {
+        match admission::begin_request(&mut self.cx, id, RequestKind::Hello, 0, arrival) {
+            Ok(request) => {
+                self.answer_hello(id, frame, hello, arrival.time);
+                self.cx.sessions.end_request(id, request);
+            }
+            Err(rejection) => self.cx.sessions.reject_session(id, &rejection),
+        }
+    }
+
+    fn answer_hello(&mut self, id: SessionId, frame: &Frame, hello: Hello, time: Time) {
         let Some(state) = self.cx.sessions.get_mut(id) else { return };
         if let Some(rejection) = state.rejection.clone() {
             self.cx.sessions.reject(id, frame, &rejection, true);
@@ -130,18 +147,10 @@ impl Node {
         self.handle_daemon_hello(id, hello.daemon, time);
     }
 
-    pub(super) fn handle_object_record(&mut self, id: SessionId, frame: Frame) {
-        let waiting = self.streams.objects.push(transfer::Event::Record(stream_id(id, frame.corr_id), frame.payload));
-        self.update_other_memory();
-        if waiting > MAX_WAITING_BYTES || !self.cx.sessions.has_memory_for(0, 100) {
-            self.cx.sessions.close(id, Some(Reason::Overflow));
-        }
-    }
-
-    pub(super) fn handle_publish(&mut self, id: SessionId, frame: Frame, time: Time) {
+    fn handle_publish(&mut self, id: SessionId, frame: Frame, arrival: Arrival) {
         let corr_id = frame.corr_id;
-        let accepted = self.publishing.accept_publish(&mut self.cx, id, frame, time);
-        self.handle_gossip_output(time.now);
+        let accepted = self.publishing.accept_publish(&mut self.cx, id, frame, arrival);
+        self.handle_gossip_output(arrival.time.now);
         match accepted {
             Ok(()) => answers::send_answers(&mut self.cx, id, corr_id),
             Err(rejection) => answers::reject_message(&mut self.cx, id, corr_id, rejection),
@@ -149,13 +158,13 @@ impl Node {
     }
 
     /// A frame of an open stream.
-    pub(super) fn handle_request(&mut self, id: SessionId, frame: Frame, time: Time) {
+    fn handle_request(&mut self, id: SessionId, frame: Frame, arrival: Arrival) {
         let stream = self.cx.sessions.get(id).and_then(|state| state.protocol.stream(frame.corr_id));
         match stream.map(|stream| &stream.kind) {
-            Some(StreamKind::Publish { .. }) => self.handle_publish(id, frame, time),
-            Some(StreamKind::Objects) => self.handle_object_record(id, frame),
-            Some(StreamKind::Values { .. }) => self.handle_value_request(id, &frame, time),
-            Some(StreamKind::GossipIn) => self.handle_gossip(id, frame, time),
+            Some(StreamKind::Publish { .. }) => self.handle_publish(id, frame, arrival),
+            Some(StreamKind::Objects) => self.handle_object_request(id, frame, arrival),
+            Some(StreamKind::Values { .. }) => self.handle_value_request(id, &frame, arrival),
+            Some(StreamKind::GossipIn) => self.handle_gossip(id, frame, arrival.time),
             Some(StreamKind::Subscribe(_) | StreamKind::GossipOut { .. }) => {
                 let rejection = Rejection::new(Status::BadRequest, "a subscription takes no requests");
                 self.cx.sessions.reject(id, &frame, &rejection, false);
@@ -168,6 +177,7 @@ impl Node {
     fn handle_gossip(&mut self, id: SessionId, frame: Frame, time: Time) {
         let peer = self.cx.sessions.get(id).and_then(|state| state.peer());
         let Some((link, version)) = peer.map(|peer| (peer.link, peer.records)) else { return };
+        self.cx.sessions.gossip_frames.received += 1;
         if version >= COUNTS_SINCE && frame.payload.first() == Some(&values::RECORD_KIND) {
             flow_control::limit_gossip(&mut self.cx, id, None, time.now);
             self.cx.engine.handle_activity(link, time.now);
@@ -213,24 +223,6 @@ impl Node {
             self.cx.sessions.count_rejection(reason);
         }
         self.handle_gossip_output(now);
-    }
-
-    /// A peer answered on a link that this daemon opened. One that ends, as with its token, is opened again within a
-    /// second.
-    pub(super) fn handle_link_response(&mut self, id: SessionId, response: Frame) {
-        if response.flags.has(Flags::END) {
-            self.streams.close_stream(&mut self.cx, id, response.corr_id);
-        } else if response.code == PARTIAL {
-            return self.handle_object_record(id, response);
-        } else if let Some(daemon) = self.transfers.daemon(id).filter(|_| response.code == 200) {
-            let purpose = self.cx.link_to(daemon);
-            self.streams.objects.push(transfer::Event::Opened(
-                stream_id(id, response.corr_id),
-                response.tenant,
-                purpose,
-            ));
-        }
-        self.cx.sessions.count_useless(id, 1);
     }
 
     /// HELLO was exchanged, and the other end may be a daemon.

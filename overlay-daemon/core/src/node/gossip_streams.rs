@@ -78,7 +78,7 @@ impl GossipStreams {
 
     /// While this daemon sheds writes, it opens no streams at its peers (I-6).
     pub(super) fn back_off_under_pressure(&mut self, cx: &mut Context, now: Millis) {
-        if !cx.is_shedding {
+        if !cx.shedding.is_on() {
             return;
         }
         for id in cx.sessions.linked() {
@@ -178,7 +178,7 @@ impl GossipStreams {
 
     /// Opens the gossip streams that a peer has rejected without further delay: it probably accepts them now.
     pub(super) fn retry_gossip(&mut self, cx: &mut Context, id: SessionId) {
-        let Some(state) = cx.sessions.open_mut(id).filter(|_| !cx.is_shedding) else { return };
+        let Some(state) = cx.sessions.open_mut(id).filter(|_| !cx.shedding.is_on()) else { return };
         if state.protocol.state() == State::Backoff {
             state.protocol.resume();
             cx.sessions.schedule(id);

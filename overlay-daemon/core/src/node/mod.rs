@@ -48,17 +48,22 @@
 //!
 //! | Module | Decides |
 //! | --- | --- |
-//! | `sessions`, `shares`, `context` | what is sent next, and how much memory and quota are left |
-//! | `admission`, `flow_control` | whether a session, stream or write may start, and how fast a session may go |
+//! | `request_kind`, `request`, `start_request` | which kind a request is, and which rules apply to it |
+//! | `sessions`, `shares`, `context` | what is sent next, how much memory and quota are left, and what counts when a request ends |
+//! | `admission`, `flow_control` | whether a session, request or stream may start, and how fast a session may go |
 //! | `peer_health`, `gossip_streams` | whether messages can be exchanged with a peer, and if not, why |
 //! | `placement`, `peering`, `transfer_sessions` | which sessions are with peers, for gossip and for objects |
 //! | `topic_table`, `subscriptions` | who gets a message, now or when there is capacity |
-//! | `token_expiry`, `object_queue`, `streams` | what waits for [`crate::transfer`], and when and how a stream ends |
+//! | `token_expiry`, `object_queue`, `downloads`, `streams` | what waits for [`crate::transfer`], and when and how a stream ends |
 //! | `publisher`, `answers`, `uploads`, `publishing` | when a message is complete, and when its publisher is answered |
 //!
-//! The methods of [`Node`] are here, and in `frames`, `start`, `value_streams`, `queries` and `report`.
+//! The methods of [`Node`] are here, and in `frames`, `start`, `value_streams`, `object_streams`, `pings`, `queries`
+//! and `report`.
 
 mod peer_problem;
+mod request_kind;
+mod request;
+mod start_request;
 mod events;
 mod session_limits;
 mod shares;
@@ -77,6 +82,7 @@ mod topic_table;
 mod subscriptions;
 mod token_expiry;
 mod object_queue;
+mod downloads;
 mod streams;
 mod answers;
 mod uploads;
@@ -85,6 +91,7 @@ mod pings;
 mod frames;
 mod start;
 mod value_streams;
+mod object_streams;
 mod queries;
 mod report;
 
@@ -106,15 +113,17 @@ use crate::counts::Cause;
 use crate::frame::Frame;
 use crate::grant::{PeerTokens, TokenKey};
 use crate::identity::{Incarnation, SpiffeId};
-use crate::readiness::ReadinessReport;
+use crate::memory::working_memory;
+use crate::readiness::{ReadinessReport, Shedding};
 use crate::session::{Role, Session, TimerAction, Timers};
-use crate::status::{Reason, Rejection, Status};
+use crate::status::{Rejection, Status};
 use crate::time::{Millis, Time};
-use crate::transfer::{Command, Event, Naming, ObjectStats};
+use crate::transfer::{Event, Naming};
 
 pub use crate::routine::STOPPING;
-pub use events::{CredentialExpiry, NewSession, Output, SessionId};
+pub use events::{Arrival, CredentialExpiry, GossipFrames, NewSession, Output, SessionId};
 pub use peer_problem::PeerProblem;
+pub use request_kind::Route;
 pub use sessions::BATCH_BYTES;
 pub use shares::ApplicationStats;
 
@@ -180,12 +189,12 @@ impl Node {
     }
 
     /// Sets the daemon's readiness, and whether it sheds writes.
-    pub fn handle_readiness(&mut self, readiness: ReadinessReport, shedding: bool) {
+    pub fn handle_readiness(&mut self, readiness: ReadinessReport, shedding: Shedding) {
         if readiness.is_stopping() {
             self.cx.engine.handle_leaving();
         }
         self.observed.readiness = readiness;
-        self.cx.is_shedding = shedding;
+        self.cx.shedding = shedding;
     }
 
     /// Sets the bytes that the shell's read buffers take.
@@ -197,9 +206,10 @@ impl Node {
     /// Tells the sessions what objects, messages, values and read buffers leave of the memory budget.
     fn update_other_memory(&mut self) {
         let budget = self.cx.config.overlay.memory_bytes;
-        // Objects that are kept may exceed a budget that was lowered.
-        let limit = budget.saturating_sub(self.streams.objects.stats.memory_bytes).max(budget / 8);
-        let held = self.cx.engine.memory() + self.cx.values.memory() + self.streams.objects.bytes();
+        let limit = working_memory(budget, self.streams.objects.stats.memory_bytes, self.cx.values.stored_bytes());
+        // Shedding writes does not shrink the history while other daemons accept messages, so the history gives way.
+        self.cx.engine.limit_history(limit / 2);
+        let held = self.cx.engine.memory() + self.cx.values.staged_bytes() + self.streams.objects.bytes();
         self.cx.sessions.set_memory(limit, held.saturating_add(self.observed.reader_memory));
     }
 
@@ -236,7 +246,7 @@ impl Node {
             self.transfers.remove(id);
         }
         self.streams.remove_session(&mut self.cx, id);
-        self.held_pongs.remove_session(id);
+        self.end_ping(id);
         self.peering.forget_session(id);
         let state = self.cx.sessions.remove(id);
         if let Some(peer) = state.as_ref().and_then(SessionState::peer) {
@@ -290,7 +300,7 @@ impl Node {
         let is_tick = now >= self.housekeeping_at;
         if is_tick {
             self.housekeeping_at = now.next_tick();
-            self.cx.sessions.handle_tick();
+            self.cx.sessions.handle_tick(self.streams.objects.stats.sent_bytes);
             uploads::reject_stalled_uploads(&mut self.cx, now);
             self.peering.streams.back_off_under_pressure(&mut self.cx, now);
             admission::close_idle_under_pressure(&mut self.cx, now);
@@ -412,8 +422,7 @@ impl Node {
 
     /// Ends a stream whose token is no longer valid.
     fn revoke(&mut self, (id, corr_id): (SessionId, u64), rejection: &Rejection) {
-        self.cx.sessions.count_rejection(Reason::Auth);
-        if let Some(app) = self.streams.reset_stream(&mut self.cx, id, corr_id, rejection) {
+        if let Some(app) = self.streams.reset_stream(&mut self.cx, id, corr_id, rejection.clone()) {
             self.peering.health.note_rejected_gossip(&mut self.cx, id, app, rejection);
         }
     }
@@ -434,23 +443,6 @@ impl Node {
         }
         while let Some((message, confirmed)) = self.cx.engine.poll_confirmation() {
             self.publishing.handle_confirmation(&mut self.cx, &mut self.streams, message, confirmed);
-        }
-    }
-
-    /// The next events for the engine of objects. Those that aren't taken count in the memory budget.
-    pub fn poll_object_events(&mut self) -> Vec<Event> {
-        self.streams.objects.take_batch()
-    }
-
-    /// Carries out what the engine of objects has decided.
-    pub fn handle_object_commands(&mut self, commands: Vec<Command>, stats: ObjectStats) {
-        self.streams.objects.stats = stats;
-        self.update_other_memory();
-        if stats.kept + stats.cached > 0 {
-            self.transfers.want();
-        }
-        for command in commands {
-            self.streams.handle_command(&mut self.cx, command);
         }
     }
 

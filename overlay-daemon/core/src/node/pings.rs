@@ -8,16 +8,19 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::Node;
-use super::events::SessionId;
+use super::events::{Arrival, SessionId};
 use super::object_queue::stream_id;
+use super::request::Request;
+use super::request_kind::RequestKind;
 use super::session_state::{SessionState, StreamKind};
+use super::{Node, admission};
 use crate::frame::Frame;
 use crate::time::Millis;
 
 /// An answer that waits until the streams of its session have been served.
 #[derive(Debug)]
 struct HeldPong {
+    request: Request,
     frame: Frame,
     /// The end of the log when the ping came.
     log_end: u64,
@@ -27,12 +30,6 @@ struct HeldPong {
 #[derive(Debug, Default)]
 pub(super) struct HeldPongs(BTreeMap<SessionId, HeldPong>);
 
-impl HeldPongs {
-    pub(super) fn remove_session(&mut self, id: SessionId) {
-        self.0.remove(&id);
-    }
-}
-
 fn has_reading_stream(state: &SessionState) -> bool {
     state
         .protocol
@@ -41,18 +38,25 @@ fn has_reading_stream(state: &SessionState) -> bool {
 }
 
 impl Node {
-    pub(super) fn handle_ping(&mut self, id: SessionId, ping: &Frame, now: Millis) {
+    pub(super) fn handle_ping(&mut self, id: SessionId, ping: &Frame, arrival: Arrival) {
+        let now = arrival.time.now;
+        let request = match admission::begin_request(&mut self.cx, id, RequestKind::Ping, 0, arrival) {
+            Ok(request) => request,
+            Err(rejection) => return self.cx.sessions.reject(id, ping, &rejection, true),
+        };
         self.cx.sessions.count_useless(id, 1);
         if let Some(earlier) = self.held_pongs.0.remove(&id) {
             self.cx.sessions.push(id, earlier.frame);
+            self.cx.sessions.end_request(id, earlier.request);
         }
         // A copy, since a slice would keep the whole read buffer alive.
         let frame = Frame::response(ping, 200, true, Bytes::copy_from_slice(&ping.payload));
         if !self.cx.sessions.get(id).is_some_and(has_reading_stream) {
-            return self.cx.sessions.push(id, frame);
+            self.cx.sessions.push(id, frame);
+            return self.cx.sessions.end_request(id, request);
         }
         self.streams.subscriptions.tell_progress(&mut self.cx, id, now);
-        self.held_pongs.0.insert(id, HeldPong { frame, log_end: self.cx.engine.log_end() });
+        self.held_pongs.0.insert(id, HeldPong { request, frame, log_end: self.cx.engine.log_end() });
         self.release_pong(id, now);
     }
 
@@ -77,7 +81,14 @@ impl Node {
         }
         let is_queued = self.cx.sessions.push_behind_events(id, pong.frame.clone());
         if is_queued {
-            self.held_pongs.0.remove(&id);
+            self.end_ping(id);
+        }
+    }
+
+    /// Ends the ping that a session waits for, because its answer is queued or the session is gone.
+    pub(super) fn end_ping(&mut self, id: SessionId) {
+        if let Some(pong) = self.held_pongs.0.remove(&id) {
+            self.cx.sessions.end_request(id, pong.request);
         }
     }
 

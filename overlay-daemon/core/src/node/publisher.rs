@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::request::Request;
 use crate::control::LastMessage;
 use crate::message::{MessageId, PublisherId};
 use crate::routine::OUT_OF_TURN;
@@ -18,9 +19,25 @@ enum Answer {
         message: MessageId,
         /// What the client gets as its id.
         answer: MessageId,
+        request: Request,
     },
     Accepted(MessageId),
     Rejected(Rejection),
+}
+
+impl Answer {
+    fn awaits(&self, id: MessageId) -> bool {
+        matches!(self, Self::Unconfirmed { message, .. } if *message == id)
+    }
+
+    /// Accepts an unconfirmed message, and returns its request.
+    fn accept(&mut self) -> Option<Request> {
+        let Self::Unconfirmed { answer, .. } = *self else { return None };
+        match std::mem::replace(self, Self::Accepted(answer)) {
+            Self::Unconfirmed { request, .. } => Some(request),
+            Self::Accepted(_) | Self::Rejected(_) => None,
+        }
+    }
 }
 
 /// A publisher on one topic. Its messages have the numbers 1, 2, 3 and so on, and are answered in that order.
@@ -58,11 +75,14 @@ impl Publisher {
         }
     }
 
-    /// A message is published, and gets `answer` as its id. The answer waits if no peer has confirmed it.
-    pub(super) fn handle_published(&mut self, message: LastMessage, answer: MessageId, confirmed: bool) {
+    /// A message is published, and gets `answer` as its id. With a `waiting` request, the answer waits until a peer has
+    /// confirmed the message.
+    pub(super) fn handle_published(&mut self, message: LastMessage, answer: MessageId, waiting: Option<Request>) {
         self.last = message;
-        let unconfirmed = Answer::Unconfirmed { message: message.id, answer };
-        self.answers.push_back(if confirmed { Answer::Accepted(answer) } else { unconfirmed });
+        self.answers.push_back(match waiting {
+            Some(request) => Answer::Unconfirmed { message: message.id, answer, request },
+            None => Answer::Accepted(answer),
+        });
     }
 
     /// A frame is rejected. False if too many answers wait already.
@@ -71,38 +91,23 @@ impl Publisher {
         self.answers.len() <= MAX_ANSWERS
     }
 
-    /// A peer confirmed a message.
-    pub(super) fn handle_confirmed(&mut self, id: MessageId) {
-        for waiting in &mut self.answers {
-            if let Answer::Unconfirmed { message, answer } = *waiting
-                && message == id
-            {
-                *waiting = Answer::Accepted(answer);
-                return;
-            }
-        }
+    /// A peer confirmed a message. Returns the request that has waited for that.
+    pub(super) fn handle_confirmed(&mut self, id: MessageId) -> Option<Request> {
+        self.answers.iter_mut().find(|answer| answer.awaits(id))?.accept()
     }
 
-    /// Accepts all messages that no peer has confirmed yet. Returns how many.
-    pub(super) fn accept_unconfirmed(&mut self) -> u32 {
-        let count = self.unconfirmed();
-        for waiting in &mut self.answers {
-            if let Answer::Unconfirmed { answer, .. } = *waiting {
-                *waiting = Answer::Accepted(answer);
-            }
+    /// Stops waiting for peers, and takes all messages for accepted. Returns the requests that have waited.
+    pub(super) fn stop_waiting(&mut self) -> Vec<Request> {
+        let mut requests = Vec::new();
+        for answer in &mut self.answers {
+            requests.extend(answer.accept());
         }
-        count
+        requests
     }
 
     /// Whether the answer to a message waits for a peer.
     pub(super) fn awaits(&self, id: MessageId) -> bool {
-        self.answers.iter().any(|answer| matches!(answer, Answer::Unconfirmed { message, .. } if *message == id))
-    }
-
-    /// Messages that no peer has confirmed yet: requests in flight.
-    pub(super) fn unconfirmed(&self) -> u32 {
-        let waiting = self.answers.iter().filter(|answer| matches!(answer, Answer::Unconfirmed { .. })).count();
-        u32::try_from(waiting).unwrap_or(u32::MAX)
+        self.answers.iter().any(|answer| answer.awaits(id))
     }
 
     /// The next answer to send.

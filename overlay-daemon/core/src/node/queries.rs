@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::Node;
-use super::events::SessionId;
-use crate::config::PeerIndex;
+use super::events::{GossipFrames, SessionId};
+use crate::config::{Overlay, PeerIndex};
 use crate::counts::Cause;
 use crate::gossip::GossipStats;
 use crate::session::State;
@@ -43,7 +43,7 @@ impl Node {
     /// Whether writes are rejected because of pressure.
     #[must_use]
     pub fn is_shedding(&self) -> bool {
-        self.cx.is_shedding
+        self.cx.shedding.is_on()
     }
 
     /// Whether the drain has started.
@@ -65,11 +65,16 @@ impl Node {
         matches!(state, Some(State::Active | State::Backoff))
     }
 
-    /// Requests of all sessions that were handled so far. A frame was one, or completed one, if this has
-    /// changed.
+    /// The frames that were exchanged with peers.
     #[must_use]
-    pub fn response_count(&self) -> u64 {
-        self.cx.sessions.responses()
+    pub fn gossip_frames(&self) -> GossipFrames {
+        self.cx.sessions.gossip_frames
+    }
+
+    /// The limits that are in force.
+    #[must_use]
+    pub fn limits(&self) -> &Overlay {
+        &self.cx.config.overlay
     }
 
     /// Counters of the gossip engine.
@@ -84,7 +89,7 @@ impl Node {
         self.cx.engine.doubt().map(|doubt| doubt.cause)
     }
 
-    /// How full the queues that publishers wait for are, in percent.
+    /// How full the queues that writers wait for are, in percent.
     #[must_use]
     pub fn queue_utilization(&self) -> u8 {
         self.cx.sessions.queue_utilization()
@@ -102,7 +107,7 @@ impl Node {
         self.cx.engine.lacks_session()
     }
 
-    /// How much of the memory budget is used, in percent: see [`crate::memory`].
+    /// How much of the working memory is used, in percent: see [`crate::memory`].
     #[must_use]
     pub fn memory_utilization(&self) -> u8 {
         self.cx.sessions.memory_utilization()
@@ -111,7 +116,7 @@ impl Node {
     /// Bytes of the memory budget that are used.
     #[must_use]
     pub fn memory_used(&self) -> u64 {
-        self.cx.sessions.memory_used() + self.streams.objects.stats.memory_bytes
+        self.cx.sessions.memory_used() + self.streams.objects.stats.memory_bytes + self.cx.values.stored_bytes()
     }
 
     /// Whether messages can be exchanged with a configured peer.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::events::NewSession;
 use super::publisher::Publisher;
+use super::request::Request;
 use super::session_limits::SessionLimits;
 use super::shares::ShareIndex;
 use crate::admission::{Quota, Scope};
@@ -47,7 +48,7 @@ pub(super) struct SessionState {
     /// The session was not admitted: it is only kept open until its HELLO is answered with this.
     pub(super) rejection: Option<Rejection>,
     /// Subscriptions that end once nothing of them is queued.
-    pub(super) ending: Vec<(u64, TenantId)>,
+    pub(super) ending: Vec<u64>,
 }
 
 /// The version of the records that a client publishes and receives.
@@ -163,6 +164,7 @@ pub(super) struct Announcement {
 pub(super) enum Upload {
     None,
     Open {
+        request: Request,
         announcement: Announcement,
         chunks: Vec<Bytes>,
         received: usize,

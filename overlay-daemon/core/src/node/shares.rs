@@ -54,6 +54,8 @@ struct Share {
 pub(super) struct SharedQuota {
     total: Quota,
     backlog: Backlog,
+    /// The requests in flight that made progress before the last tick, however long they have waited.
+    progressing: u32,
     shares: Vec<Share>,
     /// Requests in flight that are reserved for each share.
     reserved_inflight: u32,
@@ -62,7 +64,8 @@ pub(super) struct SharedQuota {
 impl SharedQuota {
     pub(super) fn new(config: &DaemonConfig, now: Millis) -> Self {
         let total = Quota::new(Scope::Daemon, config.overlay.rps, config.overlay.inflight, now);
-        let mut quota = Self { total, backlog: Backlog::default(), shares: Vec::new(), reserved_inflight: 0 };
+        let mut quota =
+            Self { total, backlog: Backlog::default(), progressing: 0, shares: Vec::new(), reserved_inflight: 0 };
         quota.handle_config(config, now);
         quota
     }
@@ -111,11 +114,23 @@ impl SharedQuota {
         self.shares.len() > 1
     }
 
-    /// Admits a request that counts `cost` times for its share. `utilization` is that of the daemon's queues.
+    /// Checks that another request may be in flight. `utilization` is that of the daemon's queues.
     ///
     /// # Errors
     /// 429, with the time to wait.
-    pub(super) fn admit(
+    pub(super) fn check_slot(&self, index: ShareIndex, utilization: u8) -> Result<(), Rejection> {
+        let would_borrow = self.share(index).is_some_and(|share| share.inflight >= self.reserved_inflight);
+        if self.is_divided() && would_borrow && utilization >= BORROW_BELOW_PERCENT {
+            return Err(Rejection::retry_after(Status::QuotaExhausted, SHARE_IN_FLIGHT, RETRY_SOON_MS));
+        }
+        self.total.check_slot()
+    }
+
+    /// Takes a request that counts `cost` times for its share. `utilization` is that of the daemon's queues.
+    ///
+    /// # Errors
+    /// 429, with the time to wait.
+    pub(super) fn take_rate(
         &mut self,
         index: ShareIndex,
         cost: u32,
@@ -123,25 +138,29 @@ impl SharedQuota {
         now: Millis,
     ) -> Result<(), Rejection> {
         let is_divided = self.is_divided();
-        let Some(share) = index.0.and_then(|index| self.shares.get_mut(index)) else { return self.total.admit(now) };
+        let Some(share) = index.0.and_then(|index| self.shares.get_mut(index)) else {
+            return self.total.take_rate(now);
+        };
         let cost = cost.min(share.stats.rps);
         let wait_ms = share.bucket.wait_for(cost, now);
-        if is_divided {
-            let no = |message, wait_ms| Err(Rejection::retry_after(Status::QuotaExhausted, message, wait_ms));
-            let is_busy = utilization >= BORROW_BELOW_PERCENT;
-            if is_busy && share.inflight >= self.reserved_inflight {
-                return no(SHARE_IN_FLIGHT, RETRY_SOON_MS);
-            }
-            if wait_ms > 0 && (share.is_limited || is_busy || !self.total.has_spare_rate(now)) {
-                return no(if share.is_limited { OWN_RATE } else { SHARE_OF_RATE }, wait_ms);
+        if is_divided && wait_ms > 0 {
+            let may_borrow = !share.is_limited && utilization < BORROW_BELOW_PERCENT && self.total.has_spare_rate(now);
+            if !may_borrow {
+                let message = if share.is_limited { OWN_RATE } else { SHARE_OF_RATE };
+                return Err(Rejection::retry_after(Status::QuotaExhausted, message, wait_ms));
             }
         }
-        self.total.admit(now)?;
+        self.total.take_rate(now)?;
         for _ in 0..cost {
             share.bucket.take(now);
         }
-        share.stats.requests += 1;
         Ok(())
+    }
+
+    pub(super) fn count_request(&mut self, index: ShareIndex) {
+        if let Some(share) = self.share_mut(index) {
+            share.stats.requests += 1;
+        }
     }
 
     /// As [`Quota::admit_long`], but an application always gets what is reserved for it.
@@ -167,14 +186,16 @@ impl SharedQuota {
         }
     }
 
-    pub(super) fn handle_tick(&mut self) {
-        self.backlog.handle_tick(self.total.inflight());
+    /// A second has passed, in which `progressing` of the requests in flight have made progress.
+    pub(super) fn handle_tick(&mut self, progressing: u32) {
+        self.progressing = progressing;
+        self.backlog.handle_tick(self.total.inflight().saturating_sub(progressing));
     }
 
     /// How much of the limit on requests in flight is used while some have waited for a tick, in percent. The newer ones
     /// count too, so that the daemon can shed writes before it is unready.
     pub(super) fn stalled_utilization(&self) -> u8 {
-        if self.backlog.has_overdue() { self.total.utilization() } else { 0 }
+        if self.backlog.has_overdue() { self.total.utilization_without(self.progressing) } else { 0 }
     }
 
     pub(super) fn count_rejection(&mut self, index: ShareIndex, reason: Reason) {

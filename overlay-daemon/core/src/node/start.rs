@@ -2,79 +2,149 @@
 
 use bytes::Bytes;
 
-use super::events::SessionId;
-use super::object_queue::stream_id;
+use super::events::{Arrival, SessionId};
 use super::peer_problem::{FOREIGN_TENANT, NOT_A_PEER};
 use super::publisher::Publisher;
-use super::session_state::{ClientRecords, SessionKind, StreamKind, Upload};
+use super::request::Turn;
+use super::request_kind::RequestKind;
+use super::session_state::{ClientRecords, SessionState, StreamKind, Upload};
+use super::start_request::StartRequest;
 use super::{Node, admission, answers};
-use crate::control::{Follow, LastMessage, LaterOperation, MAX_TOPICS, Operation, parse_start};
-use crate::frame::{AppProto, CHUNK_BYTES, Flags, Frame};
+use crate::control::{Follow, LastMessage, MAX_TOPICS};
+use crate::frame::{CHUNK_BYTES, Flags, Frame};
 use crate::gossip::SubscriptionKind;
 use crate::grant::{Action, Grant, Principal};
 use crate::identity::TopicFilter;
 use crate::message::{MessageId, PublisherId, PublisherNonce};
-use crate::record::{Progress, Record};
-use crate::routine::STOPPING;
+use crate::record::Record;
 use crate::status::{Rejection, Status};
-use crate::time::{Millis, Time};
-use crate::transfer::{Event, Purpose};
+use crate::time::Time;
 
 /// A START's capability token, as its session's reader verified it.
 pub(super) type VerifiedToken = Option<Result<Grant, Rejection>>;
 
-const NO_SUCH_OPERATION: Rejection = Rejection::new(Status::BadRequest, "this app_proto_id has no such operation");
-/// Clients recognise a daemon that is too old for them by the beginning of this text.
-const NO_OPERATION: Rejection = Rejection::new(
-    Status::BadRequest,
-    "the START's payload is not an operation within the limits: 16 KiB, 256 members, and 64 topics of a subscription",
-);
+/// What has become of a START that was not rejected.
+enum Started {
+    Answered,
+    /// The engine of values or of objects will answer.
+    Pending(Turn),
+}
 
 impl Node {
-    /// The right that an operation needs, and what the engine is to do. None if it is not about objects.
-    pub(super) fn object_request(&self, operation: Operation) -> Option<(Action<'static>, Purpose)> {
-        Some(match operation {
-            Operation::Put(put) => (Action::Put, Purpose::Put(put)),
-            Operation::Remove { name } => (Action::Put, Purpose::Remove(name)),
-            Operation::Get { name } => (Action::Get, Purpose::Get(name)),
-            Operation::Has { name } => (Action::Get, Purpose::Has(name)),
-            Operation::Transfer { incarnation } => (Action::Gossip, self.cx.link_to(incarnation)),
-            _ => return None,
-        })
+    pub(super) fn handle_start(&mut self, id: SessionId, start: &Frame, token: VerifiedToken, arrival: Arrival) {
+        if let Err(rejection) = self.try_start(id, start, token, arrival) {
+            self.peering.health.note_rejected_gossip(&mut self.cx, id, start.app, &rejection);
+            self.peering.health.note_unlisted(&mut self.cx, id, start.app, arrival.time.now);
+            self.cx.sessions.reject(id, start, &rejection, true);
+        }
+        self.carry_out_value_commands();
     }
 
-    /// Opens and answers a stream of objects.
-    pub(super) fn open_object_stream(
+    fn try_start(
         &mut self,
         id: SessionId,
         start: &Frame,
-        (action, purpose): (Action<'_>, Purpose),
+        token: VerifiedToken,
+        arrival: Arrival,
+    ) -> Result<(), Rejection> {
+        let decoded = self.decode_start(id, start, token);
+        let kind = decoded.as_ref().map_or(RequestKind::Invalid, |(operation, _)| operation.kind());
+        let request = admission::begin_request(&mut self.cx, id, kind, 0, arrival)?;
+        let started = match decoded {
+            Ok((operation, grant)) => self.open_stream(id, start, operation, &grant, arrival.time),
+            Err(rejection) => Err(rejection),
+        };
+        match started {
+            Ok(Started::Pending(turn)) => self.cx.sessions.add_pending(id, start.corr_id, request, turn),
+            Ok(Started::Answered) | Err(_) => self.cx.sessions.end_request(id, request),
+        }
+        started.map(drop)
+    }
+
+    /// Checks the token and the tenant of a START, and only then parses its payload.
+    fn decode_start(
+        &mut self,
+        id: SessionId,
+        start: &Frame,
+        token: VerifiedToken,
+    ) -> Result<(StartRequest, Grant), Rejection> {
+        let grant = token.unwrap_or(Err(Rejection::new(Status::Unauthorized, "START has no capability token")))?;
+        self.streams.tokens.check_key(grant.expiry().signed_by)?;
+        if let Some(state) = self.cx.sessions.get_mut(id) {
+            state.records.get_or_insert_with(|| ClientRecords::new(grant.version(), &self.cx.identity));
+        }
+        if !self.cx.config.overlay.tenants.contains(&start.tenant) {
+            return Err(FOREIGN_TENANT);
+        }
+        Ok((StartRequest::decode(start)?, grant))
+    }
+
+    /// Carries out a START that was admitted, if its token allows that.
+    fn open_stream(
+        &mut self,
+        id: SessionId,
+        start: &Frame,
+        operation: StartRequest,
         grant: &Grant,
         time: Time,
-    ) -> Result<(), Rejection> {
-        if start.flags.has(Flags::END) {
-            return Err(Rejection::new(Status::BadRequest, "the START of an object's stream must not have END"));
-        }
-        // The content of a large value is an object, and the rights for the value are enough for it.
-        let is_for_value = || match &purpose {
-            Purpose::Get(name) | Purpose::Has(name) => self.cx.values.shows_object(*name, grant, start.tenant),
-            Purpose::Put(_) | Purpose::Upload(_) | Purpose::Extend(..) | Purpose::Claim(_) | Purpose::Capacity => {
-                grant.permit(Action::WriteLarge, start.tenant).is_ok()
+    ) -> Result<Started, Rejection> {
+        match operation {
+            StartRequest::Values(request) => {
+                return self.open_value_stream(id, start, request, grant, time).map(Started::Pending);
             }
-            Purpose::Remove(_) | Purpose::List | Purpose::Link { .. } => false,
-        };
-        grant.permit(action, start.tenant).or_else(|rejection| if is_for_value() { Ok(()) } else { Err(rejection) })?;
-        let kind = admission::admit_stream(&self.cx, StreamKind::Objects)?;
-        match purpose {
-            Purpose::Link { daemon, .. } => self.transfers.accept_link(&mut self.cx, id, daemon, start.tenant)?,
-            Purpose::Put(_) | Purpose::Upload(_) => admission::admit_write(&self.cx, 0)?,
-            _ => {}
+            StartRequest::Objects(purpose) => {
+                return self.open_object_stream(id, start, purpose, grant, time).map(Started::Pending);
+            }
+            StartRequest::Transfer(daemon) => {
+                self.open_object_stream(id, start, self.cx.link_to(daemon), grant, time)?;
+            }
+            StartRequest::Publish { topic, nonce, after } => {
+                grant.permit(Action::Publish(&TopicFilter::from(&topic)), start.tenant)?;
+                let publisher = self.new_publisher(id, start.corr_id, nonce, after)?;
+                let kind = StreamKind::Publish { topic, validity: grant.validity(), publisher, upload: Upload::None };
+                let kind = admission::admit_stream(&self.cx, kind)?;
+                self.accept_stream(id, start, kind, Bytes::new(), grant, time);
+            }
+            StartRequest::Subscribe(request, kind) => self.subscribe(id, start, request, kind, grant, time)?,
+            StartRequest::Gossip => self.accept_gossip(id, start, grant, time)?,
+            StartRequest::Renew { stream, .. } => self.renew_stream(id, start, stream, grant, time)?,
+            StartRequest::Status => {
+                grant.permit(Action::Admin, start.tenant)?;
+                self.send_report(id, start, time)?;
+            }
         }
-        self.cx.sessions.add_stream(id, start, kind);
-        self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
-        self.cx.sessions.push_last(id, Frame::response(start, 200, false, Bytes::new()));
-        self.streams.objects.push(Event::Opened(stream_id(id, start.corr_id), start.tenant, purpose));
-        self.transfers.want();
+        Ok(Started::Answered)
+    }
+
+    /// Opens a stream unless its START has END, and answers with 200 and `answer`.
+    fn accept_stream(
+        &mut self,
+        id: SessionId,
+        start: &Frame,
+        kind: StreamKind,
+        answer: Bytes,
+        grant: &Grant,
+        time: Time,
+    ) {
+        let has_end = start.flags.has(Flags::END);
+        if !has_end {
+            self.cx.sessions.add_stream(id, start, kind);
+            self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
+        }
+        self.cx.sessions.push(id, Frame::response(start, 200, has_end, answer));
+    }
+
+    fn accept_gossip(&mut self, id: SessionId, start: &Frame, grant: &Grant, time: Time) -> Result<(), Rejection> {
+        grant.permit(Action::Gossip, start.tenant)?;
+        if self.cx.sessions.get(id).and_then(SessionState::peer).is_none() {
+            return Err(NOT_A_PEER);
+        }
+        self.accept_stream(id, start, StreamKind::GossipIn, Bytes::new(), grant, time);
+        self.cx.engine.handle_streams(time.now);
+        self.cx.values.handle_gossip_news();
+        self.peering.streams.retry_gossip(&mut self.cx, id); // a peer that had not known this daemon does now
+        self.peering.health.handle_gossip_accepted(&mut self.cx, id);
+        self.transfers.check_soon();
         Ok(())
     }
 
@@ -82,7 +152,7 @@ impl Node {
     ///
     /// # Errors
     /// The stream stays as it is.
-    pub(super) fn renew_stream(
+    fn renew_stream(
         &mut self,
         id: SessionId,
         start: &Frame,
@@ -92,9 +162,6 @@ impl Node {
     ) -> Result<(), Rejection> {
         if start.flags.has(Flags::END) {
             return Err(Rejection::new(Status::BadRequest, "a renewal must not have END"));
-        }
-        if self.cx.is_draining && start.app != AppProto::GOSSIP {
-            return Err(STOPPING); // the stream is about to end under its old number
         }
         let Some(state) = self.cx.sessions.get_mut(id) else { return Ok(()) };
         let stream = state.protocol.stream_mut(old).filter(|stream| !stream.opened_here);
@@ -130,113 +197,6 @@ impl Node {
         Ok(())
     }
 
-    pub(super) fn handle_start(&mut self, id: SessionId, start: &Frame, token: VerifiedToken, time: Time) {
-        let expiry = token.as_ref().and_then(|token| token.as_ref().ok()).map(Grant::expiry);
-        let mut answer = Bytes::new();
-        match self.open_stream(id, start, token, &mut answer, time) {
-            Ok(Some(kind)) => {
-                let ended = start.flags.has(Flags::END);
-                let is_gossip = matches!(kind, StreamKind::GossipIn);
-                if let Some(expiry) = expiry.filter(|_| !ended) {
-                    self.cx.sessions.add_stream(id, start, kind);
-                    self.streams.tokens.insert(id, start.corr_id, expiry, time);
-                }
-                self.cx.sessions.push(id, Frame::response(start, 200, ended, answer));
-                if is_gossip {
-                    self.cx.engine.handle_streams(time.now);
-                    self.cx.values.handle_gossip_news();
-                    self.peering.streams.retry_gossip(&mut self.cx, id); // a peer that had not known this daemon does now
-                    self.peering.health.handle_gossip_accepted(&mut self.cx, id);
-                    self.transfers.check_soon();
-                }
-            }
-            Ok(None) => {} // answered already
-            Err(rejection) => {
-                self.peering.health.note_rejected_gossip(&mut self.cx, id, start.app, &rejection);
-                self.peering.health.note_unlisted(&mut self.cx, id, start.app, time.now);
-                self.cx.sessions.reject(id, start, &rejection, true);
-            }
-        }
-    }
-
-    /// Decides on a START. Checks the session's quota, then the token, then the daemon's quota: a client
-    /// without a valid token uses up only its own quota. A rejected START counts as several useless
-    /// frames, since its signature was verified before (F6). `answer` becomes the payload of the 200.
-    fn open_stream(
-        &mut self,
-        id: SessionId,
-        start: &Frame,
-        token: VerifiedToken,
-        answer: &mut Bytes,
-        time: Time,
-    ) -> Result<Option<StreamKind>, Rejection> {
-        self.cx.sessions.admit_for_session(id, time.now)?;
-        let grant = token.unwrap_or(Err(Rejection::new(Status::Unauthorized, "START has no capability token")))?;
-        self.streams.tokens.check_key(grant.expiry().signed_by)?;
-        if let Some(state) = self.cx.sessions.get_mut(id) {
-            state.records.get_or_insert_with(|| ClientRecords::new(grant.version(), &self.cx.identity));
-        }
-        if !self.cx.config.overlay.tenants.contains(&start.tenant) {
-            return Err(FOREIGN_TENANT);
-        }
-        // Clients that use up the daemon's quota must not cut it off from its peers.
-        let is_peer = self.cx.sessions.get(id).is_some_and(|state| matches!(state.kind, SessionKind::Peer(_)));
-        if !(is_peer && start.app == AppProto::GOSSIP) {
-            self.cx.sessions.admit_for_daemon(id, 1, time.now)?;
-        }
-        if start.app == AppProto::VALUES {
-            return self.open_value_stream(id, start, &grant, time).map(|()| None);
-        }
-        let Some(operation) = parse_start(&start.payload) else {
-            let (action, purpose) = match parse_start(&start.payload).ok_or(NO_OPERATION)? {
-                LaterOperation::Follow(request) => {
-                    let (kind, progress) =
-                        self.subscribe(id, start, request, SubscriptionKind::Follower, &grant, time.now)?;
-                    *answer = Record::Progress(progress).encode();
-                    return Ok(Some(kind));
-                }
-                _ if start.app != AppProto::OBJECTS => return Err(NO_SUCH_OPERATION),
-                LaterOperation::Extend { name, ttl_ms } => (Action::Put, Purpose::Extend(name, ttl_ms)),
-                LaterOperation::Upload(put) => (Action::Put, Purpose::Upload(put)),
-                LaterOperation::Claim { name } => (Action::Put, Purpose::Claim(name)),
-                LaterOperation::Capacity {} => (Action::Put, Purpose::Capacity),
-                LaterOperation::List {} => {
-                    grant.permit(Action::Admin, start.tenant)?;
-                    (Action::Get, Purpose::List) // a name is all that it takes to read an object
-                }
-            };
-            return self.open_object_stream(id, start, (action, purpose), &grant, time).map(|()| None);
-        };
-        match (start.app, operation) {
-            (AppProto::PUBSUB, Operation::Publish { topic, nonce, after }) => {
-                grant.permit(Action::Publish(&TopicFilter::from(&topic)), start.tenant)?;
-                admission::admit_write(&self.cx, 0)?;
-                let publisher = self.new_publisher(id, start.corr_id, nonce, after)?;
-                let kind = StreamKind::Publish { topic, validity: grant.validity(), publisher, upload: Upload::None };
-                admission::admit_stream(&self.cx, kind).map(Some)
-            }
-            (AppProto::PUBSUB, Operation::Subscribe { topics, since_ms, after }) => {
-                let request = Follow { topics, counts: None, since_ms, after };
-                self.subscribe(id, start, request, SubscriptionKind::Plain, &grant, time.now)
-                    .map(|(kind, _)| Some(kind))
-            }
-            (AppProto::GOSSIP, Operation::Gossip {}) => {
-                grant.permit(Action::Gossip, start.tenant)?;
-                if is_peer { Ok(Some(StreamKind::GossipIn)) } else { Err(NOT_A_PEER) }
-            }
-            (AppProto::OBJECTS, operation) => {
-                let request = self.object_request(operation).ok_or(NO_SUCH_OPERATION)?;
-                self.open_object_stream(id, start, request, &grant, time).map(|()| None)
-            }
-            (_, Operation::Renew { stream }) => self.renew_stream(id, start, stream, &grant, time).map(|()| None),
-            (AppProto::ADMIN, Operation::Sessions {}) => {
-                grant.permit(Action::Admin, start.tenant)?;
-                self.send_report(id, start, time)
-            }
-            (_, _) => Err(NO_SUCH_OPERATION),
-        }
-    }
-
     /// The publisher of a new stream: the client that has the nonce, or the stream itself.
     fn new_publisher(
         &self,
@@ -258,7 +218,6 @@ impl Node {
         Ok(Publisher::new(publisher, after))
     }
 
-    /// `follows` says whether the subscription gets counted positions.
     fn subscribe(
         &mut self,
         id: SessionId,
@@ -266,12 +225,10 @@ impl Node {
         request: Follow,
         kind: SubscriptionKind,
         grant: &Grant,
-        now: Millis,
-    ) -> Result<(StreamKind, Progress), Rejection> {
+        time: Time,
+    ) -> Result<(), Rejection> {
+        let now = time.now;
         let topics = &request.topics;
-        if start.app != AppProto::PUBSUB {
-            return Err(NO_SUCH_OPERATION);
-        }
         if start.flags.has(Flags::END) {
             return Err(Rejection::new(Status::BadRequest, "a subscription's START must not have END"));
         }
@@ -279,10 +236,11 @@ impl Node {
             return Err(Rejection::new(Status::BadRequest, "a subscription has 1 to 64 topics"));
         }
         topics.iter().try_for_each(|topic| grant.permit(Action::Subscribe(topic), start.tenant))?;
-        if self.cx.is_draining {
-            return Err(STOPPING);
-        }
         let (cursor, progress) = self.cx.engine.subscribe(start.tenant, request, kind, now).ok_or(FOREIGN_TENANT)?;
+        let answer = match kind {
+            SubscriptionKind::Follower => Record::Progress(progress).encode(),
+            SubscriptionKind::Plain => Bytes::new(),
+        };
         let kind = admission::admit_stream(&self.cx, StreamKind::Subscribe(cursor))?;
         if let StreamKind::Subscribe(subscription) = &kind {
             self.streams.subscriptions.topics.add(start.tenant, subscription.topics(), (id, start.corr_id));
@@ -290,11 +248,12 @@ impl Node {
                 self.streams.subscriptions.add_behind(id, now);
             }
         }
-        Ok((kind, progress))
+        self.accept_stream(id, start, kind, answer, grant, time);
+        Ok(())
     }
 
     /// Answers with the report of sessions, in frames like any large payload.
-    fn send_report(&mut self, id: SessionId, start: &Frame, time: Time) -> Result<Option<StreamKind>, Rejection> {
+    fn send_report(&mut self, id: SessionId, start: &Frame, time: Time) -> Result<(), Rejection> {
         if self.cx.sessions.get(id).is_none_or(|state| state.principal != Principal::Local) {
             return Err(Rejection::new(Status::Forbidden, "only on the Unix socket"));
         }
@@ -303,6 +262,6 @@ impl Node {
             let part = report.split_to(report.len().min(CHUNK_BYTES));
             self.cx.sessions.push(id, Frame::response(start, 200, report.is_empty(), part));
         }
-        Ok(None)
+        Ok(())
     }
 }

@@ -4,8 +4,10 @@ use bytes::Bytes;
 
 use super::admission::OUT_OF_MEMORY;
 use super::context::Context;
+use super::downloads::Downloads;
 use super::events::SessionId;
 use super::object_queue::{MAX_WAITING_BYTES, ObjectQueue, stream_id};
+use super::request_kind::Access;
 use super::session_state::{StreamKind, Upload};
 use super::sessions::PARTIAL;
 use super::subscriptions::Subscriptions;
@@ -14,7 +16,7 @@ use crate::frame::{AppProto, Flags, Frame};
 use crate::memory::FRAME_BYTES;
 use crate::routine::STOPPING;
 use crate::session::Stream;
-use crate::status::{Reason, Rejection, Status};
+use crate::status::{Reason, Refusal};
 use crate::transfer::{Command, Event};
 
 #[derive(Debug, Default)]
@@ -22,6 +24,7 @@ pub(super) struct Streams {
     pub(super) tokens: StreamTokens,
     pub(super) subscriptions: Subscriptions,
     pub(super) objects: ObjectQueue,
+    pub(super) downloads: Downloads,
 }
 
 impl Streams {
@@ -35,27 +38,24 @@ impl Streams {
         let is_client = state.is_client();
         let is_own = stream.opened_here;
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
-        // Readers give way before messages are shed.
-        let has_memory = !is_client || cx.sessions.has_memory_for(1 << 20, cx.config.readiness.shed_at_percent);
-        let frame = match command {
-            Command::Send(..) if !has_memory => {
-                self.reset_stream(cx, id, corr_id, &OUT_OF_MEMORY);
-                return;
+        match command {
+            Command::Send(_, payload) if is_own => cx.sessions.push_last(id, Frame { payload, ..request }),
+            Command::Send(..) if is_client && !cx.sessions.has_memory_for(0, 100) => {
+                self.reset_stream(cx, id, corr_id, OUT_OF_MEMORY);
             }
-            Command::Send(_, payload) if is_own => Frame { payload, ..request },
-            Command::Send(_, payload) => Frame::response(&request, PARTIAL, false, payload),
-            Command::Finish(_, payload) => Frame::response(&request, 200, true, payload),
+            Command::Send(_, payload) => {
+                cx.sessions.push_last(id, Frame::response(&request, PARTIAL, false, payload));
+                self.downloads.handle_sent(to);
+                handle_interim_answer(cx, id, &request);
+            }
+            Command::Finish(_, payload) => {
+                self.close_stream(cx, id, corr_id);
+                cx.sessions.push_last(id, Frame::response(&request, 200, true, payload));
+            }
             Command::Reject(_, rejection, detail) => {
-                if rejection.status != Status::NotFound {
-                    cx.sessions.count_answer(id, &rejection);
-                }
-                Frame::response(&request, rejection.status.code(), true, rejection.body_with(corr_id, &detail))
+                self.reset_stream(cx, id, corr_id, Refusal(rejection, detail));
             }
-        };
-        if frame.flags.has(Flags::END) {
-            self.close_stream(cx, id, corr_id);
         }
-        cx.sessions.push_last(id, frame);
         let (frames, bytes) = cx.sessions.queued(id);
         if frames as u64 * FRAME_BYTES + bytes as u64 > MAX_WAITING_BYTES {
             cx.sessions.close(id, Some(Reason::Overflow));
@@ -69,21 +69,25 @@ impl Streams {
         }
     }
 
-    /// Removes a stream from every table.
+    /// Removes a stream from every table, and ends its requests.
     pub(super) fn close_stream(&mut self, cx: &mut Context, id: SessionId, corr_id: u64) -> Option<Stream<StreamKind>> {
         self.tokens.remove(id, corr_id);
-        let stream = cx.sessions.remove_stream(id, corr_id)?;
-        match &stream.kind {
+        cx.sessions.end_pending(id, corr_id);
+        let mut stream = cx.sessions.remove_stream(id, corr_id)?;
+        match &mut stream.kind {
             StreamKind::Subscribe(subscription) => {
                 self.subscriptions.topics.remove(stream.tenant, subscription.topics(), (id, corr_id));
             }
             StreamKind::Publish { upload, publisher, .. } => {
-                if let Upload::Open { announcement, .. } = upload {
-                    cx.sessions.finish_upload(id, announcement.size);
+                cx.sessions.abandon_upload(id, std::mem::replace(upload, Upload::None));
+                for request in publisher.stop_waiting() {
+                    cx.sessions.end_request(id, request);
                 }
-                cx.sessions.finish_requests(id, publisher.unconfirmed());
             }
-            StreamKind::Objects => drop(self.objects.push(Event::Closed(stream_id(id, corr_id)))),
+            StreamKind::Objects => {
+                self.downloads.close(stream_id(id, corr_id));
+                self.objects.push(Event::Closed(stream_id(id, corr_id)));
+            }
             StreamKind::Values { .. } => cx.values.handle_closed(stream_id(id, corr_id), stream.tenant),
             StreamKind::GossipIn | StreamKind::GossipOut { .. } => {}
         }
@@ -97,16 +101,11 @@ impl Streams {
         cx: &mut Context,
         id: SessionId,
         corr_id: u64,
-        rejection: &Rejection,
+        refusal: impl Into<Refusal>,
     ) -> Option<AppProto> {
-        let Stream { app, tenant, kind, .. } = self.close_stream(cx, id, corr_id)?;
-        let end = Frame::rejection(app, tenant, corr_id, rejection);
-        if matches!(kind, StreamKind::Subscribe(_) | StreamKind::Objects | StreamKind::Values { .. }) {
-            cx.sessions.push_last(id, end);
-        } else {
-            cx.sessions.push(id, end);
-        }
-        Some(app)
+        let stream = self.close_stream(cx, id, corr_id)?;
+        cx.sessions.reject_stream(id, corr_id, &stream, refusal.into());
+        Some(stream.app)
     }
 
     /// Ends a session's subscriptions once they have everything.
@@ -115,25 +114,29 @@ impl Streams {
             return;
         }
         let Some(ending) = cx.sessions.get_mut(id).map(|state| std::mem::take(&mut state.ending)) else { return };
-        for (corr_id, tenant) in ending {
-            if self.close_stream(cx, id, corr_id).is_some() {
-                cx.sessions.push_last(id, Frame::rejection(AppProto::PUBSUB, tenant, corr_id, &STOPPING));
-            }
+        for corr_id in ending {
+            self.reset_stream(cx, id, corr_id, STOPPING);
         }
     }
 
     /// Removes all streams of a session.
     pub(super) fn remove_session(&mut self, cx: &mut Context, id: SessionId) {
-        for (corr_id, stream) in cx.sessions.get(id).iter().flat_map(|state| state.protocol.streams()) {
-            if let StreamKind::Subscribe(subscription) = &stream.kind {
-                self.subscriptions.topics.remove(stream.tenant, subscription.topics(), (id, corr_id));
-            } else if stream.app == AppProto::OBJECTS {
-                self.objects.push(Event::Closed(stream_id(id, corr_id)));
-            } else if stream.app == AppProto::VALUES {
-                cx.values.handle_closed(stream_id(id, corr_id), stream.tenant);
-            }
+        let streams = cx.sessions.get(id).into_iter().flat_map(|state| state.protocol.streams());
+        let open: Vec<u64> = streams.map(|(corr_id, _)| corr_id).collect();
+        for corr_id in open {
+            self.close_stream(cx, id, corr_id);
         }
         self.subscriptions.remove_session(id);
-        self.tokens.remove_session(id);
+    }
+}
+
+/// An engine has sent a frame that does not end its stream. The first such frame answers a read. In a write of values, it
+/// asks the client to go on. In an upload, it is only credit for more pieces.
+fn handle_interim_answer(cx: &mut Context, id: SessionId, request: &Frame) {
+    let Some(kind) = cx.sessions.pending_kind(id, request.corr_id) else { return };
+    if kind.rules().access == Access::Read {
+        cx.sessions.end_pending(id, request.corr_id);
+    } else if request.app == AppProto::VALUES {
+        cx.sessions.return_turn(id, request.corr_id);
     }
 }

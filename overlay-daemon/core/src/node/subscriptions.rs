@@ -156,7 +156,7 @@ impl Subscriptions {
         for (id, state) in cx.sessions.iter_mut() {
             let streams = state.protocol.streams();
             let subscriptions = streams.filter(|(_, stream)| matches!(stream.kind, StreamKind::Subscribe(_)));
-            state.ending = subscriptions.map(|(corr_id, stream)| (corr_id, stream.tenant)).collect();
+            state.ending = subscriptions.map(|(corr_id, _)| corr_id).collect();
             state.cursors().for_each(|(_, cursor)| cursor.handle_drain(cx.engine.log_end()));
             if state.cursors().any(|(_, cursor)| cursor.needs_reading()) {
                 self.add_behind(id, Millis(0));

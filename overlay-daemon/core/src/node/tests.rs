@@ -8,6 +8,7 @@ mod clients;
 mod flow_control;
 mod limits;
 mod peers;
+mod requests;
 mod signals;
 mod sim;
 mod tokens;
@@ -30,6 +31,7 @@ use crate::message::Digest;
 use crate::message::MessageId;
 use crate::record::{Publish, Record, split_chunks};
 use crate::session::State;
+use crate::status::Reason;
 use crate::transport::Transport;
 
 fn message(payload: impl Into<Bytes>) -> Publish {
@@ -296,9 +298,9 @@ fn shedding_rejects_writes_and_draining_ends_subscriptions() {
     let subscriber = sim.subscriber(0);
     let publisher = sim.publisher(0);
     publish(&mut sim, 0, publisher, 1, &message("a"));
-    sim.nodes[0].handle_readiness(ReadinessReport::default(), true);
+    sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
     publish(&mut sim, 0, publisher, 1, &message("b"));
-    sim.nodes[0].handle_readiness(ReadinessReport::default(), false);
+    sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::Off);
     sim.nodes[0].handle_drain();
     publish(&mut sim, 0, publisher, 1, &message("c"));
     sim.run(50);

@@ -37,11 +37,6 @@ impl StreamTokens {
         }
     }
 
-    pub(super) fn remove_session(&mut self, id: SessionId) {
-        let streams: Vec<u64> = self.tokens.range((id, 0)..=(id, u64::MAX)).map(|((_, corr_id), _)| *corr_id).collect();
-        streams.into_iter().for_each(|corr_id| self.remove(id, corr_id));
-    }
-
     /// Checks the key of a token that was verified a moment ago: the keys may have changed since.
     pub(super) fn check_key(&self, key: SignedBy) -> Result<(), Rejection> {
         if self.trusts(key) { Ok(()) } else { Err(KEY_REMOVED) }

@@ -1,84 +1,92 @@
 //! Admits a message, and keeps track of one that a publisher sends in chunks.
 
 use super::context::Context;
-use super::events::SessionId;
+use super::events::{Arrival, SessionId};
+use super::request::Request;
+use super::request_kind::RequestKind;
 use super::session_state::{Announcement, StreamKind, Upload};
 use super::{admission, answers};
 use crate::frame::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
 use crate::status::{Rejection, Status};
 use crate::time::{Millis, Time};
 
+pub(super) const NO_PUBLISH_STREAM: Rejection = Rejection::new(Status::BadRequest, "not a publish stream");
 const TOO_LARGE: Rejection =
     Rejection::new(Status::PayloadTooLarge, "a published message is at most 1 MiB; larger objects are for put");
+const TOO_SMALL: Rejection = Rejection::new(Status::BadRequest, "up to 64 KiB a message is sent whole");
 const STALLED: Rejection = Rejection::new(
     Status::BadRequest,
     "the next chunk did not come within overlay.read_timeout_ms (spec.limits.timeouts.read), or that of Tor",
 );
 
-pub(super) fn admit_message(
+/// Begins the request of a message with this number and size.
+pub(super) fn begin_message(
     cx: &mut Context,
     id: SessionId,
     corr_id: u64,
     number: u64,
-    size: u64,
-    time: Time,
-) -> Result<(), Rejection> {
-    admission::admit_request(cx, id, size, time)?;
-    admission::admit_write(cx, size)?;
+    size: u32,
+    arrival: Arrival,
+) -> Result<Request, Rejection> {
+    let kind = if size as usize > CHUNK_BYTES { RequestKind::ChunkedPublish } else { RequestKind::Publish };
+    let request = admission::begin_request(cx, id, kind, size.into(), arrival)?;
+    if let Err(rejection) = check_stream(cx, id, corr_id, number, arrival.time) {
+        cx.sessions.end_request(id, request);
+        return Err(rejection);
+    }
+    Ok(request)
+}
+
+/// Checks that the stream's token is valid, and that it is this number's turn.
+fn check_stream(cx: &mut Context, id: SessionId, corr_id: u64, number: u64, time: Time) -> Result<(), Rejection> {
     match cx.sessions.stream_kind_mut(id, corr_id) {
         Some(StreamKind::Publish { validity, publisher, .. }) => {
             validity.check(time.unix_ms)?;
             publisher.next_number(number).map(drop)
         }
-        _ => Err(Rejection::new(Status::BadRequest, "not a publish stream")),
+        _ => Err(NO_PUBLISH_STREAM),
     }
 }
 
+/// Begins and ends the request of a malformed message. The result is always an error.
+pub(super) fn refuse_malformed<T>(
+    cx: &mut Context,
+    id: SessionId,
+    rejection: Rejection,
+    arrival: Arrival,
+) -> Result<T, Rejection> {
+    let request = admission::begin_request(cx, id, RequestKind::MalformedMessage, 0, arrival)?;
+    cx.sessions.end_request(id, request);
+    Err(rejection)
+}
+
+/// Decides on an upload by its announced size, before any chunk (G-6). It replaces the stream's unfinished upload.
 pub(super) fn begin_upload(
     cx: &mut Context,
     id: SessionId,
     corr_id: u64,
     announcement: Announcement,
-    time: Time,
+    arrival: Arrival,
 ) -> Result<(), Rejection> {
     let size = announcement.size;
-    let hash = announcement.hash;
-    let admitted = admit_upload(cx, id, corr_id, &announcement, time);
-    let upload = match admitted {
-        Ok(()) => Upload::Open {
-            announcement,
-            chunks: Vec::new(),
-            received: 0,
-            hasher: Box::default(),
-            progress_at: time.now,
-        },
-        Err(_) => Upload::Rejected { hash },
+    let admitted = if size as usize > MAX_MESSAGE_BYTES {
+        refuse_malformed(cx, id, TOO_LARGE, arrival)
+    } else if size as usize <= CHUNK_BYTES {
+        refuse_malformed(cx, id, TOO_SMALL, arrival)
+    } else {
+        begin_message(cx, id, corr_id, announcement.number, size, arrival)
     };
-    if let Some(Upload::Open { announcement, .. }) = replace_upload(cx, id, corr_id, upload) {
-        cx.sessions.finish_upload(id, announcement.size);
+    if let Some(unfinished) = replace_upload(cx, id, corr_id, Upload::Rejected { hash: announcement.hash }) {
+        cx.sessions.abandon_upload(id, unfinished);
     }
-    admitted?;
+    let mut request = admitted?;
+    cx.sessions.take_slot(id, &mut request);
     cx.sessions.start_upload(id, size);
+    let progress_at = arrival.time.now;
+    let upload =
+        Upload::Open { request, announcement, chunks: Vec::new(), received: 0, hasher: Box::default(), progress_at };
+    replace_upload(cx, id, corr_id, upload);
     Ok(())
-}
-
-/// Decides on an upload by its announced size, before any chunk (G-6).
-fn admit_upload(
-    cx: &mut Context,
-    id: SessionId,
-    corr_id: u64,
-    announcement: &Announcement,
-    time: Time,
-) -> Result<(), Rejection> {
-    let size = announcement.size;
-    if size as usize > MAX_MESSAGE_BYTES {
-        return Err(TOO_LARGE);
-    }
-    if size as usize <= CHUNK_BYTES {
-        return Err(Rejection::new(Status::BadRequest, "up to 64 KiB a message is sent whole"));
-    }
-    cx.sessions.admit_upload(id)?;
-    admit_message(cx, id, corr_id, announcement.number, size.into(), time)
 }
 
 pub(super) fn replace_upload(cx: &mut Context, id: SessionId, corr_id: u64, upload: Upload) -> Option<Upload> {
@@ -90,10 +98,9 @@ pub(super) fn replace_upload(cx: &mut Context, id: SessionId, corr_id: u64, uplo
 pub(super) fn reject_upload(cx: &mut Context, id: SessionId, corr_id: u64) {
     let Some(upload) = cx.sessions.get_mut(id).and_then(|state| state.upload_mut(corr_id)) else { return };
     if let Upload::Open { announcement, .. } = upload {
-        let size = announcement.size;
         let hash = announcement.hash;
-        *upload = Upload::Rejected { hash };
-        cx.sessions.finish_upload(id, size);
+        let unfinished = std::mem::replace(upload, Upload::Rejected { hash });
+        cx.sessions.abandon_upload(id, unfinished);
     }
 }
 

@@ -2,19 +2,18 @@
 
 use super::Node;
 use super::admission;
-use super::events::SessionId;
+use super::events::{Arrival, SessionId};
 use super::object_queue::stream_id;
+use super::request::Turn;
+use super::request_kind::RequestKind;
 use super::session_state::{ClientRecords, StreamKind};
-use crate::control::parse_start;
-use crate::frame::{Flags, Frame};
+use crate::frame::Frame;
 use crate::grant::Grant;
 use crate::routine::STOPPING;
 use crate::status::{Rejection, Status};
 use crate::time::{Millis, Time};
-use crate::values::{Caller, ClientVersion, KeyChange, Request};
+use crate::values::{BatchContents, Caller, ClientVersion, KeyChange, Request};
 
-const NO_REQUEST: Rejection =
-    Rejection::new(Status::BadRequest, "the START is no read, watch or write of values, or it has END");
 const NO_KEY_CHANGE: Rejection =
     Rejection::new(Status::BadRequest, "a frame of a copy has a position, and up to 250 lines with +KEY or -KEY");
 
@@ -27,18 +26,14 @@ impl Node {
         &mut self,
         id: SessionId,
         start: &Frame,
+        request: Request,
         grant: &Grant,
         time: Time,
-    ) -> Result<(), Rejection> {
-        let request: Request =
-            parse_start(&start.payload).filter(|_| !start.flags.has(Flags::END)).ok_or(NO_REQUEST)?;
-        match request {
-            Request::Write { .. } | Request::Commit { .. } | Request::Begin { .. } => {
-                admission::admit_write(&self.cx, 0)?
-            }
-            _ if self.cx.is_draining => return Err(STOPPING),
-            _ => {}
+    ) -> Result<Turn, Rejection> {
+        if matches!(request, Request::Read { .. }) {
+            admission::admit_answer(&self.cx, id)?;
         }
+        let has_more_frames = matches!(request, Request::Write { .. } | Request::Commit { .. });
         let watched = if let Request::Watch { keys } = &request { keys.len() } else { 0 };
         let kind = StreamKind::Values { request_bytes: start.payload.len(), watched };
         let kind = admission::admit_stream(&self.cx, kind)?;
@@ -50,32 +45,52 @@ impl Node {
         self.cx.values.handle_start(start.tenant, request, caller, time)?;
         self.cx.sessions.add_stream(id, start, kind);
         self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
-        self.carry_out_value_commands();
-        Ok(())
+        Ok(if has_more_frames { Turn::Client } else { Turn::Daemon })
     }
 
-    pub(super) fn handle_value_request(&mut self, id: SessionId, frame: &Frame, time: Time) {
-        if self.cx.values.is_copy(stream_id(id, frame.corr_id), frame.tenant) {
-            if let Err(rejection) = self.change_copied_keys(id, frame) {
-                self.streams.reset_stream(&mut self.cx, id, frame.corr_id, &rejection);
-            }
-            return self.update_other_memory();
+    /// A further frame of a copy or a write.
+    pub(super) fn handle_value_request(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) {
+        let result = if self.cx.values.is_copy(stream_id(id, frame.corr_id), frame.tenant) {
+            self.change_copied_keys(id, frame, arrival)
+        } else {
+            self.continue_write(id, frame, arrival)
+        };
+        if let Err(rejection) = result {
+            self.streams.reset_stream(&mut self.cx, id, frame.corr_id, rejection);
         }
-        // The empty frame ends a write of version 0.3, whose entries are stored, so it is too late to refuse that.
-        if !frame.payload.is_empty()
-            && let Err(rejection) = admission::admit_write(&self.cx, frame.payload.len() as u64)
-        {
-            self.streams.reset_stream(&mut self.cx, id, frame.corr_id, &rejection);
-            return;
-        }
-        self.cx.values.handle_request(stream_id(id, frame.corr_id), frame.tenant, &frame.payload, time);
         self.update_other_memory();
         self.carry_out_value_commands();
     }
 
-    fn change_copied_keys(&mut self, id: SessionId, frame: &Frame) -> Result<(), Rejection> {
+    fn continue_write(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) -> Result<(), Rejection> {
+        // The empty frame ends a write of version 0.3, whose entries are stored, so it is too late to refuse that.
+        if self.cx.is_draining && !frame.payload.is_empty() {
+            return Err(STOPPING);
+        }
+        let contents = BatchContents::of(&frame.payload);
+        let is_first = self.cx.sessions.pending_kind(id, frame.corr_id) == Some(RequestKind::UnclassifiedWrite);
+        if contents.is_some() || is_first {
+            let kind = match contents {
+                Some(BatchContents::Reports) => RequestKind::Report,
+                Some(BatchContents::Deletions) => RequestKind::ValueDelete,
+                Some(BatchContents::Values) | None => RequestKind::ValueWrite,
+            };
+            admission::admit_batch(&mut self.cx, id, frame.corr_id, kind, frame.payload.len() as u64)?;
+        }
+        // A frame that is no batch commits the write, or is malformed. The engine answers both.
+        let turn = if contents.is_some() { Turn::Client } else { Turn::Daemon };
+        self.cx.sessions.continue_pending(id, frame.corr_id, turn, arrival.received_at);
+        self.cx.values.handle_request(stream_id(id, frame.corr_id), frame.tenant, &frame.payload, arrival.time);
+        Ok(())
+    }
+
+    fn change_copied_keys(&mut self, id: SessionId, frame: &Frame, arrival: Arrival) -> Result<(), Rejection> {
         let change = KeyChange::decode(&frame.payload).ok_or(NO_KEY_CHANGE)?;
         self.cx.sessions.count_useless(id, if change.after.is_some() { RESUME_FRAMES } else { 1 });
+        if change.adds_keys() {
+            let request = admission::begin_request(&mut self.cx, id, RequestKind::KeyLoad, 0, arrival)?;
+            self.cx.sessions.add_pending(id, frame.corr_id, request, Turn::Daemon);
+        }
         self.cx.values.handle_key_change(stream_id(id, frame.corr_id), frame.tenant, &change)
     }
 
@@ -93,7 +108,7 @@ impl Node {
         }
     }
 
-    fn carry_out_value_commands(&mut self) {
+    pub(super) fn carry_out_value_commands(&mut self) {
         for command in self.cx.values.take_commands() {
             self.streams.handle_command(&mut self.cx, command);
         }

@@ -68,7 +68,7 @@ fn pressure_sheds_first_and_recovers_last() {
     let seen: Vec<_> = [79, 80, 89, 90, 80, 60, 59, 80]
         .map(|queues_percent| {
             let report = tracker.handle_observations(&Observations { queues_percent, ..calm() }, at(0));
-            (tracker.is_shedding(), report.ready)
+            (tracker.shedding().is_on(), report.ready)
         })
         .into();
     let want = [
@@ -94,9 +94,36 @@ fn s3_descriptors_and_memory_recover_with_hysteresis() {
         let mut tracker = ReadinessTracker::new(Readiness::default());
         let seen = [85, 95, 61, 59].map(|percent| {
             let report = tracker.handle_observations(&fill(percent), at(0));
-            (tracker.is_shedding(), report.ready)
+            (tracker.shedding().is_on(), report.ready)
         });
         assert_eq!(seen, [(true, true), (true, false), (true, false), (false, true)]);
+    }
+}
+
+#[test]
+fn overload_ends_even_if_the_load_stays_above_the_recovery_threshold() {
+    for recover_at_percent in [0, 60] {
+        let mut tracker = ReadinessTracker::new(Readiness { recover_at_percent, ..Readiness::default() });
+        for (ms, memory_percent, is_overloaded) in
+            [(0, 95, true), (29_999, 70, true), (60_000, 80, true), (89_999, 79, true), (90_000, 79, false)]
+        {
+            let report = tracker.handle_observations(&Observations { memory_percent, ..calm() }, at(ms));
+            assert_eq!((tracker.shedding().is_on(), !report.ready), (is_overloaded, is_overloaded), "at {ms}");
+        }
+    }
+}
+
+#[test]
+fn only_a_resource_that_reached_the_threshold_is_a_reason_to_shed() {
+    let mut tracker = ReadinessTracker::new(Readiness::default());
+    for (queues_percent, memory_percent, expected) in [
+        (80, 70, Shedding::ForLoad),
+        (0, 70, Shedding::Off),
+        (70, 80, Shedding::ForMemory),
+        (80, 80, Shedding::ForLoad),
+    ] {
+        tracker.handle_observations(&Observations { queues_percent, memory_percent, ..calm() }, at(0));
+        assert_eq!(tracker.shedding(), expected, "queues {queues_percent} %, memory {memory_percent} %");
     }
 }
 

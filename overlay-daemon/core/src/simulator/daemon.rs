@@ -9,15 +9,17 @@ use super::dialer::{Dialer, HANDSHAKE_TIMEOUT_MS};
 use super::ground_truth::{GroundTruth, Retention};
 use super::network::{Host, Input, Network, Socket};
 use super::process_set::ProcessSet;
+use super::refusals::Refusals;
 use crate::config::{
-    DaemonConfig, Drain, FORMAT, KeyExchange, Peer, PeerIndex, PeerTable, PeersConfig, Profile, Tls, Token,
+    DaemonConfig, Drain, FORMAT, KeyExchange, Peer, PeerIndex, PeerTable, PeersConfig, Profile, Readiness, Tls, Token,
 };
 use crate::frame::{AppProto, Flags, Frame};
 use crate::identity::Incarnation;
 use crate::message::MessageId;
 use crate::node::{NewSession, Node, Output, SessionId};
-use crate::readiness::{Condition, ReadinessReport};
+use crate::readiness::{Condition, Observations, ReadinessReport, ReadinessTracker, Shedding};
 use crate::record::Record;
+use crate::time::Time;
 use crate::transport::Transport;
 
 /// The defaults of a daemon. Its addresses and paths are never used.
@@ -89,6 +91,9 @@ pub(super) struct Daemon {
     /// The processes that it has heard of, including its own.
     pub(super) heard: ProcessSet,
     pub(super) traffic: Traffic,
+    pub(super) refusals: Refusals,
+    /// None unless the scenario is about overload.
+    readiness: Option<ReadinessTracker>,
     host: Host,
     drain: Drain,
     peer_table: PeerTable,
@@ -120,8 +125,7 @@ impl Daemon {
         let drain = config.drain.clone();
         let mut node = Node::new(config, peers, identity(host), incarnation, clock.at(network.now).now);
         let report = ReadinessReport { ready: true, has_joined: false, conditions: Vec::new() };
-        let is_shedding = false;
-        node.handle_readiness(report, is_shedding);
+        node.handle_readiness(report, Shedding::Off);
         network.listen(host);
         let peer_table = PeerTable::new(&peers.peers);
         let dialers = peer_table.iter().map(|(index, peer)| (index, dialer_for(peer))).collect();
@@ -131,6 +135,8 @@ impl Daemon {
             stage: Stage::Running,
             heard: own_process,
             traffic: Traffic::default(),
+            refusals: Refusals::default(),
+            readiness: None,
             host,
             drain,
             peer_table,
@@ -170,6 +176,25 @@ impl Daemon {
         self.node.handle_peers(self.peer_table.clone(), self.clock.at(now));
     }
 
+    /// From now on, the daemon sheds writes and recovers by these thresholds.
+    pub(super) fn track_readiness(&mut self, thresholds: Readiness) {
+        self.readiness = Some(ReadinessTracker::new(thresholds));
+    }
+
+    fn update_readiness(&mut self, time: Time) {
+        let Some(tracker) = &mut self.readiness else { return };
+        let observed = Observations {
+            listeners: true,
+            queues_percent: self.node.queue_utilization(),
+            memory_percent: self.node.memory_utilization(),
+            ready_peers: self.node.ready_peers(),
+            draining: self.stage != Stage::Running,
+            ..Observations::default()
+        };
+        let report = tracker.handle_observations(&observed, time);
+        self.node.handle_readiness(report, tracker.shedding());
+    }
+
     /// Handles SIGTERM.
     pub(super) fn terminate(&mut self, now: u64) {
         if self.stage != Stage::Running {
@@ -178,8 +203,7 @@ impl Daemon {
         let since_ms = self.clock.at(now).unix_ms;
         let draining = Condition { name: "draining", ok: false, reason: "it is stopping".into(), since_ms };
         let report = ReadinessReport { ready: false, has_joined: false, conditions: vec![draining] };
-        let is_shedding = false;
-        self.node.handle_readiness(report, is_shedding);
+        self.node.handle_readiness(report, Shedding::Off);
         self.stage = Stage::Unready { drains_at: now + self.drain.delay_ms };
     }
 
@@ -247,6 +271,7 @@ impl Daemon {
         if self.node.poll_timeout().is_some_and(|at| at <= time.now) {
             self.node.handle_timeout(time);
         }
+        self.update_readiness(time);
         if matches!(self.stage, Stage::Unready { drains_at } if drains_at <= network.now) {
             network.stop_listening(self.host);
             self.node.handle_drain();
@@ -302,9 +327,10 @@ impl Daemon {
     fn flush(&mut self, network: &mut Network, truth: &mut GroundTruth) {
         loop {
             self.transmit(network, truth);
-            let Some(output) = self.node.poll_output() else { return };
+            let Some(output) = self.node.poll_output() else { break };
             self.handle_output(output, network);
         }
+        self.refusals.check(network.now);
     }
 
     fn transmit(&mut self, network: &mut Network, truth: &mut GroundTruth) {
@@ -334,7 +360,10 @@ impl Daemon {
                     dialer.is_connected = connected;
                 }
             }
-            Output::Rejected(reason) => trace!(network, "daemon {} rejects: {reason:?}", self.host),
+            Output::Rejected(reason) => {
+                trace!(network, "daemon {} rejects: {reason:?}", self.host);
+                self.refusals.handle_counted(reason);
+            }
             _ => {}
         }
     }
@@ -350,7 +379,7 @@ impl Daemon {
         trace!(network, "  {} > {receiver}: {text:.900}", self.host);
     }
 
-    /// Counts a frame for a peer, or tells the ground truth who holds a message that a frame accepts.
+    /// Counts a frame for a peer. Of a frame for a client, notes the message that it accepts or its refusal.
     fn record_frame(&mut self, receiver: Host, frame: &Frame, truth: &mut GroundTruth) {
         if is_daemon(receiver) {
             if frame.app == AppProto::CONTROL {
@@ -361,6 +390,8 @@ impl Daemon {
             self.traffic.bytes += frame.wire_len() as u64;
         } else if let Some(id) = accepted_message(frame) {
             truth.handle_confirmed(id, self.host, self.last_gossip_from);
+        } else {
+            self.refusals.handle_frame_to_client(frame);
         }
     }
 }

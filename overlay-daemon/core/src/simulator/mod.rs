@@ -34,6 +34,7 @@ mod coverage;
 mod ground_truth;
 mod excuses;
 mod checker;
+mod refusals;
 
 // The processes.
 mod dialer;

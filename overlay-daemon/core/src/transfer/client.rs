@@ -24,6 +24,7 @@ use super::state::State;
 use super::upload::{Lifetime, Upload};
 use crate::identity::TenantId;
 use crate::object::{CensusId, Counted, Description, ObjectRecord, Offer, Subject, Tally, WINDOW_PIECES};
+use crate::routine::NO_SUCH_OBJECT;
 use crate::status::{Refusal, Rejection, Status};
 use crate::time::Millis;
 
@@ -34,10 +35,6 @@ const FAR_AHEAD_PIECES: u32 = 2 * WINDOW_PIECES;
 /// An upload gets new credit after this many pieces.
 const CREDIT_EVERY_PIECES: u32 = WINDOW_PIECES / 4;
 
-const NOT_FOUND: Rejection = Rejection::new(
-    Status::NotFound,
-    "no daemon has the object: it has expired, was removed, or was never put in this tenant",
-);
 const OUT_OF_REACH: Rejection =
     unavailable("the value's content is out of reach: the daemons that keep it are missing or cut off");
 const NO_OTHER_NODE: Rejection = unavailable("no peer on another node is connected that could keep the second copy");
@@ -199,7 +196,7 @@ impl Client {
                         if matches!(goal, Goal::Remove) {
                             remove_unseen(state, lookup);
                         }
-                        Err(NOT_FOUND.into())
+                        Err(NO_SUCH_OBJECT.into())
                     }
                 }
             }

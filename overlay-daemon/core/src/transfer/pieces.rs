@@ -76,7 +76,7 @@ fn set_bits(mut word: u64) -> impl Iterator<Item = u32> {
 }
 
 /// Joins consecutive indexes into ranges: 1, 2, 3 and 7 become `1..4` and `7..8`.
-pub(super) fn to_ranges(indexes: impl IntoIterator<Item = u32>) -> Vec<Range<u32>> {
+pub(crate) fn to_ranges(indexes: impl IntoIterator<Item = u32>) -> Vec<Range<u32>> {
     let mut ranges: Vec<Range<u32>> = Vec::new();
     for index in indexes {
         match ranges.last_mut() {

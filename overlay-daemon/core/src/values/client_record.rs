@@ -69,6 +69,12 @@ pub struct KeyChange {
 }
 
 impl KeyChange {
+    /// Whether the client asks for the values of further keys.
+    #[must_use]
+    pub fn adds_keys(&self) -> bool {
+        !self.added.is_empty()
+    }
+
     /// The payload of its frame.
     #[must_use]
     pub fn encode(&self) -> Bytes {

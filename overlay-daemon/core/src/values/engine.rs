@@ -44,7 +44,6 @@ pub struct Engine {
     objects: NamedObjects,
     /// [`Self::poll_loaded`] has returned its event.
     has_reported_loaded: bool,
-    writes: u64,
     capacity_refusals: u64,
 }
 
@@ -60,7 +59,6 @@ impl Engine {
             ticked_at: None,
             objects: NamedObjects::default(),
             has_reported_loaded: false,
-            writes: 0,
             capacity_refusals: 0,
         }
     }
@@ -196,8 +194,7 @@ impl Engine {
     fn carry_out(&mut self, stream: StreamId, id: TenantId, effect: WriterEffect, now: Millis) -> Result<(), Refusal> {
         match effect {
             WriterEffect::Send(payload) => self.commands.push(Command::Send(stream, payload)),
-            WriterEffect::Stored { keys, stamps } => {
-                self.writes += keys;
+            WriterEffect::Stored { stamps } => {
                 self.tenants.purge_excess(now);
                 if let Some(stamps) = stamps {
                     self.commands.push(Command::Send(stream, stamps));
@@ -432,10 +429,16 @@ impl Engine {
         self.tenants.by_id.values().all(is_done)
     }
 
-    /// The bytes that values take, with those of writes that are not stored yet and the names of copied keys.
+    /// The bytes of values, reports and the names of copied keys. The limits for values bound them.
     #[must_use]
-    pub fn memory(&self) -> u64 {
-        self.tenants.usage().memory() + self.tenants.staged_bytes() + self.tenants.copied_name_bytes()
+    pub fn stored_bytes(&self) -> u64 {
+        self.tenants.usage().memory() + self.tenants.copied_name_bytes()
+    }
+
+    /// The bytes of the writes that are not stored yet.
+    #[must_use]
+    pub fn staged_bytes(&self) -> u64 {
+        self.tenants.staged_bytes()
     }
 
     /// The figures for metrics and `status`.
@@ -445,7 +448,6 @@ impl Engine {
         let mut stats = ValueStats {
             max_keys: limits.max_keys,
             max_bytes: limits.memory_bytes,
-            writes: self.writes,
             capacity_refusals: self.capacity_refusals,
             is_current: true,
             ..ValueStats::default()

@@ -19,8 +19,8 @@
 //!
 //! | Modules | Subject |
 //! | --- | --- |
-//! | `entry`, `filters`, `store`, `cursor`, `wire` | versions of keys, and the order in which readers get them |
-//! | `horizon`, `notes`, `marks`, `reports`, `purge`, `capacity`, `accounting`, `table` | which entry wins, what fits, and what expires |
+//! | `entry`, `filters`, `store`, `cursor`, `reports`, `wire` | versions of keys, and the order in which readers get them |
+//! | `horizon`, `notes`, `marks`, `purge`, `capacity`, `accounting`, `table` | which entry wins, what fits, and what expires |
 //! | `hop_countdown`, `peer_record`, `standing`, `client_record`, `write_record` | what is sent |
 //! | `promise`, `clock`, `catch_up`, `write_counts`, `currency` | the time of the mesh, and whether a daemon is current |
 //! | `inbound`, `feed`, `outbound`, `link`, `peers`, `replica`, `purging`, `admission` | how tables become equal, and when a write is confirmed |
@@ -33,12 +33,12 @@ mod entry;
 mod filters;
 mod store;
 mod cursor;
+mod reports;
 mod wire;
 
 mod horizon;
 mod notes;
 mod marks;
-mod reports;
 mod purge;
 mod capacity;
 mod accounting;
@@ -111,7 +111,7 @@ pub use stats::ValueStats;
 pub use tenant::Caller;
 pub use view::{MirrorId, View};
 pub use watchers::Outboxes;
-pub use wire::Batch;
+pub use wire::{Batch, BatchContents};
 pub use write::{Write, WriteError, WriteId, begin, handle_begun};
 pub use writer::UNCONFIRMED;
 

@@ -14,6 +14,7 @@ use super::inbound::Arrival;
 use super::notes::Note;
 use super::peer_record::{Availability, Entries, Extension, PeerRecord, Progress};
 use super::peers::Peers;
+use super::reports::WrittenKeys;
 use super::standing::{SourceState, Standing};
 use super::table::{Merged, TableContext, ValueTable};
 use super::write_counts::WriteCounts;
@@ -48,6 +49,7 @@ pub(super) struct Replica {
     pub(super) write_counts: WriteCounts,
     /// The objects that clients' writes have named. The engine takes them before anything is sent.
     pub(super) written_objects: Vec<ObjectName>,
+    pub(super) written_keys: WrittenKeys,
     peers: Peers,
     clock: MeshClock,
     capacity: Capacity,
@@ -73,6 +75,7 @@ impl Replica {
             table: ValueTable::new(),
             write_counts: WriteCounts::default(),
             written_objects: Vec::new(),
+            written_keys: WrittenKeys::default(),
             peers: Peers::default(),
             clock: MeshClock::default(),
             capacity: Capacity::Sufficient,

@@ -22,6 +22,26 @@ pub(super) fn is_report(entry: &Entry) -> bool {
     entry.key_bytes().starts_with(REPORT_PREFIX.as_bytes()) && !entry.is_mark()
 }
 
+/// How many keys the clients of a daemon have set or deleted.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct WrittenKeys {
+    pub(super) all: u64,
+    /// Those of them that are reports.
+    pub(super) reports: u64,
+}
+
+impl WrittenKeys {
+    pub(super) fn count(&mut self, entry: &Entry) {
+        self.all += 1;
+        self.reports += u64::from(is_report(entry));
+    }
+
+    pub(super) fn add(&mut self, other: Self) {
+        self.all += other.all;
+        self.reports += other.reports;
+    }
+}
+
 /// Refuses a report that is large or an object.
 pub(super) fn check_size(draft: &Entry) -> Result<(), Rejection> {
     let is_large = draft.kind() == Kind::Object || draft.content().len() > MAX_REPORT_BYTES;

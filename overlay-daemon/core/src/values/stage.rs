@@ -6,6 +6,7 @@ use super::client_record::Scope;
 use super::entry::{Entry, Kind, Version};
 use super::marks;
 use super::notes::{Note, PrefixClocks};
+use super::reports::WrittenKeys;
 use super::table::{TableContext, ValueTable};
 use super::write_record::{Stamping, Tagger};
 use crate::identity::TopicFilter;
@@ -32,6 +33,8 @@ pub(super) struct Plan {
     entries: Vec<Entry>,
     notes: Vec<Note>,
     pub(super) growth: Growth,
+    /// The keys that the write lists, and those that it deletes by leaving them out.
+    pub(super) written: WrittenKeys,
 }
 
 impl Plan {
@@ -121,6 +124,7 @@ impl StagedWrite {
         let last_drafts = self.last_drafts();
         for &index in &last_drafts {
             let draft = &self.drafts[index];
+            plan.written.count(draft);
             let held = table.store().get(draft.key_bytes());
             let version = Version { clock: clocks.order, ..stamping.version(index) };
             let wins = held.is_none_or(|held| version > held.version()) && !table.is_cut_off(draft, clocks.order);
@@ -133,6 +137,7 @@ impl StagedWrite {
             for held in table.store().matching(prefix).filter(|held| !is_listed(held.key_bytes())) {
                 if let Some(tombstone) = self.tombstone_for_left_out(held, clocks, cx) {
                     plan.growth.count_left_out(&tombstone, held);
+                    plan.written.count(&tombstone);
                     plan.entries.push(tombstone);
                 }
             }

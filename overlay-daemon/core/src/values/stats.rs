@@ -22,6 +22,7 @@ pub struct ValueStats {
     pub max_bytes: u64,
     pub watchers: u64,
     pub writes: u64,
+    pub reports: u64,
     pub returned: u64,
     pub losses: u64,
     pub capacity_refusals: u64,
@@ -45,6 +46,8 @@ impl ValueStats {
         self.bytes += table.usage().bytes;
         self.tombstone_bytes += stats.tombstone_bytes;
         self.report_bytes += stats.report_bytes;
+        self.writes += replica.written_keys.all;
+        self.reports += replica.written_keys.reports;
         self.returned += stats.returned;
         self.losses += replica.losses();
         let differing = replica.peers().working().filter(|link| link.outbound.has_lasting_mismatch());

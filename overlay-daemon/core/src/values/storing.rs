@@ -25,6 +25,7 @@ pub(super) fn store(
     if !shortfall.is_zero() {
         return Err(shortfall);
     }
+    replica.written_keys.add(plan.written);
     plan.apply(&mut replica.table, cx);
     record_written_objects(staged, replica);
     Ok(stamping)

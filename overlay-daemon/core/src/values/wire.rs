@@ -3,6 +3,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::entry::{Entry, MAX_CONTENT_BYTES};
+use super::reports::is_report;
 use crate::identity::TopicFilter;
 
 /// Entries for one record, each after its length. It takes one entry of any size, and more of them up to 64 KiB.
@@ -41,11 +42,47 @@ impl Batch {
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Vec<Entry>> {
         let mut entries = Vec::new();
         while !bytes.is_empty() {
-            let length = bytes.try_get_u32().ok()?.try_into().ok()?;
-            let encoded = bytes.split_off(..length)?;
-            entries.push(Entry::decode(encoded)?);
+            entries.push(take_entry(&mut bytes)?);
         }
         Some(entries)
+    }
+}
+
+fn take_entry(batch: &mut &[u8]) -> Option<Entry> {
+    let length = batch.try_get_u32().ok()?.try_into().ok()?;
+    Entry::decode(batch.split_off(..length)?)
+}
+
+/// What the entries of a client's batch do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchContents {
+    /// All of them set or delete reports of followers.
+    Reports,
+    /// All of them delete keys.
+    Deletions,
+    /// Any other batch.
+    Values,
+}
+
+impl BatchContents {
+    /// None if the payload is no batch. Only as many entries are read as it takes to decide.
+    #[must_use]
+    pub fn of(mut payload: &[u8]) -> Option<Self> {
+        let mut only_reports = true;
+        let mut only_deletions = true;
+        while only_reports || only_deletions {
+            let entry = take_entry(&mut payload)?;
+            only_reports &= is_report(&entry);
+            only_deletions &= entry.is_tombstone();
+            if payload.is_empty() {
+                break;
+            }
+        }
+        Some(match (only_reports, only_deletions) {
+            (true, _) => Self::Reports,
+            (false, true) => Self::Deletions,
+            (false, false) => Self::Values,
+        })
     }
 }
 

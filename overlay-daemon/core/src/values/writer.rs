@@ -67,9 +67,8 @@ pub(super) enum WriteProtocol {
 pub(super) enum WriterEffect {
     /// Send this answer, which is not the last.
     Send(Bytes),
-    /// Count this many written keys, and send the stamps if there are any.
+    /// Entries were stored. Send their stamps if there are any.
     Stored {
-        keys: u64,
         stamps: Option<Bytes>,
     },
     /// Purge tombstones that take this much. The write goes on afterwards.
@@ -236,9 +235,8 @@ impl Writer {
                 Ok(WriterEffect::Send(offer.encode()))
             }
             Committed::Stored(accepted) => {
-                let keys = self.staged.drafts().len() as u64;
                 self.await_confirmation(LastAnswer::Accepted(accepted), replica, now);
-                Ok(WriterEffect::Stored { keys, stamps: None })
+                Ok(WriterEffect::Stored { stamps: None })
             }
             Committed::AwaitsPurge => {
                 self.phase = Phase::AwaitingPurge { commit, deadline: purge_deadline };
@@ -263,9 +261,8 @@ impl Writer {
         cx: TableContext<'_>,
     ) -> Result<WriterEffect, Refusal> {
         let drafts = self.read_batch(payload, replica, cx)?;
-        let keys = drafts.len() as u64;
         match self.legacy.store_batch(drafts, self.staged.stale_ms, replica, cx) {
-            Ok(()) => Ok(WriterEffect::Stored { keys, stamps: self.legacy.take_overdue_stamps() }),
+            Ok(()) => Ok(WriterEffect::Stored { stamps: self.legacy.take_overdue_stamps() }),
             Err(shortfall) => Ok(WriterEffect::NeedsRoom(shortfall)),
         }
     }

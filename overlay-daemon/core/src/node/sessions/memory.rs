@@ -1,97 +1,35 @@
-//! What sessions may use: requests in flight, and the memory budget.
+//! What sessions use of the memory budget.
 
 use super::{Entry, SessionTable, Usage};
-use crate::application::ApplicationName;
 use crate::frame::Frame;
 use crate::memory::{MemoryBudget, SESSION_BYTES, WRITE_BYTES};
 use crate::node::SessionId;
-use crate::node::session_state::StreamKind;
-use crate::node::shares::{ApplicationStats, ShareIndex};
+use crate::node::session_state::{StreamKind, Upload};
 use crate::session::Stream;
-use crate::status::Rejection;
-use crate::time::Millis;
 
 impl SessionTable {
-    /// Admits one request of a session, unless it has too many.
-    ///
-    /// # Errors
-    /// 429 with the time to wait.
-    pub(in crate::node) fn admit_for_session(&mut self, id: SessionId, now: Millis) -> Result<(), Rejection> {
-        self.get_mut(id).map_or(Ok(()), |state| state.quota.admit(now))
-    }
-
-    /// Admits one request of the daemon, unless the session's application or all sessions together have too many. For
-    /// the application it counts `cost` times.
-    ///
-    /// # Errors
-    /// 429 with the time to wait.
-    pub(in crate::node) fn admit_for_daemon(&mut self, id: SessionId, cost: u32, now: Millis) -> Result<(), Rejection> {
-        let utilization =
-            if self.quota.is_divided() { self.quota.total().utilization().max(self.outbox_utilization()) } else { 0 };
-        self.quota.admit(self.share(id), cost, utilization, now)
-    }
-
-    pub(super) fn share(&self, id: SessionId) -> ShareIndex {
-        self.get(id).map(|state| state.share).unwrap_or_default()
-    }
-
-    /// The application that a session belongs to.
-    pub(in crate::node) fn application(&self, id: SessionId) -> Option<&ApplicationName> {
-        self.quota.name(self.share(id))
-    }
-
-    pub(in crate::node) fn application_stats(&self) -> impl Iterator<Item = &ApplicationStats> {
-        self.quota.stats()
-    }
-
-    /// Whether an upload may start, which is in flight until its last chunk.
-    ///
-    /// # Errors
-    /// 429 with the time to wait.
-    pub(in crate::node) fn admit_upload(&self, id: SessionId) -> Result<(), Rejection> {
-        self.quota.admit_long(self.share(id))
-    }
-
-    pub(in crate::node) fn requests_in_flight(&self) -> u32 {
-        self.quota.total().inflight()
-    }
-
-    /// A request is in flight until [`Self::finish_requests`]. It counts as answered for [`Self::responses`]: how
-    /// long peers take is not this daemon's work.
-    pub(in crate::node) fn start_request(&mut self, id: SessionId) {
-        if let Some(entry) = self.entries.get_mut(&id) {
-            entry.state.quota.enter();
-        }
-        self.quota.enter(self.share(id));
-        self.responses += 1;
-    }
-
-    /// Requests are not in flight any more.
-    pub(in crate::node) fn finish_requests(&mut self, id: SessionId, requests: u32) {
-        if let Some(entry) = self.entries.get_mut(&id) {
-            entry.state.quota.leave(requests);
-        }
-        self.quota.leave(self.share(id), requests);
-    }
-
-    /// An upload has started: it is a request in flight, and its size is reserved.
+    /// Reserves the size of an upload that has started.
     pub(in crate::node) fn start_upload(&mut self, id: SessionId, size: u32) {
         if let Some(entry) = self.entries.get_mut(&id) {
-            entry.state.quota.enter();
             entry.usage.uploads += u64::from(size);
         }
-        self.quota.enter(self.share(id));
         self.update_memory_usage(id);
     }
 
-    /// An upload is complete or rejected. Its response is counted on its own.
+    /// Releases the size of an upload that is complete or rejected.
     pub(in crate::node) fn finish_upload(&mut self, id: SessionId, size: u32) {
         if let Some(entry) = self.entries.get_mut(&id) {
-            entry.state.quota.leave(1);
             entry.usage.uploads = entry.usage.uploads.saturating_sub(size.into());
         }
-        self.quota.leave(self.share(id), 1);
         self.update_memory_usage(id);
+    }
+
+    /// Releases the size of an upload that will not be completed, and ends its request.
+    pub(in crate::node) fn abandon_upload(&mut self, id: SessionId, upload: Upload) {
+        if let Upload::Open { request, announcement, .. } = upload {
+            self.finish_upload(id, announcement.size);
+            self.end_request(id, request);
+        }
     }
 
     /// Opens the stream of a START that was accepted.
@@ -120,13 +58,13 @@ impl SessionTable {
         }
     }
 
-    /// Sets the budget, and the bytes of it that messages and read buffers use.
+    /// Sets the working memory, and the bytes of it that messages and read buffers use.
     pub(in crate::node) fn set_memory(&mut self, limit: u64, others: u64) {
         self.memory.resize(limit);
         self.other_memory = others;
     }
 
-    /// Whether `bytes` more stay within `percent` of the memory budget.
+    /// Whether `bytes` more stay within `percent` of the working memory.
     pub(in crate::node) fn has_memory_for(&self, bytes: u64, percent: u8) -> bool {
         self.memory.has_room(self.other_memory, bytes, percent)
     }
@@ -154,23 +92,9 @@ impl SessionTable {
         self.entries.values().filter(|entry| closing(entry)).map(|entry| entry.usage.reserved).sum()
     }
 
-    /// A second has passed.
-    pub(in crate::node) fn handle_tick(&mut self) {
-        self.quota.handle_tick();
-    }
-
-    /// How full the queues that publishers wait for are, in percent: the requests in flight if they are stalled, or
-    /// the outboxes of peers.
-    pub(in crate::node) fn queue_utilization(&self) -> u8 {
-        self.quota.stalled_utilization().max(self.outbox_utilization())
-    }
-
-    /// The utilization of the least full outbox of a peer. A message needs only one peer to spread, and one slow peer
-    /// must not stop every publisher.
-    fn outbox_utilization(&self) -> u8 {
-        let outboxes =
-            self.links.values().filter_map(|id| self.entries.get(id)).map(|entry| entry.outbox.utilization());
-        outboxes.min().unwrap_or(0)
+    /// Bytes of the budget that a session's outbox and writer take.
+    pub(in crate::node) fn unsent_bytes(&self, id: SessionId) -> u64 {
+        self.entries.get(&id).map_or(0, |entry| entry.outbox.cost() + entry.usage.writing)
     }
 }
 

@@ -2,11 +2,14 @@
 //! them use. Every frame that leaves the daemon is queued here.
 
 mod sending;
+mod rejections;
+mod requests;
 mod memory;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::events::{Output, SessionId};
+use self::requests::PendingRequest;
+use super::events::{GossipFrames, Output, SessionId};
 use super::session_state::{PeerSession, SessionState, StreamKind};
 use super::shares::SharedQuota;
 use crate::admission::Scope;
@@ -77,12 +80,16 @@ pub(super) struct SessionTable {
     deadlines: BTreeSet<(Millis, SessionId)>,
     /// Requests per second and in flight, of all sessions.
     quota: SharedQuota,
+    /// The requests that wait for an engine, by session and stream.
+    pending: BTreeMap<(SessionId, u64), PendingRequest>,
+    /// The bytes of objects that peers had been sent at the last tick.
+    object_bytes_sent: u64,
     max_sessions: u32,
     memory: MemoryBudget,
     /// Bytes of the budget that others use: messages and read buffers.
     other_memory: u64,
     outputs: VecDeque<Output>,
-    responses: u64,
+    pub(super) gossip_frames: GossipFrames,
 }
 
 impl SessionTable {
@@ -94,11 +101,13 @@ impl SessionTable {
             sendable: VecDeque::new(),
             deadlines: BTreeSet::new(),
             quota: SharedQuota::new(config, now),
+            pending: BTreeMap::new(),
+            object_bytes_sent: 0,
             max_sessions: config.overlay.max_sessions,
             memory: MemoryBudget::new(config.overlay.memory_bytes),
             other_memory: 0,
             outputs: VecDeque::new(),
-            responses: 0,
+            gossip_frames: GossipFrames::default(),
         }
     }
 

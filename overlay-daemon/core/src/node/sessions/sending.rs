@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::{Entry, SessionTable, Writer};
-use crate::flood::FRAMES_PER_START;
 use crate::frame::{AppProto, Flags, Frame};
 use crate::gossip::{Cursor, LinkId, LinkOutboxes, Step};
 use crate::grant::Principal;
@@ -16,9 +15,8 @@ use crate::node::{Output, SessionId};
 use crate::outbox::{Source, TrafficClass};
 use crate::record::ENVELOPES_SINCE;
 use crate::record::version1::{to_version1, to_version1_event};
-use crate::routine::counted_reason;
 use crate::session::Stream;
-use crate::status::{Reason, Rejection, Status};
+use crate::status::{Reason, Status};
 use crate::time::Millis;
 use crate::transfer::StreamId;
 use crate::transport::Transport;
@@ -38,10 +36,14 @@ const MIN_UNREAD_BYTES: u64 = 64 * FRAME_BYTES;
 impl SessionTable {
     /// Queues a control frame. A session that doesn't read its responses is closed.
     pub(in crate::node) fn push(&mut self, id: SessionId, frame: Frame) {
+        debug_assert!(!is_rejection(&frame), "a rejection must be counted");
+        self.queue_control(id, frame);
+    }
+
+    pub(super) fn queue_control(&mut self, id: SessionId, frame: Frame) {
         let fits = self.may_leave_unread(id, FRAME_BYTES + frame.payload.len() as u64);
         let Some(entry) = self.entries.get_mut(&id) else { return };
         let in_flight = counts_as_in_flight(&frame);
-        self.responses += u64::from(frame.flags.has(Flags::RESP) && frame.code != PARTIAL);
         if !fits || entry.outbox.push(TrafficClass::Control, frame).is_err() {
             if !entry.closing {
                 self.close(id, Some(Reason::Overflow));
@@ -71,44 +73,11 @@ impl SessionTable {
             || self.has_memory_for(more, 100)
     }
 
-    /// Answers a frame with a rejection. `end` closes the stream.
-    pub(in crate::node) fn reject(&mut self, id: SessionId, request: &Frame, rejection: &Rejection, end: bool) {
-        let useless = if request.flags.has(Flags::START) { FRAMES_PER_START } else { 1 };
-        self.count_useless(id, useless);
-        self.count_answer(id, rejection);
-        let response = Frame::response(request, rejection.status.code(), end, rejection.body(request.corr_id));
-        self.push(id, response);
-    }
-
-    /// Sends a rejection of the session itself, then closes it.
-    pub(in crate::node) fn reject_session(&mut self, id: SessionId, rejection: &Rejection) {
-        self.count_answer(id, rejection);
-        self.push(id, Frame::rejection(AppProto::CONTROL, TenantId(0), 0, rejection));
-        self.close_when_sent(id);
-    }
-
     /// Counts useless frames against a session's limit: see [`crate::flood`].
     pub(in crate::node) fn count_useless(&mut self, id: SessionId, frames: u32) {
         if let Some(state) = self.get_mut(id) {
             state.limits.count_useless(frames);
         }
-    }
-
-    pub(in crate::node) fn count_rejection(&mut self, reason: Reason) {
-        self.outputs.push_back(Output::Rejected(reason));
-    }
-
-    /// Counts a rejection that a session gets as an answer, unless it is [routine](crate::routine).
-    pub(in crate::node) fn count_answer(&mut self, id: SessionId, rejection: &Rejection) {
-        if let Some(reason) = counted_reason(rejection) {
-            self.count_rejection_of(id, reason);
-        }
-    }
-
-    /// Counts a rejection for a session's application too.
-    pub(in crate::node) fn count_rejection_of(&mut self, id: SessionId, reason: Reason) {
-        self.quota.count_rejection(self.share(id), reason);
-        self.count_rejection(reason);
     }
 
     pub(in crate::node) fn output(&mut self, output: Output) {
@@ -140,13 +109,7 @@ impl SessionTable {
     }
 
     /// Queues a frame of a message or of gossip. False if there is no capacity.
-    pub(in crate::node) fn push_message(
-        &mut self,
-        id: SessionId,
-        class: TrafficClass,
-        source: Source,
-        frame: Frame,
-    ) -> bool {
+    fn push_message(&mut self, id: SessionId, class: TrafficClass, source: Source, frame: Frame) -> bool {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.closing) else { return false };
         let queued = entry.outbox.push_for(class, frame, source).is_ok();
         if queued {
@@ -158,9 +121,14 @@ impl SessionTable {
 
     /// Queues a frame behind the messages, however many there are: the last one of a subscription, or one of objects,
     /// whose caller bounds them.
-    pub(in crate::node) fn push_last(&mut self, id: SessionId, end: Frame) {
+    pub(in crate::node) fn push_last(&mut self, id: SessionId, frame: Frame) {
+        debug_assert!(!is_rejection(&frame), "a rejection must be counted");
+        self.queue_last(id, frame);
+    }
+
+    pub(super) fn queue_last(&mut self, id: SessionId, frame: Frame) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.closing) else { return };
-        entry.outbox.push_last(EVENTS, end);
+        entry.outbox.push_last(EVENTS, frame);
         entry.update_memory_usage(&mut self.memory);
         entry.mark_sendable(id, &mut self.sendable);
     }
@@ -169,7 +137,6 @@ impl SessionTable {
     pub(in crate::node) fn push_behind_events(&mut self, id: SessionId, response: Frame) -> bool {
         let has_capacity = self.entries.get(&id).is_some_and(|entry| !entry.outbox.is_overfull(EVENTS));
         if has_capacity {
-            self.responses += 1;
             self.push_last(id, response);
         }
         has_capacity
@@ -254,11 +221,6 @@ impl SessionTable {
         self.outputs.pop_front()
     }
 
-    /// Responses sent so far.
-    pub(in crate::node) fn responses(&self) -> u64 {
-        self.responses
-    }
-
     fn link_stream(&self, link: LinkId, tenant: TenantId) -> Option<(SessionId, &Entry, u64)> {
         let id = *self.links.get(&link)?;
         let entry = self.entries.get(&id)?.as_ref();
@@ -280,8 +242,11 @@ impl Entry {
         let (sum, largest) = lengths.fold((0, 0), |(sum, largest), len| (sum + len, len.max(largest)));
         let encoded = sum.min(WRITE_BYTES.max(largest)) as u64;
         // TLS has a second, encrypted copy. QUIC's is part of the transport's buffers.
-        let copies = if matches!(self.state.transport, Some(Transport::Tcp | Transport::Tor)) { 2 } else { 1 };
-        self.usage.writing = copies * encoded + batch.len() as u64 * FRAME_BYTES;
+        let encrypted = if matches!(self.state.transport, Some(Transport::Tcp | Transport::Tor)) { encoded } else { 0 };
+        // The log accounts for the payloads of messages. Nothing else does for those of values and objects.
+        let unshared = batch.iter().filter(|frame| matches!(frame.app, AppProto::OBJECTS | AppProto::VALUES));
+        let payloads: u64 = unshared.map(|frame| frame.payload.len() as u64).sum();
+        self.usage.writing = encoded.max(payloads) + encrypted + batch.len() as u64 * FRAME_BYTES;
         self.writer = Writer::Busy { delivering: batch.iter().any(|frame| frame.flags.has(Flags::EVENT)) };
     }
 }
@@ -316,7 +281,10 @@ impl LinkOutboxes for SessionTable {
             Some(Some(translated)) => translated,
             Some(None) => return true, // it needs no such record
         };
-        self.push_message(id, class, source, Frame::new(Flags::REQ, AppProto::GOSSIP, tenant, corr_id, payload))
+        let frame = Frame::new(Flags::REQ, AppProto::GOSSIP, tenant, corr_id, payload);
+        let is_queued = self.push_message(id, class, source, frame);
+        self.gossip_frames.sent += u64::from(is_queued);
+        is_queued
     }
 
     fn has_memory(&self, bytes: u64) -> bool {
@@ -329,10 +297,9 @@ impl values::Outboxes for SessionTable {
     fn has_room(&self, stream: StreamId) -> bool {
         let (frames, bytes) = self.queued(SessionId(stream.session));
         let is_open = !self.is_closing(SessionId(stream.session));
-        is_open
-            && bytes < BATCH_BYTES
-            && frames < 64
-            && self.has_memory_for(BATCH_BYTES as u64, if frames == 0 { 100 } else { 60 })
+        let has_memory =
+            if frames == 0 { self.has_memory_to_send() } else { self.has_memory_for(BATCH_BYTES as u64, 60) };
+        is_open && bytes < BATCH_BYTES && frames < 64 && has_memory
     }
 
     fn send_update(&mut self, StreamId { session, corr_id }: StreamId, payload: Bytes) {
@@ -341,6 +308,7 @@ impl values::Outboxes for SessionTable {
         };
         let request = Frame::new(Flags::REQ, AppProto::VALUES, stream.tenant, corr_id, Bytes::new());
         self.push_last(SessionId(session), Frame::response(&request, PARTIAL, false, payload));
+        self.end_pending(SessionId(session), corr_id);
     }
 }
 
@@ -350,10 +318,14 @@ fn event(tenant: TenantId, corr_id: u64, attributes: u8, payload: Bytes) -> Fram
     Frame::new(Flags::EVENT | e2e, AppProto::PUBSUB, tenant, corr_id, payload)
 }
 
+fn is_rejection(frame: &Frame) -> bool {
+    frame.code >= Status::BadRequest.code()
+}
+
 /// Whether a frame answers a request that was admitted. The request is in flight until the writer has
 /// this frame. Rejections, ENDs and acknowledgements answer none.
 fn counts_as_in_flight(frame: &Frame) -> bool {
-    let accepted = frame.code < Status::BadRequest.code() && frame.code != PARTIAL;
+    let accepted = !is_rejection(frame) && frame.code != PARTIAL;
     frame.flags.has(Flags::RESP)
         && !frame.flags.has(Flags::END)
         && !matches!(frame.app, AppProto::CONTROL | AppProto::OBJECTS | AppProto::VALUES)

@@ -254,7 +254,7 @@ fn a_daemon_under_pressure_backs_off() {
             .collect::<Vec<_>>()
     };
     assert_eq!(states(&sim), [State::Active]);
-    sim.nodes[0].handle_readiness(ReadinessReport::default(), true);
+    sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
     let subscriber = sim.subscriber(0);
     let publisher = sim.publisher(1);
     for n in 0..6 {
@@ -262,7 +262,7 @@ fn a_daemon_under_pressure_backs_off() {
         assert_eq!(states(&sim), [State::Backoff]);
         publish(&mut sim, 1, publisher, 1, &message(format!("m{n}")));
     }
-    sim.nodes[0].handle_readiness(ReadinessReport::default(), false);
+    sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::Off);
     sim.run(2_500);
     assert_eq!(states(&sim), [State::Active]);
     assert_eq!(texts(&sim.client_frames(0, subscriber)).len(), 6);

@@ -18,7 +18,7 @@ enum Step {
     /// A frame that is illegal in every state arrives on the session between the daemons.
     Illegal { node: usize, frame: Frame },
     /// Write shedding changes.
-    Shed { node: usize, shedding: bool },
+    Shed { node: usize, shedding: Shedding },
     /// The session between the daemons breaks, and one of them dials again.
     Redial { node: usize },
     /// Bytes that are not a frame arrive on the session between the daemons.
@@ -88,12 +88,13 @@ fn illegal() -> impl Strategy<Value = Frame> {
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let sizes = prop::sample::select(vec![0_usize, 1, 40, 65_536, 65_537, 140_000]);
     let status = || prop::sample::select(vec![Status::BadRequest, Status::PayloadTooLarge, Status::Unavailable]);
+    let shedding = prop::sample::select(vec![Shedding::Off, Shedding::ForLoad]);
     let step = prop_oneof![
         4 => (0..2_usize, sizes, any::<bool>(), any::<bool>())
             .prop_map(|(node, size, comp, ack)| Step::Publish { node, size, comp, ack }),
         4 => (0..2_usize, frames(), any::<bool>()).prop_map(|(node, frame, granted)| Step::Client { node, frame, granted }),
         2 => (0..2_usize, illegal()).prop_map(|(node, frame)| Step::Illegal { node, frame }),
-        1 => (0..2_usize, any::<bool>()).prop_map(|(node, shedding)| Step::Shed { node, shedding }),
+        1 => (0..2_usize, shedding).prop_map(|(node, shedding)| Step::Shed { node, shedding }),
         1 => (0..2_usize).prop_map(|node| Step::Redial { node }),
         1 => (0..2_usize, status()).prop_map(|(node, status)| Step::CorruptLink { node, status }),
         1 => (0..2_usize, status(), any::<bool>())
@@ -248,7 +249,7 @@ proptest! {
             }
             apply(&mut sim, step, n, &publishers, &mut hostile);
         }
-        sim.nodes.iter_mut().for_each(|node| node.handle_readiness(ReadinessReport::default(), false));
+        sim.nodes.iter_mut().for_each(|node| node.handle_readiness(ReadinessReport::default(), Shedding::Off));
         reconnect(&mut sim, 12);
 
         let mut accepted = BTreeSet::new();

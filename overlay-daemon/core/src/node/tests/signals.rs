@@ -28,7 +28,7 @@ fn messages_behind_one_that_met_the_quota_do_not_count_as_degraded() {
 fn shedding_counts_as_degraded_and_a_drain_does_not() {
     let mut sim = Sim::new(1);
     let publisher = sim.publisher(0);
-    sim.nodes[0].handle_readiness(ReadinessReport::default(), true);
+    sim.nodes[0].handle_readiness(ReadinessReport::default(), Shedding::ForLoad);
     publish(&mut sim, 0, publisher, 3, &message("shed"));
     assert_eq!(sim.rejected_after(0, Reason::Degraded), 1);
 

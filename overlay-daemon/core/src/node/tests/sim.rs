@@ -38,6 +38,9 @@ pub(super) struct Sim {
     /// Until when each session is not read.
     paused: BTreeMap<End, Millis>,
     rejected: BTreeMap<(usize, Reason), u64>,
+    latencies_ms: BTreeMap<(usize, Route), Vec<u64>>,
+    /// The first daemon's engine of objects, if a test has started it.
+    object_engine: Option<crate::transfer::Engine>,
     /// What each daemon has logged of its peers.
     peer_logs: BTreeMap<usize, Vec<String>>,
     /// Whether the tokens of peers are rejected.
@@ -100,6 +103,8 @@ impl Sim {
             blackholed: BTreeSet::new(),
             paused: BTreeMap::new(),
             rejected: BTreeMap::new(),
+            latencies_ms: BTreeMap::new(),
+            object_engine: None,
             peer_logs: BTreeMap::new(),
             reject_starts: false,
             unix_zero: UNIX_MS,
@@ -338,6 +343,17 @@ impl Sim {
         self.rejected(node, reason)
     }
 
+    /// The latency of each request that has ended on a route.
+    pub(super) fn latencies_ms(&self, node: usize, route: Route) -> &[u64] {
+        self.latencies_ms.get(&(node, route)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Lets a daemon without peers serve objects.
+    pub(super) fn start_object_engine(&mut self) {
+        let limits = self.nodes[0].cx.config.object_limits();
+        self.object_engine = Some(crate::transfer::Engine::new(Incarnation(1), 0, limits, None, self.clock()));
+    }
+
     /// Lets `ms` milliseconds pass.
     pub(super) fn run(&mut self, ms: u64) {
         for _ in 0..ms {
@@ -350,6 +366,10 @@ impl Sim {
                     false => Ok(self.peer_grant(to)),
                 });
                 self.nodes[to.node].handle_frame(to.session, frame, grant, clock);
+            }
+            if let Some(engine) = &mut self.object_engine {
+                let outcome = engine.handle(self.nodes[0].poll_object_events(), clock);
+                self.nodes[0].handle_object_commands(outcome.commands, outcome.stats);
             }
             for node in 0..self.nodes.len() {
                 if self.nodes[node].poll_timeout().is_some_and(|at| at <= clock.now) {
@@ -384,6 +404,10 @@ impl Sim {
                 Output::Close(session) if self.half_open => drop(self.close_one(End { node, session })),
                 Output::Close(session) => self.close(End { node, session }),
                 Output::Rejected(reason) => *self.rejected.entry((node, reason)).or_default() += 1,
+                Output::RequestEnded { route, received_at } => {
+                    let latency_ms = clock.now.0.saturating_sub(received_at.as_millis() as u64);
+                    self.latencies_ms.entry((node, route)).or_default().push(latency_ms);
+                }
                 Output::PauseReading(session, until) => drop(self.paused.insert(End { node, session }, until)),
                 Output::DialTransfers(_) | Output::PeerStatus { .. } | Output::Established(_) | Output::Current(_) => {}
                 Output::PeerReady(peer) => self.log(node, format!("{} is ready", self.peer_name(node, peer))),

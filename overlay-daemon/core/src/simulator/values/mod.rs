@@ -6,7 +6,7 @@
 //! | `job`, `app`, `watch_session`, `call`, `job_runner`, `client` | a client and its application |
 //! | `allowed_losses`, `history` | the checker |
 //! | `scene` | a mesh with such clients, which the tests drive |
-//! | `cases`, `currency`, `absence`, `freshness`, `faults`, `reads`, `order`, `replaces`, `room`, `regressions` | the tests |
+//! | `cases`, `currency`, `absence`, `freshness`, `faults`, `reads`, `order`, `replaces`, `room`, `budgets`, `regressions` | the tests |
 
 mod job;
 mod app;
@@ -28,6 +28,7 @@ mod reads;
 mod order;
 mod replaces;
 mod room;
+mod budgets;
 mod regressions;
 
 pub(super) use client::ValueClient;

@@ -1,0 +1,131 @@
+//! Connects the engine of [`crate::transfer`] with streams and sessions.
+
+use bytes::Bytes;
+
+use super::events::{Arrival, SessionId};
+use super::object_queue::{MAX_WAITING_BYTES, stream_id};
+use super::request::Turn;
+use super::session_state::StreamKind;
+use super::sessions::PARTIAL;
+use super::{Node, admission};
+use crate::frame::{Flags, Frame};
+use crate::grant::{Action, Grant};
+use crate::identity::TenantId;
+use crate::object::ObjectRecord;
+use crate::status::{Reason, Rejection, Status};
+use crate::time::Time;
+use crate::transfer::{Command, Event, ObjectStats, Purpose};
+
+impl Node {
+    /// The next events for the engine of objects. Those that aren't taken count in the memory budget.
+    pub fn poll_object_events(&mut self) -> Vec<Event> {
+        for read in self.streams.downloads.poll_reads(&self.cx) {
+            self.streams.objects.push(read);
+        }
+        self.streams.objects.take_batch()
+    }
+
+    /// Carries out what the engine of objects has decided.
+    pub fn handle_object_commands(&mut self, commands: Vec<Command>, stats: ObjectStats) {
+        self.streams.objects.stats = stats;
+        self.update_other_memory();
+        if stats.kept + stats.cached > 0 {
+            self.transfers.want();
+        }
+        for command in commands {
+            self.streams.handle_command(&mut self.cx, command);
+        }
+    }
+
+    /// Opens a stream of objects, and accepts its START. The engine sends all further answers.
+    pub(super) fn open_object_stream(
+        &mut self,
+        id: SessionId,
+        start: &Frame,
+        purpose: Purpose,
+        grant: &Grant,
+        time: Time,
+    ) -> Result<Turn, Rejection> {
+        if start.flags.has(Flags::END) {
+            return Err(Rejection::new(Status::BadRequest, "the START of an object's stream must not have END"));
+        }
+        self.permit_objects(&purpose, grant, start.tenant)?;
+        let kind = admission::admit_stream(&self.cx, StreamKind::Objects)?;
+        let stream = stream_id(id, start.corr_id);
+        match purpose {
+            Purpose::Link { daemon, .. } => self.transfers.accept_link(&mut self.cx, id, daemon, start.tenant)?,
+            Purpose::Get(name) => self.streams.downloads.open(stream, name),
+            _ => {}
+        }
+        let is_upload = matches!(purpose, Purpose::Put(_) | Purpose::Upload(_));
+        self.cx.sessions.add_stream(id, start, kind);
+        self.streams.tokens.insert(id, start.corr_id, grant.expiry(), time);
+        self.cx.sessions.push_last(id, Frame::response(start, 200, false, Bytes::new()));
+        self.streams.objects.push(Event::Opened(stream, start.tenant, purpose));
+        self.transfers.want();
+        Ok(if is_upload { Turn::Client } else { Turn::Daemon })
+    }
+
+    /// The content of a large value is an object, and the permissions for the value are enough for that object.
+    fn permit_objects(&self, purpose: &Purpose, grant: &Grant, tenant: TenantId) -> Result<(), Rejection> {
+        let permit = |action| grant.permit(action, tenant);
+        match purpose {
+            Purpose::Get(name) | Purpose::Has(name) => match permit(Action::Get) {
+                Err(_) if self.cx.values.shows_object(*name, grant, tenant) => Ok(()),
+                result => result,
+            },
+            Purpose::Put(_) | Purpose::Upload(_) | Purpose::Extend(..) | Purpose::Claim(_) | Purpose::Capacity => {
+                permit(Action::WriteLarge).or_else(|_| permit(Action::Put))
+            }
+            Purpose::Remove(_) => permit(Action::Put),
+            // A name is all that it takes to read an object.
+            Purpose::List => permit(Action::Admin).and_then(|()| permit(Action::Get)),
+            Purpose::Link { .. } => permit(Action::Gossip),
+        }
+    }
+
+    /// A further frame of a stream that a client or a peer has opened.
+    pub(super) fn handle_object_request(&mut self, id: SessionId, frame: Frame, arrival: Arrival) {
+        let stream = stream_id(id, frame.corr_id);
+        match ObjectRecord::decode(frame.payload.clone()) {
+            Some(ObjectRecord::Read(name, ranges)) if self.streams.downloads.is_reading(stream, name) => {
+                if let Err(rejection) = self.streams.downloads.handle_read(stream, ranges) {
+                    self.streams.reset_stream(&mut self.cx, id, frame.corr_id, rejection);
+                }
+                return;
+            }
+            Some(ObjectRecord::Data(_)) => {
+                self.cx.sessions.continue_pending(id, frame.corr_id, Turn::Client, arrival.received_at)
+            }
+            Some(ObjectRecord::Done(_)) => {
+                self.cx.sessions.continue_pending(id, frame.corr_id, Turn::Daemon, arrival.received_at)
+            }
+            _ => {}
+        }
+        self.queue_object_record(id, frame);
+    }
+
+    /// A peer answered on a link that this daemon opened. One that ends, as with its token, is opened again within a
+    /// second.
+    pub(super) fn handle_link_response(&mut self, id: SessionId, response: Frame) {
+        if response.flags.has(Flags::END) {
+            self.streams.close_stream(&mut self.cx, id, response.corr_id);
+        } else if response.code == PARTIAL {
+            return self.queue_object_record(id, response);
+        } else if response.code == 200
+            && let Some(daemon) = self.transfers.daemon(id)
+        {
+            let purpose = self.cx.link_to(daemon);
+            self.streams.objects.push(Event::Opened(stream_id(id, response.corr_id), response.tenant, purpose));
+        }
+        self.cx.sessions.count_useless(id, 1);
+    }
+
+    fn queue_object_record(&mut self, id: SessionId, frame: Frame) {
+        let waiting = self.streams.objects.push(Event::Record(stream_id(id, frame.corr_id), frame.payload));
+        self.update_other_memory();
+        if waiting > MAX_WAITING_BYTES || !self.cx.sessions.has_memory_for(0, 100) {
+            self.cx.sessions.close(id, Some(Reason::Overflow));
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! A request between its beginning and its end.
+//!
+//! Every request begins in [`super::admission::begin_request`], which applies the rules of its kind. It ends in
+//! [`super::sessions::SessionTable::end_request`], which frees its slot and times it. In between, whoever owes the
+//! answer owns the [`Request`].
+
+use std::time::Duration;
+
+use super::request_kind::RequestKind;
+
+/// A request that has no answer yet. It can't be cloned, so it ends at most once.
+#[derive(Debug)]
+#[must_use = "pass it to end_request"]
+pub(super) struct Request {
+    pub(super) kind: RequestKind,
+    /// When its latest frame was read. Latency counts from there, so a client that sends slowly does not add to it.
+    pub(super) received_at: Duration,
+    /// Whether it counts as a request in flight.
+    pub(super) has_slot: bool,
+}
+
+/// Whose turn it is in a request of several frames.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    /// The client has more to send.
+    Client,
+    /// The request is complete, and waits for its answer.
+    Daemon,
+}

@@ -1,0 +1,190 @@
+//! Every kind of request that a daemon serves, and the rules for each (I-5, I-6, I-9, I-10).
+//!
+//! To add a kind, add a variant. [`RequestKind::rules`] then does not compile until it says whether the request is a
+//! write, which limits bind it, and under which route it is timed. `docs/limits.md` has the same table for users.
+
+/// The label `route` of `request_latency_seconds`, for the requests of sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Route {
+    /// HELLO, the first request of a session.
+    Hello,
+    /// A ping.
+    Ping,
+    /// A message, or the START of a publish stream.
+    Publish,
+    /// The START of a subscription.
+    Subscribe,
+    /// The renewal of a client's stream.
+    Renew,
+    /// The START of a peer's stream.
+    Gossip,
+    /// The daemon's state, over the Unix socket.
+    Status,
+    /// The read of a key, or keys that a client adds to its copy.
+    ValueRead,
+    /// The START of a watch, a list or a copy.
+    ValueWatch,
+    /// A write or deletion of values.
+    ValueWrite,
+    /// A follower's report.
+    ValueReport,
+    /// A request that changes no object.
+    ObjectRead,
+    /// A request that stores, extends or removes an object.
+    ObjectWrite,
+    /// A START without a valid token or operation.
+    Invalid,
+}
+
+impl Route {
+    /// All routes, in the order of declaration.
+    pub const ALL: [Self; 14] = [
+        Self::Hello,
+        Self::Ping,
+        Self::Publish,
+        Self::Subscribe,
+        Self::Renew,
+        Self::Gossip,
+        Self::Status,
+        Self::ValueRead,
+        Self::ValueWatch,
+        Self::ValueWrite,
+        Self::ValueReport,
+        Self::ObjectRead,
+        Self::ObjectWrite,
+        Self::Invalid,
+    ];
+
+    /// The label's value.
+    #[must_use]
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Hello => "hello",
+            Self::Ping => "ping",
+            Self::Publish => "publish",
+            Self::Subscribe => "subscribe",
+            Self::Renew => "renew",
+            Self::Gossip => "gossip",
+            Self::Status => "status",
+            Self::ValueRead => "value_read",
+            Self::ValueWatch => "value_watch",
+            Self::ValueWrite => "value_write",
+            Self::ValueReport => "value_report",
+            Self::ObjectRead => "object_read",
+            Self::ObjectWrite => "object_write",
+            Self::Invalid => "invalid",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequestKind {
+    Hello,
+    Ping,
+    Status,
+    /// A peer opens or renews a stream, for gossip or for objects.
+    PeerStream,
+    /// A START without a valid token or operation.
+    Invalid,
+    /// A message that can't be decoded, or announces a size that is not allowed.
+    MalformedMessage,
+    /// A message of one frame, or the START of a publish stream.
+    Publish,
+    ChunkedPublish,
+    Subscribe,
+    Renew,
+    ValueRead,
+    /// A client adds keys to its copy. That is how a sidecar reads a key for the first time.
+    KeyLoad,
+    ValueWatch,
+    /// The START of a write names no keys. Its first batch turns it into one of the next three kinds.
+    UnclassifiedWrite,
+    ValueWrite,
+    ValueDelete,
+    Report,
+    ObjectRead,
+    ObjectWrite,
+    ObjectDelete,
+}
+
+/// When a daemon that is overloaded or stopping refuses a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// Never.
+    Control,
+    /// While it drains.
+    Read,
+    /// Also while it sheds writes, unless memory is the only reason.
+    Delete,
+    /// While it drains or sheds writes.
+    Write,
+}
+
+/// The limits on requests a second that bind a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rate {
+    /// None. The limit of [`crate::flood`] bounds such requests instead.
+    Exempt,
+    /// As [`Self::Exempt`], but the request shows in the metrics of its application.
+    Counted,
+    /// That of its session.
+    Session,
+    /// Those of its session, its application and the daemon.
+    All,
+}
+
+/// How the limits on requests in flight bind a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum InFlight {
+    /// The request takes no slot, and starts even if none is free.
+    Exempt,
+    /// The request needs a free slot.
+    Bound,
+    /// The client decides how long the request keeps its slot, so half of the daemon's slots must be free.
+    BoundToHalf,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rules {
+    pub(super) route: Route,
+    pub(super) access: Access,
+    pub(super) rate: Rate,
+    pub(super) in_flight: InFlight,
+}
+
+impl RequestKind {
+    pub(super) const fn rules(self) -> Rules {
+        let (route, access, rate, in_flight) = match self {
+            Self::Hello => (Route::Hello, Access::Control, Rate::Exempt, InFlight::Exempt),
+            Self::Ping => (Route::Ping, Access::Control, Rate::Exempt, InFlight::Exempt),
+            Self::Status => (Route::Status, Access::Control, Rate::All, InFlight::Exempt),
+            // Clients that use up the daemon's quota must not cut the daemon off from its peers.
+            Self::PeerStream => (Route::Gossip, Access::Control, Rate::Session, InFlight::Exempt),
+            // A client without a valid token uses up only its own quota.
+            Self::Invalid => (Route::Invalid, Access::Control, Rate::Session, InFlight::Exempt),
+
+            // Its rejection must say that a retry is useless, so no temporary one may come first.
+            Self::MalformedMessage => (Route::Publish, Access::Control, Rate::Exempt, InFlight::Exempt),
+            Self::Publish => (Route::Publish, Access::Write, Rate::All, InFlight::Bound),
+            Self::ChunkedPublish => (Route::Publish, Access::Write, Rate::All, InFlight::BoundToHalf),
+            Self::Subscribe => (Route::Subscribe, Access::Read, Rate::All, InFlight::Bound),
+            Self::Renew => (Route::Renew, Access::Read, Rate::All, InFlight::Bound),
+
+            Self::ValueRead => (Route::ValueRead, Access::Read, Rate::All, InFlight::Exempt),
+            // A sidecar that starts reads thousands of keys at once, and a refusal would end its whole copy.
+            Self::KeyLoad => (Route::ValueRead, Access::Read, Rate::Counted, InFlight::Exempt),
+            Self::ValueWatch => (Route::ValueWatch, Access::Read, Rate::All, InFlight::Exempt),
+            // It may turn out to be a deletion or a report, so it gets the milder rule of each.
+            Self::UnclassifiedWrite => (Route::ValueWrite, Access::Delete, Rate::All, InFlight::Exempt),
+            Self::ValueWrite => (Route::ValueWrite, Access::Write, Rate::All, InFlight::Bound),
+            Self::ValueDelete => (Route::ValueWrite, Access::Delete, Rate::All, InFlight::Bound),
+            // All followers report at the same moment after each change, which is no overload.
+            Self::Report => (Route::ValueReport, Access::Write, Rate::All, InFlight::Exempt),
+
+            Self::ObjectRead => (Route::ObjectRead, Access::Read, Rate::All, InFlight::Exempt),
+            Self::ObjectWrite => (Route::ObjectWrite, Access::Write, Rate::All, InFlight::Bound),
+            Self::ObjectDelete => (Route::ObjectWrite, Access::Delete, Rate::All, InFlight::Bound),
+        };
+        Rules { route, access, rate, in_flight }
+    }
+}

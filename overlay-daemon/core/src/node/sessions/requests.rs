@@ -1,0 +1,206 @@
+//! The quotas that requests use, the requests that wait for the engines of values and objects, and the end of every
+//! request.
+//!
+//! A write takes a slot of the limits on requests in flight when it starts, since it must not be refused later. But an
+//! upload can take minutes, and must not keep other requests out meanwhile. So a write whose client is still sending
+//! after a second or two gives its slot back. It takes one again when it is complete, even beyond the limit.
+
+use std::time::Duration;
+
+use super::SessionTable;
+use crate::application::ApplicationName;
+use crate::node::request::{Request, Turn};
+use crate::node::request_kind::{InFlight, Rate, RequestKind};
+use crate::node::shares::{ApplicationStats, ShareIndex};
+use crate::node::{Output, SessionId};
+use crate::status::Rejection;
+use crate::time::Millis;
+
+/// From this tick after its start on, a write has a slot only while it waits for its answer.
+const LONG_WRITE_TICKS: u8 = 2;
+
+/// A request that the engine of values or of objects will answer.
+#[derive(Debug)]
+pub(super) struct PendingRequest {
+    request: Request,
+    turn: Turn,
+    /// How many ticks have passed since its start.
+    ticks: u8,
+}
+
+impl PendingRequest {
+    fn needs_slot(&self) -> bool {
+        let is_long_upload = self.turn == Turn::Client && self.ticks >= LONG_WRITE_TICKS;
+        self.request.kind.rules().in_flight != InFlight::Exempt && !is_long_upload
+    }
+}
+
+/// Quotas.
+impl SessionTable {
+    /// Checks that the session, its application and the daemon have a slot for another request in flight.
+    pub(in crate::node) fn check_slot(&self, id: SessionId, rule: InFlight) -> Result<(), Rejection> {
+        let Some(state) = self.get(id) else { return Ok(()) };
+        match rule {
+            InFlight::Exempt => return Ok(()),
+            InFlight::Bound => {}
+            InFlight::BoundToHalf => self.quota.admit_long(state.share)?,
+        }
+        state.quota.check_slot()?;
+        self.quota.check_slot(state.share, self.shared_utilization())
+    }
+
+    /// Takes one request from the limits on requests a second. For the application, it counts `cost` times.
+    pub(in crate::node) fn take_rate(
+        &mut self,
+        id: SessionId,
+        rule: Rate,
+        cost: u32,
+        now: Millis,
+    ) -> Result<(), Rejection> {
+        let Some(state) = self.get_mut(id) else { return Ok(()) };
+        let share = state.share;
+        match rule {
+            Rate::Exempt => {}
+            Rate::Counted => self.quota.count_request(share),
+            Rate::Session => state.quota.take_rate(now)?,
+            Rate::All => {
+                state.quota.take_rate(now)?;
+                self.quota.take_rate(share, cost, self.shared_utilization(), now)?;
+                self.quota.count_request(share);
+            }
+        }
+        Ok(())
+    }
+
+    /// The utilization that decides whether an application may exceed its share.
+    fn shared_utilization(&self) -> u8 {
+        if self.quota.is_divided() { self.quota.total().utilization().max(self.outbox_utilization()) } else { 0 }
+    }
+
+    pub(super) fn share(&self, id: SessionId) -> ShareIndex {
+        self.get(id).map(|state| state.share).unwrap_or_default()
+    }
+
+    /// The application that a session belongs to.
+    pub(in crate::node) fn application(&self, id: SessionId) -> Option<&ApplicationName> {
+        self.quota.name(self.share(id))
+    }
+
+    pub(in crate::node) fn application_stats(&self) -> impl Iterator<Item = &ApplicationStats> {
+        self.quota.stats()
+    }
+
+    pub(in crate::node) fn requests_in_flight(&self) -> u32 {
+        self.quota.total().inflight()
+    }
+
+    /// How full the queues that writers wait for are, in percent: the requests in flight if they are stalled, or the
+    /// outboxes of peers.
+    pub(in crate::node) fn queue_utilization(&self) -> u8 {
+        self.quota.stalled_utilization().max(self.outbox_utilization())
+    }
+
+    /// The utilization of the least full outbox of a peer. A message needs only one peer to spread, and one slow peer
+    /// must not stop every publisher.
+    fn outbox_utilization(&self) -> u8 {
+        let outboxes =
+            self.links.values().filter_map(|id| self.entries.get(id)).map(|entry| entry.outbox.utilization());
+        outboxes.min().unwrap_or(0)
+    }
+}
+
+/// Requests of any kind.
+impl SessionTable {
+    /// Counts a request as in flight until it ends. Call it when the request has to wait.
+    pub(in crate::node) fn take_slot(&mut self, id: SessionId, request: &mut Request) {
+        if !request.has_slot
+            && let Some(entry) = self.entries.get_mut(&id)
+        {
+            request.has_slot = true;
+            entry.state.quota.enter();
+            self.quota.enter(entry.state.share);
+        }
+    }
+
+    fn release_slot(&mut self, id: SessionId, request: &mut Request) {
+        if request.has_slot
+            && let Some(entry) = self.entries.get_mut(&id)
+        {
+            request.has_slot = false;
+            entry.state.quota.leave(1);
+            self.quota.leave(entry.state.share, 1);
+        }
+    }
+
+    /// Ends a request that is answered, refused, or abandoned by its client.
+    pub(in crate::node) fn end_request(&mut self, id: SessionId, mut request: Request) {
+        self.release_slot(id, &mut request);
+        self.output(Output::RequestEnded { route: request.kind.rules().route, received_at: request.received_at });
+    }
+}
+
+/// Requests that wait for an engine. A stream has at most one.
+impl SessionTable {
+    /// Keeps a request until [`Self::end_pending`]. It replaces the stream's earlier request, since one update answers
+    /// both the START of a copy and its first keys.
+    pub(in crate::node) fn add_pending(&mut self, id: SessionId, corr_id: u64, request: Request, turn: Turn) {
+        self.end_pending(id, corr_id);
+        self.store_pending(id, corr_id, PendingRequest { request, turn, ticks: 0 });
+    }
+
+    pub(in crate::node) fn pending_kind(&self, id: SessionId, corr_id: u64) -> Option<RequestKind> {
+        self.pending.get(&(id, corr_id)).map(|pending| pending.request.kind)
+    }
+
+    /// Changes the kind of a write whose batch has shown what it does.
+    pub(in crate::node) fn set_pending_kind(&mut self, id: SessionId, corr_id: u64, kind: RequestKind) {
+        if let Some(pending) = self.pending.get_mut(&(id, corr_id)) {
+            pending.request.kind = kind;
+        }
+    }
+
+    /// A further frame of a request was admitted. `turn` is whose turn it is afterwards.
+    pub(in crate::node) fn continue_pending(&mut self, id: SessionId, corr_id: u64, turn: Turn, received_at: Duration) {
+        let Some(mut pending) = self.pending.remove(&(id, corr_id)) else { return };
+        pending.request.received_at = received_at;
+        self.store_pending(id, corr_id, PendingRequest { turn, ..pending });
+    }
+
+    /// The daemon has offered a clock to a write, which now waits for its client again.
+    pub(in crate::node) fn return_turn(&mut self, id: SessionId, corr_id: u64) {
+        let Some(pending) = self.pending.remove(&(id, corr_id)) else { return };
+        self.store_pending(id, corr_id, PendingRequest { turn: Turn::Client, ..pending });
+    }
+
+    pub(in crate::node) fn end_pending(&mut self, id: SessionId, corr_id: u64) {
+        if let Some(pending) = self.pending.remove(&(id, corr_id)) {
+            self.end_request(id, pending.request);
+        }
+    }
+
+    /// A second has passed. `object_bytes_sent` is the total that peers have been sent of objects.
+    pub(in crate::node) fn handle_tick(&mut self, object_bytes_sent: u64) {
+        for ((id, corr_id), mut pending) in std::mem::take(&mut self.pending) {
+            pending.ticks = pending.ticks.saturating_add(1);
+            self.store_pending(id, corr_id, pending);
+        }
+        // A large object waits for as long as its second copy takes. That is no stall while pieces reach the peers.
+        let mut replicating = 0;
+        if object_bytes_sent > self.object_bytes_sent {
+            for PendingRequest { request, .. } in self.pending.values() {
+                replicating += u32::from(request.has_slot && request.kind == RequestKind::ObjectWrite);
+            }
+        }
+        self.object_bytes_sent = object_bytes_sent;
+        self.quota.handle_tick(replicating);
+    }
+
+    fn store_pending(&mut self, id: SessionId, corr_id: u64, mut pending: PendingRequest) {
+        if pending.needs_slot() {
+            self.take_slot(id, &mut pending.request);
+        } else {
+            self.release_slot(id, &mut pending.request);
+        }
+        self.pending.insert((id, corr_id), pending);
+    }
+}

@@ -1,0 +1,123 @@
+//! Decodes what a START asks for, and says which kind of request that is.
+
+use super::request_kind::RequestKind;
+use crate::control::{Follow, LastMessage, LaterOperation, Operation, parse_start};
+use crate::frame::{AppProto, Flags, Frame};
+use crate::gossip::SubscriptionKind;
+use crate::identity::{Incarnation, Topic};
+use crate::message::PublisherNonce;
+use crate::status::{Rejection, Status};
+use crate::transfer::Purpose;
+use crate::values::{self, Scope};
+
+const NO_SUCH_OPERATION: Rejection = Rejection::new(Status::BadRequest, "this app_proto_id has no such operation");
+/// Clients recognise a daemon that is too old for them by the beginning of this text.
+const NO_OPERATION: Rejection = Rejection::new(
+    Status::BadRequest,
+    "the START's payload is not an operation within the limits: 16 KiB, 256 members, and 64 topics of a subscription",
+);
+const NO_VALUE_REQUEST: Rejection =
+    Rejection::new(Status::BadRequest, "the START is no read, watch or write of values, or it has END");
+
+/// The operation of a START, in a protocol that has it.
+#[derive(Debug)]
+pub(super) enum StartRequest {
+    Publish {
+        topic: Topic,
+        nonce: Option<PublisherNonce>,
+        after: Option<LastMessage>,
+    },
+    Subscribe(Follow, SubscriptionKind),
+    Renew {
+        stream: u64,
+        app: AppProto,
+    },
+    Gossip,
+    /// This process of a peer opens a stream for objects.
+    Transfer(Incarnation),
+    Status,
+    Objects(Purpose),
+    Values(values::Request),
+}
+
+impl StartRequest {
+    pub(super) fn decode(start: &Frame) -> Result<Self, Rejection> {
+        if start.app == AppProto::VALUES {
+            if start.flags.has(Flags::END) {
+                return Err(NO_VALUE_REQUEST);
+            }
+            return parse_start(&start.payload).map(Self::Values).ok_or(NO_VALUE_REQUEST);
+        }
+        let request = match parse_start(&start.payload) {
+            Some(operation) => Self::of_operation(start.app, operation),
+            None => Self::of_later_operation(start.app, parse_start(&start.payload).ok_or(NO_OPERATION)?),
+        };
+        request.ok_or(NO_SUCH_OPERATION)
+    }
+
+    fn of_operation(app: AppProto, operation: Operation) -> Option<Self> {
+        Some(match (app, operation) {
+            (AppProto::PUBSUB, Operation::Publish { topic, nonce, after }) => Self::Publish { topic, nonce, after },
+            (AppProto::PUBSUB, Operation::Subscribe { topics, since_ms, after }) => {
+                Self::Subscribe(Follow { topics, counts: None, since_ms, after }, SubscriptionKind::Plain)
+            }
+            (AppProto::OBJECTS, Operation::Put(put)) => Self::Objects(Purpose::Put(put)),
+            (AppProto::OBJECTS, Operation::Remove { name }) => Self::Objects(Purpose::Remove(name)),
+            (AppProto::OBJECTS, Operation::Get { name }) => Self::Objects(Purpose::Get(name)),
+            (AppProto::OBJECTS, Operation::Has { name }) => Self::Objects(Purpose::Has(name)),
+            (AppProto::OBJECTS, Operation::Transfer { incarnation }) => Self::Transfer(incarnation),
+            (AppProto::GOSSIP, Operation::Gossip {}) => Self::Gossip,
+            (AppProto::ADMIN, Operation::Sessions {}) => Self::Status,
+            (app, Operation::Renew { stream }) if app != AppProto::OBJECTS => Self::Renew { stream, app },
+            _ => return None,
+        })
+    }
+
+    fn of_later_operation(app: AppProto, operation: LaterOperation) -> Option<Self> {
+        Some(match (app, operation) {
+            (AppProto::PUBSUB, LaterOperation::Follow(follow)) => Self::Subscribe(follow, SubscriptionKind::Follower),
+            (AppProto::OBJECTS, LaterOperation::Extend { name, ttl_ms }) => {
+                Self::Objects(Purpose::Extend(name, ttl_ms))
+            }
+            (AppProto::OBJECTS, LaterOperation::Upload(put)) => Self::Objects(Purpose::Upload(put)),
+            (AppProto::OBJECTS, LaterOperation::Claim { name }) => Self::Objects(Purpose::Claim(name)),
+            (AppProto::OBJECTS, LaterOperation::Capacity {}) => Self::Objects(Purpose::Capacity),
+            (AppProto::OBJECTS, LaterOperation::List {}) => Self::Objects(Purpose::List),
+            _ => return None,
+        })
+    }
+
+    pub(super) fn kind(&self) -> RequestKind {
+        match self {
+            Self::Publish { .. } => RequestKind::Publish,
+            Self::Subscribe(..) => RequestKind::Subscribe,
+            Self::Gossip | Self::Transfer(_) | Self::Renew { app: AppProto::GOSSIP, .. } => RequestKind::PeerStream,
+            Self::Renew { .. } => RequestKind::Renew,
+            Self::Status => RequestKind::Status,
+            Self::Objects(purpose) => object_kind(purpose),
+            Self::Values(request) => value_kind(request),
+        }
+    }
+}
+
+fn object_kind(purpose: &Purpose) -> RequestKind {
+    match purpose {
+        Purpose::Get(_) | Purpose::Has(_) | Purpose::Capacity | Purpose::List => RequestKind::ObjectRead,
+        Purpose::Put(_) | Purpose::Upload(_) | Purpose::Extend(..) | Purpose::Claim(_) => RequestKind::ObjectWrite,
+        Purpose::Remove(_) => RequestKind::ObjectDelete,
+        Purpose::Link { .. } => RequestKind::PeerStream,
+    }
+}
+
+fn value_kind(request: &values::Request) -> RequestKind {
+    use values::Request::{Begin, Commit, Copy, Read, Watch, Write};
+    match request {
+        Read { .. } => RequestKind::ValueRead,
+        Watch { .. } | Copy => RequestKind::ValueWatch,
+        Commit { scope: Scope::Keys, .. } | Write { complete: None, .. } => RequestKind::UnclassifiedWrite,
+        Commit { scope: Scope::Delete(_), .. } => RequestKind::ValueDelete,
+        Commit { scope: Scope::Complete(_) | Scope::Replace(_), .. }
+        | Write { complete: Some(_), .. }
+        | Begin { .. } => RequestKind::ValueWrite,
+    }
+}

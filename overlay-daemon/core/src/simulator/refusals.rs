@@ -1,0 +1,56 @@
+//! A refusal that no metric counts is invisible to whoever runs the mesh. So in every scenario, the refusals that a
+//! daemon sends to its clients are compared with those that it counts.
+
+use std::collections::BTreeMap;
+
+use crate::control::parse;
+use crate::frame::Frame;
+use crate::status::{ErrorBody, Reason};
+
+/// The beginnings of the refusals that the manual calls routine. They need not count.
+const ROUTINE: [&str; 4] = [
+    "the daemon is stopping",
+    "the daemon has just started",
+    "this daemon is new",
+    "an earlier message of this stream was rejected",
+];
+
+/// The refusals of one daemon.
+#[derive(Default)]
+pub(super) struct Refusals {
+    /// The messages of those that were sent to clients since the last check.
+    unchecked: Vec<(Reason, String)>,
+    /// How many were counted, and not matched with a frame yet.
+    counted: BTreeMap<Reason, u64>,
+    /// How many were both sent and counted.
+    pub(super) matched: u64,
+}
+
+impl Refusals {
+    pub(super) fn handle_frame_to_client(&mut self, frame: &Frame) {
+        let reason = match frame.code {
+            ..400 => return,
+            429 => Reason::Quota,
+            503 => Reason::Degraded,
+            _ => Reason::Protocol,
+        };
+        let message = parse::<ErrorBody>(&frame.payload).unwrap().message;
+        if !ROUTINE.iter().any(|routine| message.starts_with(routine)) {
+            self.unchecked.push((reason, message));
+        }
+    }
+
+    pub(super) fn handle_counted(&mut self, reason: Reason) {
+        *self.counted.entry(reason).or_default() += 1;
+    }
+
+    /// Call it when the daemon has no more output.
+    pub(super) fn check(&mut self, now: u64) {
+        for (reason, message) in self.unchecked.drain(..) {
+            let counted = self.counted.entry(reason).or_default();
+            assert!(*counted > 0, "{now}: a refusal was not counted as {reason:?}: {message}");
+            *counted -= 1;
+            self.matched += 1;
+        }
+    }
+}

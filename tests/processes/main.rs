@@ -16,6 +16,7 @@ mod metrics;
 mod shutdown;
 mod amnesia;
 mod sidecar;
+mod limits;
 mod objects;
 mod files;
 mod examples;

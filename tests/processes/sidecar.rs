@@ -74,9 +74,9 @@ impl Target {
     }
 }
 
-struct Sidecar {
-    process: Process,
-    address: SocketAddr,
+pub(crate) struct Sidecar {
+    pub(crate) process: Process,
+    pub(crate) address: SocketAddr,
     agent: Agent,
 }
 
@@ -85,7 +85,7 @@ impl Sidecar {
         Self::at(&daemon.socket, &mesh.folder().join(name))
     }
 
-    fn at(socket: &Path, log: &Path) -> Result<Self> {
+    pub(crate) fn at(socket: &Path, log: &Path) -> Result<Self> {
         Self::with_variables(socket, log, &[])
     }
 

@@ -21,9 +21,10 @@ pub struct Gossip {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::LANE_DEPTH.min, max = bounds::LANE_DEPTH.max))]
     pub lane_depth_frames: Option<u32>,
-    /// Messages, and 64 KiB chunks of larger messages, that a daemon sends to one peer per second. It is
-    /// also the largest burst. Default: 2048 with profile Micronode, 8192 with Macronode. Range: 1 to 65536. A change
-    /// applies without a restart.
+    /// Frames that a daemon sends to one peer per second: messages, 64 KiB chunks of larger messages, and batches of
+    /// values. It is also the largest burst. Objects and large values don't count, and are bound by cache.rate.
+    /// Default: 2048 with profile Micronode, 8192 with Macronode. Range: 1 to 65536. A change applies without a
+    /// restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::BURST.min, max = bounds::BURST.max))]
     pub burst_frames: Option<u32>,

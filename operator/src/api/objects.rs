@@ -27,8 +27,8 @@ pub struct Cache {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "from_one_mebibyte")]
     pub max_object_size: Option<Size>,
-    /// Bytes of objects that a daemon sends to all its peers together in a second, such as 20M. Without it, there is no
-    /// limit. Range: 1Mi to 999Gi. A change applies without a restart.
+    /// Bytes of objects that a daemon sends to all its peers together in a second, such as 20M. Without it, 10G. Range:
+    /// 1Mi to 999Gi. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "from_one_mebibyte")]
     pub rate: Option<Size>,

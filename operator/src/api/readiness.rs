@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::duration::{Duration, within};
 
-/// When a daemon is ready, and when it rejects publishing.
+/// When a daemon is ready, and when it rejects writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Readiness {
@@ -19,17 +19,17 @@ pub struct Readiness {
     /// 0s to 10m. A change applies without a restart.
     #[schemars(schema_with = "within::<{ bounds::GRACE_MS.min }, { bounds::GRACE_MS.max }>")]
     pub peer_loss_grace: Duration,
-    /// Utilization in percent at which the daemon starts to reject publishing, with 503 and a time to
-    /// retry. Subscribers still receive messages. Default: 80. Range: 1 to 100. A change applies without a
-    /// restart.
+    /// Utilization in percent at which the daemon starts to reject writes of messages, values and objects, with 503 and
+    /// a time to retry. Reads go on, and so do deletions if only memory is short. Default: 80. Range: 1 to 100. A
+    /// change applies without a restart.
     #[schemars(range(min = bounds::PRESSURE.min, max = bounds::PRESSURE.max))]
     pub shed_at_percent: u8,
     /// Utilization in percent at which the daemon becomes unready. Default: 90. Range: 1 to 100. A change
     /// applies without a restart.
     #[schemars(range(min = bounds::PRESSURE.min, max = bounds::PRESSURE.max))]
     pub unready_at_percent: u8,
-    /// Utilization in percent below which the daemon accepts publishing and is ready again. Default: 60.
-    /// Range: 0 to 99. A change applies without a restart.
+    /// Utilization in percent below which the daemon accepts writes and is ready again at once. It also recovers after
+    /// 30 s below shedAtPercent. Default: 60. Range: 0 to 99. A change applies without a restart.
     #[schemars(range(min = bounds::RECOVERY.min, max = bounds::RECOVERY.max))]
     pub recover_at_percent: u8,
 }

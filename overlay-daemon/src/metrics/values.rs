@@ -52,10 +52,10 @@ const GAUGES: [Series; 16] = [
     }),
 ];
 const COUNTERS: [Series; 5] = [
-    ("overlay_value_writes_total", "Keys that clients of this daemon have set or deleted.", |it| {
-        it.writes
+    ("overlay_value_writes_total", "Keys that clients of this daemon have set or deleted.", |it| it.writes),
+    ("overlay_value_reports_total", "The part of overlay_value_writes_total that is followers' reports.", |it| {
+        it.reports
     }),
-    ("overlay_value_reports_total", "The part of overlay_value_writes_total that is followers' reports.", |it| it.reports),
     (
         "overlay_value_capacity_refusals_total",
         "Writes that were refused because the limits for values left no room.",

@@ -18,6 +18,7 @@ use overlay_tests::local_mesh::{Daemon, Mesh, one_mesh};
 
 mod copy;
 mod current;
+mod followers;
 mod large_values;
 mod metrics;
 mod objects;

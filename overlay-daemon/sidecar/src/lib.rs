@@ -55,6 +55,7 @@ mod subscribe;
 mod object_turns;
 mod objects;
 mod values;
+mod session_health;
 mod session;
 mod metrics;
 mod readiness;

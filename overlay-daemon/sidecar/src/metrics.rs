@@ -18,14 +18,16 @@ use prometheus::{
 
 use super::feed::Item;
 use crate::format::doubt::CURRENT;
+use crate::session_health::Monitor;
 
 /// The beginning of a path, and its label `route`. Other requests are not counted.
-const ROUTES: [(&str, &str); 5] = [
+const ROUTES: [(&str, &str); 6] = [
     ("/topics/", "publish"),
     ("/messages", "subscribe"),
     ("/objects", "objects"),
     ("/values", "values"),
     ("/versions", "values"),
+    ("/session", "session"),
 ];
 /// The values of the label `result`.
 const RESULTS: [&str; 5] = ["ok", "invalid", "denied", "throttled", "unavailable"];
@@ -41,6 +43,7 @@ pub(super) struct Metrics {
     messages: IntCounter,
     gaps: IntCounter,
     reads_not_current: IntCounter,
+    sessions: Monitor,
 }
 
 /// The client counts these itself, so they are made anew for each scrape.
@@ -60,8 +63,23 @@ fn value_metrics(client: &Client) -> Result<Registry, Error> {
     Ok(registry)
 }
 
-fn render(registry: &Registry, client: &Client) -> Result<String, Error> {
-    let mut families = registry.gather();
+/// A silent daemon causes no event, so these are computed for each scrape.
+fn session_metrics(sessions: &Monitor) -> Result<Registry, Error> {
+    let registry = Registry::new();
+    let open = IntGauge::new("overlay_sidecar_sessions", "Open sessions of followers, commands and the library.")?;
+    register(&registry, open)?.set(sessions.open().try_into().unwrap_or(i64::MAX));
+    let help = "Sessions whose client may lack changes. At least 1 is disconnected while clients fail to get one.";
+    let not_current = Opts::new("overlay_sidecar_sessions_not_current", help);
+    let not_current = register(&registry, IntGaugeVec::new(not_current, &["reason"])?)?;
+    for (cause, count) in sessions.not_current() {
+        not_current.with_label_values(&[cause.label()]).set(count.try_into().unwrap_or(i64::MAX));
+    }
+    Ok(registry)
+}
+
+fn render(metrics: &Metrics, client: &Client) -> Result<String, Error> {
+    let mut families = metrics.registry.gather();
+    families.extend(session_metrics(&metrics.sessions)?.gather());
     families.extend(value_metrics(client)?.gather());
     TextEncoder::new().encode_to_string(&families)
 }
@@ -103,8 +121,13 @@ impl Metrics {
                 "overlay_sidecar_value_reads_not_current_total",
                 "Reads and lists of values whose answer said that it is not current.",
             )?,
+            sessions: Monitor::default(),
             registry,
         })
+    }
+
+    pub(super) fn sessions(&self) -> &Monitor {
+        &self.sessions
     }
 
     /// The number of open subscriptions that are not current for this cause.
@@ -116,7 +139,7 @@ impl Metrics {
     pub(super) fn count_request(&self, route: &str, response: &Response, duration: Duration) {
         let [ok, invalid, denied, throttled, unavailable] = RESULTS;
         let result = match response.status().as_u16() {
-            200..=399 => ok,
+            101 | 200..=399 => ok,
             // That a key is absent is an answer.
             404 if route == "values" => ok,
             401 | 403 => denied,
@@ -132,12 +155,12 @@ impl Metrics {
     }
 
     /// Serves `/metrics`.
-    pub(super) fn router(&self, client: Client) -> Router {
-        let answer = async |State((registry, client)): State<(Registry, Client)>| match render(&registry, &client) {
+    pub(super) fn router(self: &Arc<Self>, client: Client) -> Router {
+        let answer = async |State((metrics, client)): State<(Arc<Self>, Client)>| match render(&metrics, &client) {
             Ok(text) => Ok(([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], text)),
             Err(_) => Err(StatusCode::INTERNAL_SERVER_ERROR),
         };
-        Router::new().route("/metrics", get(answer)).with_state((self.registry.clone(), client))
+        Router::new().route("/metrics", get(answer)).with_state((Arc::clone(self), client))
     }
 }
 

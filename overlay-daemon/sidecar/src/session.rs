@@ -31,6 +31,11 @@ pub(super) async fn open(
         let detail = "this is for overlay-daemon and its library, which send 'Upgrade: oap/1'";
         return Ok((upgrade, Problem::new(StatusCode::UPGRADE_REQUIRED, detail)).into_response());
     }
+    let tunnel = connect(&sidecar).await.inspect_err(|_| sidecar.metrics.sessions().handle_failure())?;
+    Ok((StatusCode::SWITCHING_PROTOCOLS, upgrade, axum::Extension(tunnel), ()).into_response())
+}
+
+async fn connect(sidecar: &Sidecar) -> Result<Tunnel, Problem> {
     let permit = Arc::clone(&sidecar.sessions).try_acquire_owned();
     let permit =
         permit.map_err(|_| Problem::unavailable(format!("the sidecar passes on at most {MAX_SESSIONS} sessions")))?;
@@ -38,5 +43,5 @@ pub(super) async fn open(
     let connected = connected.map_err(|_| Problem::unavailable("no daemon answers the sidecar"))?;
     let connection =
         connected.map_err(|error| Problem::unavailable(format!("the sidecar reaches no daemon: {error}")))?;
-    Ok((StatusCode::SWITCHING_PROTOCOLS, upgrade, axum::Extension(Tunnel::new(connection, permit)), ()).into_response())
+    Ok(Tunnel::new(sidecar.metrics.sessions().observe(connection), permit))
 }

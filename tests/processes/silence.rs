@@ -49,6 +49,7 @@ spec:
   limits: {{requestsPerSecond: {requests_per_second}, timeouts: {{handshake: 30s, read: 30s, write: 30s}}}}
   values: {{configMaps: [{{name: settings, key: conf/settings}}]}}
   sidecar:
+    metricsPort: 9581
     publish: [news]
     subscribe: [news]
     values: {{read: ["flags/*"], write: ["flags/*"]}}
@@ -212,6 +213,10 @@ impl Run {
         })?;
         for daemon in &self.daemons {
             signals::check_gauges(&daemon.metrics()?)?;
+        }
+        for sidecar in &self.sidecars {
+            let address = text(sidecar, "metrics_url")?.trim_start_matches("http://").trim_end_matches("/metrics");
+            signals::check_sidecar(&http::get(address.parse()?, "/metrics")?.body)?;
         }
         Ok(())
     }

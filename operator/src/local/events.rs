@@ -54,6 +54,9 @@ pub(super) struct ReadySidecar<'a> {
     /// The folder with its application's files, if that has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) files: Option<PathBuf>,
+    /// Present with `spec.sidecar.metricsPort`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) metrics_url: Option<String>,
 }
 
 /// An event with the version of the output. New members don't change it.
@@ -92,6 +95,7 @@ mod tests {
             admin: "127.0.0.1:21002".parse().unwrap(),
         };
         let sidecar = ReadySidecar {
+            metrics_url: None,
             namespace,
             name: "mesh-sidecar",
             url: "http://127.0.0.1:1".to_owned(),

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use overlay_service::stderr::print_line;
 
 use super::config_maps::{self, Entries};
+use super::differences;
 use crate::api::{CertificateSource, OverlayNode};
 use crate::build::{self, names};
 use crate::manifest::{self, Loaded, ManifestError, Stamp};
@@ -87,7 +88,7 @@ impl Inputs {
             for warning in warnings {
                 print_line(format_args!("warning: {}: {warning}", label(node)));
             }
-            for note in differences(node) {
+            for note in differences::notes(node) {
                 print_line(format_args!("note: {}: {note}", label(node)));
             }
         }
@@ -97,18 +98,6 @@ impl Inputs {
 
 pub(super) fn label(node: &OverlayNode) -> String {
     format!("OverlayNode {}/{}", names::namespace(node), names::name(node))
-}
-
-/// What a cluster would do otherwise.
-fn differences(node: &OverlayNode) -> Vec<&'static str> {
-    let mut notes = Vec::new();
-    if build::config_maps(node).iter().any(|source| source.rollout.is_some()) {
-        notes.push("rollout needs pods, so changes are applied at once here");
-    }
-    if build::file_mounts(node).any(|file| file.signal.is_some()) {
-        notes.push("no signal is sent here, since a process with that name may be any of yours");
-    }
-    notes
 }
 
 fn needs_cluster(node: &OverlayNode) -> Option<ManifestError> {

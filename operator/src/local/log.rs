@@ -92,7 +92,9 @@ pub(super) fn readable(line: &str) -> String {
 
 /// Whether a line only tells that all is well.
 pub(super) fn is_info(line: &str) -> bool {
-    line.starts_with("listening on ") || serde_json::from_str::<Value>(line).is_ok_and(|log| log["level"] == "INFO")
+    line.starts_with("listening on ")
+        || line.starts_with("metrics on ")
+        || serde_json::from_str::<Value>(line).is_ok_and(|log| log["level"] == "INFO")
 }
 
 fn is_error(line: &str) -> bool {

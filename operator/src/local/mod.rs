@@ -9,6 +9,7 @@
 
 mod args;
 mod config_maps;
+mod differences;
 mod inputs;
 mod daemon_program;
 mod ports;

@@ -23,7 +23,7 @@ const GRACE_MARGIN: Duration = Duration::from_secs(5);
 
 /// No load balancer needs time to notice a drain here. But daemons that are removed together must all have begun to stop
 /// before the first ends, or those that still run make the mesh report a partition.
-const MAX_DRAIN_DELAY_MS: u64 = 500;
+pub(super) const MAX_DRAIN_DELAY_MS: u64 = 500;
 
 /// A sidecar knows this many daemons of its mesh. They are its arguments, so it need not restart when a larger mesh scales.
 const SIDECAR_DAEMONS: usize = 3;
@@ -72,6 +72,8 @@ pub(super) struct Sidecar {
     pub(super) shared_token: Option<PathBuf>,
     /// Where this machine reaches it.
     pub(super) listen: SocketAddr,
+    /// Where it serves `/metrics`, with `spec.sidecar.metricsPort`.
+    pub(super) metrics: Option<SocketAddr>,
     pub(super) arguments: Vec<String>,
     pub(super) variables: Vec<(&'static str, &'static str)>,
 }
@@ -79,6 +81,10 @@ pub(super) struct Sidecar {
 impl Sidecar {
     pub(super) fn url(&self) -> String {
         format!("http://{}", self.listen)
+    }
+
+    pub(super) fn metrics_url(&self) -> Option<String> {
+        self.metrics.map(|address| format!("http://{address}/metrics"))
     }
 
     /// The folder that stands for `/` in the `mountPath` of its application's files.
@@ -206,8 +212,14 @@ pub(super) fn sidecars(
         let Client { id: identity, permissions } = sidecar_client(user, &mesh)?;
         let addresses: Vec<String> = replicas.take(SIDECAR_DAEMONS).map(|daemon| daemon.address.to_string()).collect();
         let listen = loopback(port_of(&directory, 0))?;
+        let has_metrics = node.spec.sidecar.as_ref().is_some_and(|sidecar| sidecar.metrics_port.is_some());
+        let metrics = if has_metrics { Some(loopback(port_of(&directory, 1))?) } else { None };
+        let mut arguments = build::sidecar_arguments(node, &mesh, &addresses, &directory, listen);
+        if let Some(address) = metrics {
+            arguments.push(format!("--metrics-listen={address}"));
+        }
         sidecars.push(Sidecar {
-            arguments: build::sidecar_arguments(node, &mesh, &addresses, &directory, listen),
+            arguments,
             variables: build::sidecar_variables(user.octet_stream()),
             namespace: namespace.to_owned(),
             name,
@@ -221,6 +233,7 @@ pub(super) fn sidecars(
             shared_token: None,
             directory,
             listen,
+            metrics,
         });
     }
     Ok(sidecars)

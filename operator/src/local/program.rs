@@ -90,11 +90,11 @@ impl Program {
         ChildSpec { daemon: id, program, arguments, variables, grace }
     }
 
-    /// Its address, and those of a daemon's admin server and socket.
+    /// Its address, that of its metrics, and a daemon's socket.
     pub(super) fn addresses(&self) -> (SocketAddr, Option<SocketAddr>, Option<&Path>) {
         match self {
             Self::Daemon(daemon) => (daemon.address, Some(daemon.admin), Some(&daemon.socket)),
-            Self::Sidecar(sidecar) => (sidecar.listen, None, None),
+            Self::Sidecar(sidecar) => (sidecar.listen, sidecar.metrics, None),
         }
     }
 }

@@ -43,6 +43,9 @@ fn exports(members: &[Member]) -> Vec<String> {
         let export = table::export_command(sidecar.listen, &sidecar.token, sidecar.files_if_any().as_deref());
         lines.push(format!("Paste this into your other shells to use {label}:"));
         lines.push(format!("  {export}"));
+        if let Some(url) = sidecar.metrics_url() {
+            lines.push(format!("Its metrics are at {url}"));
+        }
         lines.push(String::new());
     }
     lines
@@ -84,6 +87,7 @@ fn ready_sidecar(sidecar: &Sidecar) -> ReadySidecar<'_> {
         url: sidecar.url(),
         token_file: &sidecar.token,
         files: sidecar.files_if_any(),
+        metrics_url: sidecar.metrics_url(),
     }
 }
 

@@ -33,3 +33,22 @@ fn the_metrics_port_counts_requests_and_serves_none() -> Result<()> {
         Ok(http::metric_sum(&http::get(address, "/metrics")?.body, "overlay_sidecar_subscriptions") == Some(0.0))
     })
 }
+
+#[test]
+fn local_gives_each_sidecar_its_own_metrics_port_once_the_manifest_has_one() -> Result<()> {
+    let manifest = |port: &str| {
+        let sidecar = format!("{port} publish: [a], applications: [{{serviceAccount: cart, publish: [a]}}]");
+        one_mesh("mesh", Profile::Micronode, &format!("replicas: 1, sidecar: {{{sidecar}}}"))
+    };
+    let mesh = Mesh::start(&manifest(""))?;
+    ensure!(mesh.event("ready")?["sidecars"][0].get("metrics_url").is_none());
+    mesh.edit(&manifest("metricsPort: 9581,"))?;
+    let changed = mesh.event("changed")?;
+    for index in 0..2 {
+        let text = |member: &'static str| changed["sidecars"][index][member].as_str().context(member);
+        agent().post(format!("{}/topics/a", text("url")?)).send("without a token")?;
+        let metrics = agent().get(text("metrics_url")?).call()?.into_body().read_to_string()?;
+        assert_eq!(http::metric_sum(&metrics, "overlay_sidecar_requests_total"), Some(1.0));
+    }
+    Ok(())
+}

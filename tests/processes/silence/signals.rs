@@ -1,4 +1,4 @@
-//! What an administrator would notice: lines of the log, and the daemons' metrics on which the chart's alerts fire.
+//! What an administrator would notice: lines of the log, and the metrics on which the chart's alerts fire.
 
 use anyhow::{Context, Result, ensure};
 use overlay_core::counts::Cause;
@@ -66,7 +66,9 @@ fn is_harmless(line: &str) -> bool {
     let Some((_program, text)) = line.split_once(" | ") else {
         return !["warning", "error", "cannot", "not applied"].iter().any(|word| line.contains(word));
     };
-    let Ok(entry) = serde_json::from_str::<Value>(text) else { return text.starts_with("listening on ") };
+    let Ok(entry) = serde_json::from_str::<Value>(text) else {
+        return text.starts_with("listening on ") || text.starts_with("metrics on ");
+    };
     entry["level"] == "INFO" || ABOUT_THE_MACHINE.iter().any(|warning| text.contains(warning))
 }
 
@@ -82,6 +84,14 @@ pub(super) fn check_counters(metrics: &str) -> Result<()> {
     for (name, label) in COUNTERS {
         let count = http::sample(metrics, name, label)?;
         ensure!(count == 0.0, "{name}{{{label}}} is {count}");
+    }
+    Ok(())
+}
+
+/// Checks a sidecar of a mesh that has come to rest.
+pub(super) fn check_sidecar(metrics: &str) -> Result<()> {
+    for name in ["overlay_sidecar_sessions_not_current", "overlay_sidecar_subscriptions_not_current"] {
+        ensure!(http::metric_sum(metrics, name) == Some(0.0), "{name} is not 0 in:\n{metrics}");
     }
     Ok(())
 }

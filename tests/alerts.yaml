@@ -192,6 +192,34 @@ tests:
       - { expr: *WritesShed, eval_time: 29m, exp_samples: [] } # not for long enough
       - { expr: *WritesShed, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
       - { expr: *WritesShed, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayWritesShed while nobody writes
+    interval: 1m
+    input_series:
+      - series: overlay_shedding{namespace="shop",overlay_rustyonions_io_name="mesh"}
+        values: 0+0x20 1+0x20 stale
+    promql_expr_test:
+      - expr: &Shedding count(ALERTS{alertname="OverlayWritesShed",alertstate="firing",namespace!=""})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *Shedding, eval_time: 29m, exp_samples: [] } # not for long enough
+      - { expr: *Shedding, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *Shedding, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayRequestsThrottled
+    interval: 1m
+    input_series:
+      - series: overlay_rejected_total{namespace="shop",overlay_rustyonions_io_name="mesh",reason="quota"}
+        values: 0+0x20 0+1x20 stale
+      - series: overlay_rejected_total{namespace="shop",overlay_rustyonions_io_name="mesh",reason="auth"}
+        values: 0+1x60
+      - series: overlay_rejected_total{namespace="shop",overlay_rustyonions_io_name="bursts",reason="quota"}
+        values: 0+0x4 90+0x4 180+0x4 270+0x4 360+0x4 450+0x4 540+0x4 630+0x4 720+0x4
+    promql_expr_test:
+      - expr: &RequestsThrottled count(ALERTS{alertname="OverlayRequestsThrottled",alertstate="firing",namespace!=""})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *RequestsThrottled, eval_time: 35m, exp_samples: [] } # not for long enough
+      - { expr: *RequestsThrottled, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *RequestsThrottled, eval_time: 60m, exp_samples: [] } # gone
   - name: OverlayMessagesLost
     interval: 1m
     input_series:
@@ -429,6 +457,58 @@ tests:
       - { expr: *SubscriptionsNotCurrent, eval_time: 15m, exp_samples: [] } # not for long enough
       - { expr: *SubscriptionsNotCurrent, eval_time: 16m, exp_samples: [{ value: 1 }] } # wrong, although the reason has changed
       - { expr: *SubscriptionsNotCurrent, eval_time: 30m, exp_samples: [] } # gone
+  - name: OverlayFollowersCutOff
+    interval: 1m
+    input_series:
+      - series: overlay_sidecar_sessions_not_current{namespace="shop",pod="cart",reason="disconnected"}
+        values: 0+0x20 1+0x16 0+0x3 stale
+      - series: overlay_sidecar_sessions_not_current{namespace="shop",pod="cart",reason="isolated"}
+        values: 0+0x37 1+0x3 stale
+      - series: overlay_sidecar_sessions_not_current{namespace="shop",pod="upgrade",reason="older_peer"}
+        values: 1+0x60
+      - series: overlay_sidecar_sessions_not_current{namespace="shop",pod="restarts",reason="disconnected"}
+        values: 0+0x13 1 1 0 1 1 0 1 0
+    promql_expr_test:
+      - expr: &FollowersCutOff count(ALERTS{alertname="OverlayFollowersCutOff",alertstate="firing",namespace!=""})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *FollowersCutOff, eval_time: 25m, exp_samples: [] } # not for long enough
+      - { expr: *FollowersCutOff, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *FollowersCutOff, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlayStaleReads
+    interval: 1m
+    input_series:
+      - series: overlay_sidecar_value_reads_not_current_total{namespace="shop",pod="cart"}
+        values: 0+0x20 0+1x20 stale
+      - series: overlay_sidecar_value_reads_not_current_total{namespace="shop",pod="restarts"}
+        values: 0+0x4 90+0x4 180+0x4 270+0x4 360+0x4 450+0x4 540+0x4 630+0x4 720+0x4
+    promql_expr_test:
+      - expr: &StaleReads count(ALERTS{alertname="OverlayStaleReads",alertstate="firing",namespace!=""})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *StaleReads, eval_time: 30m, exp_samples: [] } # not for long enough
+      - { expr: *StaleReads, eval_time: 40m, exp_samples: [{ value: 1 }] } # wrong
+      - { expr: *StaleReads, eval_time: 60m, exp_samples: [] } # gone
+  - name: OverlaySidecarErrors
+    interval: 1m
+    input_series:
+      - series: overlay_sidecar_requests_total{namespace="shop",pod="cart",route="values",result="unavailable"}
+        values: 0+0x20 0+1x20 stale
+      - series: overlay_sidecar_requests_total{namespace="shop",pod="busy",route="publish",result="throttled"}
+        values: 0+0x20 0+1x20 stale
+      - series: overlay_sidecar_requests_total{namespace="shop",pod="typo",route="values",result="invalid"}
+        values: 0+1x60
+      - series: overlay_sidecar_requests_total{namespace="shop",pod="follower",route="session",result="unavailable"}
+        values: 0+1x60
+      - series: overlay_sidecar_requests_total{namespace="shop",pod="restarts",route="publish",result="unavailable"}
+        values: 0+0x4 90+0x4 180+0x4 270+0x4 360+0x4 450+0x4 540+0x4 630+0x4 720+0x4
+    promql_expr_test:
+      - expr: &SidecarErrors count(ALERTS{alertname="OverlaySidecarErrors",alertstate="firing",namespace!=""})
+        eval_time: 20m
+        exp_samples: [] # well
+      - { expr: *SidecarErrors, eval_time: 30m, exp_samples: [] } # not for long enough
+      - { expr: *SidecarErrors, eval_time: 40m, exp_samples: [{ value: 2 }] } # wrong
+      - { expr: *SidecarErrors, eval_time: 60m, exp_samples: [] } # gone
   - name: OverlaySidecarsMissing
     interval: 1m
     input_series:

@@ -13,6 +13,7 @@ mod reload;
 mod authorities;
 mod status;
 mod metrics;
+mod dashboard;
 mod shutdown;
 mod amnesia;
 mod sidecar;

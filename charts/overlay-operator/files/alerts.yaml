@@ -129,12 +129,22 @@ groups:
           summary: A token of mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} expires within 8 hours, or has expired.
           description: The daemon then exchanges no messages with its peers. Run overlay-operator check.
       - alert: OverlayWritesShed
-        expr: sum by (namespace, overlay_rustyonions_io_name) (rate(overlay_rejected_total{reason="degraded"}[5m])) > 0
+        expr: |
+          sum by (namespace, overlay_rustyonions_io_name) (rate(overlay_rejected_total{reason="degraded"}[5m])) > 0
+          or sum by (namespace, overlay_rustyonions_io_name) (overlay_shedding) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} is overloaded, and rejects publishing.
-          description: Publish less, or raise spec.limits. More replicas do not help.
+          summary: Mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} is overloaded, and rejects writes.
+          description: Write less, or raise spec.limits. More replicas do not help.
+      # Clients retry after a 429, so bursts are normal. With the short range, a pause of two minutes resets the alert.
+      - alert: OverlayRequestsThrottled
+        expr: sum by (namespace, overlay_rustyonions_io_name) (rate(overlay_rejected_total{reason="quota"}[2m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Mesh {{ $labels.namespace }}/{{ $labels.overlay_rustyonions_io_name }} keeps rejecting requests with 429.
+          description: Applications wait or fail. Raise spec.limits or the application's quota, or send less.
       - alert: OverlayMessagesLost
         expr: |
           sum by (namespace, overlay_rustyonions_io_name) (
@@ -280,6 +290,31 @@ groups:
         annotations:
           summary: Subscriptions in pod {{ $labels.namespace }}/{{ $labels.pod }} may lack messages.
           description: The application may act on stale data. The log of the container overlay-sidecar says since when and why.
+      - alert: OverlayFollowersCutOff
+        expr: sum by (namespace, pod) (overlay_sidecar_sessions_not_current{reason!="older_peer"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A file follower or another client in pod {{ $labels.namespace }}/{{ $labels.pod }} is cut off from its mesh.
+          description: Its files may be stale. The label reason of overlay_sidecar_sessions_not_current says why.
+      - alert: OverlayStaleReads
+        expr: sum by (namespace, pod) (rate(overlay_sidecar_value_reads_not_current_total[2m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Pod {{ $labels.namespace }}/{{ $labels.pod }} keeps reading values that may be stale.
+          description: Its sidecar reaches no daemon that is current, and answers with what it has.
+      # OverlayFollowersCutOff covers the route session.
+      - alert: OverlaySidecarErrors
+        expr: |
+          sum by (namespace, pod) (
+            rate(overlay_sidecar_requests_total{result=~"unavailable|throttled",route!="session"}[2m])
+          ) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The sidecar of pod {{ $labels.namespace }}/{{ $labels.pod }} keeps answering with 5xx or 429.
+          description: Requests of the application fail. The labels route and result of overlay_sidecar_requests_total say which.
       - alert: OverlaySidecarsMissing
         expr: max by (namespace, exported_namespace, name) (max_over_time(overlay_operator_overlaynode_sidecars_missing[2m])) > 0
         for: 15m

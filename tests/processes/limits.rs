@@ -12,7 +12,7 @@ use overlay_tests::wait::{self, Poll};
 use rustix::process::{Signal, kill_process};
 
 use self::call::{Call, Via};
-use self::site::Site;
+use self::site::{Site, Subject};
 
 mod tap;
 mod site;
@@ -22,7 +22,9 @@ mod call;
 #[derive(Clone, Copy, PartialEq)]
 enum InFlight {
     WaitsInASlot,
-    TakesNoSlot,
+    /// It is answered at once, unless other requests have all slots.
+    NeedsAFreeSlot,
+    Exempt,
 }
 
 /// What happens to a request while memory is short.
@@ -49,14 +51,15 @@ type Routes = &'static [(&'static str, u32)];
 
 impl Case {
     const fn read(via: Via, routes: Routes) -> Self {
-        Self { setup: &[], via, routes, written_keys: 0, in_flight: InFlight::TakesNoSlot, shortage: Shortage::Served }
+        Self { setup: &[], via, routes, written_keys: 0, in_flight: InFlight::Exempt, shortage: Shortage::Served }
     }
 
     const fn write(via: Via, routes: Routes, written_keys: u32) -> Self {
         Self { setup: &[], via, routes, written_keys, in_flight: InFlight::WaitsInASlot, shortage: Shortage::Shed }
     }
 
-    const fn delete(via: Via, routes: Routes, written_keys: u32) -> Self {
+    /// A write that takes no memory.
+    const fn light_write(via: Via, routes: Routes, written_keys: u32) -> Self {
         Self { shortage: Shortage::Served, ..Self::write(via, routes, written_keys) }
     }
 
@@ -64,8 +67,8 @@ impl Case {
         Self { setup, ..self }
     }
 
-    const fn without_slot(self) -> Self {
-        Self { in_flight: InFlight::TakesNoSlot, ..self }
+    const fn with(self, in_flight: InFlight) -> Self {
+        Self { in_flight, ..self }
     }
 }
 
@@ -77,18 +80,18 @@ const CASES: &[Case] = &[
     // A publisher opens a stream, and then sends its message.
     Case::write(Via::Command("pub news hello"), &[("publish", 2)], 0),
     Case::write(Via::Http("POST /topics/news"), &[("publish", 2)], 0),
-    Case::read(Via::Command("sub news"), &[("subscribe", 1)]),
-    Case::read(Via::Http("GET /messages?topic=news"), &[("subscribe", 1)]),
+    Case::read(Via::Command("sub news"), &[("subscribe", 1)]).with(InFlight::NeedsAFreeSlot),
+    Case::read(Via::Http("GET /messages?topic=news"), &[("subscribe", 1)]).with(InFlight::NeedsAFreeSlot),
     Case::read(Via::Command("status"), &[("status", 1)]),
     Case::write(Via::Command("value set KEY 1"), &[("value_write", 1)], 1),
     Case::write(Via::Http("PUT /values/KEY"), &[("value_write", 1)], 1),
-    Case::write(Via::Command("value set .overlay/reports/KEY 1"), &[("value_report", 1)], 1).without_slot(),
-    Case::write(Via::Http("PUT /values/.overlay/reports/KEY"), &[("value_report", 1)], 1).without_slot(),
-    Case::write(Via::Http("POST /versions?prefix=KEY/*"), &[("value_write", 1)], 0).without_slot(),
-    Case::delete(Via::Command("value delete KEY"), &[("value_write", 1)], 1).after(A_VALUE),
-    Case::delete(Via::Http("DELETE /values/KEY"), &[("value_write", 1)], 1).after(A_VALUE),
-    Case::delete(Via::Command("value delete KEY/*"), &[("value_write", 1)], 2).after(TWO_VALUES),
-    Case::delete(Via::Http("DELETE /values?prefix=KEY/*"), &[("value_write", 1)], 2).after(TWO_VALUES),
+    Case::write(Via::Command("value set .overlay/reports/KEY 1"), &[("value_report", 1)], 1).with(InFlight::Exempt),
+    Case::write(Via::Http("PUT /values/.overlay/reports/KEY"), &[("value_report", 1)], 1).with(InFlight::Exempt),
+    Case::write(Via::Http("POST /versions?prefix=KEY/*"), &[("value_write", 1)], 0).with(InFlight::NeedsAFreeSlot),
+    Case::light_write(Via::Command("value delete KEY"), &[("value_write", 1)], 1).after(A_VALUE),
+    Case::light_write(Via::Http("DELETE /values/KEY"), &[("value_write", 1)], 1).after(A_VALUE),
+    Case::light_write(Via::Command("value delete KEY/*"), &[("value_write", 1)], 2).after(TWO_VALUES),
+    Case::light_write(Via::Http("DELETE /values?prefix=KEY/*"), &[("value_write", 1)], 2).after(TWO_VALUES),
     Case::read(Via::Command("value get KEY"), &[("value_read", 1)]).after(A_VALUE),
     Case::read(Via::Command("value watch KEY --until synced"), &[("value_watch", 1)]),
     // A sidecar opens its copy, and then adds the key.
@@ -96,10 +99,14 @@ const CASES: &[Case] = &[
     Case::read(Via::Http("GET /values?key=KEY&watch"), &[("value_watch", 1), ("value_read", 1)]),
     Case::write(Via::Command("put FILE"), &[("object_write", 1)], 0),
     Case::write(Via::Http("PUT /objects"), &[("object_write", 1)], 0),
-    Case::write(Via::Command("extend NAME --ttl 2d"), &[("object_write", 1)], 0).after(AN_OBJECT),
-    Case::write(Via::Http("PATCH /objects/NAME?ttl=2d"), &[("object_write", 1)], 0).after(AN_OBJECT),
-    Case::delete(Via::Command("remove NAME"), &[("object_write", 1)], 0).after(AN_OBJECT).without_slot(),
-    Case::delete(Via::Http("DELETE /objects/NAME"), &[("object_write", 1)], 0).after(AN_OBJECT).without_slot(),
+    Case::light_write(Via::Command("extend NAME --ttl 2d"), &[("object_write", 1)], 0).after(AN_OBJECT),
+    Case::light_write(Via::Http("PATCH /objects/NAME?ttl=2d"), &[("object_write", 1)], 0).after(AN_OBJECT),
+    Case::light_write(Via::Command("remove NAME"), &[("object_write", 1)], 0)
+        .after(AN_OBJECT)
+        .with(InFlight::NeedsAFreeSlot),
+    Case::light_write(Via::Http("DELETE /objects/NAME"), &[("object_write", 1)], 0)
+        .after(AN_OBJECT)
+        .with(InFlight::NeedsAFreeSlot),
     Case::read(Via::Command("get NAME"), &[("object_read", 1)]).after(AN_OBJECT),
     Case::read(Via::Http("GET /objects/NAME"), &[("object_read", 1)]).after(AN_OBJECT),
     Case::read(Via::Command("has NAME"), &[("object_read", 1)]).after(AN_OBJECT),
@@ -210,35 +217,43 @@ fn meets_a_shortage_of_memory(site: &Site, case: &Case) -> Result<Poll<()>> {
 
 /// Starts one call more than there are slots, while the peer confirms nothing.
 fn meets_the_limit_in_flight(site: &Site, case: &Case) -> Result<Poll<()>> {
-    if case.in_flight == InFlight::TakesNoSlot {
-        return Ok(Poll::Ready(()));
-    }
     wait::until_true("free slots", || Ok(site.metric("overlay_inflight")? + site.metric("overlay_shedding")? == 0))?;
     // This shows that the peer confirms again, after its last pause.
     site.prepare(AN_OBJECT)?;
-    let subjects = (0..=SLOTS).map(|_| site.prepare(case.setup)).collect::<Result<Vec<_>>>()?;
+    let (filler, setup) = match case.in_flight {
+        InFlight::WaitsInASlot => (case.via, case.setup),
+        InFlight::NeedsAFreeSlot | InFlight::Exempt => (Via::Command("put FILE"), [].as_slice()),
+    };
+    let fillers = (0..SLOTS).map(|_| site.prepare(setup)).collect::<Result<Vec<_>>>()?;
+    let subject = site.prepare(case.setup)?;
     let before = site.rejected(429)?;
 
     let peer = site.mesh.process_of(&site.daemons[1])?;
     kill_process(peer, Signal::STOP)?;
-    let result = fill_the_slots(site, case.via, &subjects, before);
+    let result = Call::start_all(site, filler, &fillers)
+        .and_then(|fillers| call_when_full(site, case, &subject, fillers, before));
     kill_process(peer, Signal::CONT)?;
     result
 }
 
-fn fill_the_slots(site: &Site, via: Via, subjects: &[site::Subject], rejected_before: u32) -> Result<Poll<()>> {
-    let mut calls = Call::start_all(site, via, subjects)?;
-    let is_limited = wait::until("a full limit, or the end of the wait for the peer", || {
-        let in_flight = site.metric("overlay_inflight")?;
-        Ok(if in_flight == SLOTS && calls.iter().any(|call| call.rejections(429) > 0) {
-            Poll::Ready(true)
-        } else if calls.iter_mut().any(|call| call.rejections(503) > 0 || call.has_ended()) {
-            Poll::Ready(false)
-        } else {
-            Poll::Pending(format!("{in_flight} in flight"))
-        })
+fn call_when_full(site: &Site, case: &Case, subject: &Subject, mut calls: Vec<Call>, before: u32) -> Result<Poll<()>> {
+    let has_answer = |call: &mut Call| call.rejections(429) + call.rejections(503) > 0 || call.has_ended();
+    let mut in_flight = 0;
+    wait::until_true("full slots, or the end of the wait for the peer", || {
+        in_flight = site.metric("overlay_inflight")?;
+        Ok(in_flight == SLOTS || calls.iter_mut().any(has_answer))
     })?;
-    wait_until_counted(site, &calls, 429, rejected_before)?;
     ensure!(site.metric("overlay_inflight_limit")? == SLOTS);
-    Ok(if is_limited { Poll::Ready(()) } else { Poll::Pending("the slots were not full".into()) })
+
+    let mut call = Call::start(site, case.via, subject)?;
+    wait::until_true("an answer", || Ok(has_answer(&mut call)))?;
+    let is_refused = call.rejections(429) > 0;
+    let is_exempt = case.in_flight == InFlight::Exempt;
+    ensure!(!(is_refused && is_exempt), "the request needs no slot, and was refused");
+    calls.push(call);
+    wait_until_counted(site, &calls, 429, before)?;
+    if in_flight == SLOTS && (is_refused || is_exempt) {
+        return Ok(Poll::Ready(()));
+    }
+    Ok(Poll::Pending(format!("{in_flight} in flight, refused: {is_refused}")))
 }

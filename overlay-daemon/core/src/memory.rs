@@ -58,6 +58,16 @@ pub fn working_memory(budget: u64, object_bytes: u64, value_bytes: u64) -> u64 {
     beside_objects.saturating_sub(value_bytes).max(reserve)
 }
 
+/// Bytes of the working memory that recent messages may take: half, or less in proportion to a low shed threshold.
+///
+/// Shedding does not shrink the history, which lasts up to an hour and grows with what other daemons accept. So the
+/// history must stay well below that threshold by itself.
+#[must_use]
+pub fn max_history_bytes(working_memory: u64, shed_at_percent: u8) -> u64 {
+    const DEFAULT_PERCENT: u64 = 80;
+    working_memory / 2 * u64::from(shed_at_percent).min(DEFAULT_PERCENT) / DEFAULT_PERCENT
+}
+
 /// Tracks how much of a fixed number of bytes is reserved.
 ///
 /// Messages and read buffers are counted by their owners. Methods that need their bytes take them as `others`.

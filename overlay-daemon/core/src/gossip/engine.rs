@@ -82,9 +82,10 @@ impl Engine {
         self.cx.config = config.clone();
     }
 
-    /// Keeps at most `bytes` of messages, even if `store_bytes` allows more. The excess is evicted within a second.
+    /// Keeps at most `bytes` of messages, and a quarter as much of their ids, even if the configuration allows more. The
+    /// excess is evicted within a second.
     pub fn limit_history(&mut self, bytes: u64) {
-        self.cx.log.set_max_bytes(bytes.min(self.cx.config.store_bytes));
+        self.cx.log.limit_memory(bytes, &self.cx.config);
     }
 
     /// Sets the names of the configured peers. If there are any, a message is accepted only when one of them has it.

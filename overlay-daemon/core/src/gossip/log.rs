@@ -156,6 +156,10 @@ impl SeenIds {
             entry.insert(seen);
             self.by_age.push_back(AgedId { id, position: seen.position, seen_at: now });
         }
+        self.shrink_to(capacity);
+    }
+
+    fn shrink_to(&mut self, capacity: usize) {
         while self.by_age.len() > capacity {
             self.expire_oldest();
         }
@@ -218,9 +222,11 @@ impl Log {
         self.limits = limits;
     }
 
-    /// Changes only the limit on bytes.
-    pub(super) fn set_max_bytes(&mut self, bytes: u64) {
-        self.limits.store_bytes = bytes;
+    /// Lowers the `configured` limits to `bytes` of messages, and a quarter as much of ids.
+    pub(super) fn limit_memory(&mut self, bytes: u64, configured: &Gossip) {
+        let ids = u32::try_from(bytes / 4 / ID_BYTES).unwrap_or(u32::MAX);
+        self.limits.store_bytes = configured.store_bytes.min(bytes);
+        self.limits.dedupe_entries = configured.dedupe_entries.min(ids);
     }
 
     /// Whether a message is here, or was here lately.
@@ -314,6 +320,7 @@ impl Log {
         self.queued_bytes = self.queued.iter().map(|message| message.bytes()).sum();
         // A peer may log a message a whole window later than this daemon, and then offer it for another window.
         self.seen.expire_older_than(2 * self.limits.dedupe_window_ms, now);
+        self.seen.shrink_to(self.limits.dedupe_entries as usize);
     }
 
     /// The topics of what was evicted from `position` on. None stands for any topic.

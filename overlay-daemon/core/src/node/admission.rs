@@ -5,9 +5,8 @@ use super::events::{Arrival, NewSession, SessionId};
 use super::request::Request;
 use super::request_kind::{Access, InFlight, RequestKind};
 use super::session_state::StreamKind;
-use super::sessions::BATCH_BYTES;
 use crate::grant::Principal;
-use crate::memory::SESSION_BYTES;
+use crate::memory::{SESSION_BYTES, WRITE_BYTES};
 use crate::message::chunk_count;
 use crate::readiness::Shedding;
 use crate::routine::STOPPING;
@@ -167,8 +166,8 @@ fn admit_request(cx: &mut Context, id: SessionId, kind: RequestKind, bytes: u64,
 
 /// Admits a batch of a write of values. `kind` is what a request with only this batch would be.
 ///
-/// The first batch completes the start of the request, and so does the first batch with values after deletions or
-/// reports. Any other batch only needs memory, since a write does not announce its size.
+/// The first batch completes the start of the request, and so does a batch to which stricter rules apply than to the
+/// earlier ones. Any other batch only needs memory, since a write does not announce its size.
 pub(super) fn admit_batch(
     cx: &mut Context,
     id: SessionId,
@@ -180,7 +179,8 @@ pub(super) fn admit_batch(
     let rules = kind.rules();
     let changes_kind = match kind_so_far {
         RequestKind::UnclassifiedWrite => true,
-        RequestKind::Report | RequestKind::ValueDelete => kind == RequestKind::ValueWrite,
+        RequestKind::Report => kind != RequestKind::Report,
+        RequestKind::ValueDelete => kind == RequestKind::ValueWrite,
         _ => false,
     };
     if !changes_kind {
@@ -193,6 +193,13 @@ pub(super) fn admit_batch(
     check_pressure(cx, rules.access, bytes)
 }
 
+/// Admits a piece of an upload. An upload goes on while new writes are shed, but leaves half of the memory above that
+/// threshold to readers and peers.
+pub(super) fn admit_piece(cx: &Context, bytes: u64) -> Result<(), Rejection> {
+    let percent = cx.config.readiness.shed_at_percent.midpoint(100);
+    if cx.sessions.has_memory_for(bytes, percent) { Ok(()) } else { Err(SHORT_OF_MEMORY) }
+}
+
 /// Writes are the first to fail under pressure (I-6).
 fn check_pressure(cx: &Context, access: Access, bytes: u64) -> Result<(), Rejection> {
     if cx.is_draining && access != Access::Control {
@@ -201,9 +208,9 @@ fn check_pressure(cx: &Context, access: Access, bytes: u64) -> Result<(), Reject
     // Much memory can be used up between two updates of readiness.
     check_memory(cx, access, bytes)?;
     match (access, cx.shedding) {
-        (Access::Write | Access::Delete, Shedding::ForLoad) => Err(SHEDDING),
+        (Access::Write | Access::LightWrite, Shedding::ForLoad) => Err(SHEDDING),
         (Access::Write, Shedding::ForMemory) => Err(SHORT_OF_MEMORY),
-        (Access::Delete, Shedding::ForMemory) | (Access::Control | Access::Read, _) | (_, Shedding::Off) => Ok(()),
+        (Access::LightWrite, Shedding::ForMemory) | (Access::Control | Access::Read, _) | (_, Shedding::Off) => Ok(()),
     }
 }
 
@@ -212,15 +219,15 @@ fn check_memory(cx: &Context, access: Access, bytes: u64) -> Result<(), Rejectio
         Access::Write if !cx.sessions.has_memory_for(bytes, cx.config.readiness.shed_at_percent) => {
             Err(SHORT_OF_MEMORY)
         }
-        Access::Delete if !cx.sessions.has_memory_for(bytes, 100) => Err(OUT_OF_MEMORY),
-        Access::Write | Access::Delete | Access::Control | Access::Read => Ok(()),
+        Access::LightWrite if !cx.sessions.has_memory_for(bytes, 100) => Err(OUT_OF_MEMORY),
+        Access::Write | Access::LightWrite | Access::Control | Access::Read => Ok(()),
     }
 }
 
-/// Admits an answer that is queued at once, however slowly the session reads. Sessions that are behind are refused
-/// before their answers make the daemon shed writes.
+/// Admits an answer that is queued at once, however slowly the session reads. When memory gets short, a session
+/// must first read its earlier answers.
 pub(super) fn admit_answer(cx: &Context, id: SessionId) -> Result<(), Rejection> {
-    let is_behind = cx.sessions.unsent_bytes(id) >= BATCH_BYTES as u64;
+    let is_behind = cx.sessions.unsent_bytes(id) >= WRITE_BYTES as u64;
     let is_memory_short = !cx.sessions.has_memory_for(0, cx.config.readiness.shed_at_percent / 4 * 3);
     if is_behind && is_memory_short { Err(UNREAD_ANSWERS) } else { Ok(()) }
 }

@@ -15,7 +15,7 @@ pub(super) fn answer_version1(cx: &mut Context, id: SessionId, corr_id: u64) {
         return;
     }
     if let Some(StreamKind::Publish { publisher, .. }) = cx.sessions.stream_kind_mut(id, corr_id) {
-        for request in publisher.stop_waiting() {
+        for request in publisher.accept_unconfirmed() {
             cx.sessions.end_request(id, request);
         }
         send_answers(cx, id, corr_id);

@@ -19,6 +19,8 @@ const BEYOND_WINDOW: Rejection = Rejection::new(Status::BadRequest, "a reader ma
 
 /// What a piece may take of the budget: while it is sent, TLS has an encrypted copy.
 const PIECE_COST: u64 = 2 * PIECE_BYTES;
+/// While writes are shed, readers still get a sixteenth of the working memory.
+const RESERVE_DIVISOR: u64 = 16;
 /// A session with this many unsent bytes gets no further pieces.
 const MAX_UNSENT_BYTES: u64 = WINDOW_PIECES as u64 * PIECE_BYTES;
 
@@ -34,20 +36,45 @@ struct Download {
     served_in: u64,
 }
 
-/// How many bytes all readers together may take.
+impl Download {
+    /// Whether its client has received all pieces that the engine was asked for.
+    fn is_idle(&self, unsent_bytes: u64) -> bool {
+        self.requested == 0 && unsent_bytes < PIECE_BYTES
+    }
+}
+
+/// The memory that readers may take in one round.
 struct Allowance {
-    /// Up to here, a reader gets its whole window.
-    read_ahead: u64,
-    /// Up to here, a reader that has received everything gets one more piece.
-    single_pieces: u64,
+    /// What readers have taken, with the pieces that the engine has yet to send.
+    taken: u64,
+    /// What is free below the shed threshold if readers take nothing.
+    below_shedding: u64,
+    /// What is free in all if readers take nothing.
+    below_limit: u64,
+    /// How many more readers get a piece even above the shed threshold. Only the number of busy readers counts for
+    /// that, so a few slow ones with a full window can't block the others.
+    spare_readers: u64,
 }
 
 impl Allowance {
-    /// `other_bytes` is what is used of `limit` apart from readers.
-    fn new(limit: u64, other_bytes: u64, shed_at_percent: u8) -> Self {
-        let below_shedding = (limit / 100 * u64::from(shed_at_percent)).saturating_sub(other_bytes);
-        let while_shedding = (limit / 16).min(limit.saturating_sub(other_bytes));
-        Self { read_ahead: below_shedding / 2, single_pieces: (below_shedding / 4 * 3).max(while_shedding) }
+    /// Takes the memory for the next piece of an idle reader.
+    fn take_first_piece(&mut self) -> bool {
+        let limit = if self.spare_readers > 0 { self.below_limit } else { self.below_shedding / 4 * 3 };
+        self.spare_readers = self.spare_readers.saturating_sub(1);
+        self.take_within(limit)
+    }
+
+    /// Takes the memory for a further piece of a busy reader.
+    fn take_read_ahead(&mut self) -> bool {
+        self.take_within(self.below_shedding / 2)
+    }
+
+    fn take_within(&mut self, limit: u64) -> bool {
+        let fits = self.taken + PIECE_COST <= limit;
+        if fits {
+            self.taken += PIECE_COST;
+        }
+        fits
     }
 }
 
@@ -67,8 +94,9 @@ impl Downloads {
         self.streams.remove(&stream);
     }
 
-    pub(super) fn is_reading(&self, stream: StreamId, name: ObjectName) -> bool {
-        self.streams.get(&stream).is_some_and(|download| download.name == name)
+    /// The object that a stream reads, if it is a download.
+    pub(super) fn object_of(&self, stream: StreamId) -> Option<ObjectName> {
+        Some(self.streams.get(&stream)?.name)
     }
 
     /// Queues the pieces that a client asks for.
@@ -90,17 +118,32 @@ impl Downloads {
         }
     }
 
+    fn allowance(&self, cx: &Context) -> Allowance {
+        let sessions: BTreeSet<SessionId> = self.streams.keys().map(|stream| SessionId(stream.session)).collect();
+        let unsent: u64 = sessions.into_iter().map(|id| cx.sessions.unsent_bytes(id)).sum();
+        let mut requested = 0;
+        let mut busy_readers = 0;
+        for (stream, download) in &self.streams {
+            requested += u64::from(download.requested);
+            busy_readers += u64::from(!download.is_idle(cx.sessions.unsent_bytes(SessionId(stream.session))));
+        }
+        let limit = cx.sessions.memory_limit();
+        let shed_at = limit / 100 * u64::from(cx.config.readiness.shed_at_percent);
+        let used_by_others = cx.sessions.memory_used().saturating_sub(unsent);
+        Allowance {
+            taken: unsent + requested * PIECE_COST,
+            below_shedding: shed_at.saturating_sub(used_by_others),
+            below_limit: limit.saturating_sub(used_by_others),
+            spare_readers: (limit / RESERVE_DIVISOR / PIECE_COST).saturating_sub(busy_readers),
+        }
+    }
+
     /// The requests for pieces for which there is memory now.
     pub(super) fn poll_reads(&mut self, cx: &Context) -> Vec<Event> {
         if self.streams.values().all(|download| download.wanted.is_empty()) {
             return Vec::new();
         }
-        let sessions: BTreeSet<SessionId> = self.streams.keys().map(|stream| SessionId(stream.session)).collect();
-        let unsent: u64 = sessions.into_iter().map(|id| cx.sessions.unsent_bytes(id)).sum();
-        let requested: u64 = self.streams.values().map(|download| u64::from(download.requested)).sum();
-        let mut taken = unsent + requested * PIECE_COST;
-        let other_bytes = cx.sessions.memory_used().saturating_sub(unsent);
-        let allowance = Allowance::new(cx.sessions.memory_limit(), other_bytes, cx.config.readiness.shed_at_percent);
+        let mut allowance = self.allowance(cx);
 
         // The reader that has waited longest goes first.
         self.round += 1;
@@ -111,15 +154,18 @@ impl Downloads {
             let own_unsent = cx.sessions.unsent_bytes(SessionId(stream.session));
             let mut pieces = Vec::new();
             while download.requested < WINDOW_PIECES && own_unsent < MAX_UNSENT_BYTES {
-                let has_received_all = download.requested == 0 && own_unsent < PIECE_BYTES;
-                let allowed = if has_received_all { allowance.single_pieces } else { allowance.read_ahead };
-                if taken + PIECE_COST > allowed {
+                let Some(&index) = download.wanted.front() else { break };
+                let has_memory = if download.is_idle(own_unsent) {
+                    allowance.take_first_piece()
+                } else {
+                    allowance.take_read_ahead()
+                };
+                if !has_memory {
                     break;
                 }
-                let Some(index) = download.wanted.pop_front() else { break };
-                pieces.push(index);
+                download.wanted.pop_front();
                 download.requested += 1;
-                taken += PIECE_COST;
+                pieces.push(index);
             }
             if !pieces.is_empty() {
                 download.served_in = self.round;

@@ -113,7 +113,7 @@ use crate::counts::Cause;
 use crate::frame::Frame;
 use crate::grant::{PeerTokens, TokenKey};
 use crate::identity::{Incarnation, SpiffeId};
-use crate::memory::working_memory;
+use crate::memory::{max_history_bytes, working_memory};
 use crate::readiness::{ReadinessReport, Shedding};
 use crate::session::{Role, Session, TimerAction, Timers};
 use crate::status::{Rejection, Status};
@@ -207,8 +207,7 @@ impl Node {
     fn update_other_memory(&mut self) {
         let budget = self.cx.config.overlay.memory_bytes;
         let limit = working_memory(budget, self.streams.objects.stats.memory_bytes, self.cx.values.stored_bytes());
-        // Shedding writes does not shrink the history while other daemons accept messages, so the history gives way.
-        self.cx.engine.limit_history(limit / 2);
+        self.cx.engine.limit_history(max_history_bytes(limit, self.cx.config.readiness.shed_at_percent));
         let held = self.cx.engine.memory() + self.cx.values.staged_bytes() + self.streams.objects.bytes();
         self.cx.sessions.set_memory(limit, held.saturating_add(self.observed.reader_memory));
     }
@@ -220,7 +219,7 @@ impl Node {
         if let Some(rejection) = &rejection
             && (new.dialed_peer.is_some() || self.cx.sessions.rejected() >= MAX_REJECTED_SESSIONS)
         {
-            self.cx.sessions.count_answer(id, rejection);
+            self.cx.sessions.count_unless_routine(id, rejection);
             return false;
         }
         let role = if new.dialed_peer.is_some() { Role::Dialer } else { Role::Acceptor };

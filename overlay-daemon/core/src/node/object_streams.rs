@@ -86,23 +86,29 @@ impl Node {
 
     /// A further frame of a stream that a client or a peer has opened.
     pub(super) fn handle_object_request(&mut self, id: SessionId, frame: Frame, arrival: Arrival) {
+        let corr_id = frame.corr_id;
+        if let Err(rejection) = self.accept_object_record(id, frame, arrival) {
+            self.streams.reset_stream(&mut self.cx, id, corr_id, rejection);
+        }
+    }
+
+    fn accept_object_record(&mut self, id: SessionId, frame: Frame, arrival: Arrival) -> Result<(), Rejection> {
         let stream = stream_id(id, frame.corr_id);
         match ObjectRecord::decode(frame.payload.clone()) {
-            Some(ObjectRecord::Read(name, ranges)) if self.streams.downloads.is_reading(stream, name) => {
-                if let Err(rejection) = self.streams.downloads.handle_read(stream, ranges) {
-                    self.streams.reset_stream(&mut self.cx, id, frame.corr_id, rejection);
-                }
-                return;
+            Some(ObjectRecord::Read(name, ranges)) if self.streams.downloads.object_of(stream) == Some(name) => {
+                return self.streams.downloads.handle_read(stream, ranges);
             }
-            Some(ObjectRecord::Data(_)) => {
-                self.cx.sessions.continue_pending(id, frame.corr_id, Turn::Client, arrival.received_at)
+            Some(ObjectRecord::Data(piece)) => {
+                admission::admit_piece(&self.cx, piece.len() as u64)?;
+                self.cx.sessions.continue_pending(id, frame.corr_id, Turn::Client, arrival.received_at);
             }
             Some(ObjectRecord::Done(_)) => {
-                self.cx.sessions.continue_pending(id, frame.corr_id, Turn::Daemon, arrival.received_at)
+                self.cx.sessions.continue_pending(id, frame.corr_id, Turn::Daemon, arrival.received_at);
             }
             _ => {}
         }
         self.queue_object_record(id, frame);
+        Ok(())
     }
 
     /// A peer answered on a link that this daemon opened. One that ends, as with its token, is opened again within a

@@ -96,8 +96,8 @@ impl Publisher {
         self.answers.iter_mut().find(|answer| answer.awaits(id))?.accept()
     }
 
-    /// Stops waiting for peers, and takes all messages for accepted. Returns the requests that have waited.
-    pub(super) fn stop_waiting(&mut self) -> Vec<Request> {
+    /// Accepts all messages that no peer has confirmed yet. Returns their requests.
+    pub(super) fn accept_unconfirmed(&mut self) -> Vec<Request> {
         let mut requests = Vec::new();
         for answer in &mut self.answers {
             requests.extend(answer.accept());

@@ -13,7 +13,7 @@ use super::request_kind::RequestKind;
 #[must_use = "pass it to end_request"]
 pub(super) struct Request {
     pub(super) kind: RequestKind,
-    /// When its latest frame was read. Latency counts from there, so a client that sends slowly does not add to it.
+    /// When its latest frame was read. Latency counts from there, and so leaves out the time of an upload.
     pub(super) received_at: Duration,
     /// Whether it counts as a request in flight.
     pub(super) has_slot: bool,

@@ -104,19 +104,21 @@ pub(super) enum RequestKind {
     Report,
     ObjectRead,
     ObjectWrite,
+    /// A longer lifetime for an object that exists.
+    ObjectExtend,
     ObjectDelete,
 }
 
 /// When a daemon that is overloaded or stopping refuses a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// Never.
+    /// It is always served.
     Control,
-    /// While it drains.
+    /// It is refused only during the drain.
     Read,
-    /// Also while it sheds writes, unless memory is the only reason.
-    Delete,
-    /// While it drains or sheds writes.
+    /// A write that takes no memory, such as a deletion. It is shed unless memory is the only reason.
+    LightWrite,
+    /// It is refused during the drain, and whenever writes are shed.
     Write,
 }
 
@@ -175,15 +177,17 @@ impl RequestKind {
             Self::KeyLoad => (Route::ValueRead, Access::Read, Rate::Counted, InFlight::Exempt),
             Self::ValueWatch => (Route::ValueWatch, Access::Read, Rate::All, InFlight::Exempt),
             // It may turn out to be a deletion or a report, so it gets the milder rule of each.
-            Self::UnclassifiedWrite => (Route::ValueWrite, Access::Delete, Rate::All, InFlight::Exempt),
+            Self::UnclassifiedWrite => (Route::ValueWrite, Access::LightWrite, Rate::All, InFlight::Exempt),
             Self::ValueWrite => (Route::ValueWrite, Access::Write, Rate::All, InFlight::Bound),
-            Self::ValueDelete => (Route::ValueWrite, Access::Delete, Rate::All, InFlight::Bound),
+            Self::ValueDelete => (Route::ValueWrite, Access::LightWrite, Rate::All, InFlight::Bound),
             // All followers report at the same moment after each change, which is no overload.
             Self::Report => (Route::ValueReport, Access::Write, Rate::All, InFlight::Exempt),
 
             Self::ObjectRead => (Route::ObjectRead, Access::Read, Rate::All, InFlight::Exempt),
             Self::ObjectWrite => (Route::ObjectWrite, Access::Write, Rate::All, InFlight::Bound),
-            Self::ObjectDelete => (Route::ObjectWrite, Access::Delete, Rate::All, InFlight::Bound),
+            Self::ObjectExtend | Self::ObjectDelete => {
+                (Route::ObjectWrite, Access::LightWrite, Rate::All, InFlight::Bound)
+            }
         };
         Rules { route, access, rate, in_flight }
     }

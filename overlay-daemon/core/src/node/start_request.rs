@@ -103,7 +103,8 @@ impl StartRequest {
 fn object_kind(purpose: &Purpose) -> RequestKind {
     match purpose {
         Purpose::Get(_) | Purpose::Has(_) | Purpose::Capacity | Purpose::List => RequestKind::ObjectRead,
-        Purpose::Put(_) | Purpose::Upload(_) | Purpose::Extend(..) | Purpose::Claim(_) => RequestKind::ObjectWrite,
+        Purpose::Put(_) | Purpose::Upload(_) => RequestKind::ObjectWrite,
+        Purpose::Extend(..) | Purpose::Claim(_) => RequestKind::ObjectExtend,
         Purpose::Remove(_) => RequestKind::ObjectDelete,
         Purpose::Link { .. } => RequestKind::PeerStream,
     }

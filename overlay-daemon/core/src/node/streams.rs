@@ -35,12 +35,13 @@ impl Streams {
         let corr_id = to.corr_id;
         let Some(state) = cx.sessions.open_mut(id) else { return };
         let Some(stream) = state.protocol.stream(corr_id) else { return };
-        let is_client = state.is_client();
+        // The memory for the pieces of a download was granted when they were requested.
+        let needs_memory = state.is_client() && self.downloads.object_of(to).is_none();
         let is_own = stream.opened_here;
         let request = Frame::new(Flags::REQ, stream.app, stream.tenant, corr_id, Bytes::new());
         match command {
             Command::Send(_, payload) if is_own => cx.sessions.push_last(id, Frame { payload, ..request }),
-            Command::Send(..) if is_client && !cx.sessions.has_memory_for(0, 100) => {
+            Command::Send(..) if needs_memory && !cx.sessions.has_memory_for(0, 100) => {
                 self.reset_stream(cx, id, corr_id, OUT_OF_MEMORY);
             }
             Command::Send(_, payload) => {
@@ -80,7 +81,8 @@ impl Streams {
             }
             StreamKind::Publish { upload, publisher, .. } => {
                 cx.sessions.abandon_upload(id, std::mem::replace(upload, Upload::None));
-                for request in publisher.stop_waiting() {
+                // The stream is closed, so the answers are never sent.
+                for request in publisher.accept_unconfirmed() {
                     cx.sessions.end_request(id, request);
                 }
             }

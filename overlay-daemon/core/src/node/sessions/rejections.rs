@@ -51,12 +51,12 @@ impl SessionTable {
 
     fn counted_response(&mut self, id: SessionId, request: &Frame, refusal: Refusal, end: bool) -> Frame {
         let Refusal(rejection, detail) = refusal;
-        self.count_answer(id, &rejection);
+        self.count_unless_routine(id, &rejection);
         Frame::response(request, rejection.status.code(), end, rejection.body_with(request.corr_id, &detail))
     }
 
     /// Counts a rejection of a session or of its request, unless it is [routine](crate::routine).
-    pub(in crate::node) fn count_answer(&mut self, id: SessionId, rejection: &Rejection) {
+    pub(in crate::node) fn count_unless_routine(&mut self, id: SessionId, rejection: &Rejection) {
         if let Some(reason) = counted_reason(rejection) {
             self.count_rejection_of(id, reason);
         }

@@ -249,15 +249,63 @@ fn slow_readers_of_an_object_wait_and_cause_no_shedding() {
 }
 
 #[test]
-fn an_object_can_be_read_while_memory_is_too_short_for_writes() {
+fn an_object_can_be_read_beside_a_slow_reader_while_memory_is_too_short_for_writes() {
     let mut sim = with_small_budget();
     let name = put(&mut sim);
-    sim.nodes[0].handle_reader_memory(6 * MIB + MIB / 2);
+    let slow = begin_get(&mut sim, name);
+    sim.stall(0, slow.session, true);
+    slow.send(&mut sim, whole_window(name));
+    sim.nodes[0].handle_reader_memory(5 * MIB + MIB / 4);
     assert_eq!(write(&mut sim, Kind::Bytes, "a").result(&sim), Some(503));
     let reader = begin_get(&mut sim, name);
     reader.send(&mut sim, whole_window(name));
     sim.run(100);
     assert_eq!((reader.pieces(&sim), reader.result(&sim)), (16, None));
+}
+
+#[test]
+fn an_upload_goes_on_while_writes_are_shed_and_fails_before_reads_do() {
+    let mut sim = with_small_budget();
+    let client = Client::open(&mut sim, AppProto::OBJECTS, json(&Operation::Put(Put::default())));
+    for (percent, result) in [(85, None), (92, Some(503))] {
+        sim.nodes[0].handle_reader_memory(8 * MIB / 100 * percent);
+        client.send(&mut sim, ObjectRecord::Data(vec![7; PIECE_BYTES as usize].into()).encode());
+        assert_eq!(client.result(&sim), result);
+    }
+}
+
+#[test]
+fn writes_of_values_count_for_the_limit_of_their_session() {
+    let mut sim = Sim::with(1, |config| config.overlay.per_peer_inflight = 1);
+    sim.run(5);
+    let client = begin_write(&mut sim, batch(Kind::Bytes, "a", b""));
+    client.start(&mut sim, 5, json(&values::Request::Begin { prefix: "a/*".parse().unwrap(), at_least: 0 }));
+    let other = write(&mut sim, Kind::Bytes, "b");
+    assert_eq!((client.result(&sim), other.result(&sim)), (Some(429), Some(200)));
+}
+
+#[test]
+fn first_reads_of_keys_count_in_the_metrics_and_not_against_the_rate() {
+    let mut sim = Sim::with(1, |config| config.overlay.rps = 1);
+    sim.run(5);
+    let client = Client::open(&mut sim, AppProto::VALUES, json(&values::Request::Copy));
+    for number in 0..10 {
+        client.send(&mut sim, format!("\0\0\0\0\0\0\0\0+key{number}\n").into());
+    }
+    assert_eq!((client.result(&sim), sim.latencies_ms(0, Route::ValueRead).len()), (None, 10));
+    assert_eq!(sim.nodes[0].application_stats().map(|stats| stats.requests).sum::<u64>(), 11);
+}
+
+#[test]
+fn small_messages_and_their_ids_cause_no_shedding() {
+    let mut sim = with_small_budget();
+    sim.configure(|config| config.readiness.shed_at_percent = 5);
+    let publisher = sim.publisher(0);
+    for _ in 0..3_000 {
+        publish(&mut sim, 0, publisher, 3, &message("small"));
+        sim.run(20);
+    }
+    assert_eq!(sim.client_frames(0, publisher).iter().filter(|frame| frame.code == 200).count(), 3_001);
 }
 
 #[test]

@@ -29,8 +29,8 @@ fn draw_budget(config: &mut DaemonConfig, random: &mut Random) {
     config.values.memory_bytes = Some(random.pick(&[MIB, Values::max_memory_bytes(budget)]));
     config.gossip.store_bytes = (budget - for_objects) / 2;
     config.gossip.dedupe_window_ms = random.pick(&[10_000, 120_000, 3_600_000]);
-    config.readiness.shed_at_percent = random.pick(&[70, 80]);
-    config.readiness.recover_at_percent = random.pick(&[0, 30, 60]);
+    config.readiness.shed_at_percent = random.pick(&[40, 70, 80]);
+    config.readiness.recover_at_percent = config.readiness.shed_at_percent.saturating_sub(random.pick(&[10, 20, 80]));
 }
 
 struct Run {

@@ -14,6 +14,7 @@ use overlay_core::time::{Millis, Time};
 use overlay_core::transfer::{Command, Engine, Event, Purpose, StreamId};
 
 const LIMITS: ObjectLimits = ObjectLimits {
+    pieces_in_flight: 32,
     memory_bytes: 300_000,
     disk_bytes: 0,
     ttl_ms: 5_000,

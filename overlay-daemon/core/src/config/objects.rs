@@ -5,10 +5,14 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use super::DaemonConfig;
-use crate::object::MAX_OBJECT_BYTES;
+use crate::memory::working_memory;
+use crate::object::{MAX_OBJECT_BYTES, PIECE_BYTES};
 
 /// Far more than the one thread for objects can verify, so that the default slows no transfer.
 const DEFAULT_BYTES_PER_SECOND: u64 = 10_000_000_000;
+
+/// [`ObjectLimits::pieces_in_flight`], unless memory is short.
+const MAX_PIECES_IN_FLIGHT: u64 = 32;
 
 /// `[cache]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -42,6 +46,8 @@ pub struct ObjectLimits {
     pub ttl_ms: u64,
     pub max_object_bytes: u64,
     pub bytes_per_second: u64,
+    /// How many pieces may be requested from all peers together.
+    pub pieces_in_flight: usize,
 }
 
 impl Cache {
@@ -63,9 +69,13 @@ impl DaemonConfig {
     pub fn object_limits(&self) -> ObjectLimits {
         let cache = self.cache;
         let budget = self.overlay.memory_bytes;
-        let memory_bytes = Cache::max_memory_bytes(budget, self.gossip.store_bytes).min(budget / 4);
+        let default_bytes = Cache::max_memory_bytes(budget, self.gossip.store_bytes).min(budget / 4);
+        let memory_bytes = cache.memory_bytes.unwrap_or(default_bytes);
+        // Requested pieces may all arrive at once. They get an eighth of the working memory of a full daemon.
+        let for_pieces = working_memory(budget, memory_bytes, self.value_limits().memory_bytes) / 8;
         ObjectLimits {
-            memory_bytes: cache.memory_bytes.unwrap_or(memory_bytes),
+            memory_bytes,
+            pieces_in_flight: (for_pieces / PIECE_BYTES).min(MAX_PIECES_IN_FLIGHT) as usize,
             disk_bytes: self.storage.as_ref().map_or(0, |storage| storage.size_bytes),
             ttl_ms: cache.ttl_ms.unwrap_or(600_000),
             max_object_bytes: cache.max_object_bytes.unwrap_or(MAX_OBJECT_BYTES),

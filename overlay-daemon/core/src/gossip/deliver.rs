@@ -35,6 +35,10 @@ impl Sequencer {
         &self.buffer
     }
 
+    pub(super) fn limit_flows(&mut self, bytes: u64) {
+        self.buffer.limit_flows(bytes);
+    }
+
     pub(super) fn version1_mut(&mut self) -> &mut Version1Order {
         &mut self.version1
     }

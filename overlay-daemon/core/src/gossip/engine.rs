@@ -82,10 +82,11 @@ impl Engine {
         self.cx.config = config.clone();
     }
 
-    /// Keeps at most `bytes` of messages, and a quarter as much of their ids, even if the configuration allows more. The
-    /// excess is evicted within a second.
+    /// Keeps at most `bytes` of messages, even if the configuration allows more. Their ids and the order of their
+    /// publishers may each take a quarter as much. The excess is evicted within a second.
     pub fn limit_history(&mut self, bytes: u64) {
         self.cx.log.limit_memory(bytes, &self.cx.config);
+        self.pipeline.sequencer.limit_flows(bytes / 4);
     }
 
     /// Sets the names of the configured peers. If there are any, a message is accepted only when one of them has it.

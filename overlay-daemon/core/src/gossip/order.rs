@@ -99,6 +99,7 @@ type HeldInFlow = BTreeMap<(u64, MessageId), Held>;
 pub(super) struct ReorderBuffer {
     flows: LruCache<FlowKey, LastDelivered>,
     flow_bytes: u64,
+    max_flow_bytes: u64,
     held: BTreeMap<FlowKey, HeldInFlow>,
     held_bytes_by_sender: BTreeMap<Incarnation, u64>,
     /// When a loss was last logged.
@@ -110,6 +111,7 @@ impl Default for ReorderBuffer {
         Self {
             flows: LruCache::sparse(MAX_FLOWS),
             flow_bytes: 0,
+            max_flow_bytes: MAX_FLOW_BYTES,
             held: BTreeMap::new(),
             held_bytes_by_sender: BTreeMap::new(),
             lost_at: None,
@@ -193,7 +195,17 @@ impl ReorderBuffer {
         if let Some((evicted, _)) = evicted {
             self.flow_bytes -= evicted.bytes();
         }
-        while self.flow_bytes > MAX_FLOW_BYTES {
+        self.evict_flows();
+    }
+
+    /// Lets the flows take at most `bytes`. They never expire, so they would fill a small budget for good.
+    pub(super) fn limit_flows(&mut self, bytes: u64) {
+        self.max_flow_bytes = bytes.min(MAX_FLOW_BYTES);
+        self.evict_flows();
+    }
+
+    fn evict_flows(&mut self) {
+        while self.flow_bytes > self.max_flow_bytes {
             let Some((evicted, _)) = self.flows.pop_lru() else { break };
             self.flow_bytes -= evicted.bytes();
         }

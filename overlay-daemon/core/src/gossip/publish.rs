@@ -26,8 +26,8 @@ const NO_PEER: Rejection =
     Rejection::retry_after(Status::Unavailable, "no peer is connected that could confirm it", 500);
 const LOG_FULL: Rejection = Rejection::retry_after(
     Status::Unavailable,
-    "more was published within two seconds than the daemon keeps: raise gossip.store_bytes (up to half of \
-     spec.limits.memory)",
+    "more was published within two seconds than the daemon keeps: raise gossip.store_bytes (up to half of what \
+     values and objects leave of spec.limits.memory)",
     500,
 );
 const TOO_MANY_WAIT: Rejection = Rejection::retry_after(

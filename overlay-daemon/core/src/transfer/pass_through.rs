@@ -16,8 +16,6 @@ use crate::time::Millis;
 /// readers ask again.
 const MAX_OBJECTS: usize = 512;
 const MAX_WANTED: usize = 8_192;
-/// How many requests the objects share. Each object may have at least one.
-const MAX_IN_FLIGHT: usize = 32;
 /// After this time without a piece, the object is searched for again, and the requests are repeated.
 const STALLED_MS: u64 = 1_000;
 /// After this time without a piece, another peer becomes the source, even if its route is longer.
@@ -217,7 +215,7 @@ impl PassThroughs {
         let active_objects = self.objects.values().filter(|object| !object.queue.is_empty()).count();
         for (key, object) in &mut self.objects {
             if !object.queue.is_empty() {
-                let share = (MAX_IN_FLIGHT / active_objects).max(1);
+                let share = (cx.limits.pieces_in_flight / active_objects).max(1);
                 object.advance(cx, search, *key, share);
             }
         }

@@ -163,7 +163,7 @@ fn advance_fetch(state: &mut State, key: ObjectKey, fetches: usize) {
     for announcement in fetch.poll_announcements() {
         state.cx.links.send(announcement.link, &ObjectRecord::Have(key.name, announcement.ranges));
     }
-    for request in fetch.poll_requests(fetches, now) {
+    for request in fetch.poll_requests(fetches, state.cx.limits.pieces_in_flight, now) {
         state.cx.links.send(request.link, &ObjectRecord::Read(key.name, request.ranges));
     }
     let stalled_ms = fetch.stalled_ms(now);

@@ -19,11 +19,6 @@ use crate::time::Millis;
 
 /// How many pieces beyond its first missing one a daemon requests: 32 MiB. Its clients read in order meanwhile.
 const LOOKAHEAD: u32 = 512;
-/// How many requests may be in flight with all peers together.
-const MAX_IN_FLIGHT: usize = 32;
-/// The bounds of one peer's share of these.
-const MIN_PIPELINE: usize = 4;
-const MAX_PIPELINE: usize = 16;
 /// An object with no more pieces than this is read without regard to stripes.
 const SMALL_PIECES: u32 = 16;
 /// A fetch is starved if it has had nothing to request for this long.
@@ -184,8 +179,9 @@ impl Fetch {
         announcements
     }
 
-    /// The pieces to request from each peer now. `fetches` is the number of all fetches, which share the links.
-    pub(super) fn poll_requests(&mut self, fetches: usize, now: Millis) -> Vec<PeerPieces> {
+    /// The pieces to request from each peer now. `fetches` is the number of all fetches, which share the links
+    /// and `max_in_flight` requests.
+    pub(super) fn poll_requests(&mut self, fetches: usize, max_in_flight: usize, now: Millis) -> Vec<PeerPieces> {
         for peer in self.peers.values_mut() {
             peer.requests.retain(|_, at| now.since(*at) < FORGOTTEN_MS);
         }
@@ -197,7 +193,7 @@ impl Fetch {
             self.idle_since = now;
         }
 
-        let requests = self.pick_pieces(in_flight, self.pipeline_depth(fetches), now);
+        let requests = self.pick_pieces(in_flight, self.pipeline_depth(fetches, max_in_flight), now);
         for request in &requests {
             let peer = self.peer_mut(request.link);
             for index in request.ranges.iter().cloned().flatten() {
@@ -226,10 +222,10 @@ impl Fetch {
         self.idle_since = now;
     }
 
-    /// How many requests of this fetch one peer may have at a time.
-    fn pipeline_depth(&self, fetches: usize) -> usize {
-        let share = MAX_IN_FLIGHT / self.peers.len().max(1);
-        let for_all_fetches = share.clamp(MIN_PIPELINE, MAX_PIPELINE);
+    /// How many requests of this fetch one peer may have at a time. A peer gets between an eighth and half of all.
+    fn pipeline_depth(&self, fetches: usize, max_in_flight: usize) -> usize {
+        let share = max_in_flight / self.peers.len().max(1);
+        let for_all_fetches = share.clamp(max_in_flight / 8, max_in_flight / 2);
         (for_all_fetches / fetches).max(1)
     }
 

@@ -297,15 +297,16 @@ fn first_reads_of_keys_count_in_the_metrics_and_not_against_the_rate() {
 }
 
 #[test]
-fn small_messages_and_their_ids_cause_no_shedding() {
+fn the_history_of_many_small_publishers_causes_no_shedding() {
     let mut sim = with_small_budget();
-    sim.configure(|config| config.readiness.shed_at_percent = 5);
-    let publisher = sim.publisher(0);
+    sim.configure(|config| config.readiness.shed_at_percent = 6);
     for _ in 0..3_000 {
+        let publisher = sim.publisher(0);
         publish(&mut sim, 0, publisher, 3, &message("small"));
-        sim.run(20);
+        sim.run(15);
+        assert_eq!(sim.client_frames(0, publisher).last().unwrap().code, 200);
+        sim.disconnect(0, publisher);
     }
-    assert_eq!(sim.client_frames(0, publisher).iter().filter(|frame| frame.code == 200).count(), 3_001);
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::transfer::key::ObjectKey;
 use crate::transfer::{Command, Disk, Engine, Event, ObjectStats, Peers, Purpose, StreamId};
 
 pub(super) const LIMITS: ObjectLimits = ObjectLimits {
+    pieces_in_flight: 32,
     memory_bytes: 256 << 20,
     disk_bytes: 0,
     ttl_ms: 600_000,

@@ -2,7 +2,7 @@
 //! authorization. It has neither a scheduler nor a kubelet: pods are created and never run.
 
 use std::fs;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -26,16 +26,29 @@ const SERVICE_RANGE: &str = "10.96.0.0/16";
 const SERVICE_RANGE_IPV6: &str = "fd00:96::/112";
 /// First address of [`SERVICE_RANGE`], which is the API server's.
 const SERVICE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 1);
-/// Port of the API server if it serves a node.
-const NODE_SECURE_PORT: u16 = 6443;
+/// The API server in the kubeconfigs of a cluster with nodes.
+///
+/// It is on loopback, because outside the cluster's network a private address may belong to another machine. It is not
+/// 127.0.0.1, where this port is often a tunnel to a real cluster.
+pub(crate) const CLUSTER_ENDPOINT: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(127, 200, 0, 1), 6443);
 
 /// Who can reach the API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
     /// Programs on this machine, on a free loopback port.
     Loopback,
-    /// A kubelet and its pods too, at the address of their node.
+    /// Kubelets and pods too. The Service `kubernetes` leads to this address, and no kubeconfig names it.
     Node(Ipv4Addr),
+}
+
+impl Reach {
+    /// The API server's address in kubeconfigs.
+    const fn endpoint(self, free_port: u16) -> SocketAddrV4 {
+        match self {
+            Self::Loopback => SocketAddrV4::new(Ipv4Addr::LOCALHOST, free_port),
+            Self::Node(_) => CLUSTER_ENDPOINT,
+        }
+    }
 }
 
 /// A running control plane. It is stopped when dropped.
@@ -45,7 +58,7 @@ pub struct ControlPlane {
     controllers: Process,
     api_server: Process,
     etcd: Process,
-    url: String,
+    endpoint: SocketAddrV4,
     authority: Authority,
     programs: Kubernetes,
     admin: Kubectl,
@@ -79,17 +92,13 @@ impl ControlPlane {
     fn start_with(at: &Path, reach: Reach, checks_owners: bool) -> Result<Self> {
         let programs = Kubernetes::find(reach)?;
         let [etcd_client, etcd_peer, free] = free_ports()?;
-        let (address, port) = match reach {
-            Reach::Loopback => (Ipv4Addr::LOCALHOST, free),
-            Reach::Node(address) => (address, NODE_SECURE_PORT),
-        };
+        let endpoint = reach.endpoint(free);
         let authority = Authority::new("overlay-tests")?;
-        write_credentials(&authority, address, at)?;
-        let url = format!("https://{address}:{port}");
-        let admin = Identity { url: &url, authority: &authority, folder: at }.client("admin", "system:masters")?;
+        write_credentials(&authority, *endpoint.ip(), at)?;
+        let admin = Identity { endpoint, authority: &authority, folder: at }.client("admin", "system:masters")?;
 
         let etcd = start_etcd(&programs, at, etcd_client, etcd_peer)?;
-        let mut api_server = start_api_server(&programs, at, etcd_client, reach, port, checks_owners)?;
+        let mut api_server = start_api_server(&programs, at, etcd_client, reach, endpoint.port(), checks_owners)?;
         let admin = Kubectl::new(programs.program("kubectl"), admin, at.join("kubectl-cache"));
         // The controller manager would wait for ten seconds only.
         wait::until("the API server", || {
@@ -100,7 +109,7 @@ impl ControlPlane {
         let controllers = start_controllers(&programs, at, admin.kubeconfig())?;
         let folder = at.to_owned();
         let mut plane =
-            Self { controllers, api_server, etcd, url, authority, programs, admin, folder, temporary: None };
+            Self { controllers, api_server, etcd, endpoint, authority, programs, admin, folder, temporary: None };
         plane.wait_until_ready()?;
         Ok(plane)
     }
@@ -117,7 +126,7 @@ impl ControlPlane {
 
     /// Address and CA of the API server, for kubeconfigs.
     pub fn identity(&self) -> Identity<'_> {
-        Identity { url: &self.url, authority: &self.authority, folder: &self.folder }
+        Identity { endpoint: self.endpoint, authority: &self.authority, folder: &self.folder }
     }
 
     /// Fails with the end of a log if a process has ended.
@@ -254,7 +263,7 @@ fn write_credentials(authority: &Authority, address: Ipv4Addr, at: &Path) -> Res
 /// Creates kubeconfigs for an API server.
 #[derive(Clone, Copy, Debug)]
 pub struct Identity<'a> {
-    url: &'a str,
+    endpoint: SocketAddrV4,
     authority: &'a Authority,
     folder: &'a Path,
 }
@@ -275,7 +284,8 @@ impl Identity<'_> {
         let config = json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "tests",
             "clusters": [{"name": "tests", "cluster": {
-                "server": self.url, "certificate-authority-data": base64(self.authority.certificate()),
+                "server": format!("https://{}", self.endpoint),
+                "certificate-authority-data": base64(self.authority.certificate()),
             }}],
             "users": [{"name": name, "user": user}],
             "contexts": [{"name": "tests", "context": {"cluster": "tests", "user": name}}],
@@ -302,4 +312,30 @@ pub fn free_ports<const N: usize>() -> Result<[u16; N]> {
         *port = listener.local_addr()?.port();
     }
     Ok(ports)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::sandbox;
+
+    /// It only reads the files: with a wrong address, a connection would reach another machine.
+    #[test]
+    fn kubeconfigs_name_only_loopback() -> Result<()> {
+        let authority = Authority::new("tests")?;
+        let folder = tempfile::tempdir()?;
+        for reach in [Reach::Loopback, Reach::Node(sandbox::ADDRESS)] {
+            let identity = Identity { endpoint: reach.endpoint(1), authority: &authority, folder: folder.path() };
+            let with_certificate = identity.client("system:node:node-1", "system:nodes")?;
+            let with_token = identity.kubeconfig("operator", &json!({ "token": "none" }))?;
+            for file in [with_certificate, with_token] {
+                let config: serde_json::Value = serde_json::from_slice(&fs::read(file)?)?;
+                assert_eq!(config["clusters"].as_array().map(Vec::len), Some(1));
+                let url = config["clusters"][0]["cluster"]["server"].as_str().context("no server")?;
+                let server: SocketAddrV4 = url.trim_start_matches("https://").parse()?;
+                assert!(server.ip().is_loopback(), "{reach:?}: {url}");
+            }
+        }
+        Ok(())
+    }
 }

@@ -11,9 +11,10 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use super::node::Node;
+use crate::control_plane::CLUSTER_ENDPOINT;
 use crate::wait::{self, Poll};
 
-/// Address of the control plane, and of the node if there is only one.
+/// Address of the control plane, and of the node if there is only one. Use it only inside the sandbox.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 200, 0, 1);
 /// Address of its default gateway, behind which is nothing.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(10, 200, 0, 2);
@@ -80,7 +81,24 @@ pub(super) fn set_up_node(cluster: &Path, cgroup: &str, node: Node) -> Result<()
     // Whoever starts the node creates its link.
     wait::until_true("the link of the node", || Ok(run("ip", &["link", "show", LINK]).is_ok()))?;
     configure_network(node.address(), node.gateway())?;
+    forward_api_server()?;
     resolve_locally(cluster)
+}
+
+/// Forwards the loopback address in the kubeconfigs to the control plane. Unlike a relay, NAT keeps each connection end to
+/// end, so a node that is cut off sees its packets dropped.
+fn forward_api_server() -> Result<()> {
+    fs::write(format!("/proc/sys/net/ipv4/conf/{LINK}/route_localnet"), "1")?;
+    let address = CLUSTER_ENDPOINT.ip();
+    let port = CLUSTER_ENDPOINT.port();
+    for rule in [
+        format!("OUTPUT --destination {address} --protocol tcp --dport {port} --jump DNAT --to-destination {ADDRESS}"),
+        format!("POSTROUTING --source 127.0.0.0/8 --destination {ADDRESS} --jump MASQUERADE"),
+    ] {
+        let arguments = format!("--wait --table nat --append {rule}");
+        run("iptables", &arguments.split(' ').collect::<Vec<_>>())?;
+    }
+    Ok(())
 }
 
 /// The size of `/var/lib` is what a node reports as its ephemeral storage.

@@ -5,6 +5,7 @@ mod object_files;
 mod value_frames;
 mod value_answers;
 mod files;
+mod rollouts;
 
 use std::fs;
 use std::os::unix::net::UnixStream;

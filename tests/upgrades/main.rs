@@ -4,6 +4,7 @@
 mod traffic;
 mod values;
 mod files;
+mod rollouts;
 
 use std::fs::File;
 use std::process::{ExitCode, Stdio};
@@ -53,6 +54,7 @@ const THIRD: Release = Release {
 };
 const FOURTH: Release = Release { commit: "f94c602", tag: "0.3.0", has_values: true, ..THIRD };
 const FIFTH: Release = Release { commit: "e0edebb", tag: "0.4.0", ..FOURTH };
+const SIXTH: Release = Release { commit: "28129b68", tag: "0.5.0", ..FIFTH };
 
 const CASES: &[Case<()>] = &[
     ("upgrade_and_rollback_6432908", |()| upgrade_and_rollback_lose_nothing(&FIRST)),
@@ -60,13 +62,17 @@ const CASES: &[Case<()>] = &[
     ("upgrade_and_rollback_f467aff", |()| upgrade_and_rollback_lose_nothing(&THIRD)),
     ("upgrade_and_rollback_f94c602", |()| upgrade_and_rollback_lose_nothing(&FOURTH)),
     ("upgrade_and_rollback_e0edebb", |()| upgrade_and_rollback_lose_nothing(&FIFTH)),
+    ("upgrade_and_rollback_28129b68", |()| upgrade_and_rollback_lose_nothing(&SIXTH)),
     ("pods_keep_their_files_e0edebb", |()| pods_keep_their_files(&FIFTH)),
+    ("pods_keep_their_files_28129b68", |()| pods_keep_their_files(&SIXTH)),
+    ("a_recorded_rollout_goes_on_28129b68", |()| a_recorded_rollout_goes_on(&SIXTH)),
     ("a_held_mesh_delays_no_other_f94c602", |()| a_held_mesh_delays_no_other(&FOURTH)),
     ("pinned_daemons_6432908", |()| pinned_daemons_work(&FIRST)),
     ("pinned_daemons_d5d25a3", |()| pinned_daemons_work(&SECOND)),
     ("pinned_daemons_f467aff", |()| pinned_daemons_work(&THIRD)),
     ("pinned_daemons_f94c602", |()| pinned_daemons_work(&FOURTH)),
     ("pinned_daemons_e0edebb", |()| pinned_daemons_work(&FIFTH)),
+    ("pinned_daemons_28129b68", |()| pinned_daemons_work(&SIXTH)),
 ];
 
 fn main() -> ExitCode {
@@ -238,6 +244,15 @@ fn pods_keep_their_files(release: &Release) -> Result<()> {
     add_pod("upgraded", TODAY)?;
     helm(world, &["rollback", RELEASE])?;
     add_pod("rolled-back", release.tag)
+}
+
+fn a_recorded_rollout_goes_on(release: &Release) -> Result<()> {
+    let (world, _) = &start(release)?;
+    helm(world, &["install", RELEASE, &World::file("charts/overlay-operator")])?;
+    let recording = programs::repository().join("tests/releases").join(release.commit).join("rollout");
+    rollouts::check_stable_copy(world, &recording)?;
+    rollouts::check_injected_manifest(world, &recording)?;
+    rollouts::check_pod(world, &recording)
 }
 
 /// The first mesh in the queue is one daemon with a value. It follows when it gets a second daemon.

@@ -21,6 +21,7 @@ mod restarts;
 mod shortage;
 mod sidecars;
 mod size;
+mod status;
 mod pod_certificates;
 mod trust;
 mod world;
@@ -149,6 +150,7 @@ const CASES: &[Case<World>] = &[
     ("shortage_an_exceeded_quota_is_reported_while_it_lasts", shortage::an_exceeded_quota_is_reported_while_it_lasts),
     ("shortage_rejected_pods_are_reported", shortage::rejected_pods_are_reported),
     ("size_the_largest_mesh_with_the_longest_names_fits", size::the_largest_mesh_with_the_longest_names_fits),
+    ("status_no_character_stops_a_write", status::no_character_stops_a_write),
     ("leader_a_standby_takes_over", leader::a_standby_takes_over),
     ("leader_a_leader_without_its_lease_exits", leader::a_leader_without_its_lease_exits),
     ("leader_a_leader_without_api_server_exits", leader::a_leader_without_api_server_exits),

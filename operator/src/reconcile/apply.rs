@@ -11,12 +11,14 @@ use kube::core::NamespaceResourceScope;
 use kube::runtime::events::EventType;
 use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::dereference::{ExistingSecrets, PodCounts, Reader, is_controlled_by};
 use super::diff::{Change, DIGEST, DesiredObject, Owner, changed_in_spec, conflict_problem, diff, is_subset, removed};
 use super::events::{Events, Notice};
 use super::foreign_fields;
+use super::foreign_text::apply_body;
 use super::kind::ObjectKind;
 use super::problem::Problem;
 use super::server::metrics::{Metrics, WriteKind};
@@ -144,7 +146,7 @@ impl Writer {
     pub(super) async fn apply(&self, namespace: &str, object: &DesiredObject) -> Result<Value, kube::Error> {
         let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &object.kind.resource());
         self.metrics.count_write(WriteKind::Object(object.kind));
-        let stored = api.patch(&object.name, &apply_params(), &Patch::Apply(&object.manifest)).await?;
+        let stored = api.patch(&object.name, &apply_params(), &apply_patch(&object.manifest)?).await?;
         serde_json::to_value(stored).map_err(kube::Error::SerdeError)
     }
 
@@ -205,7 +207,7 @@ impl Writer {
             "status": status,
         });
         self.metrics.count_write(WriteKind::Status);
-        api.patch_status(name, &apply_params(), &Patch::Apply(&object)).await.map(|_| ())
+        api.patch_status(name, &apply_params(), &apply_patch(&object)?).await.map(|_| ())
     }
 
     /// Sets the annotation [`labels::CONFIG_HASH`] of `pod`, so that its kubelet updates the
@@ -242,7 +244,7 @@ impl Writer {
             "status": status,
         });
         self.metrics.count_write(WriteKind::CertificateRequestStatus);
-        api.patch_status(&name, &apply_params(), &Patch::Apply(&object)).await.map(|_| ())
+        api.patch_status(&name, &apply_params(), &apply_patch(&object)?).await.map(|_| ())
     }
 
     /// Deletes a pod, so that its StatefulSet creates it anew.
@@ -313,6 +315,10 @@ impl Writer {
 /// Server-side apply that takes over fields which others have changed.
 fn apply_params() -> PatchParams {
     PatchParams::apply(labels::OPERATOR).force()
+}
+
+fn apply_patch(object: &Value) -> Result<Patch<Box<RawValue>>, kube::Error> {
+    apply_body(object).map(Patch::Apply).map_err(kube::Error::SerdeError)
 }
 
 fn merge_params() -> PatchParams {

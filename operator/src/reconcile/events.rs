@@ -9,6 +9,7 @@ use kube::Client;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use tokio::time::Instant;
 
+use super::foreign_text::clean;
 use super::problem::{describe, truncate};
 use super::scope::is_deleted;
 use super::server::metrics::{Metrics, WriteKind};
@@ -72,7 +73,7 @@ impl Events {
         let event = Event {
             type_,
             reason: reason.to_owned(),
-            note: Some(truncate(note.to_owned(), MAX_NOTE)),
+            note: Some(truncate(clean(note), MAX_NOTE)),
             action: action.to_owned(),
             secondary: None,
         };

@@ -22,6 +22,7 @@ mod values;
 mod files;
 mod diff;
 mod foreign_fields;
+mod foreign_text;
 mod apply;
 mod diagnose;
 mod sidecars;

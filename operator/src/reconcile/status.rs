@@ -9,6 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::dereference::PodCounts;
 use super::files::Census;
+use super::foreign_text::clean_messages;
 use super::problem::{Problem, Reason, truncate};
 use super::rolling::rollout::Rollout;
 use super::trust::distributed::Distributed;
@@ -147,6 +148,7 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     let files_applied = files_applied(facts, status.applied_generation);
     status.operator_lease = facts.lease.filter(|_| files_applied.is_some()).map(str::to_owned);
     status.conditions.extend(files_applied);
+    clean_messages(&mut status);
     status
 }
 

@@ -1,0 +1,48 @@
+//! What the status and the events say about unusual specs.
+
+use anyhow::{Result, ensure};
+use overlay_tests::wait;
+use serde_json::{Value, json};
+
+use crate::world::World;
+
+fn node(name: &str, spec: &Value) -> String {
+    let version = "overlay.rustyonions.io/v1alpha1";
+    json!({ "apiVersion": version, "kind": "OverlayNode", "metadata": { "name": name }, "spec": spec }).to_string()
+}
+
+pub(crate) fn no_character_stops_a_write(world: &World) -> Result<()> {
+    let namespace = "unicode";
+    world.namespace(namespace)?;
+    world.admin().run_with(&["create", "-n", namespace, "-f", "-"], Some(&node("mesh", &json!({ "replicas": 0 }))))?;
+    let write = |spec: Value| {
+        let arguments = ["replace", "-n", namespace, "--validate=false", "-f", "-"];
+        // It fails if the operator writes the status at the same time.
+        wait::until_true("the new spec", || Ok(world.admin().try_run(&arguments, Some(&node("mesh", &spec)))?.ok))?;
+        world.observed(namespace, "mesh")
+    };
+
+    // The status quotes too little for all of Unicode, but a StatefulSet is written in the same way.
+    let characters: Vec<char> = ('\0'..=char::MAX).collect();
+    for part in characters.chunks(1 << 16) {
+        let text = String::from_iter(part);
+        let container = json!({ "name": "other", "image": "other", "args": [text] });
+        let written = write(json!({ "replicas": 0, "podOverrides": { "spec": { "containers": [container] } } }))?;
+        let is_applied = written["status"]["appliedGeneration"] == written["metadata"]["generation"];
+        ensure!(is_applied, "{:?}: {}", part[0], written["status"]["conditions"][0]);
+        let set = world.admin().must_get(namespace, "statefulset", "mesh")?;
+        let mut containers = set["spec"]["template"]["spec"]["containers"].as_array().into_iter().flatten();
+        ensure!(containers.any(|stored| stored["args"][0] == text), "the plane of {:?} has changed", part[0]);
+    }
+
+    // Nobody follows this key, so a warning quotes it.
+    let key = "a\u{ffff} \u{2028} b";
+    let values = json!({ "configMaps": [{ "name": "app", "key": key, "rollout": {} }] });
+    let status = &write(json!({ "replicas": 0, "values": values }))?["status"];
+    assert_eq!(status["configMaps"][0]["target"], key);
+    let event = world.admin().event(namespace, "OverlayNode", "mesh", "DoubtfulSpec")?;
+    for message in [status["warnings"].to_string(), event] {
+        ensure!(message.contains("a\u{fffd} \u{fffd} b"), "{message}");
+    }
+    world.admin().run(&["delete", "-n", namespace, "overlaynode", "mesh"]).map(drop)
+}

@@ -151,6 +151,8 @@ const CASES: &[Case<World>] = &[
     ("shortage_rejected_pods_are_reported", shortage::rejected_pods_are_reported),
     ("size_the_largest_mesh_with_the_longest_names_fits", size::the_largest_mesh_with_the_longest_names_fits),
     ("status_no_character_stops_a_write", status::no_character_stops_a_write),
+    ("status_a_mistyped_entry_fails_alone", status::a_mistyped_entry_fails_alone),
+    ("status_normal_events_crowd_out_no_warning", status::normal_events_crowd_out_no_warning),
     ("leader_a_standby_takes_over", leader::a_standby_takes_over),
     ("leader_a_leader_without_its_lease_exits", leader::a_leader_without_its_lease_exits),
     ("leader_a_leader_without_api_server_exits", leader::a_leader_without_api_server_exits),

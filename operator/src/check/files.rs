@@ -3,12 +3,16 @@
 use super::facts::Workloads;
 use super::report::Report;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, FileStatus, RolloutState, SKIP_ROLLOUT, ways_on};
-use crate::build::names;
+use crate::build::{self, InvalidEntry, names};
 
 pub(super) fn files(workloads: &Workloads, report: &mut Report) {
     for node in workloads.nodes() {
         let Some(status) = &node.status else { continue };
         let mesh = format!("{}/{}", names::namespace(node), names::name(node));
+        for InvalidEntry { application, key } in build::invalid_entries(node).iter().filter(|_| !node.spec.paused) {
+            let problem = format!("{mesh}: the pods of {application} don't get {key}");
+            report.error(problem, "correct the key of that entry in files, or give it a mountPath");
+        }
         for config_map in &status.config_maps {
             judge_config_map(&mesh, config_map, report);
         }

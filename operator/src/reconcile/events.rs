@@ -37,11 +37,15 @@ pub(super) struct Notice<'a> {
 }
 
 /// Publishes events. Drops those above [`MAX_EVENTS`] and [`MAX_EVENTS_OF_OBJECT`].
+///
+/// Warnings are counted apart from normal events, and an object's warnings for each reason. So neither successful rollouts
+/// nor an unsteady daemon can hide a rollback.
 pub(super) struct Events {
     client: Client,
     reporter: Reporter,
     metrics: Arc<Metrics>,
-    recent: Mutex<Recent>,
+    normal: Mutex<Recent>,
+    warnings: Mutex<Recent>,
 }
 
 impl Events {
@@ -49,7 +53,7 @@ impl Events {
     #[must_use]
     pub(super) fn new(client: Client, pod: String, metrics: Arc<Metrics>) -> Self {
         let reporter = Reporter { controller: labels::OPERATOR.to_owned(), instance: Some(pod) };
-        Self { client, reporter, metrics, recent: Mutex::default() }
+        Self { client, reporter, metrics, normal: Mutex::default(), warnings: Mutex::default() }
     }
 
     /// Publishes an event about `object`, unless the same one was published within [`WINDOW`]: for causes that
@@ -65,8 +69,12 @@ impl Events {
     }
 
     async fn publish_unless_repeated(&self, object: &ObjectReference, notice: Notice<'_>, text: Option<blake3::Hash>) {
-        let uid = blake3::hash(object.uid.as_deref().unwrap_or_default().as_bytes());
-        if !self.recent.lock().unwrap_or_else(PoisonError::into_inner).insert(uid, text, Instant::now()) {
+        let uid = object.uid.as_deref().unwrap_or_default();
+        let (recent, budget) = match notice.type_ {
+            EventType::Normal => (&self.normal, blake3::hash(uid.as_bytes())),
+            EventType::Warning => (&self.warnings, blake3::hash(format!("{uid}/{}", notice.reason).as_bytes())),
+        };
+        if !recent.lock().unwrap_or_else(PoisonError::into_inner).insert(budget, text, Instant::now()) {
             return;
         }
         let Notice { type_, action, reason, note } = notice;
@@ -84,7 +92,7 @@ impl Events {
             if !is_deleted(&self.client, object.namespace.as_deref().unwrap_or_default()).await {
                 tracing::warn!(name = object.name, reason, "cannot publish an event: {}", describe(&error));
             }
-            self.recent.lock().unwrap_or_else(PoisonError::into_inner).allow_again(uid, text);
+            recent.lock().unwrap_or_else(PoisonError::into_inner).allow_again(budget, text);
         }
     }
 }
@@ -95,6 +103,7 @@ struct Recent(VecDeque<RecentEvent>);
 
 struct RecentEvent {
     at: Instant,
+    /// Identifies the object, and for a warning also the reason.
     object: blake3::Hash,
     /// None if the event may be repeated.
     text: Option<blake3::Hash>,

@@ -46,6 +46,7 @@ fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) ->
         waiting: None,
         rollout: None,
         values: None,
+        invalid_entries: Vec::new(),
         census: Census::default(),
         lease: Some("system/lease"),
         now: at(seconds),

@@ -2,37 +2,69 @@
 
 use std::env;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
-use kube::config::Kubeconfig;
+use kube::config::{Cluster, KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
 
-/// A client for a command of a user.
-pub(crate) async fn client() -> Result<Client, kube::Error> {
-    Client::try_from(config().await?)
+/// The options that choose a cluster, as for kubectl.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct ClusterArgs {
+    /// The kubeconfig file [default: KUBECONFIG, or ~/.kube/config]
+    #[arg(long, global = true, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// The context in the kubeconfig [default: its current one]
+    #[arg(long, global = true, value_name = "NAME")]
+    context: Option<String>,
 }
 
-/// The configuration, with the proxy that kubectl would use.
-pub(crate) async fn config() -> Result<Config, kube::Error> {
-    let mut config = Config::infer().await.map_err(kube::Error::InferConfig)?;
-    // kube 5.0 looks for the address of the proxy in NO_PROXY, instead of that of the server.
-    if let Some(cluster) = current_cluster() {
-        let variable = |names: [&str; 2]| names.iter().find_map(|name| env::var(name).ok().filter(|v| !v.is_empty()));
-        let exceptions = variable(["NO_PROXY", "no_proxy"]).unwrap_or_default();
-        let of_shell =
-            variable(["HTTPS_PROXY", "https_proxy"]).filter(|_| !is_direct(&config.cluster_url, &exceptions));
-        let proxy = cluster.proxy_url.filter(|url| !url.is_empty()).or(of_shell);
-        let with_scheme = |url: String| if url.contains("://") { url } else { format!("http://{url}") };
-        config.proxy_url = proxy.and_then(|url| with_scheme(url).parse().ok());
+impl ClusterArgs {
+    /// A client for a command of a user.
+    pub(crate) async fn client(&self) -> Result<Client, kube::Error> {
+        Client::try_from(self.config().await?)
     }
-    Ok(config)
+
+    /// The configuration, with the proxy that kubectl would use.
+    pub(crate) async fn config(&self) -> Result<Config, kube::Error> {
+        let kubeconfig = self.read_kubeconfig();
+        let cluster = kubeconfig.as_ref().ok().and_then(current_cluster);
+        // A wrong option must not fall back to the cluster that this process runs in.
+        let mut config = if self.kubeconfig.is_some() || self.context.is_some() {
+            Config::from_custom_kubeconfig(kubeconfig?, &KubeConfigOptions::default()).await?
+        } else {
+            Config::infer().await.map_err(kube::Error::InferConfig)?
+        };
+        if let Some(cluster) = cluster {
+            config.proxy_url = proxy(cluster, &config.cluster_url);
+        }
+        Ok(config)
+    }
+
+    /// The chosen kubeconfig, with the chosen context as its current one.
+    fn read_kubeconfig(&self) -> Result<Kubeconfig, KubeconfigError> {
+        let mut kubeconfig = self.kubeconfig.as_ref().map_or_else(Kubeconfig::read, Kubeconfig::read_from)?;
+        if self.context.is_some() {
+            kubeconfig.current_context.clone_from(&self.context);
+        }
+        Ok(kubeconfig)
+    }
 }
 
-fn current_cluster() -> Option<kube::config::Cluster> {
-    let Kubeconfig { current_context, contexts, clusters, .. } = Kubeconfig::read().ok()?;
-    let context = contexts.into_iter().find(|context| Some(&context.name) == current_context.as_ref())?.context?;
-    clusters.into_iter().find(|cluster| cluster.name == context.cluster)?.cluster
+fn current_cluster(Kubeconfig { current_context, contexts, clusters, .. }: &Kubeconfig) -> Option<Cluster> {
+    let context = contexts.iter().find(|context| Some(&context.name) == current_context.as_ref())?.context.as_ref()?;
+    clusters.iter().find(|cluster| cluster.name == context.cluster)?.cluster.clone()
+}
+
+/// kube 5.0 looks for the address of the proxy in NO_PROXY, instead of that of the server.
+fn proxy(cluster: Cluster, server: &Uri) -> Option<Uri> {
+    let variable = |names: [&str; 2]| names.iter().find_map(|name| env::var(name).ok().filter(|v| !v.is_empty()));
+    let exceptions = variable(["NO_PROXY", "no_proxy"]).unwrap_or_default();
+    let of_shell = variable(["HTTPS_PROXY", "https_proxy"]).filter(|_| !is_direct(server, &exceptions));
+    let url = cluster.proxy_url.filter(|url| !url.is_empty()).or(of_shell)?;
+    let with_scheme = if url.contains("://") { url } else { format!("http://{url}") };
+    with_scheme.parse().ok()
 }
 
 /// Whether `server` is reached without a proxy. As for kubectl, loopback always is, and an exception may name a port or

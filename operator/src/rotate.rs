@@ -13,7 +13,7 @@ use overlay_service::stdout::write_text;
 
 use crate::api::{KeyStatus, RotationPhase};
 use crate::build::{TLS_CERTIFICATE, names};
-use crate::cluster;
+use crate::cluster::ClusterArgs;
 use crate::key_secrets::{DesiredKey, KeyKind, TRUST_ONLY, TRUST_ONLY_SOON, TrustState, text};
 use crate::trust::{Ca, TrustError};
 
@@ -33,6 +33,8 @@ pub struct Args {
     /// Only this key [default: both]
     #[arg(long, global = true, value_name = "KEY")]
     only: Option<KeyKind>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
 }
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
@@ -91,7 +93,7 @@ pub async fn run(args: Args) -> ExitCode {
 }
 
 async fn execute(args: &Args) -> Result<(), RotateError> {
-    let api = Api::<Secret>::namespaced(cluster::client().await.map_err(RotateError::Client)?, &args.namespace);
+    let api = Api::<Secret>::namespaced(args.cluster.client().await.map_err(RotateError::Client)?, &args.namespace);
     // Also proves that the operator rotates: an earlier one would use a new key at once.
     let state = TrustState::parse(&read(&api, names::TRUST_SECRET).await?);
     let status = state.map_err(|error| RotateError::Key(names::TRUST_SECRET, error))?.status();

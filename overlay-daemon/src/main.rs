@@ -13,7 +13,7 @@ use overlay_service::{completion, terminal};
 
 /// Daemon of an overlay mesh, and client for publishing and subscribing
 #[derive(Debug, Parser)]
-#[command(name = "overlay-daemon", version, propagate_version = true, disable_help_subcommand = true)]
+#[command(name = "overlay-daemon", version, propagate_version = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

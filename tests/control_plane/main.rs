@@ -5,6 +5,7 @@ mod applications;
 mod chart;
 mod chart_values;
 mod check;
+mod contexts;
 mod faults;
 mod files;
 mod takeover;
@@ -153,6 +154,7 @@ const CASES: &[Case<World>] = &[
     ("status_no_character_stops_a_write", status::no_character_stops_a_write),
     ("status_a_mistyped_entry_fails_alone", status::a_mistyped_entry_fails_alone),
     ("status_normal_events_crowd_out_no_warning", status::normal_events_crowd_out_no_warning),
+    ("contexts_every_command_uses_the_chosen_one", contexts::every_command_uses_the_chosen_one),
     ("leader_a_standby_takes_over", leader::a_standby_takes_over),
     ("leader_a_leader_without_its_lease_exits", leader::a_leader_without_its_lease_exits),
     ("leader_a_leader_without_api_server_exits", leader::a_leader_without_api_server_exits),

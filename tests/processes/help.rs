@@ -41,6 +41,18 @@ fn a_command_without_its_parent_gets_the_whole_command_as_a_hint() -> Result<()>
     Ok(())
 }
 
+#[test]
+fn help_is_also_a_command() -> Result<()> {
+    for (program, command) in
+        [("overlay-daemon", &[][..]), ("overlay-daemon", &["value", "set"]), ("overlay-operator", &[])]
+    {
+        let by_command = Command::new(programs::built(program)?).arg("help").args(command).output()?;
+        let by_option = Command::new(programs::built(program)?).args(command).arg("--help").output()?;
+        ensure!(by_command == by_option, "{by_command:?}");
+    }
+    Ok(())
+}
+
 /// The help of a command and of all commands below it, before any line is wrapped.
 fn help_texts(program: &str, command: &[&str]) -> Result<Vec<String>> {
     let output =

@@ -23,7 +23,8 @@ use serde_json::json;
 use self::facts::Facts;
 use self::gather::Target;
 use self::report::Report;
-use crate::{cluster, namespace};
+use crate::cluster::ClusterArgs;
+use crate::namespace;
 
 /// Check the installation and the meshes of a cluster, and say what to do about each problem
 ///
@@ -43,6 +44,8 @@ pub struct Args {
     /// The output format
     #[arg(long, short, value_enum, default_value_t = Format::Text)]
     output: Format,
+    #[command(flatten)]
+    cluster: ClusterArgs,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -54,8 +57,8 @@ enum Format {
 }
 
 /// Runs the command to its end, and prints the report to standard output.
-pub async fn run(Args { namespace, operator_namespace, as_operator, output }: Args) -> ExitCode {
-    let facts = match cluster::client().await {
+pub async fn run(Args { namespace, operator_namespace, as_operator, output, cluster }: Args) -> ExitCode {
+    let facts = match cluster.client().await {
         Ok(client) => gather::gather(&client, Target { namespace, operator_namespace, as_operator }).await,
         Err(error) => Err(error.into()),
     };

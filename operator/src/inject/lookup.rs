@@ -11,7 +11,7 @@ use overlay_service::stderr::print_line;
 use super::resources;
 use crate::api::{OverlayNode, SidecarStatus};
 use crate::build::labels;
-use crate::cluster;
+use crate::cluster::ClusterArgs;
 
 /// How often a mesh that starts is asked for its sidecar, once a second.
 const ATTEMPTS: u32 = 120;
@@ -51,8 +51,8 @@ pub(super) struct Lookup {
 }
 
 impl Lookup {
-    pub(super) async fn connect() -> Result<Self, LookupError> {
-        let client = cluster::client().await.map_err(LookupError::Client)?;
+    pub(super) async fn connect(cluster: &ClusterArgs) -> Result<Self, LookupError> {
+        let client = cluster.client().await.map_err(LookupError::Client)?;
         Ok(Self { client, offers: BTreeMap::new(), ranges: BTreeMap::new(), pull_secrets: BTreeMap::new() })
     }
 

@@ -23,6 +23,7 @@ use self::resources::Injected;
 use self::takeover::Claim;
 use self::workload::{Contents, Owner, Pod};
 use crate::build::{labels, names};
+use crate::cluster::ClusterArgs;
 use crate::manifest;
 use crate::pod_json::{containers, list};
 
@@ -45,6 +46,8 @@ pub struct Args {
     /// Namespace of manifests that do not set one [default: that of your kubeconfig]
     #[arg(long, short, value_name = "NAMESPACE")]
     namespace: Option<String>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
 }
 
 /// The manifests cannot be printed.
@@ -98,7 +101,7 @@ async fn inject(args: &Args) -> Result<String, InjectError> {
         }
     }
     if !requests.is_empty() {
-        let mut lookup = Lookup::connect().await?;
+        let mut lookup = Lookup::connect(&args.cluster).await?;
         let namespace = args.namespace.clone().unwrap_or_else(|| lookup.default_namespace().to_owned());
         for request in requests {
             serve(request, &mut lookup, &namespace).await.map_err(|error| match error {

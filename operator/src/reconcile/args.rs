@@ -10,6 +10,7 @@ use tracing_subscriber::filter::ParseError;
 
 use crate::api::PullPolicy;
 use crate::build::{labels, names};
+use crate::cluster::ClusterArgs;
 
 /// `overlay-operator run`.
 #[derive(Clone, Debug, clap::Args)]
@@ -56,6 +57,8 @@ pub struct Args {
     /// Format of the log: one JSON object per line, or text
     #[arg(long, env = "OVERLAY_LOG_FORMAT", value_enum, default_value_t = LogFormat::Json)]
     pub log_format: LogFormat,
+    #[command(flatten)]
+    pub(super) cluster: ClusterArgs,
 }
 
 /// The format of the operator's log.

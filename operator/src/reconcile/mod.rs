@@ -108,7 +108,7 @@ pub async fn run(args: Args) -> Result<(), RunError> {
     let metrics = Arc::new(Metrics::new()?);
     let health = Arc::new(Health::new(Instant::now()));
     let gate = Arc::new(WriteGate::new(Instant::now(), metrics.writes_blocked.clone()));
-    let (lease_client, client) = clients(&gate).await.map_err(RunError::Client)?;
+    let (lease_client, client) = clients(&args, &gate).await.map_err(RunError::Client)?;
     let signals = Signals::catch(&TERMINATION).map_err(RunError::Signals)?;
     let installations = Installations {
         client: lease_client.clone(),
@@ -237,8 +237,8 @@ async fn server(
 }
 
 /// Creates a client for the lease, and one for everything else, whose writes pass `gate`.
-async fn clients(gate: &Arc<WriteGate>) -> Result<(Client, Client), kube::Error> {
-    let mut config = crate::cluster::config().await?;
+async fn clients(args: &Args, gate: &Arc<WriteGate>) -> Result<(Client, Client), kube::Error> {
+    let mut config = args.cluster.config().await?;
     // Callers retry with delays of their own.
     config.default_retry = false;
     Ok((Client::try_from(config.clone())?, gated_client(config, gate)?))

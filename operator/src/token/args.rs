@@ -7,6 +7,7 @@ use overlay_core::identity::{SpiffeId, TenantId, TopicFilter};
 
 use crate::api;
 use crate::build::names;
+use crate::cluster::ClusterArgs;
 
 /// The longest lifetime of a token.
 const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -98,6 +99,7 @@ Exit codes: 0 success, 1 error, 2 wrong arguments.";
 #[derive(Clone, Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("source").required(true).args(["file", "key"])))]
 #[command(group(clap::ArgGroup::new("allowed").required(true).multiple(true).args(["publish", "subscribe", "objects", "read", "write", "admin", "topics"])))]
+#[command(group(clap::ArgGroup::new("cluster").multiple(true).args(["kubeconfig", "context"]).requires("namespace").conflicts_with("key")))]
 pub struct CreateArgs {
     /// Manifest of the OverlayNode: a file, a directory, or - for standard input
     #[arg(long, short = 'f', value_name = "FILE")]
@@ -158,6 +160,8 @@ pub struct CreateArgs {
     #[arg(long, value_name = "DOMAIN", default_value = names::DEFAULT_TRUST_DOMAIN, value_parser = names::trust_domain,
           requires = "namespace")]
     pub trust_domain: String,
+    #[command(flatten)]
+    pub(super) cluster: ClusterArgs,
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {

@@ -23,6 +23,7 @@ use overlay_service::stdout::write_text;
 
 use crate::api::OverlayNode;
 use crate::build::{TOKEN_ROOT_KEY, names};
+use crate::cluster::ClusterArgs;
 use crate::local::{self, TokenRootError};
 use crate::manifest::{self, Manifest};
 use crate::trust::{TokenRoot, TrustError, Zeroizing};
@@ -122,7 +123,7 @@ async fn overlay_node_token_root(args: &CreateArgs, file: &Path) -> Result<(Toke
         Some(namespace) => {
             let audience = names::identity(&node, &args.trust_domain)
                 .map_err(|error| option("--trust-domain", format!("{}: {error}", args.trust_domain)))?;
-            Ok((cluster_token_root(namespace).await?, audience))
+            Ok((cluster_token_root(&args.cluster, namespace).await?, audience))
         }
     }
 }
@@ -256,10 +257,9 @@ fn sign(
 }
 
 /// Reads the token root of a cluster, with the user's kubeconfig.
-async fn cluster_token_root(namespace: &str) -> Result<TokenRoot, TokenError> {
+async fn cluster_token_root(cluster: &ClusterArgs, namespace: &str) -> Result<TokenRoot, TokenError> {
     let wrong = |message: String| TokenError::Cluster { namespace: namespace.to_owned(), message };
-    let client =
-        crate::cluster::client().await.map_err(|error| wrong(format!("cannot connect to a cluster: {error}")))?;
+    let client = cluster.client().await.map_err(|error| wrong(format!("cannot connect to a cluster: {error}")))?;
     let secret = Api::<Secret>::namespaced(client, namespace).get_opt(names::TOKEN_ROOT_SECRET).await;
     let secret = secret.map_err(|error| wrong(format!("cannot be read: {error}")))?;
     let secret =

@@ -26,7 +26,8 @@ use tokio::time::{Instant, sleep, timeout};
 use self::leader::Leader;
 use self::verdict::{Goal, Verdict};
 use crate::api::{OverlayNode, mistyped};
-use crate::{cluster, config_map, namespace};
+use crate::cluster::ClusterArgs;
+use crate::{config_map, namespace};
 
 /// The pause between two looks at the status, at first and after [`EAGER_TIME`].
 const SHORT_PAUSE: Duration = Duration::from_millis(200);
@@ -68,11 +69,13 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 1)]
     expect: u32,
     /// Wait for `overlay-operator local` instead of a cluster. Repeat it for each file or directory that that has
-    #[arg(long, short, value_name = "FILE|DIR", conflicts_with = "expect")]
+    #[arg(long, short, value_name = "FILE|DIR", conflicts_with_all = ["expect", "kubeconfig", "context"])]
     file: Vec<std::path::PathBuf>,
     /// When to give up, such as 60s or 1m30s [default: 5m, plus the time of a rollout's steps]
     #[arg(long, value_name = "DURATION", value_parser = overlay_service::duration::parse_any)]
     timeout: Option<Duration>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
 }
 
 fn config_map_name(text: &str) -> Result<String, &'static str> {
@@ -138,7 +141,7 @@ async fn wait(args: &Args) -> Result<String, WaitError> {
         };
         return wait.run().await.map_err(WaitError::Local);
     }
-    let client = cluster::client().await.map_err(WaitError::Client)?;
+    let client = args.cluster.client().await.map_err(WaitError::Client)?;
     let namespace = args.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
     let reason = "the API server has not answered".to_owned();
     let mut waiter = Waiter {

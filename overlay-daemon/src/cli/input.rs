@@ -131,6 +131,11 @@ impl Input {
             self.payload.add(&part[..newline.unwrap_or(part.len())]);
             let consumed = newline.map_or(part.len(), |at| at + 1);
             reader.consume(consumed);
+            // No message follows this one, and a pipe may never end.
+            if self.split == Split::None && self.payload.is_oversized {
+                self.reader = None;
+                return Ok(Some(self.finish()));
+            }
             if newline.is_some() {
                 return Ok(Some(self.finish()));
             }
@@ -187,5 +192,18 @@ mod tests {
             matches!(&payloads(&text[1..], Split::None, CHUNK_BYTES).await[..], [Some(bytes)] if bytes.len() == MAX_MESSAGE_BYTES)
         );
         assert_eq!(payloads(text, Split::None, CHUNK_BYTES).await, [None]);
+    }
+
+    #[test]
+    fn an_oversized_input_ends_although_its_pipe_is_open() {
+        use futures::FutureExt;
+        use tokio::io::AsyncReadExt;
+
+        let (_writer, open_pipe) = tokio::io::duplex(1);
+        let text = io::Cursor::new(vec![7; MAX_MESSAGE_BYTES + 1]);
+        let mut input = Input::new("test".into(), BufReader::new(text.chain(open_pipe)), Split::None);
+        let mut next = || input.next().now_or_never().expect("it waits for more input").unwrap();
+        assert_eq!(next().unwrap().payload, None);
+        assert_eq!(next(), None);
     }
 }

@@ -1,6 +1,10 @@
 //! What the status and the events say about unusual specs.
 
+use std::fs;
+
 use anyhow::{Result, ensure};
+use overlay_tests::operator::helm;
+use overlay_tests::programs::Kubernetes;
 use overlay_tests::wait;
 use serde_json::{Value, json};
 
@@ -75,5 +79,27 @@ pub(crate) fn normal_events_crowd_out_no_warning(world: &World) -> Result<()> {
     world.admin().event(namespace, "OverlayNode", "mesh", "DoubtfulSpec")?;
     let normal = "--field-selector=type=Normal,involvedObject.kind=OverlayNode";
     assert_eq!(world.admin().run(&["get", "events", "-n", namespace, normal, "-o", "name"])?.lines().count(), 25);
+    world.admin().run(&["delete", "-n", namespace, "overlaynode", "mesh"]).map(drop)
+}
+
+pub(crate) fn helm_waits_for_the_first_one(world: &World) -> Result<()> {
+    let namespace = "unobserved";
+    world.namespace(namespace)?;
+    let chart = tempfile::tempdir()?;
+    fs::create_dir(chart.path().join("templates"))?;
+    fs::write(chart.path().join("Chart.yaml"), "{apiVersion: v2, name: mesh, version: 1.0.0}")?;
+    // A paused mesh is never applied.
+    fs::write(chart.path().join("templates/mesh.yaml"), node("mesh", &json!({ "replicas": 0, "paused": true })))?;
+
+    world.operator.borrow_mut().stop()?;
+    let path = chart.path().to_string_lossy();
+    let installed = helm(&world.plane, &["install", "mesh", &path, "-n", namespace, "--wait", "--timeout=3s"]);
+    let unobserved = world.admin().must_get(namespace, "overlaynode", "mesh");
+    world.operator.borrow_mut().start()?;
+
+    // Helm 3 waits for no custom resource.
+    ensure!(installed.is_err() || Kubernetes::is_oldest(), "helm has not waited");
+    assert_eq!(unobserved?["status"]["observedGeneration"], -1);
+    assert_eq!(world.observed(namespace, "mesh")?["status"]["appliedGeneration"], Value::Null);
     world.admin().run(&["delete", "-n", namespace, "overlaynode", "mesh"]).map(drop)
 }

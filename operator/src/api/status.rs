@@ -9,11 +9,14 @@ use super::file_status::{ConfigMapStatus, FileEntry, FileStatus, SignalSender, T
 use super::security::KeyExchange;
 use super::trust::TrustStatus;
 
+/// `observedGeneration` in the CRD's default status.
+pub(super) const UNOBSERVED: i64 = -1;
+
 /// The observed state of an OverlayNode.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OverlayNodeStatus {
-    /// The generation of the spec that this status describes.
+    /// The generation of the spec that this status describes, or -1 until an operator has seen the OverlayNode.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// The generation of the spec that was last applied in full.
@@ -142,9 +145,18 @@ pub enum UpgradePhase {
 }
 
 impl OverlayNodeStatus {
+    /// Whether this is the CRD's default, which stands for no status.
+    #[must_use]
+    pub fn is_placeholder(&self) -> bool {
+        self.observed_generation == Some(UNOBSERVED)
+    }
+
     /// The generation that was last applied. An operator of version 0.1 only tells which one it has seen.
     #[must_use]
     pub fn last_applied(&self) -> Option<i64> {
+        if self.is_placeholder() {
+            return None;
+        }
         self.applied_generation.or(self.observed_generation.filter(|_| self.versions.is_none() && !self.is("Stalled")))
     }
 

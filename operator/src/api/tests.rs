@@ -138,13 +138,13 @@ fn descriptions_state_the_defaults_of_both_profiles() {
     assert_eq!((&micronode["memoryBytes"], &macronode["memoryBytes"]), (&(128 << 20).into(), &(1 << 30).into()));
 }
 
-/// The default of an object contains the defaults of its fields, so one pass fills in all of them.
+/// In the spec, the default of an object contains the defaults of its fields, so one pass fills in all of them.
 #[test]
 fn defaults_are_complete() {
     let crd = crd_json().unwrap();
     let schema = crd.pointer("/spec/versions/0/schema/openAPIV3Schema").unwrap();
     let once = kube::core::cel::apply_defaults(schema, &serde_json::json!({ "spec": {} }));
-    assert_eq!(kube::core::cel::apply_defaults(schema, &once), once);
+    assert_eq!(kube::core::cel::apply_defaults(schema, &once)["spec"], once["spec"]);
     assert_eq!(serde_json::from_value::<OverlayNodeSpec>(once["spec"].clone()).unwrap(), OverlayNodeSpec::default());
     assert_eq!(serde_json::to_value(OverlayNodeSpec::default()).unwrap(), once["spec"]);
 }

@@ -23,10 +23,10 @@ struct Schema {
 /// `None` if the CRD is not a valid schema. Tests rule that out.
 static SCHEMA: LazyLock<Option<Schema>> = LazyLock::new(|| {
     let mut definition = api::crd_json().ok()?;
-    let crd = definition.pointer_mut("/spec/versions/0/schema/openAPIV3Schema")?.take();
+    let mut crd = definition.pointer_mut("/spec/versions/0/schema/openAPIV3Schema")?.take();
+    crd.get_mut("properties")?.as_object_mut()?.remove("status");
     let mut strict = crd.clone();
     let properties = strict.get_mut("properties")?.as_object_mut()?;
-    properties.remove("status");
     properties.insert("metadata".into(), metadata_schema());
     for name in ["apiVersion", "kind"] {
         properties.insert(name.into(), json!({ "type": "string" }));

@@ -416,7 +416,7 @@ async fn update_status(
     if live.metadata.uid != node.metadata.uid || live.metadata.generation != node.metadata.generation {
         return Ok(());
     }
-    facts.previous = live.status.as_ref();
+    facts.previous = live.status.as_ref().filter(|status| !status.is_placeholder());
     facts.values = value_state(&live);
     let status = status(&facts);
     if live.status.as_ref() == Some(&status) {

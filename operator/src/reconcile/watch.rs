@@ -144,6 +144,7 @@ pub(super) fn start(client: &Client, scope: &Scope, health: &Arc<Health>, metric
             // They are the user's, up to 256 KiB, and the operator does not read them.
             node.metadata.annotations = None;
             node.metadata.managed_fields = None;
+            node.status.take_if(|status| status.is_placeholder());
         });
     let nodes = nodes.applied_objects().predicate_filter(predicates::generation, PredicateConfig::default()).boxed();
     let (stateful_sets, cached_stateful_sets) = managed(client, scope, reporter(Watch::StatefulSet));

@@ -118,6 +118,7 @@ impl Notify {
 
 /// A signal, and the program that gets it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct Signal {
     /// HUP, USR1 or USR2.
     pub name: SignalName,
@@ -129,6 +130,10 @@ pub struct Signal {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub user: Option<i64>,
+    /// Whether the program gets the signal although it shows no handler, as with sigwait. A process of that name which does
+    /// not expect the signal then ends. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub assume_handler: bool,
 }
 
 /// The signals on which programs reload.

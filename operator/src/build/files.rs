@@ -176,10 +176,20 @@ fn are_small(files: &[FileMount]) -> bool {
 
 /// The entries without the fields that the follower of `image` would refuse to start with.
 fn supported_by(image: &str, files: &[FileMount]) -> Vec<FileMount> {
-    if !is_tagged_before(image, 5) {
-        return files.to_vec();
+    let mut files = files.to_vec();
+    for file in &mut files {
+        if is_tagged_before(image, 5) {
+            file.keep_previous = None;
+            file.mode = None;
+            file.signal = None;
+        }
+        if is_tagged_before(image, 6)
+            && let Some(signal) = &mut file.signal
+        {
+            signal.assume_handler = false;
+        }
     }
-    files.iter().map(|file| FileMount { keep_previous: None, mode: None, signal: None, ..file.clone() }).collect()
+    files
 }
 
 /// An entry without the fields of later versions keeps its hash. Otherwise running pods would need a restart after an upgrade.
@@ -259,6 +269,9 @@ fn entries(files: &[FileMount]) -> String {
         }
         if let Some(signal) = &file.signal {
             entry["signal"] = json!({ "name": signal.name, "process": signal.process });
+            if signal.assume_handler {
+                entry["signal"]["assumeHandler"] = true.into();
+            }
         }
         if let Some(keep_previous) = file.keep_previous {
             entry["keepPrevious"] = keep_previous.into();
@@ -310,5 +323,14 @@ mod tests {
         let argument = entries(&[file]);
         assert!(!argument.contains('$'), "{argument}");
         assert_eq!(serde_json::from_str::<Value>(&argument).unwrap()[0]["key"], "$(OVERLAY_URL)$$");
+    }
+
+    #[test]
+    fn only_a_follower_that_knows_assume_handler_gets_it() {
+        let signal = json!({ "name": "HUP", "process": "named", "assumeHandler": true });
+        let files = [serde_json::from_value(json!({ "key": "a", "signal": signal })).unwrap()];
+        for (image, expected) in [("daemon:0.5.0", false), ("daemon:0.6.0", true)] {
+            assert_eq!(entries(&supported_by(image, &files)).contains("assumeHandler"), expected, "{image}");
+        }
     }
 }

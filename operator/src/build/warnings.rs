@@ -48,6 +48,7 @@ pub fn warnings(node: &OverlayNode) -> Vec<String> {
         .chain(weakened_promises(node))
         .chain(short_idle_timeouts(node))
         .chain(ignored_file_fields(node))
+        .chain(ignored_assume_handler(node))
         .chain(unfollowed_rollouts(node))
         .chain(decimal_modes(node))
         .chain(mistyped_keys(node))
@@ -144,6 +145,12 @@ fn ignored_file_fields(node: &OverlayNode) -> Option<String> {
     let is_too_old = has_fields && is_tagged_before(&image(node, ""), 5);
     let warning = "rollout, signal, keepPrevious, mode and files without mountPath need version 0.5: change spec.image";
     is_too_old.then(|| warning.to_owned())
+}
+
+fn ignored_assume_handler(node: &OverlayNode) -> Option<String> {
+    let is_set = file_mounts(node).flat_map(|file| &file.signal).any(|signal| signal.assume_handler);
+    let is_too_old = is_set && is_tagged_before(&image(node, ""), 6);
+    is_too_old.then(|| "signal.assumeHandler needs version 0.6: change spec.image".to_owned())
 }
 
 /// Only followers can try a candidate.

@@ -18,13 +18,24 @@ use crate::blocking::blocking;
 const MIN_AGE: Duration = Duration::from_secs(5);
 /// The unit of times in `/proc`, on amd64 and arm64.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
+/// The kernel cuts the name of a process to so many bytes.
+const MAX_KERNEL_NAME: usize = 15;
 
 /// A signal, and the program that gets it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ProcessSignal {
     name: SignalName,
     process: String,
+    /// The user says that the program takes the signal. `/proc` shows no handler for one that uses `sigwait`.
+    #[serde(default)]
+    assume_handler: bool,
+}
+
+impl ProcessSignal {
+    fn is_handled_by(&self, process: &Process) -> bool {
+        self.assume_handler || (process.caught >> (self.name.signal().as_raw() - 1)) & 1 == 1
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -50,8 +61,7 @@ impl SignalName {
 struct Process {
     pid: Pid,
     parent: i32,
-    /// The kernel's name for it, which is cut to 15 bytes, and the file name in its first argument.
-    names: [String; 2],
+    names: Vec<String>,
     user: u32,
     /// The signals for which it has a handler. The lowest bit stands for signal 1.
     caught: u64,
@@ -68,19 +78,32 @@ impl Process {
         if field("State:")?.starts_with(['Z', 'X']) {
             return None;
         }
-        let arguments = read("cmdline")?;
-        let file_name = arguments.split('\0').next()?.rsplit('/').next()?;
         // The start is field 22. The second one is the name, which may have any character.
         let ticks: f64 = read("stat")?.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;
         Some(Self {
             pid: Pid::from_raw(pid)?,
             parent: field("PPid:")?.parse().ok()?,
-            names: [field("Name:")?.to_owned(), file_name.to_owned()],
+            names: names(field("Name:")?, &read("cmdline")?),
             user: field("Uid:")?.split_whitespace().next()?.parse().ok()?,
-            caught: u64::from_str_radix(field("SigCgt:")?, 16).ok()?,
+            // A sandbox may leave the field out.
+            caught: field("SigCgt:").and_then(|mask| u64::from_str_radix(mask, 16).ok()).unwrap_or(0),
             started: CLOCK_TICK.mul_f64(ticks),
         })
     }
+}
+
+/// The kernel's name for a process, the file name of its program, and that of its script if the kernel has cut it.
+fn names(kernel_name: &str, command_line: &str) -> Vec<String> {
+    let mut file_names = command_line.split('\0').filter_map(|argument| argument.rsplit('/').next());
+    let mut names = vec![kernel_name];
+    names.extend(file_names.next());
+    // The cut may have split a character.
+    let start = kernel_name.trim_end_matches(char::REPLACEMENT_CHARACTER);
+    if kernel_name.len() >= MAX_KERNEL_NAME {
+        // At most one option stands between an interpreter and its script.
+        names.extend(file_names.take(2).find(|name| name.starts_with(start)));
+    }
+    names.into_iter().map(str::to_owned).collect()
 }
 
 /// The other processes at one time.
@@ -125,26 +148,31 @@ impl Signaller {
     fn send(&mut self, signal: &ProcessSignal, content: ObjectName, processes: &Processes) -> Result<(), String> {
         let name = &signal.process;
         let number = signal.name.signal();
-        let receivers = processes.topmost(name);
+        let named = processes.topmost(name);
         self.predates_program.take_if(|earlier| *earlier != content);
-        if receivers.is_empty() {
+        if named.is_empty() {
             self.predates_program = Some(content);
             return Err(format!(
                 "no process is called {name} yet: if that lasts, set signal.process to its name in ps"
             ));
         }
-        for Process { pid, user, caught, .. } in &receivers {
+        // A helper may have the program's name. Without a handler, it would end on the signal.
+        let receivers: Vec<&Process> = named.iter().copied().filter(|process| signal.is_handled_by(process)).collect();
+        if receivers.is_empty() {
+            return Err(format!(
+                "{name} has no handler for the signal yet: if that lasts, correct signal.name, or set signal.assumeHandler"
+            ));
+        }
+        for Process { pid, user, .. } in &receivers {
             if test_kill_process(*pid) == Err(Errno::PERM) {
                 return Err(format!("{name} runs as user {user}: set signal.user to {user}, and restart the pod"));
-            }
-            if caught >> (number.as_raw() - 1) & 1 == 0 {
-                return Err(format!("{name} has no handler for the signal yet: if that lasts, correct signal.name"));
             }
         }
         if self.predates_program.take().is_some() {
             return Ok(());
         }
-        if receivers.iter().any(|receiver| processes.uptime < receiver.started + MIN_AGE) {
+        // A young process without a handler may be the program, and may have read the previous files.
+        if named.iter().any(|process| processes.uptime < process.started + MIN_AGE) {
             return Err(format!("{name} has only just started"));
         }
         for receiver in receivers {
@@ -157,8 +185,8 @@ impl Signaller {
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead, BufReader, Write};
-    use std::os::unix::process::CommandExt;
-    use std::process::{Command, Stdio};
+    use std::os::unix::process::{CommandExt, ExitStatusExt};
+    use std::process::{Child, Command, Stdio};
 
     use super::*;
 
@@ -168,7 +196,11 @@ mod tests {
 
     #[test]
     fn only_a_master_with_a_handler_and_old_files_gets_the_signal() {
-        let signal = ProcessSignal { name: SignalName::Usr1, process: format!("signal-test-{}", std::process::id()) };
+        let signal = ProcessSignal {
+            name: SignalName::Usr1,
+            process: format!("signal-test-{}", std::process::id()),
+            assume_handler: false,
+        };
         let mut signaller = Signaller::default();
         let mut send = |content: &str, uptime| {
             let processes = Processes { uptime, ..Processes::read().unwrap() };
@@ -192,5 +224,41 @@ mod tests {
         drop(input);
         assert_eq!(Vec::from_iter(lines), ["survived", "reloaded"]);
         shell.wait().unwrap();
+    }
+
+    /// Starts a shell that runs `setup`, and then lives until its input is closed.
+    fn start(name: &str, setup: &str) -> Child {
+        let mut shell = Command::new("sh");
+        shell.arg0(name).args(["-c", &format!("{setup} echo; read line; true")]);
+        let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        BufReader::new(shell.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
+        shell
+    }
+
+    #[test]
+    fn a_process_without_a_handler_is_passed_over_unless_one_is_assumed() {
+        for assume_handler in [false, true] {
+            let process = format!("helper-test-{}", std::process::id());
+            let mut program = start(&process, "trap 'exit 7' USR1;");
+            let mut helper = start(&process, "");
+            let signal = ProcessSignal { name: SignalName::Usr1, process, assume_handler };
+            let processes = Processes { uptime: Duration::MAX, ..Processes::read().unwrap() };
+            assert_eq!(Signaller::default().send(&signal, ObjectName::of(b""), &processes), Ok(()));
+            assert_eq!(program.wait().unwrap().code(), Some(7));
+            assert_eq!(helper.wait().unwrap().signal().is_some(), assume_handler);
+        }
+    }
+
+    #[test]
+    fn a_script_has_its_whole_name() {
+        for (kernel_name, command_line, expected) in [
+            ("serve-the-confi", "/bin/sh\0/opt/serve-the-configuration\0", true),
+            ("serve-the-confi", "/bin/sh\0-e\0./serve-the-configuration\0a\0", true),
+            ("serve-the-confi", "/bin/sh\0/opt/serve-the-confirmation\0", false),
+            ("serve", "serve\0/opt/serve-the-configuration\0", false),
+        ] {
+            let names = names(kernel_name, command_line);
+            assert_eq!(names.iter().any(|name| name == "serve-the-configuration"), expected, "{names:?}");
+        }
     }
 }

@@ -156,6 +156,7 @@ const CASES: &[Case<World>] = &[
     ("status_normal_events_crowd_out_no_warning", status::normal_events_crowd_out_no_warning),
     ("contexts_every_command_uses_the_chosen_one", contexts::every_command_uses_the_chosen_one),
     ("status_helm_waits_for_the_first_one", status::helm_waits_for_the_first_one),
+    ("status_a_switch_without_a_value_gets_a_warning", status::a_switch_without_a_value_gets_a_warning),
     ("leader_a_standby_takes_over", leader::a_standby_takes_over),
     ("leader_a_leader_without_its_lease_exits", leader::a_leader_without_its_lease_exits),
     ("leader_a_leader_without_api_server_exits", leader::a_leader_without_api_server_exits),

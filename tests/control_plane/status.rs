@@ -8,6 +8,7 @@ use overlay_tests::programs::Kubernetes;
 use overlay_tests::wait;
 use serde_json::{Value, json};
 
+use crate::sidecars::inject;
 use crate::world::World;
 
 fn node(name: &str, spec: &Value) -> String {
@@ -101,5 +102,29 @@ pub(crate) fn helm_waits_for_the_first_one(world: &World) -> Result<()> {
     ensure!(installed.is_err() || Kubernetes::is_oldest(), "helm has not waited");
     assert_eq!(unobserved?["status"]["observedGeneration"], -1);
     assert_eq!(world.observed(namespace, "mesh")?["status"]["appliedGeneration"], Value::Null);
+    world.admin().run(&["delete", "-n", namespace, "overlaynode", "mesh"]).map(drop)
+}
+
+pub(crate) fn a_switch_without_a_value_gets_a_warning(world: &World) -> Result<()> {
+    let namespace = "switches";
+    let values = json!({ "configMaps": [{ "name": "a", "key": "a", "rollout": null }] });
+    let spec = json!({ "replicas": 0, "networkPolicy": null, "values": values });
+    let warns = |text: &str| text.contains("spec.networkPolicy") && text.contains("spec.values.configMaps[0].rollout");
+    let by_command = inject(world, namespace, &node("mesh", &spec))?;
+    ensure!(by_command.status.success() && warns(&String::from_utf8_lossy(&by_command.stderr)), "{by_command:?}");
+
+    // The API server drops both fields, so the generation stays.
+    let plain = "{replicas: 0, values: {configMaps: [{name: a, key: a}]}}";
+    let before = world.apply_node(namespace, "mesh", plain)?;
+    world.admin().apply(namespace, &node("mesh", &spec))?;
+    let after =
+        world.node_where(namespace, "mesh", "warnings", |node| warns(&node["status"]["warnings"].to_string()))?;
+    assert_eq!(after["spec"], before["spec"]);
+    world.apply_node(namespace, "mesh", plain)?;
+    world.node_where(namespace, "mesh", "no warning", |node| node["status"]["warnings"].is_null())?;
+
+    let arguments = ["apply", "--server-side", "--dry-run=server", "-n", namespace, "-f", "-"];
+    let server_side = world.admin().try_run(&arguments, Some(&node("other", &spec)))?;
+    ensure!(Kubernetes::is_oldest() || warns(&server_side.stderr), "{server_side:?}");
     world.admin().run(&["delete", "-n", namespace, "overlaynode", "mesh"]).map(drop)
 }

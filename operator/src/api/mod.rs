@@ -31,6 +31,7 @@ mod quantity;
 mod trust;
 mod file_status;
 mod status;
+mod null_switches;
 mod crd;
 
 pub use clients::{Application, Client, ObjectAction, OctetStream, Permissions, Sidecar, ValuePermissions};
@@ -45,6 +46,7 @@ pub use gossip::{Dedupe, Gossip};
 pub use limits::{Limits, Timeouts};
 pub use logging::{LogFormat, LogLevel, Logging};
 pub use network_policy::{NetworkPeer, NetworkPolicy};
+pub(crate) use null_switches::{LAST_APPLIED, NullSwitch};
 pub use objects::{Cache, Storage};
 pub use peers::{MAX_PEERS, PeerTransport, Peers, StaticPeer};
 pub use pod::{Image, PodMetadata, PodOverrides, PullPolicy, QUANTITY_PATTERN, Resources, SecretName};

@@ -15,7 +15,7 @@ use super::layout::Layout;
 use super::names;
 use super::objects::pod_template;
 use super::storage::{DISK, volume_size};
-use crate::api::{FileMount, OverlayNode, ServiceType, TlsSource, equal_quantities, quantity_units};
+use crate::api::{FileMount, NullSwitch, OverlayNode, ServiceType, TlsSource, equal_quantities, quantity_units};
 
 const MIB: u64 = 1 << 20;
 /// Memory that a daemon needs beside its budget: for its program, its stacks and its allocator.
@@ -50,6 +50,7 @@ pub fn warnings(node: &OverlayNode) -> Vec<String> {
         .chain(ignored_file_fields(node))
         .chain(ignored_assume_handler(node))
         .chain(unfollowed_rollouts(node))
+        .chain(null_switches(node))
         .chain(decimal_modes(node))
         .chain(mistyped_keys(node))
         .chain(wide_report_rights(node))
@@ -161,6 +162,10 @@ fn unfollowed_rollouts(node: &OverlayNode) -> impl Iterator<Item = String> {
             "no application has {key} in its files, so its rollout holds back every change: add it, or remove rollout"
         )
     })
+}
+
+fn null_switches(node: &OverlayNode) -> impl Iterator<Item = String> {
+    NullSwitch::last_applied(node).into_iter().map(|switch| format!("{} {}", switch.field(), NullSwitch::WARNING))
 }
 
 /// These are the usual modes that are still valid without their leading zero. Nobody means the permissions that they then give.

@@ -6,7 +6,7 @@ use super::error::{ManifestError, Violation};
 use super::node::{Child, Content};
 use super::yaml::Parser;
 use super::{schema, text};
-use crate::api::{API_VERSION, GROUP, KIND, OverlayNode, TlsSource};
+use crate::api::{API_VERSION, GROUP, KIND, NullSwitch, OverlayNode, TlsSource};
 use crate::build::names::DEFAULT_NAMESPACE;
 use crate::build::{self, BuildError, Layout};
 
@@ -115,12 +115,28 @@ impl Reader {
         for (number, raw) in (1..).zip(text::split(&text)) {
             match self.parser.parse(raw, &mut warnings) {
                 Ok(node) if matches!(node.content(), Content::Leaf(Value::Null)) => {}
-                Ok(node) => visit(number, Ok(Child { line: raw.first_line, node })),
+                Ok(node) => {
+                    let root = Child { line: raw.first_line, node };
+                    self.warnings.extend(null_switches(&root, source, number));
+                    visit(number, Ok(root));
+                }
                 Err(error) => visit(number, Err(error.locate(source, number))),
             }
             self.warnings.extend(warnings.drain(..).map(|warning| warning.locate(source, number)));
         }
     }
+}
+
+/// A warning for each [`NullSwitch`] in the OverlayNodes of a document.
+fn null_switches(root: &Child, source: &str, document: usize) -> Vec<ManifestError> {
+    let mut warnings = Vec::new();
+    for item in items(root).iter().filter(|item| type_of(item) == Some((API_VERSION, KIND))) {
+        for field in NullSwitch::in_manifest(&item.node.to_value()).into_iter().map(NullSwitch::field) {
+            let line = item.node.line_of(&field);
+            warnings.push(ManifestError { document, line, field, ..ManifestError::file(source, NullSwitch::WARNING) });
+        }
+    }
+    warnings
 }
 
 /// The items of a list, as `kubectl get -o yaml` prints it, or else the document itself.

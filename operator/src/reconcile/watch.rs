@@ -15,7 +15,7 @@ use kube::core::{DeserializeGuard, NamespaceResourceScope, PartialObjectMeta};
 use kube::runtime::reflector::{self, ObjectRef, Store};
 use kube::runtime::utils::PredicateConfig;
 use kube::runtime::watcher::{self, Event};
-use kube::runtime::{WatchStreamExt, predicates};
+use kube::runtime::{Predicate, WatchStreamExt, predicates};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -29,7 +29,7 @@ use super::retry::{LONGEST_RETRY, watch};
 use super::scope::Scope;
 use super::server::health::{Health, Watch};
 use super::server::metrics::Metrics;
-use crate::api::{OverlayNode, OverlayNodeSpec};
+use crate::api::{LAST_APPLIED, NullSwitch, OverlayNode, OverlayNodeSpec};
 use crate::build::{SidecarUser, labels, names, sidecar_users};
 
 /// How long a failed watch makes the operator unready, unless an object arrives. This is longer than
@@ -141,12 +141,14 @@ pub(super) fn start(client: &Client, scope: &Scope, health: &Arc<Health>, metric
     };
     let (nodes, cached_nodes) =
         reflect(client, scope, nodes, reporter(Watch::OverlayNode), |node: &mut OverlayNode| {
-            // They are the user's, up to 256 KiB, and the operator does not read them.
-            node.metadata.annotations = None;
+            // They are the user's, up to 256 KiB, and the operator reads them only for this warning.
+            let has_warning = !NullSwitch::last_applied(node).is_empty();
+            node.annotations_mut().retain(|key, _| has_warning && key == LAST_APPLIED);
             node.metadata.managed_fields = None;
             node.status.take_if(|status| status.is_placeholder());
         });
-    let nodes = nodes.applied_objects().predicate_filter(predicates::generation, PredicateConfig::default()).boxed();
+    let changes = predicates::generation.combine(predicates::annotations);
+    let nodes = nodes.applied_objects().predicate_filter(changes, PredicateConfig::default()).boxed();
     let (stateful_sets, cached_stateful_sets) = managed(client, scope, reporter(Watch::StatefulSet));
     let (config_maps, cached_config_maps) = managed(client, scope, reporter(Watch::ConfigMap));
     let (services, cached_services) = managed(client, scope, reporter(Watch::Service));

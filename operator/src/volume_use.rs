@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 use crate::api::Takeover;
-use crate::build::{files_volume, names, original_volume};
+use crate::build::{files_volume, labels, names, original_volume};
 use crate::pod_json::{ConfigMapVolume, containers, has_sub_path, list, mounts, text};
 
 /// Kustomize adds ten of these characters to the name of a ConfigMap that it generates.
@@ -76,6 +76,13 @@ impl VolumeUse {
 pub(crate) fn missing_probe(pod: &Value) -> Option<String> {
     let has_none = containers(pod).all(|container| container["readinessProbe"].is_null());
     has_none.then(|| "has no readinessProbe, so a rollout notices only refusals and crashes: add one".to_owned())
+}
+
+/// The warning for a pod whose containers see each other's processes, although its manifest forbids that.
+pub(crate) fn overridden_isolation(pod: &Value) -> Option<String> {
+    let warning =
+        "has shareProcessNamespace set to false, which signal in files overrides: set it to true, or use notify";
+    pod["metadata"]["annotations"].get(labels::PROCESS_SHARING).map(|_| warning.to_owned())
 }
 
 /// The names of the ConfigMaps in a volume.

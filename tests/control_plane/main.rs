@@ -79,6 +79,7 @@ const CASES: &[Case<World>] = &[
     ("takeover_of_the_volumes_of_charts", takeover::of_the_volumes_of_charts),
     ("takeover_with_a_rollout_and_a_signal", takeover::with_a_rollout_and_a_signal),
     ("takeover_stays_in_the_namespace_of_the_mesh", takeover::stays_in_the_namespace_of_the_mesh),
+    ("files_a_signal_that_overrides_the_pod_is_named", takeover::a_signal_that_overrides_the_pod_is_named),
     ("files_a_private_mode_needs_a_group", files::a_private_mode_needs_a_group),
     ("files_inject_follows_changes_of_files", files::inject_follows_changes_of_files),
     ("files_only_meshes_with_files_admit_the_operator", files::only_meshes_with_files_admit_the_operator),

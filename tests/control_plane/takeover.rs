@@ -118,3 +118,21 @@ pub(crate) fn stays_in_the_namespace_of_the_mesh(world: &World) -> Result<()> {
     ensure!(String::from_utf8(refused.stderr)?.contains("where the OverlayNode puts files"));
     Ok(())
 }
+
+pub(crate) fn a_signal_that_overrides_the_pod_is_named(world: &World) -> Result<()> {
+    let namespace = "overridden";
+    let files = "files: [{key: conf, signal: {name: HUP, process: named}}]";
+    world.apply_node(namespace, "mesh", &spec("rollout: {}", files))?;
+    let mut pod = mounting("mesh", PLAIN, WHOLE)?;
+    for is_shared in [true, false] {
+        pod["spec"]["shareProcessNamespace"] = is_shared.into();
+        let annotations = &agreed(world, namespace, &pod)?["metadata"]["annotations"];
+        assert_eq!(annotations["overlay.rustyonions.io/process-sharing"].is_null(), is_shared);
+        assert_eq!(round_trip(world, namespace, &pod)?.contains("shareProcessNamespace"), !is_shared);
+    }
+    world.admin().apply(namespace, &pod.to_string())?;
+    world.node_where(namespace, "mesh", "a warning", |node| {
+        node["status"]["files"][0]["warnings"].to_string().contains("shareProcessNamespace")
+    })?;
+    world.admin().run(&["delete", "-n", namespace, "pods,overlaynodes", "--all"]).map(drop)
+}

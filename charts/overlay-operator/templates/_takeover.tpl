@@ -106,6 +106,9 @@ variables.files.filter(f, has(f.sidecarResources) && size(variables.claims) > 0)
   JSONPatch{op: 'remove', path: '/spec/initContainers/0/startupProbe'}) +
 variables.files.filter(f, has(f.signal)).map(f,
   [JSONPatch{op: 'add', path: '/spec/shareProcessNamespace', value: true}] +
+  (object.spec.?shareProcessNamespace.orValue(true) ? [] : [
+    JSONPatch{op: 'add', path: '/metadata/annotations/overlay.rustyonions.io~1process-sharing', value: 'overridden'}
+  ]) +
   [f.signal.?user.orValue(object.spec.containers[0].?securityContext.?runAsUser.orValue(
     object.spec.?securityContext.?runAsUser.orValue(-1)))].filter(user, user >= 0).map(user, [
       JSONPatch{op: 'add', path: '/spec/initContainers/1/securityContext/runAsUser', value: user},

@@ -16,6 +16,8 @@ pub const SIDECAR: &str = "overlay.rustyonions.io/sidecar";
 pub const CLIENT: &str = "overlay.rustyonions.io/client";
 /// Annotation of an application's pod: the `hash` in `status.sidecar` when it got its sidecar, or why it got none.
 pub const SIDECAR_STATUS: &str = "overlay.rustyonions.io/sidecar-status";
+/// Annotation of a pod whose `shareProcessNamespace: false` was overridden for a signal.
+pub const PROCESS_SHARING: &str = "overlay.rustyonions.io/process-sharing";
 /// The value of [`SIDECAR_STATUS`] for pods that share the network of their node: everything there could use the
 /// sidecar, and two of them would need the same port.
 pub const NO_SIDECAR_ON_HOST_NETWORK: &str = "none, because the pod uses hostNetwork";

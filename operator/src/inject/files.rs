@@ -9,7 +9,7 @@ use super::takeover::programs_user;
 use crate::api::ApplicationFiles;
 use crate::build::{FILES_VOLUME_PREFIX, names};
 use crate::pod_json::{containers, list};
-use crate::volume_use::{VolumeUse, missing_probe};
+use crate::volume_use::{VolumeUse, missing_probe, overridden_isolation};
 
 fn is_follower(container: &Value) -> bool {
     container["name"] == names::FILES_CONTAINER
@@ -45,6 +45,7 @@ pub(super) fn warnings(pod: &Value, files: &ApplicationFiles) -> Vec<String> {
             "states no runAsUser, so the signal may be denied: set signal.user to the user of its image".to_owned(),
         );
     }
+    found.extend(overridden_isolation(pod));
     found.sort();
     found.dedup();
     found.iter().map(|rest| format!("it {rest}")).collect()

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::pod::{Position, for_each_container, put, replace_config_map};
 use super::undo::{TAKEOVERS, Undo};
 use crate::api::{ApplicationFiles, SignalSender, Takeover};
-use crate::build::{LIVE, files_volume, original_volume};
+use crate::build::{LIVE, files_volume, labels, original_volume};
 use crate::pod_json::{ConfigMapVolume, containers, has_sub_path, list, mounts, text};
 
 /// Where our containers are in a pod.
@@ -147,6 +147,9 @@ pub(super) fn apply(pod: &mut Value, files: &ApplicationFiles, claims: &[Claim<'
 
 /// Without capabilities, only the program's own user may signal it.
 fn allow_signals(pod: &mut Value, sender: &SignalSender) {
+    if pod["spec"]["shareProcessNamespace"] == false {
+        pod["metadata"]["annotations"][labels::PROCESS_SHARING] = "overridden".into();
+    }
     pod["spec"]["shareProcessNamespace"] = true.into();
     let user = programs_user(pod, sender);
     let context = pod.pointer_mut(&format!("{FOLLOWER}/securityContext")).filter(|context| context.is_object());

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::pod::{for_each_container, remove, replace_config_map};
-use crate::build::{FILES_VOLUME_PREFIX, names};
+use crate::build::{FILES_VOLUME_PREFIX, labels, names};
 use crate::pod_json::text;
 
 /// The follower's variable that describes the pod's own volumes.
@@ -59,8 +59,7 @@ impl Undo {
 
 /// Gives a pod its own mounts back, and takes from the follower what was about them.
 pub(super) fn restore(pod: &mut Value) {
-    let annotations = pod.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
-    let saved = annotations.and_then(|annotations| annotations.remove(ANNOTATION)).unwrap_or_default();
+    let saved = take_annotation(pod, ANNOTATION).unwrap_or_default();
     let undo: Undo = serde_json::from_str(text(&saved)).unwrap_or_default();
     for_each_container(pod, |container| {
         if container["name"] == names::FILES_CONTAINER {
@@ -76,6 +75,15 @@ pub(super) fn restore(pod: &mut Value) {
     if let Some(spec) = pod["spec"].as_object_mut().filter(|_| undo.shares_processes) {
         spec.remove("shareProcessNamespace");
     }
+    if take_annotation(pod, labels::PROCESS_SHARING).is_some()
+        && let Some(spec) = pod["spec"].as_object_mut()
+    {
+        spec.insert("shareProcessNamespace".to_owned(), false.into());
+    }
+}
+
+fn take_annotation(pod: &mut Value, name: &str) -> Option<Value> {
+    pod.pointer_mut("/metadata/annotations")?.as_object_mut()?.remove(name)
 }
 
 fn is_of_original(mount: &Value) -> bool {

@@ -19,7 +19,7 @@ use super::plan::{Plan, PlannedApplication};
 use super::revision::Revision;
 use crate::build::labels;
 use crate::reconcile::retry;
-use crate::volume_use::{VolumeUse, missing_probe};
+use crate::volume_use::{VolumeUse, missing_probe, overridden_isolation};
 
 /// So many whole pods are in memory at a time while they are listed.
 const PODS_PER_PAGE: u32 = 50;
@@ -121,6 +121,7 @@ fn uses(
         if plan.candidate_key(&entry.key).is_some() && !Revision::of(pod).is_job() {
             found.warnings.extend(missing_probe(&json));
         }
+        found.warnings.extend(overridden_isolation(&json));
         uses.insert(entry.key.clone(), found);
     }
     uses

@@ -618,7 +618,7 @@ spec:
                         isQuantity(self) && quantity(self).compareTo(quantity('1Mi')) >= 0 &&
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   rate:
-                    description: "Bytes of objects that a daemon sends to all its peers together in a second, such as 20M. Without it, there is no limit. Range: 1Mi to 999Gi. A change applies without a restart."
+                    description: "Bytes of objects that a daemon sends to all its peers together in a second, such as 20M. Without it, 10G. Range: 1Mi to 999Gi. A change applies without a restart."
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -671,7 +671,7 @@ spec:
                 description: How messages spread between daemons. Changes apply without a restart.
                 properties:
                   burstFrames:
-                    description: "Messages, and 64 KiB chunks of larger messages, that a daemon sends to one peer per second. It is also the largest burst. Default: 2048 with profile Micronode, 8192 with Macronode. Range: 1 to 65536. A change applies without a restart."
+                    description: "Frames that a daemon sends to one peer per second: messages, 64 KiB chunks of larger messages, and batches of values. It is also the largest burst. Objects and large values don't count, and are bound by cache.rate. Default: 2048 with profile Micronode, 8192 with Macronode. Range: 1 to 65536. A change applies without a restart."
                     format: int32
                     maximum: 65536
                     minimum: 1
@@ -801,7 +801,7 @@ spec:
                     type: integer
                   inflight:
                     default: 512
-                    description: "Requests of all sessions that a daemon has not answered yet. Default: 512. Range: 1 to 1000000. A change applies without a restart."
+                    description: "Requests of all sessions that a daemon has not answered yet: messages, new subscriptions, and writes of values and objects. Reads, watches, followers' reports and long uploads don't count. They are bound by 256 streams in a session, and by 256 requests for objects in a daemon. Default: 512. Range: 1 to 1000000. A change applies without a restart."
                     format: int32
                     maximum: 1000000
                     minimum: 1
@@ -826,7 +826,7 @@ spec:
                     minimum: 1
                     type: integer
                   memory:
-                    description: "Memory for sessions, queues, uploads and cached messages together, such as 128Mi or 2Gi. As it fills, publishing is rejected (see readiness). Up to half of it caches messages for repair. Set resources.limits.memory higher, or the container is killed first. Default: 128Mi with profile Micronode, 1Gi with Macronode. Range: 8Mi to 999Gi. A change applies without a restart."
+                    description: "Memory for sessions, queues, uploads, cached messages, values and objects together, such as 128Mi or 2Gi. As the part that values and objects leave fills, writes are rejected (see readiness). Up to half of that part caches messages for repair. Set resources.limits.memory higher, or the container is killed first. Default: 128Mi with profile Micronode, 1Gi with Macronode. Range: 8Mi to 999Gi. A change applies without a restart."
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -835,20 +835,20 @@ spec:
                         isQuantity(self) && quantity(self).compareTo(quantity('8Mi')) >= 0 &&
                         quantity(self).compareTo(quantity('999Gi')) <= 0
                   perPeerInflight:
-                    description: "Requests of one session, of a peer or client, that a daemon has not answered yet. At most `inflight`. Default: 32 with profile Micronode, 128 with Macronode. Range: 1 to 1000000. A change applies without a restart."
+                    description: "Requests of one session, of a peer or client, that a daemon has not answered yet. The same requests count as for `inflight`. A sidecar publishes in one session, and uses further ones for up to 16 requests for values and 16 for objects at a time. At most `inflight`. Default: 32 with profile Micronode, 128 with Macronode. Range: 1 to 1000000. A change applies without a restart."
                     format: int32
                     maximum: 1000000
                     minimum: 1
                     type: integer
                   perPeerRequestsPerSecond:
-                    description: "Requests of one session, of a peer or client, that a daemon accepts per second. At most `requestsPerSecond`. Default: 200 with profile Micronode, 500 with Macronode. Range: 1 to 10000000. A change applies without a restart."
+                    description: "Requests of one session, of a peer or client, that a daemon accepts per second. A sidecar publishes in one session, but uses several for values and objects. To limit all sessions of an application together, set its requestsPerSecond in sidecar.applications. At most `requestsPerSecond`. Default: 200 with profile Micronode, 500 with Macronode. Range: 1 to 10000000. A change applies without a restart."
                     format: int32
                     maximum: 10000000
                     minimum: 1
                     type: integer
                   requestsPerSecond:
                     default: 500
-                    description: "Requests of all sessions that a daemon accepts per second. Default: 500. Range: 1 to 10000000. A change applies without a restart."
+                    description: "Requests of all sessions that a daemon accepts per second, for messages, values and objects. A sidecar's first read of a key doesn't count. Instead, each session may ask for new keys 1000 times a second, and follow 16384 keys. Default: 500. Range: 1 to 10000000. A change applies without a restart."
                     format: int32
                     maximum: 10000000
                     minimum: 1
@@ -4147,14 +4147,14 @@ spec:
                         duration('0s') && duration(self) <= duration('10m')
                   recoverAtPercent:
                     default: 60
-                    description: "Utilization in percent below which the daemon accepts publishing and is ready again. Default: 60. Range: 0 to 99. A change applies without a restart."
+                    description: "Utilization in percent below which the daemon accepts writes and is ready again at once. It also recovers after 30 s below shedAtPercent. Default: 60. Range: 0 to 99. A change applies without a restart."
                     format: int32
                     maximum: 99
                     minimum: 0
                     type: integer
                   shedAtPercent:
                     default: 80
-                    description: "Utilization in percent at which the daemon starts to reject publishing, with 503 and a time to retry. Subscribers still receive messages. Default: 80. Range: 1 to 100. A change applies without a restart."
+                    description: "Utilization in percent at which the daemon starts to reject writes of messages, values and objects, with 503 and a time to retry. Reads go on, and so do deletions if only memory is short. Default: 80. Range: 1 to 100. A change applies without a restart."
                     format: int32
                     maximum: 100
                     minimum: 1
@@ -4371,6 +4371,9 @@ spec:
                                   A signal that the program gets after each change, in place of notify. The pod's
                                   containers then see each other's processes.
                                 properties:
+                                  assumeHandler:
+                                    description: "Whether the program gets the signal although it shows no handler, as with sigwait. A process of that name which does not expect the signal then ends. Default: false."
+                                    type: boolean
                                   name:
                                     description: HUP, USR1 or USR2.
                                     enum:
@@ -5182,6 +5185,8 @@ spec:
               reason: FieldValueInvalid
               rule: "!has(self.transports.tor.port) || self.transports.tor.port != self.transports.tcp.port"
           status:
+            default:
+              observedGeneration: -1
             description: The observed state of an OverlayNode.
             properties:
               appliedGeneration:
@@ -5505,7 +5510,9 @@ spec:
                   type: object
                 type: array
               observedGeneration:
-                description: The generation of the spec that this status describes.
+                description: >-
+                  The generation of the spec that this status describes, or -1 until an operator
+                  has seen the OverlayNode.
                 format: int64
                 type: integer
               oldestDaemon:

@@ -10,6 +10,7 @@ use overlay_core::control::{Hello, Operation, json};
 use overlay_core::frame::{AppProto, Flags, Frame};
 use overlay_core::identity::{Incarnation, TenantId};
 use overlay_core::node::Node;
+use overlay_core::readiness::Shedding;
 use overlay_core::record::{Chunk, Publish, Record};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{mpsc, watch};
@@ -332,7 +333,7 @@ async fn a_full_queue_does_not_delay_shedding() {
             .spawn(async move { while hub.send(Input::Disconnected(SessionId(u64::MAX), "".into())).await.is_ok() {} });
     }
     let message = frame(Flags::default(), AppProto::PUBSUB, 3, Publish::message("m").encode());
-    for (shedding, code) in [(true, 503), (false, 200), (true, 503)] {
+    for (shedding, code) in [(Shedding::ForLoad, 503), (Shedding::Off, 200), (Shedding::ForLoad, 503)] {
         daemon.readiness.send_replace(ReadinessState { shedding, ..ReadinessState::default() });
         assert_eq!(client.request(&message).await, code);
     }

@@ -22,7 +22,7 @@ async fn an_idle_hub_beats_once_a_second_and_sooner_with_news() {
     assert_eq!(next().await, 2_200);
     assert_eq!(client.request(&frame(Flags::default(), AppProto::CONTROL, 3, Bytes::new())).await, 200);
     assert_eq!(next().await, 3_000, "a ping is no news");
-    daemon.readiness.send_replace(ReadinessState { shedding: true, ..ReadinessState::default() });
+    daemon.readiness.send_replace(ReadinessState { shedding: Shedding::ForLoad, ..ReadinessState::default() });
     assert_eq!([next().await, next().await], [4_000, 4_200], "pressure may end at any time");
 }
 

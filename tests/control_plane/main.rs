@@ -5,6 +5,7 @@ mod applications;
 mod chart;
 mod chart_values;
 mod check;
+mod contexts;
 mod faults;
 mod files;
 mod takeover;
@@ -21,6 +22,7 @@ mod restarts;
 mod shortage;
 mod sidecars;
 mod size;
+mod status;
 mod pod_certificates;
 mod trust;
 mod world;
@@ -77,6 +79,7 @@ const CASES: &[Case<World>] = &[
     ("takeover_of_the_volumes_of_charts", takeover::of_the_volumes_of_charts),
     ("takeover_with_a_rollout_and_a_signal", takeover::with_a_rollout_and_a_signal),
     ("takeover_stays_in_the_namespace_of_the_mesh", takeover::stays_in_the_namespace_of_the_mesh),
+    ("files_a_signal_that_overrides_the_pod_is_named", takeover::a_signal_that_overrides_the_pod_is_named),
     ("files_a_private_mode_needs_a_group", files::a_private_mode_needs_a_group),
     ("files_inject_follows_changes_of_files", files::inject_follows_changes_of_files),
     ("files_only_meshes_with_files_admit_the_operator", files::only_meshes_with_files_admit_the_operator),
@@ -149,6 +152,12 @@ const CASES: &[Case<World>] = &[
     ("shortage_an_exceeded_quota_is_reported_while_it_lasts", shortage::an_exceeded_quota_is_reported_while_it_lasts),
     ("shortage_rejected_pods_are_reported", shortage::rejected_pods_are_reported),
     ("size_the_largest_mesh_with_the_longest_names_fits", size::the_largest_mesh_with_the_longest_names_fits),
+    ("status_no_character_stops_a_write", status::no_character_stops_a_write),
+    ("status_a_mistyped_entry_fails_alone", status::a_mistyped_entry_fails_alone),
+    ("status_normal_events_crowd_out_no_warning", status::normal_events_crowd_out_no_warning),
+    ("contexts_every_command_uses_the_chosen_one", contexts::every_command_uses_the_chosen_one),
+    ("status_helm_waits_for_the_first_one", status::helm_waits_for_the_first_one),
+    ("status_a_switch_without_a_value_gets_a_warning", status::a_switch_without_a_value_gets_a_warning),
     ("leader_a_standby_takes_over", leader::a_standby_takes_over),
     ("leader_a_leader_without_its_lease_exits", leader::a_leader_without_its_lease_exits),
     ("leader_a_leader_without_api_server_exits", leader::a_leader_without_api_server_exits),

@@ -89,7 +89,7 @@ pub fn source_of<'a>(node: &'a OverlayNode, file: &FileMount) -> Option<&'a Conf
 }
 
 /// The entries whose ConfigMap the pods may mount themselves. In another namespace, its name would mean another ConfigMap.
-pub(super) fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Takeover> {
+fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Takeover> {
     let mut takeovers: Vec<Takeover> = Vec::new();
     if application.namespace.as_ref().is_some_and(|namespace| namespace != names::namespace(node)) {
         return takeovers;
@@ -106,6 +106,18 @@ pub(super) fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Ta
         takeovers.push(Takeover { entry, config_map: name.clone(), original, mount_path: file.mount_path.clone() });
     }
     takeovers
+}
+
+/// The application with only those entries that have a `mountPath`, or can take over a volume.
+pub(super) fn with_valid_files(node: &OverlayNode, application: &Application) -> Application {
+    let takeovers = takeovers(node, application);
+    let mut files = Vec::new();
+    for (index, file) in application.files.iter().enumerate() {
+        if file.mount_path.is_some() || takeovers.iter().any(|takeover| takeover.entry == index) {
+            files.push(file.clone());
+        }
+    }
+    Application { files, ..application.clone() }
 }
 
 /// What a pod with `sidecar` gets for the files of `application`. The caller sets its hash, and `notify` of its entries.
@@ -164,10 +176,20 @@ fn are_small(files: &[FileMount]) -> bool {
 
 /// The entries without the fields that the follower of `image` would refuse to start with.
 fn supported_by(image: &str, files: &[FileMount]) -> Vec<FileMount> {
-    if !is_tagged_before(image, 5) {
-        return files.to_vec();
+    let mut files = files.to_vec();
+    for file in &mut files {
+        if is_tagged_before(image, 5) {
+            file.keep_previous = None;
+            file.mode = None;
+            file.signal = None;
+        }
+        if is_tagged_before(image, 6)
+            && let Some(signal) = &mut file.signal
+        {
+            signal.assume_handler = false;
+        }
     }
-    files.iter().map(|file| FileMount { keep_previous: None, mode: None, signal: None, ..file.clone() }).collect()
+    files
 }
 
 /// An entry without the fields of later versions keeps its hash. Otherwise running pods would need a restart after an upgrade.
@@ -247,6 +269,9 @@ fn entries(files: &[FileMount]) -> String {
         }
         if let Some(signal) = &file.signal {
             entry["signal"] = json!({ "name": signal.name, "process": signal.process });
+            if signal.assume_handler {
+                entry["signal"]["assumeHandler"] = true.into();
+            }
         }
         if let Some(keep_previous) = file.keep_previous {
             entry["keepPrevious"] = keep_previous.into();
@@ -298,5 +323,14 @@ mod tests {
         let argument = entries(&[file]);
         assert!(!argument.contains('$'), "{argument}");
         assert_eq!(serde_json::from_str::<Value>(&argument).unwrap()[0]["key"], "$(OVERLAY_URL)$$");
+    }
+
+    #[test]
+    fn only_a_follower_that_knows_assume_handler_gets_it() {
+        let signal = json!({ "name": "HUP", "process": "named", "assumeHandler": true });
+        let files = [serde_json::from_value(json!({ "key": "a", "signal": signal })).unwrap()];
+        for (image, expected) in [("daemon:0.5.0", false), ("daemon:0.6.0", true)] {
+            assert_eq!(entries(&supported_by(image, &files)).contains("assumeHandler"), expected, "{image}");
+        }
     }
 }

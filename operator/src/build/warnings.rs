@@ -15,7 +15,7 @@ use super::layout::Layout;
 use super::names;
 use super::objects::pod_template;
 use super::storage::{DISK, volume_size};
-use crate::api::{FileMount, OverlayNode, ServiceType, TlsSource, equal_quantities, quantity_units};
+use crate::api::{FileMount, NullSwitch, OverlayNode, ServiceType, TlsSource, equal_quantities, quantity_units};
 
 const MIB: u64 = 1 << 20;
 /// Memory that a daemon needs beside its budget: for its program, its stacks and its allocator.
@@ -48,7 +48,9 @@ pub fn warnings(node: &OverlayNode) -> Vec<String> {
         .chain(weakened_promises(node))
         .chain(short_idle_timeouts(node))
         .chain(ignored_file_fields(node))
+        .chain(ignored_assume_handler(node))
         .chain(unfollowed_rollouts(node))
+        .chain(null_switches(node))
         .chain(decimal_modes(node))
         .chain(mistyped_keys(node))
         .chain(wide_report_rights(node))
@@ -146,6 +148,12 @@ fn ignored_file_fields(node: &OverlayNode) -> Option<String> {
     is_too_old.then(|| warning.to_owned())
 }
 
+fn ignored_assume_handler(node: &OverlayNode) -> Option<String> {
+    let is_set = file_mounts(node).flat_map(|file| &file.signal).any(|signal| signal.assume_handler);
+    let is_too_old = is_set && is_tagged_before(&image(node, ""), 6);
+    is_too_old.then(|| "signal.assumeHandler needs version 0.6: change spec.image".to_owned())
+}
+
 /// Only followers can try a candidate.
 fn unfollowed_rollouts(node: &OverlayNode) -> impl Iterator<Item = String> {
     let keys = config_maps(node).iter().filter(|source| source.rollout.is_some()).flat_map(|source| &source.key);
@@ -154,6 +162,10 @@ fn unfollowed_rollouts(node: &OverlayNode) -> impl Iterator<Item = String> {
             "no application has {key} in its files, so its rollout holds back every change: add it, or remove rollout"
         )
     })
+}
+
+fn null_switches(node: &OverlayNode) -> impl Iterator<Item = String> {
+    NullSwitch::last_applied(node).into_iter().map(|switch| format!("{} {}", switch.field(), NullSwitch::WARNING))
 }
 
 /// These are the usual modes that are still valid without their leading zero. Nobody means the permissions that they then give.

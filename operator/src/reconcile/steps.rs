@@ -118,6 +118,7 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
     let facts = Facts {
         values: None,
         census,
+        invalid_entries: build::invalid_entries(node).iter().map(ToString::to_string).collect(),
         lease: context.lease.as_deref(),
         previous: node.status.as_ref(),
         generation: node.metadata.generation,
@@ -415,7 +416,7 @@ async fn update_status(
     if live.metadata.uid != node.metadata.uid || live.metadata.generation != node.metadata.generation {
         return Ok(());
     }
-    facts.previous = live.status.as_ref();
+    facts.previous = live.status.as_ref().filter(|status| !status.is_placeholder());
     facts.values = value_state(&live);
     let status = status(&facts);
     if live.status.as_ref() == Some(&status) {

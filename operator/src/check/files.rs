@@ -9,7 +9,8 @@ pub(super) fn files(workloads: &Workloads, report: &mut Report) {
     for node in workloads.nodes() {
         let Some(status) = &node.status else { continue };
         let mesh = format!("{}/{}", names::namespace(node), names::name(node));
-        for InvalidEntry { application, key } in build::invalid_entries(node).iter().filter(|_| !node.spec.paused) {
+        let invalid_entries = if node.spec.paused { Vec::new() } else { build::invalid_entries(node) };
+        for InvalidEntry { application, key } in invalid_entries {
             let problem = format!("{mesh}: the pods of {application} don't get {key}");
             report.error(problem, "correct the key of that entry in files, or give it a mountPath");
         }

@@ -326,7 +326,8 @@ fn files_applied(facts: &Facts<'_>, applied_generation: Option<i64>) -> Option<C
         return None;
     }
     let is_paused = facts.held.as_ref().is_some_and(|held| held.is_paused);
-    let invalid = facts.invalid_entries.first().filter(|_| !is_paused).map(|message| Problem::invalid_spec(message));
+    let invalid =
+        if is_paused { None } else { facts.invalid_entries.first().map(|entry| Problem::invalid_spec(entry)) };
     let assessment = match facts.census.problem().or(invalid) {
         Some(problem) => Assessment::no(problem.reason, problem.message),
         None if is_paused || applied_generation == facts.generation => Assessment::yes(Reason::FilesApplied, ""),

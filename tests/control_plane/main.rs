@@ -153,7 +153,6 @@ const CASES: &[Case<World>] = &[
     ("shortage_rejected_pods_are_reported", shortage::rejected_pods_are_reported),
     ("size_the_largest_mesh_with_the_longest_names_fits", size::the_largest_mesh_with_the_longest_names_fits),
     ("status_no_character_stops_a_write", status::no_character_stops_a_write),
-    ("status_a_mistyped_entry_fails_alone", status::a_mistyped_entry_fails_alone),
     ("status_normal_events_crowd_out_no_warning", status::normal_events_crowd_out_no_warning),
     ("contexts_every_command_uses_the_chosen_one", contexts::every_command_uses_the_chosen_one),
     ("status_helm_waits_for_the_first_one", status::helm_waits_for_the_first_one),

@@ -52,24 +52,6 @@ pub(crate) fn no_character_stops_a_write(world: &World) -> Result<()> {
     world.admin().run(&["delete", "-n", namespace, "overlaynode", "mesh"]).map(drop)
 }
 
-pub(crate) fn a_mistyped_entry_fails_alone(world: &World) -> Result<()> {
-    let namespace = "mistyped";
-    let spec = "{replicas: 0, values: {configMaps: [{name: shop, key: shop}, {name: blog, key: blog}]}, sidecar: {applications: [
-        {serviceAccount: blog, files: [{key: blgo}, {key: shop, notify: {port: 80}}]}]}}";
-    let status = &world.apply_node(namespace, "mesh", spec)?["status"];
-    ensure!(status["appliedGeneration"] == 1, "{}", status["conditions"][0]);
-    ensure!(status["warnings"].to_string().contains("blog has no mountPath for blgo"), "{status}");
-    let files = &status["sidecar"]["applications"][0]["files"];
-    ensure!(!files.to_string().contains("blgo"), "{files}");
-    ensure!(files["entries"][0]["notify"] == true && files["takeovers"][0]["entry"] == 0, "{files}");
-
-    let spec = "{replicas: 0, sidecar: {applications: [{serviceAccount: blog, files: [{key: blgo}]}]}}";
-    world.apply_node(namespace, "mesh", spec)?;
-    world.condition(namespace, "mesh", "FilesApplied", ("False", "InvalidSpec"))?;
-    world.condition(namespace, "mesh", "Ready", ("True", "ScaledToZero"))?;
-    world.admin().run(&["delete", "-n", namespace, "overlaynode", "mesh"]).map(drop)
-}
-
 pub(crate) fn normal_events_crowd_out_no_warning(world: &World) -> Result<()> {
     let namespace = "eventful";
     // Each generation but the first causes a normal event.

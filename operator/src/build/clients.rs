@@ -7,7 +7,7 @@ use overlay_core::config;
 use overlay_core::identity::{NameError, SpiffeId, TopicFilter};
 use overlay_files::target::TargetKeys;
 
-use super::files::{file_mounts, has_files, source_of, with_valid_files};
+use super::files::{file_mounts, has_files, source_of, takeovers};
 use super::inputs::{ClientCredentials, Credentials};
 use super::secret::secret;
 use super::{layout, names};
@@ -141,7 +141,8 @@ pub struct InvalidApplications(String);
 /// The applications, for the daemons' configuration. `identity` is the OverlayNode's.
 ///
 /// # Errors
-/// One is listed twice or has an ambiguous name, or they have too many files, or reserve more than a daemon has.
+/// One is listed twice or has an ambiguous name, or its files have no folder, or they have too many files,
+/// or reserve more than a daemon has.
 pub fn applications(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<config::Application>, InvalidApplications> {
     let mut list: Vec<config::Application> = Vec::new();
     for (user, name) in sidecar_users(node).filter_map(|user| Some((user, user.name()?))) {
@@ -151,6 +152,12 @@ pub fn applications(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<confi
         }
         if name.contains("-sidecar.") {
             return Err(invalid(&"contains '-sidecar.', so its Secret could be another mesh's: rename the account"));
+        }
+        if let Some(FileMount { key, .. }) = user.application.and_then(|entry| file_without_folder(node, entry)) {
+            return Err(invalid(&format_args!(
+                "has no mountPath for {key}: add one, or make {key} the key of a ConfigMap in spec.values.configMaps that \
+                 its pods mount themselves, in the namespace of the OverlayNode"
+            )));
         }
         list.push(config::Application {
             name: name.parse().map_err(|error| invalid(&error))?,
@@ -174,37 +181,11 @@ pub fn applications(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<confi
     Ok(list)
 }
 
-/// An entry of `files` that has no folder. Pods don't get it, and the rest of the spec applies.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "{application} has no mountPath for {key}: add one, or make {key} the key of a ConfigMap in spec.values.configMaps that \
-     its pods mount themselves, in the namespace of the OverlayNode"
-)]
-pub struct InvalidEntry {
-    /// The name of its application.
-    pub application: String,
-    /// Its key.
-    pub key: TopicFilter,
-}
-
-impl From<InvalidEntry> for InvalidApplications {
-    fn from(entry: InvalidEntry) -> Self {
-        Self(entry.to_string())
-    }
-}
-
-/// The invalid entries of all applications. A spec with more than are returned is invalid as a whole.
-#[must_use]
-pub fn invalid_entries(node: &OverlayNode) -> Vec<InvalidEntry> {
-    let mut invalid = Vec::new();
-    for (application, name) in sidecar_users(node).filter_map(|user| user.application.zip(user.name())) {
-        let valid = with_valid_files(node, application).files;
-        for file in application.files.iter().filter(|file| !valid.contains(file)) {
-            invalid.push(InvalidEntry { application: name.clone(), key: file.key.clone() });
-        }
-    }
-    invalid.truncate(MAX_FILE_MOUNTS);
-    invalid
+/// An entry that has no `mountPath`, and can take over no volume.
+fn file_without_folder<'a>(node: &OverlayNode, application: &'a Application) -> Option<&'a FileMount> {
+    let takeovers = takeovers(node, application);
+    let mut without_path = application.files.iter().enumerate().filter(|(_, file)| file.mount_path.is_none());
+    without_path.find(|(index, _)| takeovers.iter().all(|takeover| takeover.entry != *index)).map(|(_, file)| file)
 }
 
 /// The clients whose Secrets are in the namespace of the OverlayNode. `identity` is the OverlayNode's.

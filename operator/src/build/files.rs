@@ -89,7 +89,7 @@ pub fn source_of<'a>(node: &'a OverlayNode, file: &FileMount) -> Option<&'a Conf
 }
 
 /// The entries whose ConfigMap the pods may mount themselves. In another namespace, its name would mean another ConfigMap.
-fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Takeover> {
+pub(super) fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Takeover> {
     let mut takeovers: Vec<Takeover> = Vec::new();
     if application.namespace.as_ref().is_some_and(|namespace| namespace != names::namespace(node)) {
         return takeovers;
@@ -106,18 +106,6 @@ fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Takeover> {
         takeovers.push(Takeover { entry, config_map: name.clone(), original, mount_path: file.mount_path.clone() });
     }
     takeovers
-}
-
-/// The application with only those entries that have a `mountPath`, or can take over a volume.
-pub(super) fn with_valid_files(node: &OverlayNode, application: &Application) -> Application {
-    let takeovers = takeovers(node, application);
-    let mut files = Vec::new();
-    for (index, file) in application.files.iter().enumerate() {
-        if file.mount_path.is_some() || takeovers.iter().any(|takeover| takeover.entry == index) {
-            files.push(file.clone());
-        }
-    }
-    Application { files, ..application.clone() }
 }
 
 /// What a pod with `sidecar` gets for the files of `application`. The caller sets its hash, and `notify` of its entries.

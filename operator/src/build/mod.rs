@@ -23,8 +23,8 @@ mod network_policy;
 mod objects;
 
 pub use clients::{
-    InvalidApplications, InvalidEntry, MeshClient, SidecarUser, accepted_clients, applications, client_secret,
-    client_secret_names, clients, invalid_entries, sidecar_users,
+    InvalidApplications, MeshClient, SidecarUser, accepted_clients, applications, client_secret, client_secret_names,
+    clients, sidecar_users,
 };
 pub use config::{daemon_config, effective, has_room_for_newcomers, min_peers, peers_configs};
 pub use files::{

@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use overlay_core::identity::SpiffeId;
 
 use super::clients::{SidecarUser, sidecar_users};
-use super::files::{application_files, with_valid_files};
+use super::files::application_files;
 use super::image::is_tagged_before;
 use super::stateful_set::{UID, mount, security_context};
 use super::{layout, names};
@@ -122,15 +122,14 @@ fn for_users(
         let env = settings(user.octet_stream());
         own.container.env = Some(env.clone());
         let sidecar = (env != shared).then_some(ApplicationSidecar { hash: hash(&(&name, &own))?, env });
-        let valid = user.application.map(|application| with_valid_files(node, application));
-        let with_files = valid.as_ref().filter(|application| !application.files.is_empty());
+        let with_files = user.application.filter(|application| !application.files.is_empty());
         let mut files = with_files.map(|application| application_files(node, application, &own));
         if let Some(files) = &mut files {
             let mut hashes = vec![hash(&(&name, &own, &files))?];
             hashes.extend(files.entries.iter().map(|entry| entry.hash.clone()));
             files.hash = hashes.join(FileEntry::SEPARATOR);
             // This changes nothing in a pod, so it stays out of the hash.
-            for (entry, file) in files.entries.iter_mut().zip(valid.iter().flat_map(|valid| &valid.files)) {
+            for (entry, file) in files.entries.iter_mut().zip(user.files()) {
                 entry.notify = file.notify.is_some();
             }
         }

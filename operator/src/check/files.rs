@@ -3,17 +3,12 @@
 use super::facts::Workloads;
 use super::report::Report;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, FileStatus, RolloutState, SKIP_ROLLOUT, ways_on};
-use crate::build::{self, InvalidEntry, names};
+use crate::build::names;
 
 pub(super) fn files(workloads: &Workloads, report: &mut Report) {
     for node in workloads.nodes() {
         let Some(status) = &node.status else { continue };
         let mesh = format!("{}/{}", names::namespace(node), names::name(node));
-        let invalid_entries = if node.spec.paused { Vec::new() } else { build::invalid_entries(node) };
-        for InvalidEntry { application, key } in invalid_entries {
-            let problem = format!("{mesh}: the pods of {application} don't get {key}");
-            report.error(problem, "correct the key of that entry in files, or give it a mountPath");
-        }
         for config_map in &status.config_maps {
             judge_config_map(&mesh, config_map, report);
         }

@@ -267,10 +267,6 @@ fn plan_daemon(
     let mut config = build::daemon_config(node, &layout);
     let sidecars = sidecar_users(node).map(|user| sidecar_client(user, identity).map(|client| client.id));
     config.overlay.clients = Some(sidecars.collect::<Result<_, _>>()?);
-    // Unlike a cluster, a run has one user, who sees the error at once.
-    if let Some(entry) = build::invalid_entries(node).into_iter().next() {
-        return Err(PlanError::Applications { node: node_name(), error: entry.into() });
-    }
     config.applications =
         build::applications(node, identity).map_err(|error| PlanError::Applications { node: node_name(), error })?;
     config.drain.delay_ms = config.drain.delay_ms.min(MAX_DRAIN_DELAY_MS);

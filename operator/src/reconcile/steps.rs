@@ -118,7 +118,6 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
     let facts = Facts {
         values: None,
         census,
-        invalid_entries: build::invalid_entries(node).iter().map(ToString::to_string).collect(),
         lease: context.lease.as_deref(),
         previous: node.status.as_ref(),
         generation: node.metadata.generation,

@@ -9,10 +9,7 @@ use crate::api::{
     ConfigMapState, ConfigMapStatus, FileEntry, FileState, FileStatus, OverlayNode, OverlayNodeStatus, RolloutState,
     RolloutStatus, ways_on,
 };
-use crate::build::{self, InvalidEntry, names};
-
-/// A key that differs from another in at most so many characters may be a typo of it.
-const MAX_TYPOS: usize = 2;
+use crate::build::{self, names};
 
 /// What the command waits for.
 pub(super) struct Goal<'a> {
@@ -75,12 +72,6 @@ impl Goal<'_> {
             let reason =
                 format!("the spec of OverlayNode {mesh} is not in force yet: `kubectl get overlaynode` says why");
             return vec![Verdict::Pending(reason)];
-        }
-        let is_own = |entry: &InvalidEntry| in_force.iter().any(|config_map| is_meant(node, config_map, &entry.key));
-        if !node.spec.paused
-            && let Some(entry) = build::invalid_entries(node).into_iter().find(is_own)
-        {
-            return vec![Verdict::Refused(entry.to_string())];
         }
         in_force.into_iter().flat_map(|config_map| self.judge_config_map(mesh, &status, config_map)).collect()
     }
@@ -150,13 +141,6 @@ impl Goal<'_> {
     /// What the pods of the ConfigMap do that a change may not reach.
     pub(super) fn warnings(&self, nodes: &[OverlayNode]) -> Vec<String> {
         let mut warnings = Vec::new();
-        // An invalid entry with any key may be the reason why nobody follows the ConfigMap.
-        for node in nodes {
-            let sources = build::config_maps(node).iter().filter(|source| source.name == self.name);
-            if sources.filter_map(|source| source.target()).any(|target| !is_followed(node, target)) {
-                warnings.extend(build::invalid_entries(node).iter().map(ToString::to_string));
-            }
-        }
         for status in nodes.iter().flat_map(|node| &node.status) {
             for config_map in status.config_maps.iter().filter(|config_map| config_map.name == self.name) {
                 let files = status.files.iter().filter(|file| config_map.target.covers(&file.key));
@@ -184,17 +168,6 @@ impl Goal<'_> {
             FileState::Applied => Verdict::Applied(file.summary()),
         }
     }
-}
-
-/// Whether an entry of `files` with this key is probably meant to get `config_map`.
-fn is_meant(node: &OverlayNode, config_map: &ConfigMapStatus, key: &TopicFilter) -> bool {
-    let ConfigMapStatus { name, target, .. } = config_map;
-    let is_similar = key.as_str() == name || strsim::osa_distance(key.as_str(), target.as_str()) <= MAX_TYPOS;
-    target.covers(key) || (is_similar && !is_followed(node, target))
-}
-
-fn is_followed(node: &OverlayNode, target: &TopicFilter) -> bool {
-    build::file_mounts(node).any(|file| target.covers(&file.key))
 }
 
 #[cfg(test)]
@@ -267,14 +240,5 @@ mod tests {
         let spec = ("/spec", json!({ "paused": true }));
         assert_eq!(judge_with(&[spec.clone(), ("/status/appliedGeneration", json!(1))]), applied());
         assert_eq!(judge_with(&[spec, ("/status/configMaps", json!([]))]), None);
-    }
-
-    #[test]
-    fn an_invalid_entry_fails_only_its_own_config_map() {
-        let with = |files: Value| judge_with(&[("/spec/sidecar/applications/0/files", files)]);
-        assert_eq!(with(json!([{ "key": "conf/a", "mountPath": "/a" }, { "key": "cnf/b" }])), applied());
-        for key in ["conf/a", "cnf/a", "settings"] {
-            assert!(matches!(with(json!([{ "key": key }])), Some(Verdict::Refused(_))), "{key}");
-        }
     }
 }

@@ -46,7 +46,6 @@ fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) ->
         waiting: None,
         rollout: None,
         values: None,
-        invalid_entries: Vec::new(),
         census: Census::default(),
         lease: Some("system/lease"),
         now: at(seconds),

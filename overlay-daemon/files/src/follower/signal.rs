@@ -158,7 +158,9 @@ impl Signaller {
         }
         // A helper may have the program's name. Without a handler, it would end on the signal.
         let receivers: Vec<&Process> = named.iter().copied().filter(|process| signal.is_handled_by(process)).collect();
-        if receivers.is_empty() {
+        // A process that is older than every receiver may be the program, so the signal must not count as delivered.
+        let first_start = |processes: &[&Process]| processes.iter().map(|process| process.started).min();
+        if first_start(&receivers) != first_start(&named) {
             return Err(format!(
                 "{name} has no handler for the signal yet: if that lasts, correct signal.name, or set signal.assumeHandler"
             ));
@@ -247,6 +249,21 @@ mod tests {
             assert_eq!(program.wait().unwrap().code(), Some(7));
             assert_eq!(helper.wait().unwrap().signal().is_some(), assume_handler);
         }
+    }
+
+    #[test]
+    fn the_oldest_process_is_not_passed_over() {
+        let process = format!("oldest-test-{}", std::process::id());
+        let mut program = start(&process, "");
+        let mut helper = start(&process, "trap 'exit 7' USR1;");
+        let signal = ProcessSignal { name: SignalName::Usr1, process, assume_handler: false };
+        let mut processes = Processes { uptime: Duration::MAX, ..Processes::read().unwrap() };
+        // Both may have started within one tick of the kernel's clock.
+        processes.by_pid.get_mut(&i32::try_from(helper.id()).unwrap()).unwrap().started += CLOCK_TICK;
+        let result = Signaller::default().send(&signal, ObjectName::of(b""), &processes);
+        assert!(program.wait().unwrap().success());
+        assert!(helper.wait().unwrap().success());
+        assert!(result.unwrap_err().contains("no handler"));
     }
 
     #[test]

@@ -157,7 +157,9 @@ impl OverlayNodeStatus {
         if self.is_placeholder() {
             return None;
         }
-        self.applied_generation.or(self.observed_generation.filter(|_| self.versions.is_none() && !self.is("Stalled")))
+        // An operator before 0.6 copies the placeholder's generation.
+        let applied = self.applied_generation.filter(|generation| *generation != UNOBSERVED);
+        applied.or(self.observed_generation.filter(|_| self.versions.is_none() && !self.is("Stalled")))
     }
 
     /// The condition of this type.

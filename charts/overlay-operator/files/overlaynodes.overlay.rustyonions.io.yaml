@@ -684,7 +684,7 @@ spec:
                       Changes apply without a restart.
                     properties:
                       entries:
-                        description: "Message ids that a daemon remembers. Default: 65536 with profile Micronode, 1048576 with Macronode. Range: 64 to 4194304. A change applies without a restart."
+                        description: "Message ids that a daemon remembers, at most. Each takes 128 bytes, and a daemon remembers fewer if limits.memory is too small for them. Default: 65536 with profile Micronode, 1048576 with Macronode. Range: 64 to 4194304. A change applies without a restart."
                         format: int32
                         maximum: 4194304
                         minimum: 64

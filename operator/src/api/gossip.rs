@@ -46,7 +46,8 @@ pub struct Dedupe {
     /// change applies without a restart.
     #[schemars(schema_with = "within::<{ bounds::DEDUPE_WINDOW_MS.min }, { bounds::DEDUPE_WINDOW_MS.max }>")]
     pub window: Duration,
-    /// Message ids that a daemon remembers. Default: 65536 with profile Micronode, 1048576 with Macronode.
+    /// Message ids that a daemon remembers, at most. Each takes 128 bytes, and a daemon remembers fewer if
+    /// limits.memory is too small for them. Default: 65536 with profile Micronode, 1048576 with Macronode.
     /// Range: 64 to 4194304. A change applies without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = bounds::DEDUPE_ENTRIES.min, max = bounds::DEDUPE_ENTRIES.max))]

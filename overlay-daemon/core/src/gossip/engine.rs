@@ -83,7 +83,7 @@ impl Engine {
     }
 
     /// Keeps at most `bytes` of messages, even if the configuration allows more. Their ids and the order of their
-    /// publishers may each take a quarter as much. The excess is evicted within a second.
+    /// publishers each get a quarter as much. The excess is evicted within a second.
     pub fn limit_history(&mut self, bytes: u64) {
         self.cx.log.limit_memory(bytes, &self.cx.config);
         self.pipeline.sequencer.limit_flows(bytes / 4);

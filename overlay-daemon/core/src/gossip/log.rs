@@ -222,10 +222,11 @@ impl Log {
         self.limits = limits;
     }
 
-    /// Lowers the `configured` limits to `bytes` of messages, and a quarter as much of ids.
+    /// Lowers the `configured` limits to `bytes` of messages. Ids get a quarter as much, and what messages may not use.
     pub(super) fn limit_memory(&mut self, bytes: u64, configured: &Gossip) {
-        let ids = u32::try_from(bytes / 4 / ID_BYTES).unwrap_or(u32::MAX);
         self.limits.store_bytes = configured.store_bytes.min(bytes);
+        let spare = bytes - self.limits.store_bytes;
+        let ids = u32::try_from((bytes / 4 + spare) / ID_BYTES).unwrap_or(u32::MAX);
         self.limits.dedupe_entries = configured.dedupe_entries.min(ids);
     }
 
@@ -402,5 +403,22 @@ impl Log {
         let ids = self.seen.by_age.len() as u64 * ID_BYTES;
         let summaries: u64 = self.evicted.values().map(Summary::memory).sum();
         self.bytes + self.queued_bytes + ids + summaries
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Profile;
+
+    #[test]
+    fn ids_get_the_memory_that_messages_may_not_use() {
+        let configured =
+            Gossip { store_bytes: 32 << 20, dedupe_entries: 262_144, ..Gossip::defaults(Profile::Micronode) };
+        let mut log = Log::new(configured.clone());
+        for (bytes, ids) in [(64 << 20, 262_144), (32 << 20, 65_536)] {
+            log.limit_memory(bytes, &configured);
+            assert_eq!(log.limits.dedupe_entries, ids, "with {bytes} bytes");
+        }
     }
 }

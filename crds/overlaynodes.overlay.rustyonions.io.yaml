@@ -5013,6 +5013,12 @@ spec:
                             Brings each change to a few pods first, and takes it back if it harms them. It
                             needs key. Write {} for the defaults.
                           properties:
+                            newTemplates:
+                              description: "The version of the ConfigMap with which the pods of a new pod template start. With Latest, they start with the ConfigMap as it is, as with a plain volume, so a release may change the image and the configuration together. With Stable, every new pod starts with the last version that was rolled out successfully. Default: Stable."
+                              enum:
+                              - Stable
+                              - Latest
+                              type: string
                             observe:
                               description: "How long the pods of a step must stay ready. Default: as long as their probes take to fail, and at least 30s. Range: 1s to 24h."
                               maxLength: 24
@@ -5620,6 +5626,9 @@ spec:
                                     description: >-
                                       The ConfigMap from which the pod starts. With a rollout, it is the operator's
                                       copy of the stable content.
+                                    type: string
+                                  templateList:
+                                    description: "With newTemplates: Latest, the operator's ConfigMap that lists the pod templates which start with the stable version."
                                     type: string
                                 required:
                                 - configMap

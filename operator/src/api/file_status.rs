@@ -121,6 +121,9 @@ pub struct Takeover {
     pub config_map: String,
     /// The ConfigMap from which the pod starts. With a rollout, it is the operator's copy of the stable content.
     pub original: String,
+    /// With newTemplates: Latest, the operator's ConfigMap that lists the pod templates which start with the stable version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub template_list: Option<String>,
     /// Where the pod must mount the volume, if that matters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mount_path: Option<String>,

@@ -52,7 +52,9 @@ pub use peers::{MAX_PEERS, PeerTransport, Peers, StaticPeer};
 pub use pod::{Image, PodMetadata, PodOverrides, PullPolicy, QUANTITY_PATTERN, Resources, SecretName};
 pub(crate) use quantity::{equal as equal_quantities, nanos as quantity_nanos, units as quantity_units};
 pub use readiness::{Drain, Readiness};
-pub use rollout::{RETRY_ROLLOUT, Rollout, RolloutState, RolloutStatus, SKIP_ROLLOUT, mistyped, requested, ways_on};
+pub use rollout::{
+    NewTemplates, RETRY_ROLLOUT, Rollout, RolloutState, RolloutStatus, SKIP_ROLLOUT, mistyped, requested, ways_on,
+};
 pub use security::{Auth, CertificateSource, KeyExchange, Tls};
 pub use service::{ClientService, ServiceType};
 pub use size::Size;

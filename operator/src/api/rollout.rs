@@ -30,7 +30,13 @@ pub fn mistyped(annotations: &BTreeMap<String, String>) -> impl Iterator<Item = 
 
 /// How a change reaches the pods in steps.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct Rollout {
+    /// The version of the ConfigMap with which the pods of a new pod template start. With Latest, they start with the ConfigMap
+    /// as it is, as with a plain volume, so a release may change the image and the configuration together. With Stable, every
+    /// new pod starts with the last version that was rolled out successfully. Default: Stable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_templates: Option<NewTemplates>,
     /// How many pods of each workload have a change in each step, as numbers up to 100 and then percentages. After the last step, all
     /// get it. Default: 1 and 25%. At most 10.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -45,7 +51,21 @@ pub struct Rollout {
 
 impl Eq for Rollout {}
 
+/// The version with which the pods of a new pod template start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[allow(missing_docs)] // the field describes them
+pub enum NewTemplates {
+    Stable,
+    Latest,
+}
+
 impl Rollout {
+    /// Whether the pods of a new template start with the user's ConfigMap.
+    #[must_use]
+    pub fn starts_with_latest(&self) -> bool {
+        self.new_templates == Some(NewTemplates::Latest)
+    }
+
     /// The same with the defaults.
     #[must_use]
     pub fn policy(&self) -> Policy {

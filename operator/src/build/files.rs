@@ -19,7 +19,7 @@ use super::image::is_tagged_before;
 use super::names;
 use super::stateful_set::mount;
 use crate::api::{
-    Application, ApplicationFiles, ConfigMapSource, FileEntry, FileMount, Notify, OverlayNode, SidecarStatus,
+    Application, ApplicationFiles, ConfigMapSource, FileEntry, FileMount, Notify, OverlayNode, Rollout, SidecarStatus,
     SignalSender, Takeover,
 };
 
@@ -103,7 +103,16 @@ pub(super) fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Ta
             Some(_) => names::stable_copy(names::name(node), name, file.key.as_str()),
             None => name.clone(),
         };
-        takeovers.push(Takeover { entry, config_map: name.clone(), original, mount_path: file.mount_path.clone() });
+        let starts_with_latest = rollout.as_ref().is_some_and(Rollout::starts_with_latest);
+        let template_list =
+            starts_with_latest.then(|| names::template_list(names::name(node), name, file.key.as_str()));
+        takeovers.push(Takeover {
+            entry,
+            config_map: name.clone(),
+            original,
+            template_list,
+            mount_path: file.mount_path.clone(),
+        });
     }
     takeovers
 }

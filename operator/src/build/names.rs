@@ -188,6 +188,15 @@ pub fn pod_address(node: &OverlayNode, ordinal: u32) -> String {
 /// The ConfigMap with the stable content of the ConfigMap `config_map`, which is rolled out to `key`.
 #[must_use]
 pub fn stable_copy(mesh: &str, config_map: &str, key: &str) -> String {
-    let hash = blake3::hash(format!("{config_map}/{key}").as_bytes()).to_hex();
-    format!("{mesh}-stable-{}", &hash[..8])
+    format!("{mesh}-stable-{}", rollout_hash(config_map, key))
+}
+
+/// The ConfigMap that lists the pod templates which start with the stable version of that rollout.
+#[must_use]
+pub fn template_list(mesh: &str, config_map: &str, key: &str) -> String {
+    format!("{mesh}-templates-{}", rollout_hash(config_map, key))
+}
+
+fn rollout_hash(config_map: &str, key: &str) -> String {
+    blake3::hash(format!("{config_map}/{key}").as_bytes()).to_hex()[..8].to_owned()
 }

@@ -19,8 +19,15 @@ spec:
     keyExchange: RequireHybrid
 
   # Applications in pods with the label overlay.rustyonions.io/sidecar: mesh may publish and subscribe to all topics,
-  # get and put objects, and read and write all values.
-  sidecar: {publish: ["*"], subscribe: ["*"], objects: [get, put], values: {read: ["*"], write: ["*"]}}
+  # get and put objects, and read all values. They may write the keys that the manual's examples use, and their
+  # followers may report. With "*" in write, they could also change the files of other applications.
+  sidecar:
+    publish: ["*"]
+    subscribe: ["*"]
+    objects: [get, put]
+    values:
+      read: ["*"]
+      write: ["flags/*", "bundles/*", "edge/*", "models/*", "revoked/*", ".overlay/reports/default/*"]
 
   # Limits of each daemon. Requests over a limit are rejected with 429 and a time to retry.
   limits:

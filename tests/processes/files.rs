@@ -9,6 +9,7 @@ mod following;
 mod view;
 mod entries;
 mod reports;
+mod targets;
 mod outages;
 
 use std::fs;

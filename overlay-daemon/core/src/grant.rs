@@ -21,6 +21,15 @@ pub const CLOCK_SKEW_MS: u64 = 5_000;
 /// The keys of followers' reports begin with this. An entry of `write` under it is only the right to report: it allows
 /// neither objects nor requests for many keys.
 pub const REPORT_PREFIX: &str = ".overlay/reports/";
+/// The keys of the operator's targets begin with this. They decide which files pods get, so a wider entry of `write`,
+/// such as `*`, does not allow them.
+pub const TARGET_PREFIX: &str = ".overlay/targets/";
+
+/// Whether a key or a prefix is under [`TARGET_PREFIX`].
+#[must_use]
+pub fn is_target(keys: impl AsRef<[u8]>) -> bool {
+    keys.as_ref().starts_with(TARGET_PREFIX.as_bytes())
+}
 
 /// What a request needs a token for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +88,14 @@ pub struct Claims {
     pub nbf: u64,
     /// The end of its validity, in seconds since 1970.
     pub exp: u64,
+}
+
+impl Claims {
+    /// An entry of `write` must name the targets. The administrator's token at a daemon's socket needs only `*`.
+    fn allows_writing_targets(&self, keys: &TopicFilter) -> bool {
+        let is_local_admin = self.admin && self.sub == LOCAL_SUBJECT;
+        self.values.write.iter().any(|allowed| allowed.covers(keys) && (is_local_admin || is_target(allowed.as_str())))
+    }
 }
 
 /// The claims about objects.
@@ -278,6 +295,9 @@ impl Grant {
             Action::Publish(topics) => (&self.claims.publish, topics),
             Action::Subscribe(topics) => (&self.claims.subscribe, topics),
             Action::Read(keys) if covers(&self.claims.values.read, keys) => return Ok(()),
+            Action::Write(keys) if is_target(keys.as_str()) && !self.claims.allows_writing_targets(keys) => {
+                return no("only the operator writes targets: values.write must name .overlay/targets/ to allow it");
+            }
             Action::Write(keys) if self.claims.values.allows_write(keys) => return Ok(()),
             Action::WriteSome if !self.claims.values.write.is_empty() => return Ok(()),
             Action::WriteLarge if self.claims.values.full_write().next().is_some() => return Ok(()),

@@ -181,3 +181,25 @@ fn the_right_to_report_allows_only_single_keys_under_its_prefix() {
     assert_eq!(allowed(".overlay/reports/edge/*"), [true, false, false, false]);
     assert_eq!(allowed("*"), [true; 4]);
 }
+
+#[test]
+fn targets_need_a_grant_that_names_them_or_the_local_administrator() {
+    for (write, admin, expected) in [
+        ("*", false, false),
+        (".overlay/*", false, false),
+        (".overlay/targets*", false, false),
+        (".overlay/targets/cd*", false, false),
+        (".overlay/targets/ab*", false, true),
+        (".overlay/targets/*", false, true),
+        ("*", true, true),
+        ("flags/*", true, false),
+    ] {
+        let values = ValueRights { read: Vec::new(), write: vec![write.parse().unwrap()] };
+        let claims = Claims { values, admin, ..claims() };
+        let grant = Grant::new(claims, signed_by(), &NODE.parse().unwrap(), &Principal::Local, 150_000).unwrap();
+        for keys in [".overlay/targets/ab", ".overlay/targets/ab/candidate", ".overlay/targets/ab*"] {
+            let permission = grant.permit(Action::Write(&keys.parse().unwrap()), TenantId(0));
+            assert_eq!(permission.is_ok(), expected, "{write} for {keys}");
+        }
+    }
+}

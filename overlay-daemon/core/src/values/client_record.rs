@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::Entry;
 use super::standing::Standing;
+use super::targets::is_spared;
 use super::wire::{Batch, pack, unpack};
 use crate::identity::{Topic, TopicFilter};
 
@@ -125,6 +126,11 @@ pub enum Scope {
 }
 
 impl Scope {
+    /// Whether a draft is accepted and not stored. A saved list of `*` has targets, and must still be restorable.
+    pub(super) fn ignores(&self, draft: &Entry) -> bool {
+        matches!(self, Self::Replace(prefix) if is_spared(draft.key_bytes(), prefix.as_str()))
+    }
+
     fn is_keys(&self) -> bool {
         *self == Self::Keys
     }

@@ -105,7 +105,7 @@ fn winners(
     let mut batch = Batch::default();
     let mut winners = Vec::new();
     for (index, draft) in staged.drafts().iter().enumerate() {
-        if !rights.may_read(draft.key()) {
+        if !rights.may_read(draft.key()) || staged.scope.ignores(draft) {
             continue;
         }
         let own = stamping.entry(index, draft);

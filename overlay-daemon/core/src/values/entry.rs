@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::targets::is_spared;
 use crate::frame::CHUNK_BYTES;
 use crate::identity::{MAX_TOPIC_BYTES, TopicFilter};
 use crate::object::ObjectName;
@@ -269,10 +270,10 @@ impl Entry {
     }
 
     /// Like [`Self::cut_off`], for a cutoff in the form of [`Self::of_cutoff`]. None if this entry is outside its
-    /// prefix.
+    /// prefix, or is a target that it spares.
     pub(super) fn cut_off_by(&self, cutoff: &Self) -> Option<Self> {
         let prefix = cutoff.key_bytes().strip_suffix(b"*")?;
-        if !self.key_bytes().starts_with(prefix) {
+        if !self.key_bytes().starts_with(prefix) || is_spared(self.key_bytes(), cutoff.key()) {
             return None;
         }
         self.cut_off(cutoff.version().clock, cutoff.stamp().at_ms)

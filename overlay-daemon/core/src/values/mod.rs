@@ -19,7 +19,7 @@
 //!
 //! | Modules | Subject |
 //! | --- | --- |
-//! | `entry`, `filters`, `store`, `cursor`, `reports`, `wire` | versions of keys, and the order in which readers get them |
+//! | `targets`, `entry`, `filters`, `store`, `cursor`, `reports`, `wire` | versions of keys, and the order in which readers get them |
 //! | `horizon`, `notes`, `marks`, `purge`, `capacity`, `accounting`, `table` | which entry wins, what fits, and what expires |
 //! | `hop_countdown`, `peer_record`, `standing`, `client_record`, `write_record` | what is sent |
 //! | `promise`, `clock`, `catch_up`, `write_counts`, `currency` | the time of the mesh, and whether a daemon is current |
@@ -29,6 +29,7 @@
 //! | `state`, `interests`, `selection`, `mirror_entries`, `mirror` | a client's copy of the keys that it uses |
 //! | `recent`, `client_clock`, `view`, `drafts`, `write` | what a client shows its application, and how it writes |
 
+mod targets;
 mod entry;
 mod filters;
 mod store;

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Buf, BufMut};
 
 use super::filters::{overlap, prefixes_of_text};
+use super::targets::is_spared;
 use super::wire::{decode_filter, encode_filter};
 use crate::identity::TopicFilter;
 
@@ -211,9 +212,10 @@ impl Notes {
         overlapping.map(|(_, clocks)| clocks)
     }
 
-    /// The prefixes that a key begins with, the longest first.
+    /// The prefixes whose replace affects a key, the longest first.
     pub(super) fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a TopicFilter, PrefixClocks)> {
-        prefixes_of_text(&self.prefixes, key).filter_map(|position| self.prefix_at(*position))
+        let prefixes = prefixes_of_text(&self.prefixes, key).filter_map(|position| self.prefix_at(*position));
+        prefixes.filter(move |(prefix, _)| !is_spared(key, prefix.as_str()))
     }
 
     /// The lowest position of a note on a wanted prefix.

@@ -124,6 +124,9 @@ impl StagedWrite {
         let last_drafts = self.last_drafts();
         for &index in &last_drafts {
             let draft = &self.drafts[index];
+            if self.scope.ignores(draft) {
+                continue;
+            }
             plan.written.count(draft);
             let held = table.store().get(draft.key_bytes());
             let version = Version { clock: clocks.order, ..stamping.version(index) };
@@ -134,7 +137,7 @@ impl StagedWrite {
         }
         if let Some(prefix) = self.scope.prefix() {
             let is_listed = |key: &[u8]| last_drafts.binary_search_by_key(&key, |index| self.key_at(*index)).is_ok();
-            for held in table.store().matching(prefix).filter(|held| !is_listed(held.key_bytes())) {
+            for held in table.store().replaceable(prefix).filter(|held| !is_listed(held.key_bytes())) {
                 if let Some(tombstone) = self.tombstone_for_left_out(held, clocks, cx) {
                     plan.growth.count_left_out(&tombstone, held);
                     plan.written.count(&tombstone);

@@ -11,6 +11,7 @@ use std::ops::Bound;
 
 use super::entry::Entry;
 use super::filters::stem;
+use super::targets::is_spared;
 use crate::identity::TopicFilter;
 
 /// An entry and its position, ordered by the key.
@@ -156,6 +157,11 @@ impl Store {
     /// The entries that a filter asks for, in the order of their keys.
     pub(super) fn matching<'a>(&'a self, filter: &'a TopicFilter) -> impl Iterator<Item = &'a Entry> {
         self.matching_after(filter, None).map(|(_, entry)| entry)
+    }
+
+    /// The entries that a fill, replace or deletion of a prefix may delete.
+    pub(super) fn replaceable<'a>(&'a self, prefix: &'a TopicFilter) -> impl Iterator<Item = &'a Entry> {
+        self.matching(prefix).filter(|entry| !is_spared(entry.key_bytes(), prefix.as_str()))
     }
 
     /// Like [`Self::matching`], but only the entries after `last_key`, and each with its position.

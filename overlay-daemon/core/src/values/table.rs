@@ -220,7 +220,7 @@ impl ValueTable {
 
     /// Deletes the entries under a prefix that are older than a replace.
     fn apply_cutoff(&mut self, prefix: &TopicFilter, cutoff: u64, cx: TableContext<'_>) {
-        let entries = self.store.matching(prefix);
+        let entries = self.store.replaceable(prefix);
         let tombstones: Vec<Entry> = entries.filter_map(|entry| entry.cut_off(cutoff, cx.now_ms)).collect();
         for tombstone in tombstones {
             self.insert(tombstone, cx);

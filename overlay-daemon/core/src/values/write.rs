@@ -243,7 +243,8 @@ impl<D: Borrow<Drafts>> Write<D> {
             stamping.first.clock = clock;
         }
         let drafts = self.drafts.borrow().iter(self.ttl_ms);
-        let mut entries = drafts.enumerate().map(|(index, draft)| stamping.entry(index, &draft));
+        let stored = drafts.enumerate().filter(|(_, draft)| !self.scope.ignores(draft));
+        let mut entries = stored.map(|(index, draft)| stamping.entry(index, &draft));
         if let Some(winners) = accepted.winners {
             view.learn_write(winners.into_iter(), None);
             return entries.next();

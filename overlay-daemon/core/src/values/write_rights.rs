@@ -42,7 +42,9 @@ impl WriteRights {
         }
         let key: TopicFilter = draft.key().parse().map_err(|_| MALFORMED)?;
         let naming_key = |rejection| Refusal(rejection, format!(": {key}"));
-        self.grant.permit(Action::Write(&key), self.tenant).map_err(naming_key)?;
+        if !scope.ignores(draft) {
+            self.grant.permit(Action::Write(&key), self.tenant).map_err(naming_key)?;
+        }
         reports::check_size(draft)?;
         match scope {
             Scope::Complete(prefix) if !prefix.covers(&key) => return Err(naming_key(OUTSIDE_FILL)),

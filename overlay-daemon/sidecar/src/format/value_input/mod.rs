@@ -8,6 +8,7 @@ mod lines;
 use std::hash::{BuildHasher, RandomState};
 
 use overlay_client::{Topic, TopicFilter, ValueError, ValueSet, Values};
+use overlay_core::grant::{TARGET_PREFIX, is_target};
 use tokio::task::yield_now;
 
 use member::{Content, Member};
@@ -80,9 +81,14 @@ impl Input {
         // A hash takes less memory than its key.
         let hasher = RandomState::new();
         let mut hashes = Vec::new();
+        let mut skipped_targets = 0_usize;
         for member in self.members() {
             let Member { key, content_type, content } = member.map_err(ValueError::Invalid)?;
             check_within(&key, prefix)?;
+            if is_target(key.as_str()) && self.skips_targets(prefix) {
+                skipped_targets += 1;
+                continue;
+            }
             hashes.push(hasher.hash_one(&key));
             match content {
                 Content::Bytes(bytes) => values.add(&mut set, &key, &content_type, &bytes).await?,
@@ -99,14 +105,26 @@ impl Input {
         let keys = hashes.len();
         drop(hashes);
         let example = repeated.and_then(|hash| self.members().flatten().find(|it| hasher.hash_one(&it.key) == hash));
-        let warning = example.map(|Member { key, .. }| {
+        let of_repetition = example.map(|Member { key, .. }| {
             let key = key.as_str();
             format!(
                 "{key:?} is given more than once, and its last value counts. Values that were dropped: {}",
                 members - keys
             )
         });
+        let of_targets = (skipped_targets > 0).then(|| {
+            format!("The operator writes the keys under {TARGET_PREFIX}. Values that were skipped: {skipped_targets}")
+        });
+        let warning = of_repetition.into_iter().chain(of_targets).reduce(|first, second| format!("{first}. {second}"));
         Ok(Loaded { set, keys, warning })
+    }
+
+    /// A saved list of `*` has targets. Restoring them would fail for lack of permission, or give pods outdated files.
+    fn skips_targets(&self, prefix: Option<&TopicFilter>) -> bool {
+        match prefix {
+            Some(prefix) => !is_target(prefix.as_str()),
+            None => self.layout == Layout::Lines,
+        }
     }
 }
 

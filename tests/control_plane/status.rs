@@ -42,7 +42,7 @@ pub(crate) fn no_character_stops_a_write(world: &World) -> Result<()> {
 
     // Nobody follows this key, so a warning quotes it.
     let key = "a\u{ffff} \u{2028} b";
-    let values = json!({ "configMaps": [{ "name": "app", "key": key, "rollout": {} }] });
+    let values = json!({ "configMaps": [{ "name": "app", "key": key, "rollout": { "newTemplates": "Stable" } }] });
     let status = &write(json!({ "replicas": 0, "values": values }))?["status"];
     assert_eq!(status["configMaps"][0]["target"], key);
     let event = world.admin().event(namespace, "OverlayNode", "mesh", "DoubtfulSpec")?;

@@ -101,7 +101,7 @@ impl<'a> SidecarUser<'a> {
 }
 
 /// Only an application that needs it gets the narrow right, so that all others keep their tokens and the keys of their reports.
-fn report_right(node: &OverlayNode, application: &str) -> String {
+pub(super) fn report_right(node: &OverlayNode, application: &str) -> String {
     match application_below(node, application) {
         Some(_) => overlay_files::narrow_report_right(application),
         None => overlay_files::report_right(application),

@@ -8,6 +8,7 @@ pub mod names;
 pub mod labels;
 mod layout;
 mod config;
+mod write_warnings;
 mod warnings;
 mod inputs;
 mod secret;

@@ -4,10 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use overlay_client::REPORT_PREFIX;
 use overlay_core::freshness::{FRESH_MS, PING_MS};
 
-use super::clients::application_below;
 use super::config::{daemon_config, effective, min_peers, peer_count};
 use super::files::{config_maps, file_mounts, has_files};
 use super::image::{image, is_tagged_before};
@@ -15,7 +13,10 @@ use super::layout::Layout;
 use super::names;
 use super::objects::pod_template;
 use super::storage::{DISK, volume_size};
-use crate::api::{FileMount, NullSwitch, OverlayNode, ServiceType, TlsSource, equal_quantities, quantity_units};
+use super::write_warnings::write_warnings;
+use crate::api::{
+    FileMount, NullSwitch, OverlayNode, Rollout, ServiceType, TlsSource, equal_quantities, quantity_units,
+};
 
 const MIB: u64 = 1 << 20;
 /// Memory that a daemon needs beside its budget: for its program, its stacks and its allocator.
@@ -53,7 +54,9 @@ pub fn warnings(node: &OverlayNode) -> Vec<String> {
         .chain(null_switches(node))
         .chain(decimal_modes(node))
         .chain(mistyped_keys(node))
-        .chain(wide_report_rights(node))
+        .chain(write_warnings(node))
+        .chain(unset_new_templates(node))
+        .chain(ignored_new_templates(node))
         .collect()
 }
 
@@ -96,23 +99,6 @@ fn short_idle_timeouts(OverlayNode { spec, .. }: &OverlayNode) -> impl Iterator<
             FRESH_MS.div_ceil(1_000),
         )
     })
-}
-
-/// The operator narrows the rights that it adds for `files`, but leaves those in the spec as they are.
-fn wide_report_rights(node: &OverlayNode) -> BTreeSet<String> {
-    let mut holders: Vec<_> = node.spec.auth.clients.iter().map(|client| &client.permissions).collect();
-    if let Some(sidecar) = &node.spec.sidecar {
-        holders.push(&sidecar.permissions);
-        holders.extend(sidecar.applications.iter().map(|application| &application.permissions));
-    }
-    let rights = holders.into_iter().flat_map(|permissions| &permissions.values.write);
-    let warnings = rights.filter_map(|right| {
-        let name = right.as_str().strip_prefix(REPORT_PREFIX)?.strip_suffix("/*")?;
-        let other = application_below(node, name)?;
-        let narrow = overlay_files::narrow_report_right(name);
-        Some(format!("values.write has {right}, which includes the reports of the application {other}: write {narrow}"))
-    });
-    warnings.collect()
 }
 
 /// A key in `files` may have any writer. But one that is nearly the unfollowed key of a ConfigMap is probably meant to be that.
@@ -162,6 +148,23 @@ fn unfollowed_rollouts(node: &OverlayNode) -> impl Iterator<Item = String> {
             "no application has {key} in its files, so its rollout holds back every change: add it, or remove rollout"
         )
     })
+}
+
+/// The default keeps the meaning of released manifests, but can break a release that a plain volume would pass.
+fn unset_new_templates(node: &OverlayNode) -> impl Iterator<Item = String> {
+    let is_unset = |rollout: &Rollout| rollout.new_templates.is_none();
+    config_maps(node).iter().filter(move |source| source.rollout.as_ref().is_some_and(is_unset)).map(|source| {
+        format!(
+            "the rollout of ConfigMap {} has no newTemplates, so a release that changes both the pod template and the ConfigMap starts its pods with the old version: set it to Latest to start them with the new one, as a plain volume does, or to Stable to keep a rolled back version from restarted workloads",
+            source.name,
+        )
+    })
+}
+
+fn ignored_new_templates(node: &OverlayNode) -> Option<String> {
+    let is_set = config_maps(node).iter().flat_map(|source| &source.rollout).any(Rollout::starts_with_latest);
+    let is_too_old = is_set && is_tagged_before(&image(node, ""), 6);
+    is_too_old.then(|| "Latest in rollout.newTemplates needs version 0.6: change spec.image".to_owned())
 }
 
 fn null_switches(node: &OverlayNode) -> impl Iterator<Item = String> {
@@ -339,14 +342,21 @@ mod tests {
     }
 
     #[test]
-    fn a_right_to_report_must_not_include_another_application() {
-        for (right, expected) in [("billing/*", 1), ("billing//*", 0), ("bill/*", 0), ("billing/audit/*", 0)] {
-            let spec = json!({ "sidecar": { "applications": [
-                { "serviceAccount": "billing", "values": { "write": [format!("{REPORT_PREFIX}{right}")] } },
-                { "namespace": "billing", "serviceAccount": "audit" },
-            ] } });
+    fn a_rollout_must_choose_how_new_templates_start() {
+        for (choice, tag, expected) in [
+            (None, "0.6.0", Some("has no newTemplates")),
+            (Some("Latest"), "0.6.0", None),
+            (Some("Stable"), "0.6.0", None),
+            (Some("Latest"), "0.5.0", Some("needs version 0.6")),
+        ] {
+            let spec = json!({
+                "image": { "tag": tag },
+                "values": { "configMaps": [{ "name": "a", "key": "a", "rollout": { "newTemplates": choice } }] },
+                "sidecar": { "applications": [{ "serviceAccount": "b", "files": [{ "key": "a" }] }] },
+            });
             let found = warnings(&OverlayNode::new("mesh", serde_json::from_value(spec).unwrap()));
-            assert_eq!(found.len(), expected, "{right}: {found:?}");
+            assert_eq!(found.len(), usize::from(expected.is_some()), "{choice:?}: {found:?}");
+            assert!(expected.is_none_or(|text| found[0].contains(text)), "{found:?}");
         }
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::admin_client;
 use crate::api::OverlayNode;
-use crate::build::{ADMIN_PORT, names};
+use crate::build::{ADMIN_PORT, config_maps, names};
 use crate::daemon_metrics::DaemonMetrics;
 use crate::values::{ValueReport, restored_keys};
 
@@ -44,13 +44,29 @@ pub(super) struct Report {
     pub configured_peers: usize,
     /// The number of objects of which it is a keeper.
     pub kept_objects: usize,
-    /// How many of those objects have no other keeper.
+    /// How many of those objects have no other keeper, and would not be written again by the operator.
     pub only_copies: usize,
     /// None if the daemon's version has no values.
     pub values: Option<ValueReport>,
 }
 
 impl Report {
+    /// The report of a daemon of `node`. What the operator would write again from ConfigMaps is not at risk.
+    fn of_daemon(node: &OverlayNode, metrics: DaemonMetrics<'_>) -> Self {
+        let mut report = Self::parse(metrics);
+        report.values = report.values.map(|values| values.with_restored_keys(restored_keys(node)));
+
+        // Metrics don't say which value an object belongs to, so all values must be the operator's.
+        let is_only_source =
+            !config_maps(node).is_empty() && node.spec.values.iter().all(|values| values.sources.is_empty());
+        let has_other_values = report.values.is_none_or(|values| values.has_values_without_source());
+        if report.configured_peers == 0 && is_only_source && !has_other_values {
+            let contents = metrics.value("overlay_objects_kept_for_values").unwrap_or(0);
+            report.only_copies = report.only_copies.saturating_sub(usize::try_from(contents).unwrap_or(0));
+        }
+        report
+    }
+
     fn parse(metrics: DaemonMetrics<'_>) -> Self {
         let count = |value: Option<u64>| usize::try_from(value?).ok();
         let sessions = count(metrics.value("overlay_peers_connected"));
@@ -74,11 +90,7 @@ pub(super) type Responses<T> = BTreeMap<String, Option<T>>;
 
 /// Gets `/metrics` from the daemons in `pods`, which belong to `node`.
 pub(super) async fn reports(node: &OverlayNode, pods: &[&Pod]) -> Responses<Report> {
-    let restored = restored_keys(node);
-    let parse = |body: &str| {
-        let report = Report::parse(DaemonMetrics(body));
-        Report { values: report.values.map(|values| values.with_restored_keys(restored)), ..report }
-    };
+    let parse = |body: &str| Report::of_daemon(node, DaemonMetrics(body));
     query(pods, "/metrics", MAX_METRICS_BYTES, |_, status, body| (status == StatusCode::OK).then(|| parse(body))).await
 }
 
@@ -134,7 +146,10 @@ pub(super) fn container_status(pod: &Pod) -> Option<&ContainerStatus> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::api::OverlayNodeStatus;
 
     fn report_with_peers(peers: u32) -> Report {
         let text = r#"# TYPE overlay_objects gauge
@@ -152,6 +167,52 @@ overlay_peers_connected{amnesia="on"} PEERS"#;
         let expected = Report { sessions: Some(2), configured_peers: 2, kept_objects: 5, only_copies: 1, values: None };
         assert_eq!(report_with_peers(2), expected);
         assert_eq!(Report::parse(DaemonMetrics("overlay_peers_connected_other 3\n")), Report::default());
+    }
+
+    /// A mesh with one ConfigMap, whose status has these states.
+    fn node(state: &str, rollout: Option<&str>) -> OverlayNode {
+        let spec = json!({ "values": { "configMaps": [{ "name": "a", "key": "conf/a" }] } });
+        let mut node = OverlayNode::new("mesh", serde_json::from_value(spec).unwrap());
+        let rollout =
+            rollout.map(|state| json!({ "state": state, "candidate": "b", "message": "why", "settings": {} }));
+        let config_map =
+            json!({ "name": "a", "target": "conf/a", "state": state, "message": "why", "rollout": rollout });
+        let config_maps = vec![serde_json::from_value(config_map).unwrap()];
+        node.status = Some(OverlayNodeStatus { config_maps, ..OverlayNodeStatus::default() });
+        node
+    }
+
+    /// Whether a single daemon has values at risk, and how many objects. It has two targets and two large contents.
+    fn at_risk(node: &OverlayNode, without_source: u32, kept: u32) -> (bool, usize) {
+        let text = format!(
+            r#"overlay_objects{{role="kept"}} {kept}
+overlay_objects_kept_for_values 2
+overlay_peers_configured 0
+overlay_values 9
+overlay_values_without_source {without_source}
+overlay_value_targets 2
+overlay_value_keys_limit 100
+overlay_value_bytes_limit 100"#
+        );
+        let report = Report::of_daemon(node, DaemonMetrics(&text));
+        (report.values.unwrap().has_values_without_source(), report.only_copies)
+    }
+
+    #[test]
+    fn a_single_daemon_with_only_config_maps_has_nothing_at_risk() {
+        for node in [node("Written", None), node("Pending", Some("Observing")), node("Failed", Some("RolledBack"))] {
+            assert_eq!(at_risk(&node, 3, 2), (false, 0));
+            assert_eq!(at_risk(&node, 4, 2), (true, 2), "with an application's value");
+            assert_eq!(at_risk(&node, 3, 3), (false, 1), "with an application's object");
+        }
+    }
+
+    #[test]
+    fn what_the_operator_may_not_write_again_stays_at_risk() {
+        assert_eq!(at_risk(&node("Failed", None), 3, 2), (true, 2));
+        let mut with_source = node("Written", None);
+        with_source.spec.values.as_mut().unwrap().sources.push("models/*".parse().unwrap());
+        assert_eq!(at_risk(&with_source, 3, 2), (false, 2));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use overlay_core::values::MAX_CONTENT_BYTES;
 
-use crate::api::{ConfigMapState, OverlayNode};
+use crate::api::{ConfigMapState, ConfigMapStatus, OverlayNode};
 use crate::daemon_metrics::DaemonMetrics;
 
 /// The room that the largest value takes which is not an object, with its key and content type.
@@ -15,6 +15,9 @@ pub(crate) struct ValueReport {
     pub values: u64,
     /// How many of these are under no source.
     pub without_source: Option<u64>,
+    /// How many of those are targets, which the operator writes again. Daemons before version 0.6 don't say. They stay
+    /// in `without_source`, since an upgrade compares that count between daemons of different versions.
+    pub targets: u64,
     pub tombstones: u64,
     /// The memory of values and tombstones.
     pub bytes: u64,
@@ -39,7 +42,14 @@ pub(crate) struct ValueReport {
 /// these keys as having none.
 pub(crate) fn restored_keys(node: &OverlayNode) -> u64 {
     let config_maps = node.status.iter().flat_map(|status| &status.config_maps);
-    config_maps.filter(|it| it.state == ConfigMapState::Written && it.target.prefix().is_none()).count() as u64
+    let sources: Vec<_> = node.spec.values.iter().flat_map(|values| values.all_sources()).collect();
+    let keys = config_maps.filter(|config_map| is_in_mesh(config_map)).map(|config_map| &config_map.target);
+    keys.filter(|key| key.prefix().is_none() && !sources.iter().any(|source| source.covers(key))).count() as u64
+}
+
+/// While a new version is rolled out, and after its rollback, the key has the stable version.
+fn is_in_mesh(config_map: &ConfigMapStatus) -> bool {
+    config_map.state == ConfigMapState::Written || config_map.trial().is_some()
 }
 
 impl ValueReport {
@@ -49,6 +59,7 @@ impl ValueReport {
         Some(Self {
             values: metrics.value("overlay_values")?,
             without_source: metrics.value("overlay_values_without_source"),
+            targets: count("overlay_value_targets"),
             tombstones: count("overlay_value_tombstones"),
             bytes: count("overlay_value_bytes"),
             tombstone_bytes: metrics.value("overlay_value_tombstone_bytes"),
@@ -65,7 +76,7 @@ impl ValueReport {
 
     /// Whether it has values that no source brings back. Any value of a daemon of version 0.3 may be one.
     pub(crate) fn has_values_without_source(&self) -> bool {
-        self.without_source.unwrap_or(self.values) > 0
+        self.without_source.unwrap_or(self.values) > self.targets
     }
 
     /// The same report, in which `restored` more keys have a source. See [`restored_keys`].

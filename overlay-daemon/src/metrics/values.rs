@@ -9,13 +9,16 @@ use super::registry::MetricsRegistry;
 type Series = (&'static str, &'static str, Figure);
 type Figure = fn(ValueStats) -> u64;
 
-const GAUGES: [Series; 16] = [
+const GAUGES: [Series; 17] = [
     ("overlay_values", "Keys that have a value.", |it| it.values),
     ("overlay_value_tombstones", "Keys that were deleted or have expired, and still count against the limits.", |it| {
         it.tombstones
     }),
     ("overlay_values_without_source", "Keys that have a value, and no source that could set it again.", |it| {
         it.without_source
+    }),
+    ("overlay_value_targets", "The part of overlay_values_without_source that is the operator's targets.", |it| {
+        it.targets
     }),
     ("overlay_values_lost_contents", "Keys whose large content no daemon has any more.", |it| it.lost_contents),
     (
@@ -51,10 +54,13 @@ const GAUGES: [Series; 16] = [
         it.unknown_sources
     }),
 ];
-const COUNTERS: [Series; 5] = [
+const COUNTERS: [Series; 6] = [
     ("overlay_value_writes_total", "Keys that clients of this daemon have set or deleted.", |it| it.writes),
     ("overlay_value_reports_total", "The part of overlay_value_writes_total that is followers' reports.", |it| {
         it.reports
+    }),
+    ("overlay_value_report_evictions_total", "Reports that were evicted for those of another application.", |it| {
+        it.report_evictions
     }),
     (
         "overlay_value_capacity_refusals_total",

@@ -150,3 +150,29 @@ fn a_revert_is_not_applied_while_the_reverted_version_is_in_place() -> Result<()
     ensure!(site.read("pod/live")? == "good");
     Ok(())
 }
+
+#[test]
+fn a_refusal_is_seen_although_another_application_has_filled_the_capacity_for_reports() -> Result<()> {
+    for tenant in ["0", "00000000-0000-0000-0000-000000000001"] {
+        let site = Site::start(
+            "replicas: 3, values: {memory: 1Mi}, auth: {tenants: ['0', '00000000-0000-0000-0000-000000000001']}",
+        )?;
+        site.run("set edge/file 1")?;
+        // Ever smaller batches leave no capacity for even the smallest report.
+        for count in (0..12).rev().map(|power| 1 << power) {
+            let members: Vec<_> =
+                (0..count).map(|it| format!(r#"".overlay/reports/blog/{count:04}/{it:04}": 1"#)).collect();
+            site.write("flood.json", format!("{{{}}}", members.join(",")))?;
+            site.value(&format!("fill flood.json --tenant {tenant}"))?.output()?;
+        }
+        for daemon in &site.daemons {
+            let bytes = || metric_sum(&daemon.metrics()?, "overlay_value_report_bytes").context("no such metric");
+            wait::until_true("a full daemon", || Ok(bytes()? > 256.0 * 1_024.0 - 300.0))?;
+        }
+
+        let _refuser = site.follow("refuser", "edge/file", &["--check", "false"])?;
+        site.wait_for_followers("edge/file", "refused", 1)?;
+        ensure!(site.fail("status edge/file --wait")?.contains("refuser"));
+    }
+    Ok(())
+}

@@ -2,6 +2,7 @@
 
 use overlay_client::{Client, SetOptions, TokenFile, ValueSet};
 use overlay_files::target::TargetKeys;
+use overlay_tests::http::metric_sum;
 
 use super::*;
 
@@ -70,16 +71,34 @@ fn a_client_still_reads_the_true_target_after_its_replace_of_all_keys() -> Resul
     site.run(&format!("set {TARGET} true"))?;
     site.create_token(["--write=*", "--read=*"])?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let endpoint = overlay_client::Endpoint::Socket(site.daemons[0].socket.clone());
+        let endpoint = overlay_client::Endpoint::Unix(site.daemons[0].socket.clone());
         let values = Client::new(endpoint, TokenFile { label: "token", path: site.path("token") }).values();
         let all = overlay_client::TopicFilter::all();
-        let before = values.list(vec![all.clone()]).await?;
+        let (before, _) = values.list(vec![all.clone()]).await?;
         let mut set = ValueSet::default();
         set.insert(&TARGET.parse()?, "", b"false")?;
         let version = values.begin_replace(&all).await?;
         values.replace(&all, version, &set, SetOptions::default()).await?;
-        let after = values.list(vec![all]).await?;
-        ensure!(after.values.len() == 1 && after.values[0].version() == before.values[0].version());
+        let (after, _) = values.list(vec![all]).await?;
+        ensure!(after.len() == 1 && after[0].version() == before[0].version());
         Ok(())
+    })
+}
+
+/// With these metrics, the operator decides whether a single daemon may be evicted.
+#[test]
+fn metrics_tell_targets_and_contents_from_other_values_and_objects() -> Result<()> {
+    let site = Site::start("replicas: 1")?;
+    for (byte, key) in [(1, "conf/a"), (2, "conf/a"), (3, ".overlay/targets/ab/candidate")] {
+        site.write("folder/large", vec![byte; 100_000])?;
+        site.run(&format!("sync folder {key}"))?;
+    }
+    site.run(&format!("set {TARGET} 1"))?;
+    objects::output(objects::command(&site.daemons[0].socket, &["put"])?.arg(site.path("folder/large")))?;
+    wait::until("the metrics", || {
+        let metrics = site.daemons[0].metrics()?;
+        let names = ["values_without_source", "value_targets", "objects", "objects_kept_for_values"];
+        let found = names.map(|name| metric_sum(&metrics, &format!("overlay_{name}")));
+        Ok(if found == [3.0, 2.0, 4.0, 3.0].map(Some) { Poll::Ready(()) } else { Poll::Pending(format!("{found:?}")) })
     })
 }

@@ -61,8 +61,12 @@ impl Context {
     /// Whether an object is *spare*: it was kept only for values that are gone. Even a keeper may evict it then.
     pub(super) fn is_spare(&self, key: ObjectKey, description: &Description) -> bool {
         let is_released = description.lease.is_some_and(|lease| lease.claim.need == Need::Released);
-        let is_promised = self.time.unix_ms < description.promised_until_ms();
-        is_released && !is_promised && !self.named.contains(key)
+        is_released && !self.is_promised(description) && !self.named.contains(key)
+    }
+
+    /// Whether an object is within the lifetime that `put` and `extend` have given it.
+    pub(super) fn is_promised(&self, description: &Description) -> bool {
+        self.time.unix_ms < description.promised_until_ms()
     }
 
     /// Whether this daemon and its peers can all answer a roll call, and no copy is about to leave with one of them.

@@ -135,6 +135,9 @@ pub enum Warning {
 pub struct ObjectStats {
     /// Objects that this daemon keeps for their lifetime.
     pub kept: u64,
+    /// Kept objects that are or were the content of a value, and have no lifetime from `put` or `extend`.
+    #[serde(default)]
+    pub kept_for_values: u64,
     /// Kept objects that were accepted, but are not whole at two keepers. Those kept only for a former value don't
     /// count.
     pub unpaired: u64,

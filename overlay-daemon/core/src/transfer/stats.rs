@@ -21,6 +21,7 @@ pub(super) fn compute(state: &State, clients: &Clients) -> ObjectStats {
     for (key, copy) in copies.iter() {
         if copy.role.is_keeper() {
             stats.kept += 1;
+            stats.kept_for_values += u64::from(copy.description.lease.is_some() && !cx.is_promised(&copy.description));
         } else {
             stats.cached += 1;
         }

@@ -3,9 +3,11 @@
 
 use super::entry::{Entry, Kind, Version};
 use super::marks::has_source;
+use super::report_shares::ReportShares;
 use super::reports::is_report;
 use super::store::Store;
 use crate::config::ValueLimits;
+use crate::grant::{TARGET_PREFIX, is_target};
 
 /// Daemons compare their entries in this many buckets.
 pub(super) const BUCKETS: usize = 1_024;
@@ -29,12 +31,16 @@ pub(super) struct TableStats {
     pub(super) values: u64,
     /// The values that no source would write again.
     pub(super) without_source: u64,
+    /// The targets among them, which the operator writes again.
+    pub(super) targets: u64,
     pub(super) tombstones: u64,
     pub(super) tombstone_bytes: u64,
     /// Reports and their tombstones.
     pub(super) report_entries: u64,
     pub(super) report_bytes: u64,
     pub(super) report_tombstone_bytes: u64,
+    /// How many reports were evicted for those of another application.
+    pub(super) report_evictions: u64,
     /// How often a large value has come or gone.
     pub(super) object_changes: u64,
     /// How often the tombstone of a lost content has come or gone.
@@ -48,6 +54,7 @@ pub(super) struct Accounting {
     /// The sum of the hashes in each bucket. It is empty until the first entry comes.
     pub(super) digests: Vec<u64>,
     pub(super) stats: TableStats,
+    pub(super) report_shares: ReportShares,
     /// The values that name an object.
     pub(super) objects: Store,
     /// The tombstones of the values whose object is lost.
@@ -71,6 +78,10 @@ impl Accounting {
         }
         let stats = &mut self.stats;
         if is_report(entry) {
+            match direction {
+                Direction::Added => self.report_shares.add(entry),
+                Direction::Removed => self.report_shares.remove(entry),
+            }
             direction.update_sum(&mut stats.report_entries, 1);
             direction.update_sum(&mut stats.report_bytes, entry.memory());
             if entry.is_tombstone() {
@@ -83,6 +94,7 @@ impl Accounting {
             direction.update_sum(&mut stats.values, 1);
             if !has_source(entry, limits) {
                 direction.update_sum(&mut stats.without_source, 1);
+                direction.update_sum(&mut stats.targets, is_target(entry.key_bytes()).into());
             }
         }
         if entry.kind() == Kind::Object {
@@ -99,6 +111,10 @@ impl Accounting {
         let under_sources = limits.sources.iter().flat_map(|source| store.matching(source));
         let with_source = under_sources.filter(|entry| !entry.is_tombstone() && !is_report(entry)).count() as u64;
         self.stats.without_source = self.stats.values.saturating_sub(with_source);
+        if let Ok(prefix) = format!("{TARGET_PREFIX}*").parse() {
+            let targets = store.matching(&prefix).filter(|entry| !entry.is_tombstone() && !has_source(entry, limits));
+            self.stats.targets = targets.count() as u64;
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Decides whether a write fits into the limits of a daemon, and which tombstones can be evicted if it does not.
 //!
 //! A cache would evict old values for new ones. That would make their keys absent, so here the new write is refused
-//! instead. Only tombstones are ever removed for room.
+//! instead. Only tombstones are removed for room, and reports as `report_shares` describes.
 
 use std::iter::Sum;
 use std::ops::{Add, AddAssign};

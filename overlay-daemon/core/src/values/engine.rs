@@ -9,6 +9,7 @@ use super::objects::NamedObjects;
 use super::peer_record::PeerRecord;
 use super::promise::PAUSE_MS;
 use super::replica::Replica;
+use super::report_eviction;
 use super::stats::ValueStats;
 use super::table::TableContext;
 use super::tenant::{Caller, Tenant};
@@ -201,7 +202,11 @@ impl Engine {
                 }
             }
             WriterEffect::NeedsRoom(shortfall) => {
-                self.tenants.make_room(shortfall, now)?;
+                if let Err(refusal) = self.tenants.make_room(shortfall, now) {
+                    let resumed =
+                        report_eviction::admit(&mut self.tenants, id, stream, shortfall, now).ok_or(refusal)?;
+                    return self.carry_out(stream, id, resumed?, now);
+                }
                 if let Some(writer) = self.tenants.by_id.get(&id).and_then(|tenant| tenant.writers.get(&stream)) {
                     writer.check_can_await_purge()?;
                 }

@@ -20,12 +20,12 @@
 //! | Modules | Subject |
 //! | --- | --- |
 //! | `targets`, `entry`, `filters`, `store`, `cursor`, `reports`, `wire` | versions of keys, and the order in which readers get them |
-//! | `horizon`, `notes`, `marks`, `purge`, `capacity`, `accounting`, `table` | which entry wins, what fits, and what expires |
+//! | `horizon`, `notes`, `marks`, `purge`, `capacity`, `report_shares`, `accounting`, `table` | which entry wins, what fits, and what expires |
 //! | `hop_countdown`, `peer_record`, `standing`, `client_record`, `write_record` | what is sent |
 //! | `promise`, `clock`, `catch_up`, `write_counts`, `currency` | the time of the mesh, and whether a daemon is current |
 //! | `inbound`, `feed`, `outbound`, `link`, `peers`, `replica`, `purging`, `admission` | how tables become equal, and when a write is confirmed |
 //! | `stage`, `versioning`, `storing`, `write_rights`, `commit`, `legacy_write`, `writer` | which version a write gets, and what it changes |
-//! | `watcher`, `watch_index`, `watchers`, `tenant`, `tenants`, `objects`, `stats`, `engine` | the streams of clients, and the rest of the daemon |
+//! | `watcher`, `watch_index`, `watchers`, `tenant`, `tenants`, `report_eviction`, `objects`, `stats`, `engine` | the streams of clients, and the rest of the daemon |
 //! | `state`, `interests`, `selection`, `mirror_entries`, `mirror` | a client's copy of the keys that it uses |
 //! | `recent`, `client_clock`, `view`, `drafts`, `write` | what a client shows its application, and how it writes |
 
@@ -42,6 +42,7 @@ mod notes;
 mod marks;
 mod purge;
 mod capacity;
+mod report_shares;
 mod accounting;
 mod table;
 
@@ -79,6 +80,7 @@ mod watch_index;
 mod watchers;
 mod tenant;
 mod tenants;
+mod report_eviction;
 mod objects;
 mod stats;
 mod engine;

@@ -6,7 +6,7 @@ use super::client_record::Scope;
 use super::entry::{Entry, Kind, Version};
 use super::marks;
 use super::notes::{Note, PrefixClocks};
-use super::reports::WrittenKeys;
+use super::reports::{WrittenKeys, is_report};
 use super::table::{TableContext, ValueTable};
 use super::write_record::{Stamping, Tagger};
 use crate::identity::TopicFilter;
@@ -60,6 +60,8 @@ pub(super) struct StagedWrite {
     pub(super) stale_ms: u64,
     /// Whether daemons must recognise the request if it is repeated without its version.
     pub(super) needs_receipt: bool,
+    /// Another application has given way to this report, so only the hard cap applies to it.
+    pub(super) may_exceed_limit: bool,
     drafts: Vec<Entry>,
     usage: Usage,
     tagger: Tagger,
@@ -71,10 +73,19 @@ impl StagedWrite {
         if let Some(prefix) = scope.prefix() {
             tagger.add_text(prefix.as_str());
         }
-        Self { scope, stale_ms, needs_receipt: false, drafts: Vec::new(), usage: Usage::default(), tagger }
+        Self {
+            scope,
+            stale_ms,
+            needs_receipt: false,
+            may_exceed_limit: false,
+            drafts: Vec::new(),
+            usage: Usage::default(),
+            tagger,
+        }
     }
 
     pub(super) fn push(&mut self, draft: Entry) {
+        self.may_exceed_limit = false;
         self.tagger.add(&draft);
         self.usage += Usage::of(&draft);
         self.drafts.push(draft);
@@ -88,6 +99,12 @@ impl StagedWrite {
 
     pub(super) fn drafts(&self) -> &[Entry] {
         &self.drafts
+    }
+
+    /// The report, if the write sets one and does nothing else.
+    pub(super) fn single_report(&self) -> Option<&Entry> {
+        let [draft] = self.drafts.as_slice() else { return None };
+        (self.scope == Scope::Keys && is_report(draft) && !draft.is_tombstone()).then_some(draft)
     }
 
     pub(super) fn usage(&self) -> Usage {

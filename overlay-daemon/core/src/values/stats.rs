@@ -14,6 +14,7 @@ pub struct ValueStats {
     pub values: u64,
     pub tombstones: u64,
     pub without_source: u64,
+    pub targets: u64,
     pub lost_contents: u64,
     pub max_keys: u64,
     pub bytes: u64,
@@ -23,6 +24,7 @@ pub struct ValueStats {
     pub watchers: u64,
     pub writes: u64,
     pub reports: u64,
+    pub report_evictions: u64,
     pub returned: u64,
     pub losses: u64,
     pub capacity_refusals: u64,
@@ -42,12 +44,14 @@ impl ValueStats {
         self.values += stats.values;
         self.tombstones += stats.tombstones;
         self.without_source += stats.without_source;
+        self.targets += stats.targets;
         self.lost_contents += table.lost().len() as u64;
         self.bytes += table.usage().bytes;
         self.tombstone_bytes += stats.tombstone_bytes;
         self.report_bytes += stats.report_bytes;
         self.writes += replica.written_keys.all;
         self.reports += replica.written_keys.reports;
+        self.report_evictions += stats.report_evictions;
         self.returned += stats.returned;
         self.losses += replica.losses();
         let differing = replica.peers().working().filter(|link| link.outbound.has_lasting_mismatch());

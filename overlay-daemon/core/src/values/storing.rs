@@ -21,7 +21,12 @@ pub(super) fn store(
 ) -> Result<Stamping, Usage> {
     let stamping = stamping(staged, clocks.stored, cx);
     let plan = staged.plan(clocks, stamping, &replica.table, cx);
-    let shortfall = plan.growth.shortfall(replica.table.usage() + cx.others, cx.limits);
+    let used = replica.table.usage() + cx.others;
+    let shortfall = if staged.may_exceed_limit {
+        plan.growth.shortfall_at_hard_cap(used, cx.limits)
+    } else {
+        plan.growth.shortfall(used, cx.limits)
+    };
     if !shortfall.is_zero() {
         return Err(shortfall);
     }

@@ -15,6 +15,7 @@ use super::horizon::Horizon;
 use super::marks::{self, FillState, Unfilled};
 use super::notes::{Note, Notes, PrefixClocks};
 use super::purge::{PurgeAgreement, Watermark};
+use super::report_shares::ReportShares;
 use super::reports::is_report;
 use super::store::Store;
 use crate::config::ValueLimits;
@@ -113,6 +114,10 @@ impl ValueTable {
 
     pub(super) fn stats(&self) -> TableStats {
         self.accounting.stats
+    }
+
+    pub(super) fn report_shares(&self) -> &ReportShares {
+        &self.accounting.report_shares
     }
 
     pub(super) fn usage(&self) -> Usage {
@@ -249,6 +254,12 @@ impl ValueTable {
         if held.version() == value.version() {
             self.insert(held.lost(cx.now_ms), cx);
         }
+    }
+
+    /// Lets a report expire now. A deletion would tell readers that its follower has stopped.
+    pub(super) fn evict_report(&mut self, report: &Entry, cx: TableContext<'_>) {
+        self.accounting.stats.report_evictions += 1;
+        self.insert(report.ended(Kind::Expired, cx.now_ms), cx);
     }
 
     /// Makes each prefix with a source unknown that has this entry, unless it was filled after `until_ms`.

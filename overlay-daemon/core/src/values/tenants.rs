@@ -38,7 +38,7 @@ impl Tenants {
         self.replicas().map(|replica| replica.table.usage()).sum()
     }
 
-    fn tombstone_usage(&self) -> Usage {
+    pub(super) fn tombstone_usage(&self) -> Usage {
         self.replicas().map(|replica| replica.table.tombstone_usage()).sum()
     }
 

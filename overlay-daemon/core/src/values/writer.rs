@@ -297,6 +297,23 @@ impl Writer {
         if self.protocol == WriteProtocol::Legacy { Err(PURGING) } else { Ok(()) }
     }
 
+    /// The report for which another application may have to give way. That happens once for each write.
+    pub(super) fn competing_report(&self) -> Option<&Entry> {
+        if self.staged.may_exceed_limit { None } else { self.staged.single_report() }
+    }
+
+    /// Stores a report to which another application has given way. It does not wait for the purge of the evicted
+    /// reports, since that needs every daemon.
+    pub(super) fn resume_above_limit(
+        &mut self,
+        replica: &mut Replica,
+        cx: TableContext<'_>,
+        now: Millis,
+    ) -> Result<WriterEffect, Refusal> {
+        self.staged.may_exceed_limit = true;
+        self.resume(replica, cx, now)
+    }
+
     pub(super) fn awaits_purge(&self) -> bool {
         matches!(self.phase, Phase::AwaitingPurge { .. })
     }

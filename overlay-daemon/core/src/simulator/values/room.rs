@@ -4,6 +4,7 @@
 use super::job::{Job, Outcome, REVOKED};
 use super::scene::{PAST_PROMISE_MS, Scene, Shape, deletion, draft, drafts};
 use crate::config::Values;
+use crate::grant::REPORT_PREFIX;
 use crate::record::COMMITS_SINCE;
 use crate::seeds::for_each_seed;
 use crate::simulator::network::{Crash, Host, MAX_HOSTS};
@@ -262,4 +263,59 @@ fn with_replaces_and_faults(seed: u64) {
     assert_eq!(run.scene.assert_converged(), run.original.iter().map(content).collect());
     assert!(run.scene.client(watcher).is_synced());
     assert!(run.scene.checked() > 10, "only {} comparisons", run.scene.checked());
+}
+
+fn report(application: &str, number: usize, bytes: usize) -> Entry {
+    draft(&format!("{REPORT_PREFIX}{application}/{number:04}/0"), &"x".repeat(bytes))
+}
+
+/// Writes reports until one is refused, and returns how many were accepted.
+fn flood_reports(scene: &mut Scene, client: Host, application: &str, bytes: usize) -> usize {
+    for number in 0..1_000 {
+        scene.send(client, vec![report(application, number, bytes)]);
+        if let Outcome::Refused(why) = scene.outcome(client) {
+            assert!(why.contains("for the reports"), "{why}");
+            return number;
+        }
+    }
+    panic!("no report was refused");
+}
+
+#[test]
+fn two_applications_that_flood_reports_end_with_equal_shares() {
+    for daemons in [1, 3] {
+        let mut scene = Scene::mesh_with(daemons, Values { memory_bytes: Some(1 << 20), ..limits() });
+        let [blog, shop] = scene.watchers("flags/*", [0, daemons - 1]);
+        let capacity = flood_reports(&mut scene, blog, "blog", 2_000);
+        scene.pass(1_000);
+        let share = flood_reports(&mut scene, shop, "shop", 2_000);
+        assert!(capacity > 100 && share.abs_diff(capacity / 2) <= 1, "{share} of {capacity}");
+        assert_eq!(scene.stats(daemons - 1).report_evictions, share as u64);
+        scene.pass(PAST_PROMISE_MS);
+        let bytes = scene.stats(0).report_bytes;
+        assert!(bytes <= 256 << 10 && scene.all_stats().all(|stats| stats.report_bytes == bytes));
+    }
+}
+
+#[test]
+fn tiny_reports_give_way_while_a_daemon_is_cut_off() {
+    let mut scene = Scene::mesh_with(3, Values { memory_bytes: Some(1 << 20), ..limits() });
+    let client = scene.watcher("flags/*", 0);
+    scene.write(client, report("blog", 0, 1));
+    let count = (256 << 10) / scene.stats(0).report_bytes;
+    let flood = (0..usize::try_from(count).unwrap()).map(|number| report("blog", number, 1));
+    scene.accept(client, Job::write(flood.collect()));
+    scene.pass(1_000);
+    scene.cut(&[0, 1], &[2]);
+    scene.pass(PAST_PROMISE_MS);
+    for number in 0..10 {
+        scene.write(client, report("shop", number, 400));
+    }
+    assert!(scene.stats(0).report_bytes > 256 << 10);
+    assert!(scene.refusal(client, report("blog", 9_999, 1)).contains("for the reports"));
+
+    scene.mend();
+    scene.write(client, report("shop", 10, 400));
+    scene.pass(PAST_PROMISE_MS);
+    assert!(scene.all_stats().all(|stats| stats.report_bytes <= 256 << 10));
 }

@@ -78,8 +78,11 @@ impl Site {
     /// `overlay-daemon value WORDS`, with all rights.
     fn value(&self, words: &str) -> Result<Command> {
         let arguments: Vec<&str> = ["value"].into_iter().chain(words.split(' ')).collect();
-        let mut command = objects::command(&self.daemons[0].socket, &arguments)?;
-        command.current_dir(self.folder.path());
+        // The option for the socket must come before a program and its arguments.
+        let own_count = arguments.iter().position(|word| *word == "--").unwrap_or(arguments.len());
+        let (own, program) = arguments.split_at(own_count);
+        let mut command = objects::command(&self.daemons[0].socket, own)?;
+        command.args(program).current_dir(self.folder.path());
         Ok(command)
     }
 

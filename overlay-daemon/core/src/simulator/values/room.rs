@@ -272,7 +272,7 @@ fn report(application: &str, number: usize, bytes: usize) -> Entry {
 /// Writes reports until one is refused, and returns how many were accepted.
 fn flood_reports(scene: &mut Scene, client: Host, application: &str, bytes: usize) -> usize {
     for number in 0..1_000 {
-        scene.send(client, vec![report(application, number, bytes)]);
+        scene.queue(client, Job::write(vec![report(application, number, bytes)]));
         if let Outcome::Refused(why) = scene.outcome(client) {
             assert!(why.contains("for the reports"), "{why}");
             return number;
@@ -315,6 +315,7 @@ fn tiny_reports_give_way_while_a_daemon_is_cut_off() {
     assert!(scene.refusal(client, report("blog", 9_999, 1)).contains("for the reports"));
 
     scene.mend();
+    scene.pass(30_000);
     scene.write(client, report("shop", 10, 400));
     scene.pass(PAST_PROMISE_MS);
     assert!(scene.all_stats().all(|stats| stats.report_bytes <= 256 << 10));

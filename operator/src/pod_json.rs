@@ -2,6 +2,8 @@
 
 use serde_json::Value;
 
+use crate::build::names;
+
 /// The elements of a list. A missing list has none.
 pub(crate) fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
@@ -10,6 +12,13 @@ pub(crate) fn list(value: &Value) -> &[Value] {
 /// All containers, including init containers.
 pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     list(&pod["spec"]["containers"]).iter().chain(list(&pod["spec"]["initContainers"]))
+}
+
+/// The containers that run for as long as the pod does: the main ones and native sidecars.
+pub(crate) fn lasting_containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    let sidecars =
+        list(&pod["spec"]["initContainers"]).iter().filter(|container| container["restartPolicy"] == "Always");
+    list(&pod["spec"]["containers"]).iter().chain(sidecars)
 }
 
 /// The content of a string. Anything else is empty.
@@ -22,9 +31,20 @@ pub(crate) fn mounts(pod: &Value) -> impl Iterator<Item = &Value> {
     containers(pod).flat_map(|container| list(&container["volumeMounts"]))
 }
 
+/// The container's mounts of `volume`. The follower is not the user's program, and has none.
+pub(crate) fn program_mounts<'a>(container: &'a Value, volume: &str) -> impl Iterator<Item = &'a Value> {
+    let mounts = if container["name"] == names::FILES_CONTAINER { &[] } else { list(&container["volumeMounts"]) };
+    mounts.iter().filter(move |mount| mount["name"] == volume)
+}
+
 /// Whether a mount shows only a part of its volume. The kubelet never updates such a part of a ConfigMap.
 pub(crate) fn has_sub_path(mount: &Value) -> bool {
     !text(&mount["subPath"]).is_empty() || !text(&mount["subPathExpr"]).is_empty()
+}
+
+/// A volume itself and, if it is projected, its sources. Each may have a member such as `configMap` or `secret`.
+pub(crate) fn sources(volume: &Value) -> impl Iterator<Item = &Value> {
+    list(&volume["projected"]["sources"]).iter().chain([volume])
 }
 
 /// A volume that has one ConfigMap and nothing else.

@@ -78,6 +78,8 @@ const CASES: &[Case<World>] = &[
     ("files_a_mount_path_in_use_is_refused", files::a_mount_path_in_use_is_refused),
     ("takeover_of_the_volumes_of_charts", takeover::of_the_volumes_of_charts),
     ("takeover_with_a_rollout_and_a_signal", takeover::with_a_rollout_and_a_signal),
+    ("takeover_with_latest_lets_the_follower_choose", takeover::with_latest_lets_the_follower_choose),
+    ("takeover_with_latest_tells_of_other_inputs", takeover::with_latest_tells_of_other_inputs),
     ("takeover_stays_in_the_namespace_of_the_mesh", takeover::stays_in_the_namespace_of_the_mesh),
     ("files_a_signal_that_overrides_the_pod_is_named", takeover::a_signal_that_overrides_the_pod_is_named),
     ("files_a_private_mode_needs_a_group", files::a_private_mode_needs_a_group),

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::injection::{agreed, by_command, pod_with, yaml};
-use crate::sidecars::{admitted, inject};
+use crate::sidecars::{admitted, inject, injected};
 use crate::world::World;
 
 const PLAIN: &str = "configMap: {name: app}";
@@ -12,6 +12,7 @@ const MIXED: &str = "projected: {sources: [{secret: {name: app}}, {configMap: {n
 const WHOLE: &str = "{name: own, mountPath: /etc/app/}";
 const FILE: &str = "{name: own, mountPath: /etc/app.ini, subPath: app.ini}";
 const FOLLOWERS: &str = "overlay-files-0";
+const LATEST: &str = "rollout: {newTemplates: Latest}";
 
 fn spec(source: &str, application: &str) -> String {
     format!(
@@ -39,6 +40,26 @@ fn round_trip(world: &World, namespace: &str, pod: &Value) -> Result<String> {
     undone["metadata"]["labels"] = pod["metadata"]["labels"].clone();
     assert_eq!(undone, *pod);
     Ok(warnings)
+}
+
+/// Applies a mesh with a rollout, and waits until new pods start with the stable copy.
+fn apply_stable(world: &World, namespace: &str, mesh: &str, application: &str) -> Result<()> {
+    world.namespace(namespace)?;
+    world.admin().apply(namespace, "{apiVersion: v1, kind: ConfigMap, metadata: {name: app}, data: {a: b}}")?;
+    world.apply_node(namespace, mesh, &spec("rollout: {}", application))?;
+    let names_copy = |node: &Value| node["status"]["sidecar"].to_string().contains("-stable-");
+    world.node_where(namespace, mesh, "the stable copy", names_copy).map(drop)
+}
+
+/// The variable of the follower with this name.
+fn variable<'a>(pod: &'a Value, name: &str) -> Result<&'a Value> {
+    let mut variables = pod["spec"]["initContainers"][1]["env"].as_array().into_iter().flatten();
+    variables.find(|variable| variable["name"] == name).with_context(|| format!("no {name} in {pod}"))
+}
+
+/// What the follower is told about the pod's own volumes.
+fn settings(pod: &Value) -> Result<Value> {
+    Ok(serde_json::from_str(variable(pod, "OVERLAY_TAKEOVERS")?["value"].as_str().unwrap_or_default())?)
 }
 
 pub(crate) fn of_the_volumes_of_charts(world: &World) -> Result<()> {
@@ -77,8 +98,8 @@ pub(crate) fn of_the_volumes_of_charts(world: &World) -> Result<()> {
 pub(crate) fn with_a_rollout_and_a_signal(world: &World) -> Result<()> {
     let namespace = "signalled";
     let files = |user: &str| format!("files: [{{key: conf, signal: {{name: USR2, process: haproxy, {user}}}}}]");
-    world.apply_node(namespace, "mesh", &spec("rollout: {}", &files("")))?;
-    world.apply_node(namespace, "root", &spec("rollout: {}", &files("user: 0")))?;
+    apply_stable(world, namespace, "mesh", &files(""))?;
+    apply_stable(world, namespace, "root", &files("user: 0"))?;
     for (mesh, user) in [("mesh", 99), ("root", 0)] {
         let mut pod = mounting(mesh, PLAIN, &format!("{WHOLE}, {FILE}"))?;
         pod["spec"]["volumes"][1] = yaml(&format!("{{name: other, {MIXED}}}"))?;
@@ -105,6 +126,94 @@ pub(crate) fn with_a_rollout_and_a_signal(world: &World) -> Result<()> {
             ensure!(message.contains("could reach any process of the node"), "{message}");
         }
     }
+    Ok(())
+}
+
+pub(crate) fn with_latest_lets_the_follower_choose(world: &World) -> Result<()> {
+    let namespace = "latest";
+    let files = "files: [{key: conf}]";
+    let node = world.apply_node(namespace, "mesh", &spec(LATEST, files))?;
+    let takeover = &node["status"]["sidecar"]["applications"][0]["files"]["takeovers"][0];
+    let mut pod = mounting("mesh", PLAIN, &format!("{WHOLE}, {FILE}"))?;
+    pod["spec"]["volumes"][1] = yaml(&format!("{{name: other, {MIXED}}}"))?;
+    let stored = agreed(world, namespace, &pod)?;
+    let volumes = &stored["spec"]["volumes"];
+    ensure!(volumes.to_string().matches("mesh-stable-").count() == 1, "{volumes}");
+    let added = [
+        ("original", "originals", "original"),
+        ("latest", "latest", "configMap"),
+        ("templates", "templates", "templateList"),
+    ];
+    for (index, (suffix, folder, field)) in added.into_iter().enumerate() {
+        let name = format!("{FOLLOWERS}-{suffix}");
+        let source = json!({ "name": takeover[field], "optional": true, "defaultMode": 0o644 });
+        assert_eq!(volumes[5 + index], json!({ "name": name, "configMap": source }));
+        let mount = json!({ "name": name, "mountPath": format!("/{folder}/0"), "readOnly": true });
+        assert_eq!(stored["spec"]["initContainers"][1]["volumeMounts"][2 + index], mount);
+    }
+    for label in ["pod-template-hash", "controller-revision-hash"] {
+        let name = format!("OVERLAY_{}", label.to_uppercase().replace('-', "_"));
+        assert_eq!(
+            variable(&stored, &name)?["valueFrom"]["fieldRef"]["fieldPath"],
+            format!("metadata.labels['{label}']")
+        );
+    }
+    let warnings = round_trip(world, namespace, &pod)?;
+    ensure!(warnings.contains("does not confirm") && !warnings.contains("from the kubelet"), "{warnings}");
+
+    // A pod without the volume has nothing to choose from, also if it had one before.
+    let without = agreed(world, namespace, &mounting("mesh", "emptyDir: {}", WHOLE)?)?;
+    ensure!(!without.to_string().contains("_HASH"), "{without}");
+    let (with_latest, _) = by_command(world, namespace, &pod)?;
+    let mut edited = with_latest.clone();
+    edited["spec"]["volumes"][0] = yaml("{name: own, emptyDir: {}}")?;
+    let edited = by_command(world, namespace, &edited)?.0.to_string();
+    ensure!(!edited.contains("_HASH") && !edited.contains("overlay-files-0-"), "{edited}");
+
+    // `inject` follows the field in both directions.
+    apply_stable(world, namespace, "mesh", files)?;
+    let (with_stable, _) = by_command(world, namespace, &with_latest)?;
+    assert_eq!(with_stable, by_command(world, namespace, &pod)?.0);
+    world.apply_node(namespace, "mesh", &spec(LATEST, files))?;
+    assert_eq!(by_command(world, namespace, &with_stable)?.0, with_latest);
+    Ok(())
+}
+
+/// A mesh with two ConfigMaps, of which the second entry's has `Latest`.
+fn spec_with_two() -> String {
+    format!(
+        "{{replicas: 0, values: {{configMaps: [{{name: app, key: conf, {LATEST}}}, {{name: rules, key: rules}}]}},
+        sidecar: {{applications: [{{serviceAccount: default, files: [{{key: rules}}, {{key: conf}}]}}]}}}}"
+    )
+}
+
+pub(crate) fn with_latest_tells_of_other_inputs(world: &World) -> Result<()> {
+    let namespace = "other-inputs";
+    world.apply_node(namespace, "mesh", &spec_with_two())?;
+    let mut pod = mounting("mesh", PLAIN, &format!("{WHOLE}, {{name: other, mountPath: /other}}"))?;
+    for (other, expected) in [
+        ("secret: {secretName: tls}", true),
+        ("configMap: {name: more}", true),
+        ("projected: {sources: [{secret: {name: tls}}]}", true),
+        ("projected: {sources: [{serviceAccountToken: {path: token}}]}", false),
+        ("projected: {}", false),
+        ("configMap: {name: rules}", false),
+    ] {
+        pod["spec"]["volumes"][1] = yaml(&format!("{{name: other, {other}}}"))?;
+        let settings = settings(&agreed(world, namespace, &pod)?)?;
+        let latest = json!({ "path": "/latest/1", "templateList": "/templates/1", "hasOtherInputs": expected });
+        assert_eq!(
+            [&settings[0]["volume"]["latest"], &settings[1]["volume"]["latest"]],
+            [&Value::Null, &latest],
+            "{other}"
+        );
+    }
+    round_trip(world, namespace, &pod)?;
+
+    pod["spec"]["automountServiceAccountToken"] = true.into();
+    let stored = injected(world, namespace, &pod)?;
+    ensure!(stored["spec"]["volumes"].to_string().contains("kube-root-ca.crt"), "{stored}");
+    assert_eq!(settings(&stored)?[1]["volume"]["latest"]["hasOtherInputs"], false);
     Ok(())
 }
 

@@ -50,6 +50,17 @@ the program. operator/src/inject/takeover.rs does the same, and says why: change
 # For each claim, the mounts that get the follower's files.
 - name: claimedMounts
   expression: variables.claims.map(c, variables.podMounts.filter(m, m.isWhole && c.taken.exists(v, v.name == m.volume)))
+# The claims for which the follower gets volumes from the kubelet.
+- name: claimsWithOriginal
+  expression: variables.claims.filter(c, size(c.taken) + size(c.pinned) > 0)
+# Whether the user has given the pod a Secret or a ConfigMap that stays with the kubelet.
+- name: hasOtherInputs
+  expression: >-
+    object.spec.?volumes.orValue([]).exists(v,
+      (has(v.secret) || has(v.configMap) || has(v.projected) && has(v.projected.sources) && v.projected.sources != null &&
+        v.projected.sources.exists(source, has(source.secret) || has(source.configMap))) &&
+      !v.name.startsWith('kube-api-access') && !variables.credentials.volumes.exists(own, own.name == v.name) &&
+      !variables.claims.exists(c, c.taken.exists(taken, taken.name == v.name)))
 # For each claim, the JSON that the follower is told.
 - name: claimSettings
   expression: >-
@@ -67,7 +78,10 @@ the program. operator/src/inject/takeover.rs does the same, and says why: change
             variables.mounts.map(m, string(m.mountPath) + '/'))
           .filter(folder, folder != outer.folder && folder.startsWith(outer.folder))
           .map(folder, strings.quote(folder.substring(size(outer.folder))))).flatten().join(',') +
-        ']}') +
+        ']' + (!has(c.takeover.templateList) ? '' :
+          ',"latest":{"path":"/latest/' + string(c.takeover.entry) + '","templateList":"/templates/' + string(c.takeover.entry) +
+          '","hasOtherInputs":' + string(variables.hasOtherInputs) + '}') +
+        '}') +
       '}')
 {{- end -}}
 
@@ -78,7 +92,7 @@ variables.claims.transformList(n, c, variables.claimedMounts[n].map(m, [
   JSONPatch{op: 'add', path: m.pointer + '/subPath', value: 'live'},
   JSONPatch{op: 'add', path: m.pointer + '/readOnly', value: true}
 ]).flatten()).flatten() +
-variables.files.map(f, f.?takeovers.orValue([])).flatten().filter(t, t.original != t.configMap).map(t,
+variables.files.map(f, f.?takeovers.orValue([])).flatten().filter(t, t.original != t.configMap && !has(t.templateList)).map(t,
   object.spec.?volumes.orValue([]).transformList(i, v,
     ((v.?configMap.?name.orValue('') == t.configMap ? [''] : []) +
       (has(v.projected) && has(v.projected.sources) && v.projected.sources != null ? v.projected.sources : [])
@@ -90,18 +104,31 @@ variables.files.map(f, f.?takeovers.orValue([])).flatten().filter(t, t.original 
 
 {{- /* The patches for a pod whose second init container is the follower. */ -}}
 {{- define "overlay-operator.equipFollower" -}}
-variables.claims.filter(c, size(c.taken) + size(c.pinned) > 0).map(c, [
-  JSONPatch{op: 'add', path: '/spec/volumes/-', value: {'name': dyn(c.volume + '-original'), 'configMap': dyn({
-    'name': dyn(c.takeover.original),
-    'optional': dyn(c.takeover.original == c.takeover.configMap && c.taken.all(v, v.source.?optional.orValue(false)))
-  })}},
-  JSONPatch{op: 'add', path: '/spec/initContainers/1/volumeMounts/-', value: {
-    'name': dyn(c.volume + '-original'), 'mountPath': dyn(c.path), 'readOnly': dyn(true)
-  }}
-]).flatten() +
+variables.claimsWithOriginal.map(c, (
+  [{'suffix': '-original', 'folder': '/originals/', 'configMap': string(c.takeover.original)}] +
+  (!has(c.takeover.templateList) ? [] : [
+    {'suffix': '-latest', 'folder': '/latest/', 'configMap': string(c.takeover.configMap)},
+    {'suffix': '-templates', 'folder': '/templates/', 'configMap': string(c.takeover.templateList)}
+  ])).map(own, [
+    JSONPatch{op: 'add', path: '/spec/volumes/-', value: {'name': dyn(c.volume + own.suffix), 'configMap': dyn({
+      'name': dyn(own.configMap),
+      'optional': dyn(has(c.takeover.templateList) ||
+        c.takeover.original == c.takeover.configMap && c.taken.all(v, v.source.?optional.orValue(false)))
+    })}},
+    JSONPatch{op: 'add', path: '/spec/initContainers/1/volumeMounts/-', value: {
+      'name': dyn(c.volume + own.suffix), 'mountPath': dyn(own.folder + string(c.takeover.entry)), 'readOnly': dyn(true)
+    }}
+  ]).flatten()
+).flatten() +
 (size(variables.claims) == 0 ? [] : [JSONPatch{op: 'add', path: '/spec/initContainers/1/env/-', value: {
   'name': 'OVERLAY_TAKEOVERS', 'value': '[' + variables.claimSettings.join(',').replace('$', '$$') + ']'
 }}]) +
+(!variables.claimsWithOriginal.exists(c, has(c.takeover.templateList)) ? [] : [
+  {'name': 'OVERLAY_POD_TEMPLATE_HASH', 'field': "metadata.labels['pod-template-hash']"},
+  {'name': 'OVERLAY_CONTROLLER_REVISION_HASH', 'field': "metadata.labels['controller-revision-hash']"}
+].map(hash, JSONPatch{op: 'add', path: '/spec/initContainers/1/env/-', value: {
+  'name': dyn(hash.name), 'valueFrom': dyn({'fieldRef': {'fieldPath': hash.field}})
+}})) +
 variables.files.filter(f, has(f.sidecarResources) && size(variables.claims) > 0).map(f,
   JSONPatch{op: 'remove', path: '/spec/initContainers/0/startupProbe'}) +
 variables.files.filter(f, has(f.signal)).map(f,

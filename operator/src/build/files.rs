@@ -27,6 +27,8 @@ use crate::api::{
 pub const FILES_VOLUME_PREFIX: &str = "overlay-files-";
 /// The follower's variable with the name of its pod. The host's name may be another one.
 const POD_NAME: &str = "OVERLAY_POD_NAME";
+/// The follower's variable that describes the pod's own volumes.
+pub const TAKEOVERS: &str = "OVERLAY_TAKEOVERS";
 /// The folder of a volume that the application sees.
 pub const LIVE: &str = "live";
 /// A volume holds the present version, the next, and the previous or last good one.
@@ -82,6 +84,12 @@ pub fn original_volume(index: usize) -> String {
     format!("{}-original", files_volume(index))
 }
 
+/// With `newTemplates: Latest`, the kubelet's volume of the user's ConfigMap for that entry.
+#[must_use]
+pub fn latest_volume(index: usize) -> String {
+    format!("{}-latest", files_volume(index))
+}
+
 /// The entry of `configMaps` that has the key of `file` as one folder.
 #[must_use]
 pub fn source_of<'a>(node: &'a OverlayNode, file: &FileMount) -> Option<&'a ConfigMapSource> {
@@ -125,7 +133,7 @@ pub(super) fn application_files(
 ) -> ApplicationFiles {
     let image = sidecar.container.image.as_deref().unwrap_or_default();
     let files = &supported_by(image, &application.files);
-    let takeovers = if is_tagged_before(image, 5) { Vec::new() } else { takeovers(node, application) };
+    let takeovers = supported_takeovers(image, takeovers(node, application));
     let mut container = follower(node, files, sidecar);
     if takeovers.is_empty() && files.iter().all(|file| file.optional) {
         container.startup_probe = None;
@@ -187,6 +195,19 @@ fn supported_by(image: &str, files: &[FileMount]) -> Vec<FileMount> {
         }
     }
     files
+}
+
+/// A follower of 0.4 takes over no volume, and one of 0.5 always starts with the stable version.
+fn supported_takeovers(image: &str, mut takeovers: Vec<Takeover>) -> Vec<Takeover> {
+    if is_tagged_before(image, 5) {
+        return Vec::new();
+    }
+    if is_tagged_before(image, 6) {
+        for takeover in &mut takeovers {
+            takeover.template_list = None;
+        }
+    }
+    takeovers
 }
 
 /// An entry without the fields of later versions keeps its hash. Otherwise running pods would need a restart after an upgrade.
@@ -320,6 +341,15 @@ mod tests {
         let argument = entries(&[file]);
         assert!(!argument.contains('$'), "{argument}");
         assert_eq!(serde_json::from_str::<Value>(&argument).unwrap()[0]["key"], "$(OVERLAY_URL)$$");
+    }
+
+    #[test]
+    fn only_a_follower_that_knows_the_template_list_gets_it() {
+        let takeover = json!([{ "entry": 0, "configMap": "app", "original": "copy", "templateList": "list" }]);
+        for (image, expected) in [("daemon:0.5.0", false), ("daemon:0.6.0", true), ("daemon@sha256:ab", true)] {
+            let supported = supported_takeovers(image, serde_json::from_value(takeover.clone()).unwrap());
+            assert_eq!(supported[0].template_list.is_some(), expected, "{image}");
+        }
     }
 
     #[test]

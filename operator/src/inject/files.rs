@@ -2,6 +2,7 @@
 //! same: change both.
 
 use k8s_openapi::api::core::v1::VolumeMount;
+use overlay_core::identity::TopicFilter;
 use serde_json::Value;
 
 use super::pod::{Position, for_each_container, put, remove};
@@ -9,7 +10,7 @@ use super::takeover::programs_user;
 use crate::api::ApplicationFiles;
 use crate::build::{FILES_VOLUME_PREFIX, names};
 use crate::pod_json::{containers, list};
-use crate::volume_use::{VolumeUse, missing_probe, overridden_isolation};
+use crate::volume_use::{Safeguards, VolumeUse, overridden_isolation, rollout_warnings};
 
 fn is_follower(container: &Value) -> bool {
     container["name"] == names::FILES_CONTAINER
@@ -32,13 +33,26 @@ pub(super) fn refusal(pod: &Value, files: &ApplicationFiles) -> Option<String> {
     used_mount_path(pod, files).or_else(|| sees_node.then(|| reason.to_owned()))
 }
 
-/// What the status would say about a pod that has got these files.
-pub(super) fn warnings(pod: &Value, files: &ApplicationFiles) -> Vec<String> {
+/// What the status would say about a pod that has got these files. `rollouts` are the keys that have a rollout.
+pub(super) fn warnings(pod: &Value, files: &ApplicationFiles, rollouts: &[TopicFilter]) -> Vec<String> {
     let mut found = Vec::new();
-    for takeover in &files.takeovers {
-        let VolumeUse { obstacle, warnings, .. } = VolumeUse::of(pod, takeover.entry, Some(takeover));
+    for (index, entry) in files.entries.iter().enumerate() {
+        let safeguards = Safeguards { has_rollout: rollouts.contains(&entry.key), can_refuse: entry.notify };
+        let runs_to_completion = pod["spec"]["restartPolicy"].as_str().is_some_and(|policy| policy != "Always");
+        if safeguards.has_rollout && !runs_to_completion {
+            found.extend(rollout_warnings(pod, index, safeguards));
+        }
+        let Some(takeover) = files.takeovers.iter().find(|takeover| takeover.entry == index) else { continue };
+        let VolumeUse { obstacle, warnings, .. } = VolumeUse::of(pod, index, Some(takeover), safeguards);
         found.extend(obstacle.into_iter().chain(warnings));
-        found.extend(missing_probe(pod).filter(|_| takeover.original != takeover.config_map));
+        // Unlike admission, a manifest does not notice when the copy appears.
+        if safeguards.lacks_stable_copy(takeover) {
+            found.push(format!(
+                "starts with ConfigMap {} even after a rollback, since that has no stable copy yet: apply the ConfigMap and \
+                 run inject again, or set rollout.newTemplates to Latest",
+                takeover.config_map
+            ));
+        }
     }
     if files.signal.as_ref().is_some_and(|sender| programs_user(pod, sender).is_none()) {
         found.push(
@@ -97,4 +111,26 @@ pub(super) fn add(pod: &mut Value, files: &ApplicationFiles) -> Result<(), serde
     put(spec, "volumes", "name", list(&serde_json::to_value(&files.volumes)?), Position::Last);
     put(spec, "initContainers", "name", &[serde_json::to_value(&files.container)?], Position::Second);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_rollout_without_its_stable_copy_is_named() {
+        for (original, is_named) in [("app", true), ("copy", false)] {
+            let files: ApplicationFiles = serde_json::from_value(json!({
+                "hash": "", "entries": [{ "key": "conf", "hash": "" }], "container": {}, "volumes": [], "volumeMounts": [],
+                "takeovers": [{ "entry": 0, "configMap": "app", "original": original }],
+            }))
+            .unwrap();
+            let found = warnings(&json!({}), &files, std::slice::from_ref(&files.entries[0].key)).join("\n");
+            assert_eq!(found.contains("no stable copy"), is_named, "{found}");
+            assert!(found.contains("no readinessProbe"), "{found}");
+            assert!(!warnings(&json!({}), &files, &[]).join("\n").contains("no stable copy"));
+        }
+    }
 }

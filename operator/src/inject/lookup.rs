@@ -6,11 +6,12 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, LocalObjectReference, ServiceAccount};
 use kube::api::ListParams;
 use kube::{Api, Client};
+use overlay_core::identity::TopicFilter;
 use overlay_service::stderr::print_line;
 
 use super::resources;
 use crate::api::{OverlayNode, SidecarStatus};
-use crate::build::labels;
+use crate::build::{config_maps, labels};
 use crate::cluster::ClusterArgs;
 
 /// How often a mesh that starts is asked for its sidecar, once a second.
@@ -40,6 +41,8 @@ pub(super) struct Offer {
     pub(super) sidecar: SidecarStatus,
     /// See [`resources::is_chosen`].
     pub(super) has_chosen_resources: bool,
+    /// The keys that have a rollout.
+    pub(super) rollouts: Vec<TopicFilter>,
 }
 
 /// A cluster, and its answers so far.
@@ -76,6 +79,8 @@ impl Lookup {
                 Ok(None) => return Err(LookupError::NoMesh { namespace, mesh }),
                 Ok(Some(node)) => node,
             };
+            let with_rollout = config_maps(&node).iter().filter(|source| source.rollout.is_some());
+            let rollouts = with_rollout.filter_map(|source| source.key.clone()).collect();
             let status = node.status.unwrap_or_default();
             let is_applied = status.last_applied() == node.metadata.generation;
             match status.sidecar {
@@ -90,6 +95,7 @@ impl Lookup {
                     return Ok(Offer {
                         sidecar,
                         has_chosen_resources: chosen.as_ref().is_some_and(resources::is_chosen),
+                        rollouts,
                     });
                 }
                 None if node.spec.sidecar.is_none() => break,

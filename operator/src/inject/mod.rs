@@ -228,7 +228,7 @@ async fn serve(request: Request<'_>, lookup: &mut Lookup, default_namespace: &st
     }
     if let Some(files) = &files {
         takeover::apply(pod, files, &claims);
-        warnings.extend(files::warnings(pod, files));
+        warnings.extend(files::warnings(pod, files, &offer.rollouts));
     }
     warnings.iter().for_each(|warning| warn(&owner, warning));
     Ok(())

@@ -2,19 +2,22 @@
 //! `charts/overlay-operator/templates/_takeover.tpl` does the same: change both.
 //!
 //! The pod's volume stays, for its mounts with `subPath`. The follower gets a volume of its own with all entries, which it
-//! can read whatever their modes are.
+//! can read whatever their modes are. With a template list, it gets the stable copy, the user's ConfigMap and the list, and
+//! chooses between the first two when it starts.
 
 use serde_json::{Value, json};
 
 use super::pod::{Position, for_each_container, put, replace_config_map};
-use super::undo::{TAKEOVERS, Undo};
+use super::undo::{TEMPLATE_HASHES, Undo};
 use crate::api::{ApplicationFiles, SignalSender, Takeover};
-use crate::build::{LIVE, files_volume, labels, original_volume};
-use crate::pod_json::{ConfigMapVolume, containers, has_sub_path, list, mounts, text};
+use crate::build::{LIVE, SIDECAR_VOLUMES, TAKEOVERS, files_volume, labels, latest_volume, original_volume};
+use crate::pod_json::{ConfigMapVolume, containers, has_sub_path, list, mounts, sources, text};
 
 /// Where our containers are in a pod.
 const SIDECAR: &str = "/spec/initContainers/0";
 const FOLLOWER: &str = "/spec/initContainers/1";
+/// The name of the volume with the ServiceAccount's token begins with this.
+const SERVICE_ACCOUNT_VOLUME: &str = "kube-api-access";
 
 /// What one entry does with the volumes of a pod.
 pub(super) struct Claim<'a> {
@@ -60,8 +63,16 @@ impl<'a> Claim<'a> {
         format!("/originals/{}", self.takeover.entry)
     }
 
+    fn latest_path(&self) -> String {
+        format!("/latest/{}", self.takeover.entry)
+    }
+
+    fn template_list_path(&self) -> String {
+        format!("/templates/{}", self.takeover.entry)
+    }
+
     /// What the follower is told. The members are in the order in which admission writes them.
-    fn settings(&self, pod: &Value) -> String {
+    fn settings(&self, pod: &Value, claims: &[Claim<'_>]) -> String {
         let head = format!(r#""entry":{},"isMounted":{}"#, self.takeover.entry, self.taken.is_some());
         if !self.has_original() {
             return format!("{{{head}}}");
@@ -77,8 +88,17 @@ impl<'a> Claim<'a> {
                 ));
             }
         }
+        let latest = match self.takeover.template_list {
+            None => String::new(),
+            Some(_) => format!(
+                r#","latest":{{"path":"{}","templateList":"{}","hasOtherInputs":{}}}"#,
+                self.latest_path(),
+                self.template_list_path(),
+                has_other_inputs(pod, claims),
+            ),
+        };
         format!(
-            r#"{{{head},"volume":{{"path":"{}","configMap":"{}","optional":{},"defaultMode":{},"items":[{}],"mountPoints":{}}}}}"#,
+            r#"{{{head},"volume":{{"path":"{}","configMap":"{}","optional":{},"defaultMode":{},"items":[{}],"mountPoints":{}{latest}}}}}"#,
             self.original_path(),
             self.takeover.original,
             self.is_optional(),
@@ -102,40 +122,53 @@ impl<'a> Claim<'a> {
         });
     }
 
-    /// The operator's copy is never optional: the kubelet would take its absence for an empty content.
-    fn add_original(&self, pod: &mut Value) {
-        let Takeover { entry, config_map, original, .. } = self.takeover;
-        let name = original_volume(*entry);
-        let source = json!({ "name": original, "optional": self.is_optional() && original == config_map });
-        put(&mut pod["spec"], "volumes", "name", &[json!({ "name": name, "configMap": source })], Position::Last);
-        if let Some(follower) = pod.pointer_mut(FOLLOWER) {
-            let mount = json!({ "name": name, "mountPath": self.original_path(), "readOnly": true });
-            put(follower, "volumeMounts", "name", &[mount], Position::Last);
+    /// The kubelet shows a missing optional ConfigMap as an empty one. So the operator's copy is optional only beside a template
+    /// list, by which the follower tells the two apart.
+    fn add_volumes(&self, pod: &mut Value) {
+        let Takeover { entry, config_map, original, template_list, .. } = self.takeover;
+        let is_optional = template_list.is_some() || (self.is_optional() && original == config_map);
+        let mut add = |name: String, path: String, config_map: &str| {
+            let volume = json!({ "name": name, "configMap": { "name": config_map, "optional": is_optional } });
+            put(&mut pod["spec"], "volumes", "name", &[volume], Position::Last);
+            add_to_follower(pod, "volumeMounts", json!({ "name": name, "mountPath": path, "readOnly": true }));
+        };
+        add(original_volume(*entry), self.original_path(), original);
+        if let Some(template_list) = template_list {
+            add(latest_volume(*entry), self.latest_path(), config_map);
+            add(format!("{}-templates", self.volume()), self.template_list_path(), template_list);
         }
     }
 }
 
 /// Changes a pod that has got its follower. The claims are about the pod as it was before.
 pub(super) fn apply(pod: &mut Value, files: &ApplicationFiles, claims: &[Claim<'_>]) {
-    let settings: Vec<String> = claims.iter().map(|claim| claim.settings(pod)).collect();
+    let settings: Vec<String> = claims.iter().map(|claim| claim.settings(pod, claims)).collect();
     let mut undo = Undo::default();
-    // With a rollout, the volumes that stay with the kubelet must have the stable content too.
-    for Takeover { config_map, original, .. } in files.takeovers.iter().filter(|it| it.original != it.config_map) {
-        replace_config_map(pod, config_map, original);
-        undo.config_maps.insert(original.clone(), config_map.clone());
+    // With `newTemplates: Stable`, the volumes that stay with the kubelet must have the stable version too.
+    for Takeover { config_map, original, template_list, .. } in &files.takeovers {
+        if original != config_map && template_list.is_none() {
+            replace_config_map(pod, config_map, original);
+            undo.config_maps.insert(original.clone(), config_map.clone());
+        }
     }
     for claim in claims.iter().filter(|claim| claim.has_original()) {
         claim.redirect_mounts(pod, &mut undo);
-        claim.add_original(pod);
+        claim.add_volumes(pod);
     }
-    if let Some(follower) = pod.pointer_mut(FOLLOWER).filter(|_| !claims.is_empty()) {
+    if !claims.is_empty() {
         // Kubernetes expands `$(NAME)` in variables.
         let value = format!("[{}]", settings.join(",")).replace('$', "$$");
-        put(follower, "env", "name", &[json!({ "name": TAKEOVERS, "value": value })], Position::Last);
+        add_to_follower(pod, "env", json!({ "name": TAKEOVERS, "value": value }));
+    }
+    if claims.iter().any(|claim| claim.has_original() && claim.takeover.template_list.is_some()) {
+        for (name, label) in TEMPLATE_HASHES {
+            let field = json!({ "fieldPath": format!("metadata.labels['{label}']") });
+            add_to_follower(pod, "env", json!({ "name": name, "valueFrom": { "fieldRef": field } }));
+        }
     }
     // Each startup probe delays the program by a second, and this one guards a sidecar that only the follower uses.
     let needs_no_probe = files.sidecar_resources.is_some() && !claims.is_empty();
-    if let Some(sidecar) = pod.pointer_mut(SIDECAR).and_then(Value::as_object_mut).filter(|_| needs_no_probe) {
+    if needs_no_probe && let Some(sidecar) = pod.pointer_mut(SIDECAR).and_then(Value::as_object_mut) {
         sidecar.remove("startupProbe");
     }
     if let Some(sender) = &files.signal {
@@ -143,6 +176,24 @@ pub(super) fn apply(pod: &mut Value, files: &ApplicationFiles, claims: &[Claim<'
         allow_signals(pod, sender);
     }
     undo.save(pod);
+}
+
+fn add_to_follower(pod: &mut Value, field: &str, item: Value) {
+    if let Some(follower) = pod.pointer_mut(FOLLOWER) {
+        put(follower, field, "name", &[item], Position::Last);
+    }
+}
+
+/// Whether the user has given the pod a Secret or a ConfigMap that stays with the kubelet. Call it before the follower gets
+/// its ConfigMaps.
+fn has_other_inputs(pod: &Value, claims: &[Claim<'_>]) -> bool {
+    list(&pod["spec"]["volumes"]).iter().any(|volume| {
+        let name = text(&volume["name"]);
+        let is_input = sources(volume).any(|source| source["secret"].is_object() || source["configMap"].is_object());
+        let is_injected = name.starts_with(SERVICE_ACCOUNT_VOLUME) || SIDECAR_VOLUMES.contains(&name);
+        let is_taken = claims.iter().filter_map(|claim| claim.taken).any(|taken| taken.name == name);
+        is_input && !is_injected && !is_taken
+    })
 }
 
 /// Without capabilities, only the program's own user may signal it.

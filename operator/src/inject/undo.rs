@@ -6,11 +6,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::pod::{for_each_container, remove, replace_config_map};
-use crate::build::{FILES_VOLUME_PREFIX, labels, names};
+use crate::build::{FILES_VOLUME_PREFIX, TAKEOVERS, labels, names};
 use crate::pod_json::text;
 
-/// The follower's variable that describes the pod's own volumes.
-pub(super) const TAKEOVERS: &str = "OVERLAY_TAKEOVERS";
+/// The follower's variables that identify its pod template, each with the label from which it comes.
+pub(super) const TEMPLATE_HASHES: [(&str, &str); 2] = [
+    ("OVERLAY_POD_TEMPLATE_HASH", "pod-template-hash"),
+    ("OVERLAY_CONTROLLER_REVISION_HASH", "controller-revision-hash"),
+];
 /// The annotation with an [`Undo`]. Members may be added to it.
 const ANNOTATION: &str = "overlay.rustyonions.io/undo";
 
@@ -64,7 +67,8 @@ pub(super) fn restore(pod: &mut Value) {
     for_each_container(pod, |container| {
         if container["name"] == names::FILES_CONTAINER {
             remove(container, "env", |variable| variable["name"] == TAKEOVERS);
-            remove(container, "volumeMounts", is_of_original);
+            remove(container, "env", |variable| TEMPLATE_HASHES.iter().any(|(name, _)| variable["name"] == *name));
+            remove(container, "volumeMounts", is_from_kubelet);
         } else {
             undo.restore_mounts(container);
         }
@@ -86,8 +90,9 @@ fn take_annotation(pod: &mut Value, name: &str) -> Option<Value> {
     pod.pointer_mut("/metadata/annotations")?.as_object_mut()?.remove(name)
 }
 
-fn is_of_original(mount: &Value) -> bool {
-    text(&mount["name"]).strip_prefix(FILES_VOLUME_PREFIX).is_some_and(|rest| rest.ends_with("-original"))
+/// Whether the follower mounts a ConfigMap here. The name of such a volume has a suffix after the entry's index.
+fn is_from_kubelet(mount: &Value) -> bool {
+    text(&mount["name"]).strip_prefix(FILES_VOLUME_PREFIX).is_some_and(|rest| rest.contains('-'))
 }
 
 fn mount_id(container: &str, mount: &Value) -> String {

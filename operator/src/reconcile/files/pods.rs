@@ -19,7 +19,7 @@ use super::plan::{Plan, PlannedApplication};
 use super::revision::Revision;
 use crate::build::labels;
 use crate::reconcile::retry;
-use crate::volume_use::{VolumeUse, missing_probe, overridden_isolation};
+use crate::volume_use::{Safeguards, VolumeUse, overridden_isolation, rollout_warnings};
 
 /// So many whole pods are in memory at a time while they are listed.
 const PODS_PER_PAGE: u32 = 50;
@@ -117,9 +117,10 @@ fn uses(
     for (index, entry) in application.entries.iter().enumerate() {
         let Some(own_index) = entry.index_in(annotation) else { continue };
         let takeover = application.takeovers.iter().find(|takeover| takeover.entry == index);
-        let mut found = VolumeUse::of(&json, own_index, takeover);
-        if plan.candidate_key(&entry.key).is_some() && !Revision::of(pod).is_job() {
-            found.warnings.extend(missing_probe(&json));
+        let safeguards = Safeguards { has_rollout: plan.candidate_key(&entry.key).is_some(), can_refuse: entry.notify };
+        let mut found = VolumeUse::of(&json, own_index, takeover, safeguards);
+        if safeguards.has_rollout && !Revision::of(pod).is_job() {
+            found.warnings.extend(rollout_warnings(&json, own_index, safeguards));
         }
         found.warnings.extend(overridden_isolation(&json));
         uses.insert(entry.key.clone(), found);

@@ -1,0 +1,122 @@
+use serde_json::json;
+
+use super::*;
+
+const NONE: Safeguards = Safeguards { has_rollout: false, can_refuse: false };
+const NOTIFY: Safeguards = Safeguards { has_rollout: false, can_refuse: true };
+const ROLLOUT: Safeguards = Safeguards { has_rollout: true, can_refuse: false };
+
+fn plain() -> Takeover {
+    Takeover { entry: 0, config_map: "app".into(), original: "app".into(), template_list: None, mount_path: None }
+}
+
+fn stable() -> Takeover {
+    Takeover { original: "copy".into(), ..plain() }
+}
+
+fn latest() -> Takeover {
+    Takeover { template_list: Some("list".into()), ..stable() }
+}
+
+/// A pod that was created with this takeover.
+fn pod(takeover: &Takeover) -> Value {
+    let mut volumes = vec![
+        json!({ "name": files_volume(0) }),
+        json!({ "name": original_volume(0), "configMap": { "name": takeover.original } }),
+    ];
+    if takeover.template_list.is_some() {
+        volumes.push(json!({ "name": latest_volume(0), "configMap": { "name": "app" } }));
+    }
+    let mounts: Vec<_> = volumes.iter().map(|volume| json!({ "name": volume["name"] })).collect();
+    json!({ "spec": {
+        "initContainers": [{ "name": "overlay-files", "restartPolicy": "Always", "volumeMounts": mounts }, {}],
+        "containers": [{ "name": "app", "volumeMounts": [{ "name": files_volume(0), "mountPath": "/etc/app" }] }],
+        "volumes": volumes,
+    }})
+}
+
+/// An empty `expected` means no warning.
+#[track_caller]
+fn assert_warns(warnings: &[String], expected: &str) {
+    assert_eq!(warnings.is_empty(), expected.is_empty(), "{expected}: {warnings:?}");
+    assert!(warnings.concat().contains(expected), "{expected}: {warnings:?}");
+}
+
+#[test]
+fn a_pod_of_version_0_4_sees_its_files() {
+    let node: Value = serde_json::from_str(include_str!("../../../tests/releases/e0edebb/overlaynode.json")).unwrap();
+    let files = &node["status"]["sidecar"]["applications"][0]["files"];
+    let mut pod = json!({ "spec": { "initContainers": [files["container"]], "volumes": files["volumes"] } });
+    assert!(VolumeUse::of(&pod, 0, None, NONE).is_unmounted);
+    pod["spec"]["containers"] = json!([{ "name": "app", "volumeMounts": files["volumeMounts"] }]);
+    assert_eq!(VolumeUse::of(&pod, 0, None, NONE), VolumeUse::default());
+}
+
+#[test]
+fn a_pod_with_other_volumes_than_a_new_one_needs_a_restart() {
+    for (then, now, safeguards, expected) in [
+        (latest(), latest(), ROLLOUT, ""),
+        (stable(), stable(), ROLLOUT, ""),
+        (stable(), latest(), ROLLOUT, "newTemplates was changed"),
+        (latest(), stable(), ROLLOUT, "newTemplates was changed"),
+        (plain(), stable(), ROLLOUT, "before the stable copy existed"),
+        (latest(), plain(), NONE, "started before rollout or"),
+        // The copy is missing for now.
+        (stable(), plain(), ROLLOUT, ""),
+    ] {
+        assert_warns(&VolumeUse::of(&pod(&then), 0, Some(&now), safeguards).warnings, expected);
+    }
+}
+
+#[test]
+fn an_init_container_reads_only_at_the_start_unless_it_is_a_sidecar() {
+    for takeover in [stable(), latest()] {
+        let is_read_only_at_start = |pod: &Value| VolumeUse::of(pod, 0, Some(&takeover), ROLLOUT).is_read_only_at_start;
+        let mut pod = pod(&takeover);
+        pod["spec"]["initContainers"][1] = pod["spec"]["containers"][0].clone();
+        assert!(!is_read_only_at_start(&pod));
+        pod["spec"]["containers"][0] = json!({});
+        assert!(is_read_only_at_start(&pod));
+        pod["spec"]["initContainers"][1]["restartPolicy"] = "Always".into();
+        assert!(!is_read_only_at_start(&pod));
+        pod["spec"]["initContainers"][1] = json!({});
+        assert!(!is_read_only_at_start(&pod));
+    }
+}
+
+#[test]
+fn a_checksum_may_go_only_if_something_else_protects_the_pod() {
+    let probe = json!({ "exec": { "command": ["check", "/etc/app/conf"] } });
+    let variables = json!([{ "configMapRef": { "name": "app" } }]);
+    for (takeover, safeguards, field, expected) in [
+        (plain(), NONE, None, "keep it, unless"),
+        (plain(), NOTIFY, None, "turn it off"),
+        (plain(), NONE, Some(("readinessProbe", probe)), "turn it off"),
+        (plain(), NOTIFY, Some(("envFrom", variables)), "keep it for as long as"),
+        (stable(), ROLLOUT, None, "keep it, and set rollout.newTemplates"),
+        (latest(), ROLLOUT, None, ""),
+    ] {
+        let mut pod = pod(&takeover);
+        pod["metadata"]["annotations"]["checksum/config"] = "5ea88f16".into();
+        if let Some((name, value)) = field {
+            pod["spec"]["containers"][0][name] = value;
+        }
+        assert_warns(&VolumeUse::of(&pod, 0, Some(&takeover), safeguards).warnings, expected);
+    }
+}
+
+#[test]
+fn a_program_confirms_a_version_by_notify_or_by_a_probe_of_its_files() {
+    for (command, can_refuse, expected) in [
+        ("true", false, "does not confirm"),
+        ("true", true, ""),
+        ("haproxy -c -f /etc/app/haproxy.cfg", false, ""),
+        ("check --folder='/etc/app'", false, ""),
+        ("cat /etc/application", false, "does not confirm"),
+        ("/etc/app/ping.sh", false, "does not confirm"),
+    ] {
+        let mut pod = pod(&latest());
+        pod["spec"]["containers"][0]["readinessProbe"]["exec"]["command"] = json!(["sh", "-c", command]);
+        assert_warns(&rollout_warnings(&pod, 0, Safeguards { has_rollout: true, can_refuse }), expected);
+    }
+}

@@ -37,6 +37,12 @@ pub(crate) fn program_mounts<'a>(container: &'a Value, volume: &str) -> impl Ite
     mounts.iter().filter(move |mount| mount["name"] == volume)
 }
 
+/// A mount's path with a `/` at its end.
+pub(crate) fn folder(mount: &Value) -> String {
+    let path = text(&mount["mountPath"]);
+    format!("{}/", path.strip_suffix('/').unwrap_or(path))
+}
+
 /// Whether a mount shows only a part of its volume. The kubelet never updates such a part of a ConfigMap.
 pub(crate) fn has_sub_path(mount: &Value) -> bool {
     !text(&mount["subPath"]).is_empty() || !text(&mount["subPathExpr"]).is_empty()

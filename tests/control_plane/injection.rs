@@ -264,12 +264,16 @@ pub(crate) fn inject_follows_changes_of_its_output(world: &World) -> Result<()> 
 
 /// Tools that compare the cluster with the chart would otherwise report a difference for ever.
 pub(crate) fn policies_are_applied_unchanged(world: &World) -> Result<()> {
-    let templates = ["--show-only=templates/injection.yaml", "--show-only=templates/sidecar-required.yaml"];
+    let templates = [
+        "--show-only=templates/injection.yaml",
+        "--show-only=templates/mount-points.yaml",
+        "--show-only=templates/sidecar-required.yaml",
+    ];
     let chart =
         helm_template(&world.plane, &[&templates[..], &["--set-string=injection.meshNamespaces={20260304}"]].concat())?;
     world.admin().apply("default", &chart)?;
     let second = world.admin().run_with(&["apply", "-f", "-"], Some(&chart))?;
-    ensure!(second.lines().count() == 9 && second.lines().all(|line| line.ends_with(" unchanged")), "{second}");
+    ensure!(second.lines().count() == 11 && second.lines().all(|line| line.ends_with(" unchanged")), "{second}");
     let binding =
         second.lines().find_map(|line| line.strip_suffix(" unchanged").filter(|name| name.ends_with(".20260304")));
     world.admin().run(&["delete", binding.context("no binding for the namespace")?]).map(drop)

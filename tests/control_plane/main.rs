@@ -80,6 +80,7 @@ const CASES: &[Case<World>] = &[
     ("takeover_with_a_rollout_and_a_signal", takeover::with_a_rollout_and_a_signal),
     ("takeover_with_latest_lets_the_follower_choose", takeover::with_latest_lets_the_follower_choose),
     ("takeover_with_latest_tells_of_other_inputs", takeover::with_latest_tells_of_other_inputs),
+    ("takeover_with_later_mounts_creates_their_mount_points", takeover::with_later_mounts_creates_their_mount_points),
     ("takeover_stays_in_the_namespace_of_the_mesh", takeover::stays_in_the_namespace_of_the_mesh),
     ("files_a_signal_that_overrides_the_pod_is_named", takeover::a_signal_that_overrides_the_pod_is_named),
     ("files_a_private_mode_needs_a_group", files::a_private_mode_needs_a_group),
@@ -176,6 +177,8 @@ const NEWEST_ONLY: &[&str] = &[
     "shortage_rejected_",
     "files_pods_",
     "files_a_",
+    "takeover_of_",
+    "takeover_with_",
     "applications_pods_",
     "privileges_the_operator_",
 ];

@@ -217,6 +217,28 @@ pub(crate) fn with_latest_tells_of_other_inputs(world: &World) -> Result<()> {
     Ok(())
 }
 
+/// The pod passes admission again with more mounts, as it does after a webhook.
+pub(crate) fn with_later_mounts_creates_their_mount_points(world: &World) -> Result<()> {
+    let namespace = "later-mounts";
+    world.apply_node(namespace, "mesh", &spec_with_two())?;
+    let mut pod = mounting("mesh", PLAIN, &format!("{WHOLE}, {{name: other, mountPath: /other}}"))?;
+    pod["spec"]["volumes"][1] = yaml("{name: other, configMap: {name: rules}}")?;
+    let mut pod = injected(world, namespace, &pod)?;
+    let mut expected = settings(&pod)?;
+    for (paths, mount_points) in [
+        (&["/etc/app/a", "/etc/app/b/c/", "/etc/application"][..], json!(["b/c/", "a/"])),
+        (&[r#"/etc/app/"$(A)"#], json!([r#""$$(A)/"#, "b/c/", "a/"])),
+    ] {
+        let mounts = pod["spec"]["containers"][0]["volumeMounts"].as_array_mut().context("no mounts")?;
+        mounts.extend(paths.iter().map(|path| json!({ "name": "other", "mountPath": path })));
+        pod = admitted(world, namespace, &pod)?;
+        expected[1]["volume"]["mountPoints"] = mount_points;
+        assert_eq!(settings(&pod)?, expected);
+    }
+    assert_eq!(admitted(world, namespace, &pod)?["spec"], pod["spec"]);
+    Ok(())
+}
+
 pub(crate) fn stays_in_the_namespace_of_the_mesh(world: &World) -> Result<()> {
     let application = "namespace: namesake, files: [{key: conf, mountPath: /etc/app}]";
     world.namespace("namesake")?;

@@ -11,7 +11,7 @@ use super::pod::{Position, for_each_container, put, replace_config_map};
 use super::undo::{TEMPLATE_HASHES, Undo};
 use crate::api::{ApplicationFiles, SignalSender, Takeover};
 use crate::build::{LIVE, SIDECAR_VOLUMES, TAKEOVERS, files_volume, labels, latest_volume, original_volume};
-use crate::pod_json::{ConfigMapVolume, containers, has_sub_path, list, mounts, sources, text};
+use crate::pod_json::{ConfigMapVolume, containers, folder, has_sub_path, list, mounts, sources, text};
 
 /// Where our containers are in a pod.
 const SIDECAR: &str = "/spec/initContainers/0";
@@ -218,12 +218,6 @@ pub(super) fn programs_user(pod: &Value, sender: &SignalSender) -> Option<i64> {
 
 fn is_whole(mount: &Value, volume: &str) -> bool {
     mount["name"] == volume && !has_sub_path(mount)
-}
-
-/// A mount's path with a `/` at its end.
-fn folder(mount: &Value) -> String {
-    let path = text(&mount["mountPath"]);
-    format!("{}/", path.strip_suffix('/').unwrap_or(path))
 }
 
 /// The relative paths at which other volumes are mounted within this one.

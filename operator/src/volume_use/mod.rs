@@ -3,6 +3,7 @@
 //! It reads a pod that already has its follower, so `inject` and the status say the same. Each text is the rest of a sentence
 //! about the pod.
 
+mod nested_mounts;
 mod safeguards;
 
 use serde_json::Value;
@@ -45,6 +46,7 @@ impl VolumeUse {
         } else if is_unmounted {
             found.obstacle = Some("has no folder for it: set mountPath in files".to_owned());
         }
+        found.warnings.extend(nested_mounts::warnings(pod, index));
         found
     }
 

@@ -120,3 +120,22 @@ fn a_program_confirms_a_version_by_notify_or_by_a_probe_of_its_files() {
         assert_warns(&rollout_warnings(&pod, 0, Safeguards { has_rollout: true, can_refuse }), expected);
     }
 }
+
+#[test]
+fn a_mount_without_a_mount_point_is_named() {
+    let settings = r#"[{"entry":0,"volume":{"mountPoints":["$$known/"]}}]"#;
+    for (settings, path, expected) in [
+        (settings, "/etc/app/$known", ""),
+        (settings, "/etc/application", ""),
+        (settings, "/etc/app/secrets", "mounts /etc/app/secrets within"),
+        ("[]", "/etc/app/secrets", "change mountPath"),
+    ] {
+        let mut pod = pod(&plain());
+        pod["spec"]["initContainers"][0]["env"] = json!([{ "name": "OVERLAY_TAKEOVERS", "value": settings }]);
+        pod["spec"]["containers"][0]["volumeMounts"]
+            .as_array_mut()
+            .unwrap()
+            .push(json!({ "name": "late", "mountPath": path }));
+        assert_warns(&VolumeUse::of(&pod, 0, Some(&plain()), NONE).warnings, expected);
+    }
+}

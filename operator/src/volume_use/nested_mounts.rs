@@ -1,0 +1,46 @@
+//! Finds the mounts within a pod's files for which the follower creates no mount point. The container runtime can't create
+//! one either, since the folder is read-only. Such a mount was added after the injection, usually by a webhook.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::build::{TAKEOVERS, files_volume, names};
+use crate::pod_json::{containers, folder, list, program_mounts, text};
+
+/// A warning for each such mount. `index` is that of the entry in this pod.
+pub(super) fn warnings(pod: &Value, index: usize) -> BTreeSet<String> {
+    let created = created_mount_points(pod, index);
+    let fix = match created {
+        Some(_) => "move that mount out of the folder, or add it to the manifest and run inject again",
+        None => "move that mount out of the folder, or change mountPath in files",
+    };
+    let volume = files_volume(index);
+    let mut warnings = BTreeSet::new();
+    for container in containers(pod) {
+        for outer in program_mounts(container, &volume).map(folder) {
+            let is_missing = |relative: &str| {
+                // A mount within another volume has its mount point there.
+                !relative.is_empty() && !created.iter().flatten().any(|point| relative.starts_with(point))
+            };
+            for inner in list(&container["volumeMounts"]) {
+                if folder(inner).strip_prefix(&outer).is_some_and(is_missing) {
+                    let path = text(&inner["mountPath"]);
+                    warnings.insert(format!(
+                        "mounts {path} within the read-only folder {outer}, and can't start unless the files have that path: {fix}"
+                    ));
+                }
+            }
+        }
+    }
+    warnings
+}
+
+/// The relative paths that the follower creates. None unless it has taken over a volume.
+fn created_mount_points(pod: &Value, index: usize) -> Option<Vec<String>> {
+    let follower = containers(pod).find(|container| container["name"] == names::FILES_CONTAINER)?;
+    let variable = list(&follower["env"]).iter().find(|variable| variable["name"] == TAKEOVERS)?;
+    let settings: Value = serde_json::from_str(&text(&variable["value"]).replace("$$", "$")).ok()?;
+    let entry = list(&settings).iter().find(|entry| entry["entry"] == index)?;
+    serde_json::from_value(entry["volume"]["mountPoints"].clone()).ok()
+}

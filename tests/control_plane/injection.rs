@@ -57,7 +57,7 @@ fn fits(world: &World, namespace: &str, pod: &Value, class: &str, resources: &st
     Ok(())
 }
 
-fn both(amounts: &str) -> String {
+pub(crate) fn both(amounts: &str) -> String {
     format!("{{requests: {amounts}, limits: {amounts}}}")
 }
 

@@ -9,6 +9,7 @@ mod contexts;
 mod faults;
 mod files;
 mod takeover;
+mod autoscaling;
 mod injection;
 mod installation;
 mod leader;
@@ -76,6 +77,8 @@ const CASES: &[Case<World>] = &[
         files::pods_with_files_stay_in_their_class_and_limit_ranges,
     ),
     ("files_a_mount_path_in_use_is_refused", files::a_mount_path_in_use_is_refused),
+    ("autoscaling_small_files_request_little_cpu", autoscaling::small_files_request_little_cpu),
+    ("autoscaling_check_names_a_target_out_of_reach", autoscaling::check_names_a_target_out_of_reach),
     ("takeover_of_the_volumes_of_charts", takeover::of_the_volumes_of_charts),
     ("takeover_with_a_rollout_and_a_signal", takeover::with_a_rollout_and_a_signal),
     ("takeover_with_latest_lets_the_follower_choose", takeover::with_latest_lets_the_follower_choose),
@@ -177,6 +180,7 @@ const NEWEST_ONLY: &[&str] = &[
     "shortage_rejected_",
     "files_pods_",
     "files_a_",
+    "autoscaling_",
     "takeover_of_",
     "takeover_with_",
     "applications_pods_",

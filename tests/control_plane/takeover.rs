@@ -14,7 +14,7 @@ const FILE: &str = "{name: own, mountPath: /etc/app.ini, subPath: app.ini}";
 const FOLLOWERS: &str = "overlay-files-0";
 const LATEST: &str = "rollout: {newTemplates: Latest}";
 
-fn spec(source: &str, application: &str) -> String {
+pub(crate) fn spec(source: &str, application: &str) -> String {
     format!(
         "{{replicas: 0, values: {{configMaps: [{{name: app, key: conf, {source}}}]}},
         sidecar: {{applications: [{{serviceAccount: default, {application}}}]}}}}"

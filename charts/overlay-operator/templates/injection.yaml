@@ -115,6 +115,7 @@ spec:
     - name: isNeutral
       expression: >-
         ['requests', 'limits'].exists(kind, size(object.spec.?resources[?kind].orValue({})) > 0) ||
+        !variables.files.exists(f, f.?hasChosenResources.orValue(false)) &&
         ['requests', 'limits'].all(kind, variables.defaultLimits.all(r,
           !params.spec.?sidecar.?resources[?kind][?r].hasValue() &&
           variables.containers.all(c, !quantity(c.?resources[?kind][?r].orValue('0')).isGreaterThan(quantity('0')))))
@@ -123,11 +124,17 @@ spec:
         variables.containers.all(c, variables.defaultLimits.all(r,
           quantity(c.?resources.?limits[?r].orValue('0')).isGreaterThan(quantity('0')) &&
           quantity(c.resources.limits[r]).compareTo(quantity(c.resources.requests[r])) == 0))
+    # A Guaranteed pod requests its limits, so small files get less cpu there. operator/src/inject/resources.rs says how much.
+    - name: fallbackLimits
+      expression: >-
+        variables.defaultLimits.transformMap(r, limit,
+          r == 'cpu' && variables.files.exists(f, has(f.sidecarResources)) && variables.isGuaranteed
+          ? (size(variables.claims) > 0 ? '70m' : '100m') : limit)
     # The sidecar states whatever all other containers state, since a ResourceQuota may demand it of each. Unlike a
     # missing amount, a zero gets no default from a LimitRange, and keeps the pod-level defaults. '' is no amount.
     - name: limits
       expression: >-
-        variables.asked.map(own, variables.defaultLimits.transformMap(r, fallback,
+        variables.asked.map(own, variables.fallbackLimits.transformMap(r, fallback,
           !variables.isNeutral && own.?resources.?limits[?r].hasValue() ? string(own.resources.limits[r])
           : !variables.containers.all(c, c.?resources.?limits[?r].hasValue()) ? ''
           : variables.isNeutral ? '0'

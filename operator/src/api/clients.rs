@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::files::{FileMount, files};
-use super::pod::Resources;
+use super::pod::{Resources, quantities};
 
 /// The sidecar that gives applications access to the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -43,8 +43,9 @@ pub struct Sidecar {
     pub octet_stream: Option<OctetStream>,
     /// Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing
     /// in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a
-    /// Guaranteed pod it requests its limits, and in a pod with pod-level resources it shares these instead. Values
-    /// outside a LimitRange are moved into it. A change applies to new pods, and does not restart others.
+    /// Guaranteed pod it requests its limits, with less cpu if it serves only small files. In a pod with pod-level
+    /// resources it shares these instead. Values outside a LimitRange are moved into it. A change applies to new pods,
+    /// and does not restart others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "resources")]
     pub resources: Option<Resources>,
@@ -93,6 +94,12 @@ pub struct Application {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "files")]
     pub files: Vec<FileMount>,
+    /// Compute resources of the container overlay-files, which keeps the files. They are fitted to the pod like
+    /// sidecar.resources, and what you leave out keeps its default. With amnesia, the files count as its memory. A change
+    /// applies to new pods, and does not restart others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "follower_resources")]
+    pub follower_resources: Option<Resources>,
 }
 
 /// How subscribers get text that was published as `application/octet-stream`.
@@ -226,6 +233,23 @@ fn resources(generator: &mut SchemaGenerator) -> Schema {
         }
     }
     schema
+}
+
+/// The status repeats these for each application, so only three names of resources are allowed.
+fn follower_resources(generator: &mut SchemaGenerator) -> Schema {
+    let quantity = quantities(generator).remove("additionalProperties").unwrap_or_default();
+    let mut amounts = json!({});
+    for (name, example) in [("cpu", "50m"), ("ephemeral-storage", "1Gi"), ("memory", "64Mi")] {
+        amounts[name] = quantity.clone();
+        amounts[name]["description"] = format!("An amount such as {example}.").into();
+    }
+    json_schema!({
+        "type": "object",
+        "properties": {
+            "limits": { "type": "object", "properties": amounts, "description": "The most that the container may use." },
+            "requests": { "type": "object", "properties": amounts, "description": "What the scheduler reserves." },
+        },
+    })
 }
 
 fn client_name(_: &mut SchemaGenerator) -> Schema {

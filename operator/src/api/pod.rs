@@ -84,7 +84,22 @@ pub struct Resources {
     pub requests: BTreeMap<String, Quantity>,
 }
 
+impl Eq for Resources {}
+
 impl Resources {
+    /// Whether it states a resource that decides a pod's QoS class.
+    #[must_use]
+    pub fn has_cpu_or_memory(&self) -> bool {
+        self.requests.keys().chain(self.limits.keys()).any(|name| name == "cpu" || name == "memory")
+    }
+
+    /// Requests `amount` of a resource that is not stated. Kubernetes uses a limit without a request for both.
+    pub fn request_by_default(&mut self, name: &str, amount: Quantity) {
+        if !self.limits.contains_key(name) {
+            self.requests.entry(name.to_owned()).or_insert(amount);
+        }
+    }
+
     /// Converts to the `resources` of a container.
     #[must_use]
     pub fn to_container(&self) -> core::ResourceRequirements {
@@ -163,7 +178,7 @@ pub const QUANTITY_PATTERN: &str =
     "^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$";
 
 /// Quantities by resource. `x-kubernetes-int-or-string` would reject fractions such as 0.5.
-fn quantities(_: &mut SchemaGenerator) -> Schema {
+pub(super) fn quantities(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "object", "maxProperties": 16,
         "additionalProperties": {

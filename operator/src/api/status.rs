@@ -340,6 +340,9 @@ pub struct ApplicationFiles {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes_object")]
     pub sidecar_resources: Option<ResourceRequirements>,
+    /// Whether followerResources has cpu or memory, which then also apply in a BestEffort pod.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_chosen_resources: bool,
     /// The follower, which becomes the second of the pod's init containers.
     #[schemars(schema_with = "kubernetes_object")]
     pub container: Container,

@@ -5,8 +5,6 @@
 //!
 //! The application mounts only one folder of each volume. The follower keeps its state beside that folder, out of view.
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, EnvVar, EnvVarSource, ExecAction, ObjectFieldSelector, Probe,
     ResourceRequirements, Volume, VolumeMount,
@@ -19,8 +17,8 @@ use super::image::is_tagged_before;
 use super::names;
 use super::stateful_set::mount;
 use crate::api::{
-    Application, ApplicationFiles, ConfigMapSource, FileEntry, FileMount, Notify, OverlayNode, Rollout, SidecarStatus,
-    SignalSender, Takeover,
+    Application, ApplicationFiles, ConfigMapSource, FileEntry, FileMount, Notify, OverlayNode, Resources, Rollout,
+    SidecarStatus, SignalSender, Takeover,
 };
 
 /// The names of the volumes begin with this.
@@ -134,7 +132,10 @@ pub(super) fn application_files(
     let image = sidecar.container.image.as_deref().unwrap_or_default();
     let files = &supported_by(image, &application.files);
     let takeovers = supported_takeovers(image, takeovers(node, application));
+    let chosen = application.follower_resources.clone().unwrap_or_default();
+    let has_chosen_resources = chosen.has_cpu_or_memory();
     let mut container = follower(node, files, sidecar);
+    container.resources = Some(with_requests(chosen, memory_mib(node, files)));
     if takeovers.is_empty() && files.iter().all(|file| file.optional) {
         container.startup_probe = None;
     }
@@ -157,6 +158,7 @@ pub(super) fn application_files(
         takeovers,
         signal: signal_sender(files),
         sidecar_resources: sidecar_resources(node, application),
+        has_chosen_resources,
         container,
         volumes,
         volume_mounts,
@@ -172,7 +174,7 @@ fn signal_sender(files: &[FileMount]) -> Option<SignalSender> {
 fn sidecar_resources(node: &OverlayNode, application: &Application) -> Option<ResourceRequirements> {
     let are_chosen = node.spec.sidecar.as_ref()?.resources.is_some();
     let has_only_small_files = application.permissions.is_empty() && are_small(&application.files);
-    (has_only_small_files && !are_chosen).then(|| requests(SMALL_MEMORY_MIB))
+    (has_only_small_files && !are_chosen).then(|| with_requests(Resources::default(), SMALL_MEMORY_MIB))
 }
 
 fn are_small(files: &[FileMount]) -> bool {
@@ -269,7 +271,6 @@ fn follower(node: &OverlayNode, files: &[FileMount], sidecar: &SidecarStatus) ->
         env: Some(env),
         restart_policy: Some("Always".to_owned()),
         startup_probe: Some(startup_probe(probe)),
-        resources: Some(resources(node, files)),
         volume_mounts: Some(sidecar.volume_mounts.clone()),
         ..Container::default()
     }
@@ -320,15 +321,15 @@ fn startup_probe(command: Vec<String>) -> Probe {
 }
 
 /// The kernel charges the files of a volume in memory to the container that has written them.
-fn resources(node: &OverlayNode, files: &[FileMount]) -> ResourceRequirements {
+fn memory_mib(node: &OverlayNode, files: &[FileMount]) -> u64 {
     let volumes_mib: u64 = if node.spec.amnesia { files.iter().map(requested_mib).sum() } else { 0 };
-    requests(volumes_mib + if are_small(files) { SMALL_MEMORY_MIB } else { LARGE_MEMORY_MIB })
+    volumes_mib + if are_small(files) { SMALL_MEMORY_MIB } else { LARGE_MEMORY_MIB }
 }
 
-fn requests(memory_mib: u64) -> ResourceRequirements {
-    let requests =
-        BTreeMap::from([("cpu".to_owned(), Quantity("10m".to_owned())), ("memory".to_owned(), mebibytes(memory_mib))]);
-    ResourceRequirements { requests: Some(requests), ..ResourceRequirements::default() }
+fn with_requests(mut chosen: Resources, memory_mib: u64) -> ResourceRequirements {
+    chosen.request_by_default("cpu", Quantity("10m".to_owned()));
+    chosen.request_by_default("memory", mebibytes(memory_mib));
+    chosen.to_container()
 }
 
 #[cfg(test)]

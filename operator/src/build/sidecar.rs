@@ -240,13 +240,11 @@ fn restricted_container() -> SecurityContext {
     }
 }
 
-/// `spec.sidecar.resources`, with requests for cpu and memory. Kubernetes uses a limit without a request for both.
+/// `spec.sidecar.resources`, with requests for cpu and memory.
 fn resources(sidecar: &Sidecar) -> Resources {
     let mut resources = sidecar.resources.clone().unwrap_or_default();
     for (name, quantity) in REQUESTS {
-        if !resources.limits.contains_key(name) {
-            resources.requests.entry(name.to_owned()).or_insert_with(|| Quantity(quantity.to_owned()));
-        }
+        resources.request_by_default(name, Quantity(quantity.to_owned()));
     }
     resources
 }

@@ -7,6 +7,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde_json::Value;
 
+use super::autoscalers::{Autoscaler, ScaledPod};
 use super::request::Known;
 use crate::api::OverlayNode;
 use crate::build::{labels, names};
@@ -98,6 +99,8 @@ pub(super) struct Workloads {
     pub applications: Known<Vec<Member>>,
     /// The workloads whose new pods ask for a sidecar.
     pub templates: Known<Vec<Member>>,
+    /// Empty if no pod asks for a sidecar.
+    pub autoscalers: Known<Vec<Autoscaler>>,
     /// Namespace and name of the Secrets of meshes.
     pub secrets: Known<Vec<(String, String)>>,
 }
@@ -127,6 +130,8 @@ pub(super) struct Member {
     pub sidecar: Option<String>,
     /// What a daemon serves at `/metrics`, if it was asked and has answered.
     pub metrics: Option<String>,
+    /// None without a controller.
+    pub scaled: Option<ScaledPod>,
 }
 
 impl Member {
@@ -149,6 +154,7 @@ impl Member {
             is_ready: status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True"),
             sidecar: pod.annotations().get(labels::SIDECAR_STATUS).cloned(),
             metrics: None,
+            scaled: ScaledPod::new(pod),
         })
     }
 

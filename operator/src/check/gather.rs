@@ -6,16 +6,17 @@ use futures::{StreamExt, stream};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind};
+use kube::api::{Api, GroupVersionKind};
 use kube::core::{DeserializeGuard, NamespaceResourceScope, PartialObjectMeta};
 use kube::{Client, Resource};
 use serde_json::Value;
 use tokio::time::timeout;
 
+use super::autoscalers::Autoscaler;
 use super::daemons;
 use super::facts::{Facts, Member, Operator, Workloads};
 use super::permissions::{self, Subject};
-use super::request::{Known, Unknown, get, list, send};
+use super::request::{Known, Unknown, get, list, send, untyped};
 use super::templates::templates;
 use crate::api::{API_VERSION, KIND, OverlayNode, TlsSource};
 use crate::build::{TLS_CERTIFICATE, TLS_KEY, TOKEN_ROOT_KEY, labels, names};
@@ -108,10 +109,7 @@ async fn schema(client: &Client) -> Known<Value> {
 }
 
 async fn injects(client: &Client) -> Known<bool> {
-    let api = |kind| {
-        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("admissionregistration.k8s.io", "v1", kind));
-        Api::<DynamicObject>::all_with(client.clone(), &resource)
-    };
+    let api = |kind| untyped(client, None, &GroupVersionKind::gvk("admissionregistration.k8s.io", "v1", kind));
     let policies = list(api("MutatingAdmissionPolicy"), OF_CHART, |policy| policy.metadata.name).await?;
     let bindings = list(api("MutatingAdmissionPolicyBinding"), OF_CHART, Some).await?;
     let is_bound = |policy: &String| bindings.iter().any(|binding| binding.data["spec"]["policyName"] == **policy);
@@ -167,6 +165,12 @@ async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads 
     let mut daemons = pods(labels::NAME, names::CONTAINER).await;
     let applications = pods(labels::SIDECAR, names::SIDECAR_CONTAINER).await;
     let templates = templates(client, namespace.as_deref()).await;
+    let autoscalers = if applications.as_ref().is_ok_and(|pods| !pods.is_empty()) {
+        let kind = GroupVersionKind::gvk("autoscaling", "v2", "HorizontalPodAutoscaler");
+        list(untyped(client, namespace.as_deref(), &kind), "", Autoscaler::new).await
+    } else {
+        Ok(Vec::new())
+    };
     let mut running: Vec<&mut Member> = daemons.iter_mut().flatten().filter(|pod| pod.is_running).collect();
     running.sort_by_key(|pod| pod.is_ready);
     let queries = stream::iter(running).take(MAX_DAEMONS);
@@ -176,5 +180,5 @@ async fn workloads(client: &Client, mut namespace: Option<String>) -> Workloads 
     timeout(DAEMONS_TIMEOUT, queries).await.ok();
     let name = |secret: PartialObjectMeta<Secret>| secret.metadata.namespace.zip(secret.metadata.name);
     let secrets = list(api(client, namespace.as_deref()), labels::NAME, name).await;
-    Workloads { namespace, meshes, daemons, applications, templates, secrets }
+    Workloads { namespace, meshes, daemons, applications, templates, autoscalers, secrets }
 }

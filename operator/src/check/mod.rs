@@ -6,6 +6,7 @@ mod request;
 mod permissions;
 mod daemons;
 mod templates;
+mod autoscalers;
 mod gather;
 mod facts;
 mod installation;
@@ -95,6 +96,7 @@ fn judge(facts: &Facts, report: &mut Report) {
         meshes::meshes(facts, workloads, report.section("meshes"));
         sidecars::pods(workloads, report.section("sidecars"));
         sidecars::templates(workloads, report);
+        sidecars::autoscalers(workloads, report);
         files::files(workloads, report.section("files"));
     }
 }

@@ -4,7 +4,8 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use hyper::Request;
-use kube::api::{Api, ListParams};
+use kube::Client;
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use serde::de::DeserializeOwned;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,6 +44,15 @@ pub(super) async fn send<T>(request: impl Future<Output = kube::Result<T>>) -> K
 
 pub(super) fn get(path: &str) -> Known<Request<Vec<u8>>> {
     Request::get(path).body(Vec::new()).map_err(|error| Unknown::Failed(error.to_string()))
+}
+
+/// The objects of a kind as JSON, in one namespace or in all.
+pub(super) fn untyped(client: &Client, namespace: Option<&str>, kind: &GroupVersionKind) -> Api<DynamicObject> {
+    let resource = ApiResource::from_gvk(kind);
+    match namespace {
+        Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
+        None => Api::all_with(client.clone(), &resource),
+    }
 }
 
 /// What `keep` takes from each object with these labels. A kind that the cluster lacks has no objects.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::autoscalers;
 use super::facts::{Member, Workloads};
 use super::report::{Report, some_of};
 use crate::api::OverlayNode;
@@ -57,6 +58,14 @@ pub(super) fn templates(workloads: &Workloads, report: &mut Report) {
             State::NoEntry => report.error(refused("their mesh has no entry for them"), ADD_ENTRY),
             _ => {}
         }
+    }
+}
+
+pub(super) fn autoscalers(workloads: &Workloads, report: &mut Report) {
+    let Some(found) = report.known("list HorizontalPodAutoscalers", &workloads.autoscalers) else { return };
+    let pods: Vec<_> = workloads.applications.iter().flatten().filter_map(|pod| pod.scaled.as_ref()).collect();
+    for autoscaler in found {
+        autoscalers::judge(autoscaler, &pods, report);
     }
 }
 

@@ -1,10 +1,10 @@
 //! Finds the workloads whose new pods ask for a sidecar.
 
-use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind};
+use kube::api::{DynamicObject, GroupVersionKind};
 use kube::{Client, ResourceExt};
 
 use super::facts::Member;
-use super::request::{Known, list};
+use super::request::{Known, list, untyped};
 use crate::build::labels;
 
 /// API group, kind, the labels that narrow the list, and where the spec of the pods is. ReplicaSets have the labels of
@@ -21,11 +21,7 @@ const KINDS: [(&str, &str, &str, &str); 5] = [
 pub(super) async fn templates(client: &Client, namespace: Option<&str>) -> Known<Vec<Member>> {
     let mut all = Vec::new();
     for (group, kind, selector, path) in KINDS {
-        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind));
-        let api = match namespace {
-            Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
-            None => Api::all_with(client.clone(), &resource),
-        };
+        let api = untyped(client, namespace, &GroupVersionKind::gvk(group, "v1", kind));
         all.extend(list(api, selector, |workload| template(&workload, kind, path)).await?);
     }
     all.sort_by_key(|one| (one.id(), one.mesh.clone(), one.account.clone()));

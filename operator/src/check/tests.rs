@@ -41,6 +41,7 @@ fn healthy() -> Facts {
         token_root: Ok(Ok(())),
         workloads: Some(Workloads {
             namespace: None,
+            autoscalers: Ok(Vec::new()),
             templates: Ok(vec![pod("Deployment/app")]),
             secrets: Ok(["mesh-token", "mesh-sidecar"].map(|name| ("shop".into(), name.into())).into()),
             meshes: Ok(vec![Ok(from_value(node).unwrap())]),
@@ -187,6 +188,7 @@ fn each_fault_is_one_finding() {
         (|f| limit_memory(f, "128Mi"), Warning, "shop/mesh-0 has a memory limit of 128Mi"),
         (|f| daemon(f).was_out_of_memory = true, Warning, "daemons of shop/mesh-0 were killed"),
         (|f| application(f).was_out_of_memory = true, Warning, "sidecars of shop/app were killed"),
+        (|f| f.workloads.as_mut().unwrap().autoscalers = Err(Unknown::Forbidden), Skipped, "HorizontalPodAutoscalers"),
         (|f| fail_files(f, 1, None), Warning, "0 of 1 pods have applied conf"),
         (|f| fail_files(f, 0, Some("no pod runs any more")), Error, "no pod runs any more"),
         (|f| f.deleted_namespaces = vec!["left".into()], Warning, "are deleted: left"),

@@ -9,8 +9,7 @@ use kube::{Api, Client};
 use overlay_core::identity::TopicFilter;
 use overlay_service::stderr::print_line;
 
-use super::resources;
-use crate::api::{OverlayNode, SidecarStatus};
+use crate::api::{OverlayNode, Resources, SidecarStatus};
 use crate::build::{config_maps, labels};
 use crate::cluster::ClusterArgs;
 
@@ -39,7 +38,7 @@ pub(super) enum LookupError {
 #[derive(Clone, Debug)]
 pub(super) struct Offer {
     pub(super) sidecar: SidecarStatus,
-    /// See [`resources::is_chosen`].
+    /// Whether `spec.sidecar.resources` has cpu or memory.
     pub(super) has_chosen_resources: bool,
     /// The keys that have a rollout.
     pub(super) rollouts: Vec<TopicFilter>,
@@ -94,7 +93,7 @@ impl Lookup {
                     let chosen = node.spec.sidecar.and_then(|sidecar| sidecar.resources);
                     return Ok(Offer {
                         sidecar,
-                        has_chosen_resources: chosen.as_ref().is_some_and(resources::is_chosen),
+                        has_chosen_resources: chosen.as_ref().is_some_and(Resources::has_cpu_or_memory),
                         rollouts,
                     });
                 }

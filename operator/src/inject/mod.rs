@@ -19,7 +19,7 @@ use overlay_service::stdout::write_text;
 use serde_json::Value;
 
 use self::lookup::{Lookup, LookupError};
-use self::resources::Injected;
+use self::resources::{Injected, Load};
 use self::takeover::Claim;
 use self::workload::{Contents, Owner, Pod};
 use crate::build::{labels, names};
@@ -197,11 +197,18 @@ async fn serve(request: Request<'_>, lookup: &mut Lookup, default_namespace: &st
     }
     warnings.extend(files.as_ref().and_then(|files| files::missing_group(pod, files)));
 
+    let is_chosen = offer.has_chosen_resources || files.as_ref().is_some_and(|files| files.has_chosen_resources);
+    let load = match files.as_ref().and_then(|files| files.sidecar_resources.as_ref()) {
+        None => Load::Any,
+        Some(_) if claims.is_empty() => Load::SmallFilesFromMesh,
+        Some(_) => Load::SmallFilesFromVolume,
+    };
     let follower = files.as_mut().map(|files| &mut files.container);
     let containers = [&mut sidecar.container].into_iter().chain(follower);
     let injected = Injected {
         resources: containers.map(|container| container.resources.get_or_insert_default()).collect(),
-        is_chosen: offer.has_chosen_resources,
+        is_chosen,
+        load,
     };
     resources::fit(injected, &pod["spec"], lookup.limit_ranges(namespace).await);
     let fitted = serde_json::to_value(&sidecar.container.resources)?;

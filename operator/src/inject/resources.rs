@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{LimitRangeItem, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::Value;
 
-use crate::api::{Resources, quantity_nanos};
+use crate::api::quantity_nanos;
 
 /// A resource that decides a pod's class, with the sidecar's amounts if it needs them and has none.
 #[derive(Clone, Copy, Debug)]
@@ -39,25 +39,42 @@ enum Shape {
     Guaranteed,
 }
 
-/// Whether an administrator has chosen the sidecar's cpu or memory. The choice holds in BestEffort pods too.
-pub(super) fn is_chosen(resources: &Resources) -> bool {
-    RESOURCES
-        .iter()
-        .any(|Resource { name, .. }| resources.requests.contains_key(*name) || resources.limits.contains_key(*name))
+/// What the injected containers do for a pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Load {
+    /// They only keep small files, and the pod starts from its own volume.
+    SmallFilesFromVolume,
+    /// They only keep small files, and the pod also waits for the sidecar's startup probe.
+    SmallFilesFromMesh,
+    Any,
+}
+
+impl Load {
+    /// A Guaranteed pod requests its limits, and an autoscaler counts these requests, so they should be low. But the container
+    /// runtime spends 40 to 60 ms of a container's cpu on its start and on each probe. With less than these amounts, that
+    /// delays the pod by more than a second: see `docs/sizing.md`.
+    fn default_limit(self, resource: Resource, shape: Shape) -> &'static str {
+        match (resource.name, shape, self) {
+            ("cpu", Shape::Guaranteed, Self::SmallFilesFromVolume) => "70m",
+            ("cpu", Shape::Guaranteed, Self::SmallFilesFromMesh) => "100m",
+            _ => resource.limit,
+        }
+    }
 }
 
 /// The containers that a pod is about to get.
 pub(super) struct Injected<'a> {
     /// The resources of each of them. The same rules apply to all.
     pub(super) resources: Vec<&'a mut ResourceRequirements>,
-    /// See [`is_chosen`].
+    /// Whether an administrator has chosen their cpu or memory. The choice holds in BestEffort pods too.
     pub(super) is_chosen: bool,
+    pub(super) load: Load,
 }
 
 /// Adapts the `injected` containers to the pod `spec`, which does not have them yet. `ranges` are what the LimitRanges of its
 /// namespace say.
 pub(super) fn fit(injected: Injected<'_>, spec: &Value, ranges: &[LimitRangeItem]) {
-    let Injected { mut resources, is_chosen } = injected;
+    let Injected { mut resources, is_chosen, load } = injected;
     let containers = || ["containers", "initContainers"].into_iter().filter_map(|kind| spec[kind].as_array()).flatten();
     let of_type = |kind| ranges.iter().filter(|range| range.type_ == kind).collect::<Vec<_>>();
     let pod_ranges = of_type("Pod");
@@ -78,7 +95,7 @@ pub(super) fn fit(injected: Injected<'_>, spec: &Value, ranges: &[LimitRangeItem
         let name = resource.name;
         let wanted = |own: &ResourceRequirements| {
             let stated = Amounts { request: get(&own.requests, name), limit: get(&own.limits, name) };
-            stated.beside(&others, shape, resource.limit)
+            stated.beside(&others, shape, load.default_limit(resource, shape))
         };
         let added: Vec<Amounts> = resources.iter().map(|own| wanted(own)).collect();
         let limits = others.iter().chain(&added).filter_map(|amounts| amounts.limit.as_deref());

@@ -4421,6 +4421,112 @@ spec:
                             rule: >-
                               self.all(a, !has(a.signal) || !has(a.signal.user) || self.all(b, !has(b.signal)
                               || !has(b.signal.user) || b.signal.user == a.signal.user))
+                        followerResources:
+                          description: >-
+                            Compute resources of the container overlay-files, which keeps the files. They
+                            are fitted to the pod like sidecar.resources, and what you leave out keeps its
+                            default. With amnesia, the files count as its memory. A change applies to new pods,
+                            and does not restart others.
+                          properties:
+                            limits:
+                              description: The most that the container may use.
+                              properties:
+                                cpu:
+                                  description: An amount such as 50m.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                                ephemeral-storage:
+                                  description: An amount such as 1Gi.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                                memory:
+                                  description: An amount such as 64Mi.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                              type: object
+                            requests:
+                              description: What the scheduler reserves.
+                              properties:
+                                cpu:
+                                  description: An amount such as 50m.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                                ephemeral-storage:
+                                  description: An amount such as 1Gi.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                                memory:
+                                  description: An amount such as 64Mi.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                              type: object
+                          type: object
                         namespace:
                           description: >-
                             The namespace of the pods, if it is not that of the OverlayNode. Their label
@@ -4591,7 +4697,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   resources:
-                    description: "Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a Guaranteed pod it requests its limits, and in a pod with pod-level resources it shares these instead. Values outside a LimitRange are moved into it. A change applies to new pods, and does not restart others."
+                    description: "Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a Guaranteed pod it requests its limits, with less cpu if it serves only small files. In a pod with pod-level resources it shares these instead. Values outside a LimitRange are moved into it. A change applies to new pods, and does not restart others."
                     properties:
                       limits:
                         additionalProperties:
@@ -5586,6 +5692,11 @@ spec:
                                 - key
                                 type: object
                               type: array
+                            hasChosenResources:
+                              description: >-
+                                Whether followerResources has cpu or memory, which then also apply in a
+                                BestEffort pod.
+                              type: boolean
                             hash:
                               description: >-
                                 Identifies the version of the sidecar with these files. It ends with the hash

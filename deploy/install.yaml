@@ -4462,6 +4462,112 @@ spec:
                             rule: >-
                               self.all(a, !has(a.signal) || !has(a.signal.user) || self.all(b, !has(b.signal)
                               || !has(b.signal.user) || b.signal.user == a.signal.user))
+                        followerResources:
+                          description: >-
+                            Compute resources of the container overlay-files, which keeps the files. They
+                            are fitted to the pod like sidecar.resources, and what you leave out keeps its
+                            default. With amnesia, the files count as its memory. A change applies to new pods,
+                            and does not restart others.
+                          properties:
+                            limits:
+                              description: The most that the container may use.
+                              properties:
+                                cpu:
+                                  description: An amount such as 50m.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                                ephemeral-storage:
+                                  description: An amount such as 1Gi.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                                memory:
+                                  description: An amount such as 64Mi.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                              type: object
+                            requests:
+                              description: What the scheduler reserves.
+                              properties:
+                                cpu:
+                                  description: An amount such as 50m.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                                ephemeral-storage:
+                                  description: An amount such as 1Gi.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                                memory:
+                                  description: An amount such as 64Mi.
+                                  maxItems: 0
+                                  maxLength: 32
+                                  maxProperties: 0
+                                  minimum: 0
+                                  not:
+                                    enum:
+                                    - true
+                                    - false
+                                    - []
+                                    - {}
+                                  pattern: >-
+                                    ^(?P<a_number_such_as_2_500m_or_64Mi>([0-9]+[.]?[0-9]*|[.][0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]+)?)$
+                                  x-kubernetes-preserve-unknown-fields: true
+                              type: object
+                          type: object
                         namespace:
                           description: >-
                             The namespace of the pods, if it is not that of the OverlayNode. Their label
@@ -4632,7 +4738,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   resources:
-                    description: "Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a Guaranteed pod it requests its limits, and in a pod with pod-level resources it shares these instead. Values outside a LimitRange are moved into it. A change applies to new pods, and does not restart others."
+                    description: "Compute resources of the sidecar's container. Without them, it requests 10m of cpu and 32Mi of memory, or nothing in a BestEffort pod. If all other containers have a limit, it has one too: this one, or else 200m and 128Mi. In a Guaranteed pod it requests its limits, with less cpu if it serves only small files. In a pod with pod-level resources it shares these instead. Values outside a LimitRange are moved into it. A change applies to new pods, and does not restart others."
                     properties:
                       limits:
                         additionalProperties:
@@ -5627,6 +5733,11 @@ spec:
                                 - key
                                 type: object
                               type: array
+                            hasChosenResources:
+                              description: >-
+                                Whether followerResources has cpu or memory, which then also apply in a
+                                BestEffort pod.
+                              type: boolean
                             hash:
                               description: >-
                                 Identifies the version of the sidecar with these files. It ends with the hash
@@ -6395,6 +6506,17 @@ spec:
     # For each claim, the mounts that get the follower's files.
     - name: claimedMounts
       expression: variables.claims.map(c, variables.podMounts.filter(m, m.isWhole && c.taken.exists(v, v.name == m.volume)))
+    # The claims for which the follower gets volumes from the kubelet.
+    - name: claimsWithOriginal
+      expression: variables.claims.filter(c, size(c.taken) + size(c.pinned) > 0)
+    # Whether the user has given the pod a Secret or a ConfigMap that stays with the kubelet.
+    - name: hasOtherInputs
+      expression: >-
+        object.spec.?volumes.orValue([]).exists(v,
+          (has(v.secret) || has(v.configMap) || has(v.projected) && has(v.projected.sources) && v.projected.sources != null &&
+            v.projected.sources.exists(source, has(source.secret) || has(source.configMap))) &&
+          !v.name.startsWith('kube-api-access') && !variables.credentials.volumes.exists(own, own.name == v.name) &&
+          !variables.claims.exists(c, c.taken.exists(taken, taken.name == v.name)))
     # For each claim, the JSON that the follower is told.
     - name: claimSettings
       expression: >-
@@ -6412,7 +6534,10 @@ spec:
                 variables.mounts.map(m, string(m.mountPath) + '/'))
               .filter(folder, folder != outer.folder && folder.startsWith(outer.folder))
               .map(folder, strings.quote(folder.substring(size(outer.folder))))).flatten().join(',') +
-            ']}') +
+            ']' + (!has(c.takeover.templateList) ? '' :
+              ',"latest":{"path":"/latest/' + string(c.takeover.entry) + '","templateList":"/templates/' + string(c.takeover.entry) +
+              '","hasOtherInputs":' + string(variables.hasOtherInputs) + '}') +
+            '}') +
           '}')
     - name: volumes
       expression: variables.credentials.volumes + variables.files.map(f, f.volumes).flatten()
@@ -6455,6 +6580,7 @@ spec:
     - name: isNeutral
       expression: >-
         ['requests', 'limits'].exists(kind, size(object.spec.?resources[?kind].orValue({})) > 0) ||
+        !variables.files.exists(f, f.?hasChosenResources.orValue(false)) &&
         ['requests', 'limits'].all(kind, variables.defaultLimits.all(r,
           !params.spec.?sidecar.?resources[?kind][?r].hasValue() &&
           variables.containers.all(c, !quantity(c.?resources[?kind][?r].orValue('0')).isGreaterThan(quantity('0')))))
@@ -6463,11 +6589,17 @@ spec:
         variables.containers.all(c, variables.defaultLimits.all(r,
           quantity(c.?resources.?limits[?r].orValue('0')).isGreaterThan(quantity('0')) &&
           quantity(c.resources.limits[r]).compareTo(quantity(c.resources.requests[r])) == 0))
+    # A Guaranteed pod requests its limits, so small files get less cpu there. operator/src/inject/resources.rs says how much.
+    - name: fallbackLimits
+      expression: >-
+        variables.defaultLimits.transformMap(r, limit,
+          r == 'cpu' && variables.files.exists(f, has(f.sidecarResources)) && variables.isGuaranteed
+          ? (size(variables.claims) > 0 ? '70m' : '100m') : limit)
     # The sidecar states whatever all other containers state, since a ResourceQuota may demand it of each. Unlike a
     # missing amount, a zero gets no default from a LimitRange, and keeps the pod-level defaults. '' is no amount.
     - name: limits
       expression: >-
-        variables.asked.map(own, variables.defaultLimits.transformMap(r, fallback,
+        variables.asked.map(own, variables.fallbackLimits.transformMap(r, fallback,
           !variables.isNeutral && own.?resources.?limits[?r].hasValue() ? string(own.resources.limits[r])
           : !variables.containers.all(c, c.?resources.?limits[?r].hasValue()) ? ''
           : variables.isNeutral ? '0'
@@ -6503,7 +6635,7 @@ spec:
             JSONPatch{op: 'add', path: m.pointer + '/subPath', value: 'live'},
             JSONPatch{op: 'add', path: m.pointer + '/readOnly', value: true}
           ]).flatten()).flatten() +
-          variables.files.map(f, f.?takeovers.orValue([])).flatten().filter(t, t.original != t.configMap).map(t,
+          variables.files.map(f, f.?takeovers.orValue([])).flatten().filter(t, t.original != t.configMap && !has(t.templateList)).map(t,
             object.spec.?volumes.orValue([]).transformList(i, v,
               ((v.?configMap.?name.orValue('') == t.configMap ? [''] : []) +
                 (has(v.projected) && has(v.projected.sources) && v.projected.sources != null ? v.projected.sources : [])
@@ -6540,18 +6672,31 @@ spec:
             JSONPatch{op: 'remove', path: '/spec' + '/initContainers/' + string(n)}).reverse() +
           variables.injected.transformList(n, item,
             JSONPatch{op: 'add', path: '/spec' + '/initContainers/' + string(n), value: item}) +
-          variables.claims.filter(c, size(c.taken) + size(c.pinned) > 0).map(c, [
-            JSONPatch{op: 'add', path: '/spec/volumes/-', value: {'name': dyn(c.volume + '-original'), 'configMap': dyn({
-              'name': dyn(c.takeover.original),
-              'optional': dyn(c.takeover.original == c.takeover.configMap && c.taken.all(v, v.source.?optional.orValue(false)))
-            })}},
-            JSONPatch{op: 'add', path: '/spec/initContainers/1/volumeMounts/-', value: {
-              'name': dyn(c.volume + '-original'), 'mountPath': dyn(c.path), 'readOnly': dyn(true)
-            }}
-          ]).flatten() +
+          variables.claimsWithOriginal.map(c, (
+            [{'suffix': '-original', 'folder': '/originals/', 'configMap': string(c.takeover.original)}] +
+            (!has(c.takeover.templateList) ? [] : [
+              {'suffix': '-latest', 'folder': '/latest/', 'configMap': string(c.takeover.configMap)},
+              {'suffix': '-templates', 'folder': '/templates/', 'configMap': string(c.takeover.templateList)}
+            ])).map(own, [
+              JSONPatch{op: 'add', path: '/spec/volumes/-', value: {'name': dyn(c.volume + own.suffix), 'configMap': dyn({
+                'name': dyn(own.configMap),
+                'optional': dyn(has(c.takeover.templateList) ||
+                  c.takeover.original == c.takeover.configMap && c.taken.all(v, v.source.?optional.orValue(false)))
+              })}},
+              JSONPatch{op: 'add', path: '/spec/initContainers/1/volumeMounts/-', value: {
+                'name': dyn(c.volume + own.suffix), 'mountPath': dyn(own.folder + string(c.takeover.entry)), 'readOnly': dyn(true)
+              }}
+            ]).flatten()
+          ).flatten() +
           (size(variables.claims) == 0 ? [] : [JSONPatch{op: 'add', path: '/spec/initContainers/1/env/-', value: {
             'name': 'OVERLAY_TAKEOVERS', 'value': '[' + variables.claimSettings.join(',').replace('$', '$$') + ']'
           }}]) +
+          (!variables.claimsWithOriginal.exists(c, has(c.takeover.templateList)) ? [] : [
+            {'name': 'OVERLAY_POD_TEMPLATE_HASH', 'field': "metadata.labels['pod-template-hash']"},
+            {'name': 'OVERLAY_CONTROLLER_REVISION_HASH', 'field': "metadata.labels['controller-revision-hash']"}
+          ].map(hash, JSONPatch{op: 'add', path: '/spec/initContainers/1/env/-', value: {
+            'name': dyn(hash.name), 'valueFrom': dyn({'fieldRef': {'fieldPath': hash.field}})
+          }})) +
           variables.files.filter(f, has(f.sidecarResources) && size(variables.claims) > 0).map(f,
             JSONPatch{op: 'remove', path: '/spec/initContainers/0/startupProbe'}) +
           variables.files.filter(f, has(f.signal)).map(f,
@@ -6683,6 +6828,72 @@ spec:
             })
           ).flatten())).flatten()
 ---
+# Tells the follower of the mounts that a webhook has added within a ConfigMap's folder after the injection. That folder is
+# read-only for the container runtime, so the follower creates the mount points, as the kubelet does in its own volumes.
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicy
+metadata:
+  name: "overlay-system-overlay-operator-injection-mounts"
+  labels:
+    app.kubernetes.io/name: "overlay-operator"
+    app.kubernetes.io/instance: "overlay-operator"
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/part-of: overlay
+    app.kubernetes.io/version: "0.6.0"
+spec:
+  failurePolicy: Fail
+  # It runs again after the webhooks. For that, it must have run before them, and so has no matchConditions.
+  reinvocationPolicy: IfNeeded
+  matchConstraints:
+    matchPolicy: Equivalent
+    objectSelector:
+      matchExpressions:
+        - { key: overlay.rustyonions.io/sidecar, operator: Exists }
+    namespaceSelector:
+      matchExpressions:
+        - { key: overlay.rustyonions.io/injection, operator: NotIn, values: [disabled] }
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [pods]
+        scope: "*"
+  variables:
+    # The follower's variable OVERLAY_TAKEOVERS, if the pod has it.
+    - name: settings
+      expression: >-
+        object.spec.?initContainers.orValue([]).transformList(i, c, c.name == 'overlay-files',
+          c.?env.orValue([]).transformList(j, e, e.name == 'OVERLAY_TAKEOVERS' && has(e.value), {
+            'pointer': '/spec/initContainers/' + string(i) + '/env/' + string(j) + '/value', 'json': string(e.value)
+          })).flatten()
+    # For each container, its mounts.
+    - name: mounts
+      expression: >-
+        (object.spec.containers + object.spec.?initContainers.orValue([])).map(c, c.name != 'overlay-files',
+          c.?volumeMounts.orValue([]).map(m,
+            {'volume': string(m.name), 'folder': string(m.mountPath) + (m.mountPath.endsWith('/') ? '' : '/')}))
+    # The mounts within the follower's files: the index of the entry, and the relative path as the variable has it.
+    - name: nested
+      expression: >-
+        variables.mounts.map(mounts, mounts.map(outer, outer.volume.startsWith('overlay-files-'),
+          mounts.map(inner, inner.folder != outer.folder && inner.folder.startsWith(outer.folder), {
+            'entry': outer.volume.substring(size('overlay-files-')),
+            'path': strings.quote(inner.folder.substring(size(outer.folder))).replace('$', '$$')
+          })).flatten()).flatten()
+  # CEL can't parse JSON. Neither separator can occur within a string, where quotes are escaped.
+  mutations:
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: >-
+          variables.settings.map(own, JSONPatch{op: 'replace', path: own.pointer, value:
+            own.json.split('{"entry":').map(entry,
+              entry.split('"mountPoints":[').transformList(n, rest, n == 0 ? rest :
+                variables.nested.filter(m, entry.startsWith(m.entry + ',') && !rest.contains(m.path))
+                  .transformList(k, m, m.path + (k == 0 && rest.startsWith(']') ? '' : ',')).reverse().join('') + rest
+              ).join('"mountPoints":[')
+            ).join('{"entry":')
+          })
+---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicyBinding
 metadata:
@@ -6716,6 +6927,19 @@ spec:
   paramRef:
     selector: {}
     parameterNotFoundAction: Allow
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicyBinding
+metadata:
+  name: "overlay-system-overlay-operator-injection-mounts"
+  labels:
+    app.kubernetes.io/name: "overlay-operator"
+    app.kubernetes.io/instance: "overlay-operator"
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/part-of: overlay
+    app.kubernetes.io/version: "0.6.0"
+spec:
+  policyName: "overlay-system-overlay-operator-injection-mounts"
 ---
 # A policy that mutates can't refuse a pod. So the one above leaves its reason in an annotation, and this one passes it on.
 apiVersion: admissionregistration.k8s.io/v1

@@ -28,6 +28,7 @@ enum Command {
     Inject(inject::Args),
     /// Print the CustomResourceDefinition of OverlayNode
     Crd,
+    #[command(after_help = completion::help("overlay-operator"))]
     Completion(completion::Args),
     #[command(hide = true)]
     Tether(local::tether::Args),

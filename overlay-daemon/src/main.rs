@@ -29,6 +29,7 @@ enum Command {
     Run(RunArgs),
     #[command(flatten)]
     Other(cli::Command),
+    #[command(after_help = completion::help("overlay-daemon"))]
     Completion(completion::Args),
 }
 

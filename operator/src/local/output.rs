@@ -46,6 +46,8 @@ pub(super) struct Output<O, E> {
     err: E,
     /// The table's lines on the screen.
     drawn: Vec<String>,
+    /// The hints that were last printed.
+    hints: Vec<String>,
     size: Size,
     /// Whether the event `ready` was written. No other event can come before it.
     wrote_ready: bool,
@@ -60,6 +62,7 @@ impl<O: Write, E: Write> Output<O, E> {
             out,
             err,
             drawn: Vec::new(),
+            hints: Vec::new(),
             size: Size { columns: 80, rows: 24 },
             wrote_ready: false,
             closed: false,
@@ -94,6 +97,18 @@ impl<O: Write, E: Write> Output<O, E> {
         if self.format == OutputFormat::Plain {
             self.print(&format!("{}\n", escape(&lines.join("\n"))));
         }
+    }
+
+    /// Prints how to use the mesh. Above a table, hints scroll away like events, and are repeated only if they have changed.
+    pub(super) fn print_hints(&mut self, hints: Vec<String>) {
+        if hints.is_empty() {
+            return;
+        }
+        self.print_details(&hints);
+        if self.format == OutputFormat::Table && hints != self.hints {
+            self.print_above_table(&format!("{}\n", hints.join("\n")));
+        }
+        self.hints = hints;
     }
 
     pub(super) fn print_log(&mut self, daemon: &str, line: &str) {
@@ -239,6 +254,17 @@ mod tests {
             String::from_utf8(out).unwrap(),
             "HEAD\none\n\x1b[2A\r\x1b[Jnews\nHEAD\none\n\x1b[2A\r\x1b[JHEAD\ntakes two rows\n\x1b[3A\r\x1b[JHEAD\none\n"
         );
+    }
+
+    #[test]
+    fn hints_do_not_push_later_events_off_the_screen() {
+        let mut out = Vec::new();
+        let mut output = Output::new(OutputFormat::Table, Logs::None, &mut out, Vec::new());
+        output.print_hints(vec!["hint".to_owned()]);
+        output.draw_table(vec!["HEAD".to_owned()], Size { columns: 80, rows: 24 });
+        output.warn("not applied");
+        output.print_hints(vec!["hint".to_owned()]);
+        assert_eq!(String::from_utf8(out).unwrap(), "hint\n\nHEAD\n\x1b[1A\r\x1b[Jnot applied\nHEAD\n");
     }
 
     #[test]

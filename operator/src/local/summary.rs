@@ -14,7 +14,7 @@ pub(super) fn addresses(members: &[Member]) -> (Vec<ReadyDaemon<'_>>, Vec<ReadyS
     (daemons.collect(), members.iter().filter_map(|member| member.program.sidecar()).map(ready_sidecar).collect())
 }
 
-/// Tells the user how to reach the mesh. The most needed lines come first, because a low terminal loses the last ones.
+/// Tells the user how to reach the mesh.
 pub(super) fn next_steps(members: &[Member], daemon_program: &Path) -> Vec<String> {
     let mut daemons = members.iter().filter_map(|member| member.program.daemon());
     let Some(first) = daemons.next() else { return Vec::new() };

@@ -373,6 +373,9 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
         self.was_ready = true;
         self.is_edited = false;
         self.output.print_details(&self.lines_of_table(None));
+        if !self.stopping && self.stop_condition == StopCondition::Signal {
+            self.output.print_hints(summary::next_steps(&self.members.all, &self.program));
+        }
         match (&self.stop_condition, &self.setup.chosen) {
             (StopCondition::Ready(_), _) => self.stop("stopping"),
             (StopCondition::Command(_, words), Some(sidecar)) if self.command.is_none() => {
@@ -421,11 +424,7 @@ impl<'a, O: Write, E: Write> Supervisor<'a, O, E> {
     }
 
     fn lines_of_table(&self, width: Option<usize>) -> Vec<String> {
-        let mut lines = table::render(&summary::rows(&self.members.all), self.now(), width);
-        if self.was_ready && !self.stopping && self.stop_condition == StopCondition::Signal {
-            lines.extend(summary::next_steps(&self.members.all, &self.program));
-        }
-        lines
+        table::render(&summary::rows(&self.members.all), self.now(), width)
     }
 
     fn draw_table(&mut self) {

@@ -1,4 +1,4 @@
-//! Formats the table of daemons, and the commands below it.
+//! Formats the table of daemons, and the commands to try.
 
 use std::net::SocketAddr;
 use std::path::Path;

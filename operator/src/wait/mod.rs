@@ -68,7 +68,7 @@ pub struct Args {
     /// Wait until at least so many pods have each key. Use 0 if an application may be scaled to zero
     #[arg(long, value_name = "N", default_value_t = 1)]
     expect: u32,
-    /// Wait for `overlay-operator local` instead of a cluster. Repeat it for each file or directory that that has
+    /// Wait for `overlay-operator local` instead of a cluster. Repeat it for each file or directory of that run
     #[arg(long, short, value_name = "FILE|DIR", conflicts_with_all = ["expect", "kubeconfig", "context"])]
     file: Vec<std::path::PathBuf>,
     /// When to give up, such as 60s or 1m30s [default: 5m, plus the time of a rollout's steps]

@@ -9,12 +9,16 @@ use crate::stderr::print_line;
 use crate::stdout::write_text;
 
 /// Print a script with which a shell completes commands and options
-///
-/// For bash, add this to ~/.bashrc: source <(PROGRAM completion bash)
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Args {
     /// The shell
     shell: Shell,
+}
+
+/// The end of the command's help in the program with this name.
+#[must_use]
+pub fn help(program: &str) -> String {
+    format!("For bash, add this to ~/.bashrc: source <({program} completion bash)")
 }
 
 /// Prints the script for `program`.

@@ -67,6 +67,19 @@ Needs a token that allows putting objects. The same bytes may be put again after
 
 Exit code: 0 all objects were removed; 1 one did not exist, or there is no connection; 2 wrong usage.";
 
+/// Parses the name of an object. For text that looks like a key, the error suggests this command of `value`.
+fn object_name(text: &str, value_command: &str) -> Result<ObjectName, String> {
+    text.parse::<ObjectName>().map_err(|error| {
+        let is_like_hash =
+            text.trim().to_ascii_lowercase().starts_with("b3:") || text.chars().all(|c| c.is_ascii_hexdigit());
+        if is_like_hash {
+            error.to_string()
+        } else {
+            format!("{error}. For a key, use 'overlay-daemon value {value_command}'")
+        }
+    })
+}
+
 /// Arguments of `overlay-daemon put`.
 #[derive(Debug, Args)]
 #[command(after_long_help = PUT_HELP)]
@@ -74,7 +87,7 @@ pub struct PutArgs {
     /// The files. '-' stands for standard input
     #[arg(required_unless_present = "file", value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// The same for one file
+    /// One file, as an option instead of the argument
     #[arg(long, short = 'f', value_name = "FILE", conflicts_with = "files")]
     pub file: Option<PathBuf>,
     /// How long the objects are kept, 1s to 30d [default: 1h]
@@ -96,12 +109,12 @@ pub struct PutArgs {
 #[command(after_long_help = GET_HELP)]
 pub struct GetArgs {
     /// The objects: 'b3:' and 64 hexadecimal digits. Several need --output-dir
-    #[arg(required = true, value_name = "NAME")]
+    #[arg(required = true, value_name = "NAME", value_parser = |text: &str| object_name(text, "get"))]
     pub names: Vec<ObjectName>,
     /// Write to this file instead of standard output. It appears, or is replaced, only once it is whole
     #[arg(long, short = 'o', value_name = "FILE", conflicts_with = "output_dir")]
     pub output: Option<PathBuf>,
-    /// The same for a file in this folder that is called like the object, without 'b3:'
+    /// Write each object to a file in this folder. The file has the object's name without 'b3:'
     #[arg(long, value_name = "FOLDER")]
     pub output_dir: Option<PathBuf>,
     /// Show no progress
@@ -116,7 +129,7 @@ pub struct GetArgs {
 #[derive(Debug, Args)]
 pub struct HasArgs {
     /// The objects: 'b3:' and 64 hexadecimal digits
-    #[arg(required = true, value_name = "NAME")]
+    #[arg(required = true, value_name = "NAME", value_parser = |text: &str| object_name(text, "get"))]
     pub names: Vec<ObjectName>,
     /// The output format, for one line each
     #[arg(long, short = 'o', value_enum, default_value_t = StatusFormat::Table)]
@@ -155,7 +168,7 @@ pub struct ListArgs {
 #[command(after_long_help = REMOVE_HELP)]
 pub struct RemoveArgs {
     /// The objects: 'b3:' and 64 hexadecimal digits
-    #[arg(required = true, value_name = "NAME")]
+    #[arg(required = true, value_name = "NAME", value_parser = |text: &str| object_name(text, "delete"))]
     pub names: Vec<ObjectName>,
     /// The daemon.
     #[command(flatten)]

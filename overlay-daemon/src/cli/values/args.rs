@@ -230,7 +230,7 @@ pub struct FillArgs {
     /// The file with the values. '-' stands for standard input
     #[arg(default_value = "-", value_name = "FILE")]
     pub(super) input: PathBuf,
-    /// The same
+    /// The file with the values, as an option instead of the argument
     #[arg(long, short = 'f', value_name = "FILE", conflicts_with = "input")]
     pub(super) file: Option<PathBuf>,
     /// These are all keys of this prefix, which is one of the mesh's values.sources

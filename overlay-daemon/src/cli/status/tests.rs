@@ -1,0 +1,120 @@
+use overlay_core::status::{self, Status};
+
+use super::*;
+use overlay_client::testing::connected;
+
+const REPORT: &str = r#"{"daemon":{"name":"mesh-0","identity":"spiffe://overlay.local/ns/default/overlaynode/mesh",
+    "incarnation":"0000000000000007","version":"0.1.0","later":1,"certificate_expires_ms":1700007200000,"token_expires_ms":1699999940000},"ready":false,
+    "peers":[{"name":"mesh-1","address":"a:1","ready":true,"problem":null},{"name":"mesh-2","address":"b:1","ready":false,
+    "problem":"cannot connect to b:1"},{"name":"mesh-3","address":"c:1","ready":false,"problem":null}],
+    "conditions":[{"name":"listeners","ok":true,"reason":""},{"name":"peers","ok":false,"reason":"1 of 2"}],
+    "sessions":[{"id":4,"kind":"peer","peer":"mesh-1","identity":"spiffe://overlay.local/ns/default/overlaynode/mesh",
+    "state":"active","direction":"out","transport":"tcp+tls","group":"hybrid","age_ms":61000,"idle_ms":900,"queued_frames":0,"streams":2},
+    {"id":5,"kind":"client","peer":null,"daemon":"far","identity":"spiffe://overlay.local/ns/default/overlaynode/mesh",
+    "state":"active","direction":"in","transport":"quic","group":"hybrid","age_ms":61000,"idle_ms":900,"queued_frames":0,"streams":0},
+    {"id":9,"kind":"local","peer":null,"identity":"local","state":"active","direction":"in","transport":"unix","group":"none",
+    "age_ms":7,"idle_ms":0,"queued_frames":1,"streams":1,"lag_ms":3000}],"messages":{"held":3,"bytes":1536,"history_ms":192000}}"#;
+
+#[test]
+fn a_report_becomes_a_table() {
+    let report: Report = serde_json::from_str(REPORT).unwrap();
+    let expected = "\
+mesh-0: not ready
+  identity     spiffe://overlay.local/ns/default/overlaynode/mesh
+  incarnation  0000000000000007
+  version      0.1.0
+  certificate  expires 2023-11-15T00:13:20Z, 2h0m left
+  token        EXPIRED 2023-11-14T22:12:20Z, 1m0s ago
+  messages     3 kept, 1.5 KiB
+  history      3m12s, for subscribers that begin earlier or resume
+
+CONDITION  OK   REASON
+listeners  yes
+peers      no   1 of 2
+
+PEER    READY  ADDRESS  PROBLEM
+mesh-2  no     b:1      cannot connect to b:1
+mesh-3  no     c:1      not connected yet
+
+SESSION  KIND    PEER                         STATE   DIR  TRANSPORT  GROUP   AGE   IDLE   QUEUED  STREAMS  LAG  IDENTITY
+4        peer    mesh-1                       active  out  tcp+tls    hybrid  1m1s  900ms  0       2        -    spiffe://overlay.local/ns/default/overlaynode/mesh
+5        client  far (not in the peers file)  active  in   quic       hybrid  1m1s  900ms  0       0        -    spiffe://overlay.local/ns/default/overlaynode/mesh
+9        local   -                            active  in   unix       none    7ms   0ms    1       1        3s   local
+";
+    assert_eq!(table(&report, 1_700_000_000_000), expected);
+}
+
+/// [`REPORT`] is that of an older daemon, and its table has no such line.
+#[test]
+fn the_table_says_whether_the_daemon_is_current() {
+    let doubt = r#""current":false,"doubt":{"reason":"isolated","detail":"no peer answers","for_ms":62000}"#;
+    for (members, expected) in [
+        (r#""current":true,"doubt":null"#, "yes"),
+        (r#""current":false"#, "no"),
+        (doubt, "no, for 1m2s (isolated): no peer answers"),
+    ] {
+        let json = REPORT.replacen('{', &format!("{{{members},"), 1);
+        let report: Report = serde_json::from_str(&json).unwrap();
+        let text = table(&report, 1_700_000_000_000);
+        assert!(text.contains(&format!("\n  current      {expected}\n  messages ")), "{text}");
+    }
+}
+
+#[test]
+fn a_healthy_daemon_reads_as_healthy() {
+    let row = |name: &str, reason: &str| {
+        condition_row(&ConditionReport { name: name.into(), ok: true, reason: Some(reason.into()) })
+    };
+    assert_eq!(row("draining", ""), ["not-draining", "yes", ""]);
+    assert_eq!(row("peers", "2 of at least 1 peers"), ["peers", "yes", "2 connected, 1 needed"]);
+    let stats = overlay_core::values::ValueStats { values: 1, bytes: 1, ..Default::default() };
+    assert!(values(stats).unwrap().starts_with("1 key and "));
+}
+
+#[test]
+fn durations_and_sizes_are_short() {
+    for (ms, expected) in
+        [(999, "999ms"), (59_999, "59s"), (3_599_000, "59m59s"), (90_000_000, "1d1h"), (7_260_000, "2h1m")]
+    {
+        assert_eq!(age(ms), expected);
+    }
+    for (count, expected) in
+        [(1_023, "1023 B"), (1_024, "1.0 KiB"), (33_554_432, "32.0 MiB"), (u64::MAX, "1677721.5 TiB")]
+    {
+        assert_eq!(bytes(count), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_report_may_arrive_in_several_frames() {
+    for cut in [REPORT.len(), 1, 40] {
+        let (mut session, mut daemon) = connected(4).await;
+        let token = Bytes::from_static(b"a.b.c");
+        let (result, ()) = tokio::join!(request_report(&mut session, &token), async {
+            let (start, open) = daemon.start().await;
+            assert_eq!((open, start.app), (Operation::Sessions {}, AppProto::ADMIN));
+            let parts: Vec<_> = REPORT.as_bytes().chunks(cut).collect();
+            for (n, part) in parts.iter().enumerate() {
+                daemon.send(&Frame::response(&start, 200, n + 1 == parts.len(), Bytes::copy_from_slice(part))).await;
+            }
+        });
+        let (json, report) = result.unwrap();
+        assert_eq!((&json[..], report.sessions.len()), (REPORT.as_bytes(), 3));
+    }
+}
+
+#[tokio::test]
+async fn a_rejection_and_an_unreadable_report_are_errors() {
+    let (mut session, mut daemon) = connected(4).await;
+    let token = Bytes::from_static(b"a.b.c");
+    let (result, ()) = tokio::join!(request_report(&mut session, &token), async {
+        let (start, _) = daemon.start().await;
+        daemon.reject(&start, &status::Rejection::new(Status::Forbidden, "only on the Unix socket"), true).await;
+    });
+    assert!(result.unwrap_err().to_string().contains("403 forbidden: only on the Unix socket"));
+    let (result, ()) = tokio::join!(request_report(&mut session, &token), async {
+        let (start, _) = daemon.start().await;
+        daemon.send(&Frame::response(&start, 200, true, Bytes::from_static(b"[]"))).await;
+    });
+    assert!(result.unwrap_err().to_string().contains("cannot be read"));
+}

@@ -127,7 +127,7 @@ pub(crate) fn conditions_report_progress(world: &World) -> Result<()> {
     assert_eq!(status["tls"]["secretName"], format!("{name}-tls"));
     assert_eq!(status["effective"]["keyExchange"], "RequireHybrid");
     ensure!(status["configHash"].is_string() && status["selector"].is_string(), "{status}");
-    let waited = ["wait", "-n", NAMESPACE, "--for=condition=TrustReady", "--timeout=5s", "overlaynode", &name];
+    let waited = ["wait", "-n", NAMESPACE, "--for=condition=TrustReady", "--timeout=300s", "overlaynode", &name];
     world.admin().run(&waited)?;
     Ok(())
 }

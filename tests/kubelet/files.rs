@@ -67,8 +67,8 @@ fn wait_command(world: &World, words: &str, code: i32) -> Result<String> {
 }
 
 /// What `overlay-daemon value get` prints in a container, on either stream.
-fn get_value(world: &World, container: &str, key: &str) -> Result<String> {
-    let words = format!("exec -n {NAMESPACE} {container} -- overlay-daemon value get {key} --timeout 3s");
+fn get_value(world: &World, container: &str, arguments: &str) -> Result<String> {
+    let words = format!("exec -n {NAMESPACE} {container} -- overlay-daemon value get {arguments}");
     let output = world.admin().command().args(words.split(' ')).output()?;
     Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
 }
@@ -155,19 +155,22 @@ pub(crate) fn pods_outlast_the_loss_of_all_daemons_and_of_the_operator(world: &W
     apply_release(world, "meanwhile")?;
     create_pod(world, "late")?;
     wait::until_true("new daemons", || {
-        let answer = get_value(world, "a -c overlay-files", "flags/dark")?;
+        let answer = get_value(world, "a -c overlay-files", "flags/dark --timeout 3s")?;
         ensure!(!answer.contains("has no value"), "{answer}");
         let pods = world.pods(NAMESPACE, "mesh")?;
         Ok(pods.iter().filter(|pod| pod.ready && old.iter().all(|old| old.uid != pod.uid)).count() == 2)
     })?;
-    let answer = get_value(world, "mesh-0", "flags/dark")?;
-    ensure!(answer.contains("flags/*") && !answer.contains("has no value"), "{answer}");
+    wait::until_text("flags/*", || {
+        let answer = get_value(world, "mesh-0", "flags/dark --timeout 3s")?;
+        ensure!(!answer.contains("has no value"), "{answer}");
+        Ok(answer)
+    })?;
     ensure_loaded(world, &["a", "b"], "mended")?;
     ensure!(
         world.admin().must_get(NAMESPACE, "pod", "late")?["status"]["phase"] == "Pending",
         "it starts without files"
     );
-    ensure!(wait_command(world, "configmap/prometheus --timeout 2s", 1)?.contains("has not read this version"));
+    wait::until_text("has not read this version", || wait_command(world, "configmap/prometheus --timeout 2s", 1))?;
 
     world.scale_operator(2)?;
     wait_command(world, "configmap/prometheus --expect 3", 0)?;

@@ -96,6 +96,11 @@ impl Site {
         failure(&self.value(words)?.output()?)
     }
 
+    /// A command must give up for this reason. It is run again if its time was too short to get an answer.
+    fn time_out(&self, words: &str, reason: &str) -> Result<()> {
+        wait::until_text(reason, || self.fail(&format!("{words} --timeout 1s")))
+    }
+
     /// Starts a command that has all rights.
     fn spawn(&self, log: &str, words: &str) -> Result<Process> {
         let command = self.value(words)?;

@@ -56,6 +56,17 @@ pub fn until_true(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result
     until(what, || Ok(if holds()? { Poll::Ready(()) } else { Poll::Pending("false".to_owned()) }))
 }
 
+/// [`until`] for a text that must contain `part`.
+///
+/// # Errors
+/// As [`until`].
+pub fn until_text(part: &str, mut read: impl FnMut() -> Result<String>) -> Result<()> {
+    until(part, || {
+        let text = read()?;
+        Ok(if text.contains(part) { Poll::Ready(()) } else { Poll::Pending(text) })
+    })
+}
+
 /// The current time, for figures that are printed and for traffic at a fixed pace.
 #[allow(clippy::disallowed_methods, reason = "the one clock of the tests")]
 pub fn now() -> Instant {

@@ -123,12 +123,12 @@ fn once_takes_a_file_or_says_why_not() -> Result<()> {
         ("edge/folder out --max-files 0", "--max-files"),
         ("edge/garbage out", "the archive is not valid"),
         ("edge/later out", "a later version"),
-        ("edge/absent out --timeout 1s", "within --timeout"),
         ("edge/run.sh /dev/null", "neither a regular file nor a folder"),
     ] {
         let error = site.fail(&format!("follow {arguments} --once"))?;
         ensure!(error.contains(cause), "{error}");
     }
+    site.time_out("follow edge/absent out --once", "within --timeout")?;
     ensure!(fs::read_dir(site.path("out"))?.count() == 0);
     site.run("follow edge/absent file --once")?;
     ensure!(site.read("file")? == "true");

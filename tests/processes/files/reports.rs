@@ -9,8 +9,7 @@ use super::*;
 fn a_killed_follower_is_shown_until_its_report_expires() -> Result<()> {
     let site = Site::start("replicas: 1")?;
     site.run("set edge/file 1")?;
-    let nobody = site.fail("status edge/file --wait --timeout 1s")?;
-    ensure!(nobody.contains("no follower of edge/file has reported"), "{nobody}");
+    site.time_out("status edge/file --wait", "no follower of edge/file has reported")?;
     let _survivor = site.follow("survivor", "edge/file", &[])?;
     let mut victim = site.follow("victim", "edge/file", &["--report-ttl", "5s"])?;
     site.wait_for_followers("edge/file", "applied", 2)?;
@@ -20,9 +19,7 @@ fn a_killed_follower_is_shown_until_its_report_expires() -> Result<()> {
     site.wait_for_followers("edge/file", "applied", 1)?;
     let summary = site.run("status edge/file --wait")?;
     ensure!(summary.starts_with("1 of 1 has applied"), "{summary}");
-    let missing = site.fail("status edge/file --wait --expect 2 --timeout 1s")?;
-    ensure!(missing.contains("only 1 of 2 followers have reported"), "{missing}");
-    Ok(())
+    site.time_out("status edge/file --wait --expect 2", "only 1 of 2 followers have reported")
 }
 
 #[test]

@@ -73,11 +73,10 @@ fn a_file_that_stays_open_holds_up_only_one_sync() -> Result<()> {
     wait_for_value(&site, "journal", "more")?;
     ensure!(source.log().matches("still open for writing after 1s").count() == 1, "{}", source.log());
 
-    for (option, limit) in [("--ttl 4s", Some("waiting up to 1s")), ("--writer-timeout 0s", None)] {
-        let output = site.value(&format!("sync journal other {option}"))?.output()?;
-        let messages = String::from_utf8(output.stderr)?;
-        ensure!(messages.starts_with(limit.unwrap_or("other is ")), "{option}: {messages}");
-    }
+    let output = site.value("sync journal other --ttl 4s")?.output()?;
+    ensure!(String::from_utf8_lossy(&output.stderr).contains("still open for writing after 1s"), "{output:?}");
+    let output = site.value("sync journal other --writer-timeout 0s")?.output()?;
+    ensure!(output.stderr.starts_with(b"other is "), "{output:?}");
     let output = site.value("sync journal other")?.stdout(writer).output()?;
     ensure!(output.stderr.starts_with(b"other is "), "it waits for its own output: {output:?}");
     Ok(())

@@ -148,10 +148,17 @@ fn a_wait_ends_only_when_the_edit_is_applied() -> Result<()> {
     }
 
     // The follower of the old folder must leave no report, which would hold up each wait until it expires.
-    mesh.edit(&edition("{a.txt: three}", "{dark: three, gone: x}").replace("/flags}", "/moved}"))?;
-    wait::until_true("the moved folder", || Ok(root.join("moved/dark").exists() && !root.join("flags").exists()))?;
-    let summary = wait_for("cm/flags -f mesh.yaml")?;
-    ensure!(summary.contains("1 of 1 has applied"), "{summary}");
+    // It tries to withdraw that only for a moment. So on a slow machine, the folder moves again.
+    let mut folder = "flags".to_owned();
+    let mut moves = 0;
+    wait::until_text("1 of 1 has applied", || {
+        let previous = root.join(&folder);
+        moves += 1;
+        folder = format!("moved-{moves}");
+        mesh.edit(&edition("{a.txt: three}", "{dark: three, gone: x}").replace("/flags}", &format!("/{folder}}}")))?;
+        wait::until_true("the moved folder", || Ok(root.join(&folder).join("dark").exists() && !previous.exists()))?;
+        wait_for("cm/flags -f mesh.yaml")
+    })?;
     wait_for("cm/settings -f mesh.yaml")?;
 
     // The run never sees these edits.

@@ -182,10 +182,12 @@ fn a_watcher_gets_the_present_state_and_then_each_change_once_through_restarts()
     }
     app.expect("DELETE", "/values/flags/a", "", (204, ""))?;
     expect(json!({"type": "delete", "key": "flags/a"}))?;
+    app.send("PUT", "/values/flags/c", &[0xff], &[])?;
+    expect(json!({"type": "set", "data_base64": "/w=="}))?;
     app.send("PUT", "/values/flags/c?ttl=1s", &[0xff], &[])?;
     wait::until_true("it to expire", || Ok(app.send("GET", "/values/flags/c", b"", &[])?.status() == 404))?;
-    expect(json!({"type": "set", "data_base64": "/w=="}))?;
-    expect(json!({"type": "expire", "key": "flags/c"}))
+    // So brief a value may expire before the watcher gets it.
+    wait::until_true("the event", || watch().map(|event| event["type"] == "expire" && event["key"] == "flags/c"))
 }
 
 #[test]

@@ -34,7 +34,9 @@ enum Command {
     Tether(local::tether::Args),
 }
 
-#[tokio::main]
+// By default, there is a thread for each core of the node. glibc gives each its own arena, which keeps megabytes of freed
+// memory after a large ConfigMap.
+#[tokio::main(worker_threads = 4)]
 async fn main() -> ExitCode {
     match terminal::parse_arguments::<Cli>().command {
         Command::Tether(args) => local::tether::run(&args),

@@ -119,6 +119,9 @@ enum Row {
     Sidecars(sidecars::Options),
     /// Many OverlayNodes at once, in one round: time beside `kubectl create`, CPU, memory, writes while idle
     Operator {
+        /// The tables to print
+        #[arg(long, value_enum, value_delimiter = ',', default_value = "meshes,config-maps")]
+        tables: Vec<operator::Table>,
         /// Number of OverlayNodes
         #[arg(long, default_value_t = 1_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=5_000))]
         nodes: u32,
@@ -177,7 +180,9 @@ fn bench(arguments: &Arguments) -> Result<()> {
         Some(Row::Fanout { bytes: None, only }) => fanout::rows(&cores, scale, &fanout::SIZES, &only),
         Some(Row::Small { only }) => fanout::small(&cores, scale, &only),
         Some(Row::Sessions) => sessions::rows(&cores, scale),
-        Some(Row::Operator { nodes, idle }) => operator::rows(nodes, scale.time(Duration::from_secs(idle))),
+        Some(Row::Operator { tables, nodes, idle }) => {
+            operator::rows(&tables, nodes, scale.time(Duration::from_secs(idle)))
+        }
         Some(Row::Sidecars(options)) => sidecars::rows(options, scale),
         Some(Row::Applications { only }) => applications::rows(scale, &only),
         Some(Row::Values { tables }) => values::rows(scale, &tables),

@@ -1,6 +1,8 @@
 //! Many OverlayNodes at once, with a real API server and controller manager. They have no replicas, because there is no
 //! kubelet: the operator creates the same objects for them, and they become ready.
 
+mod config_maps;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -14,7 +16,22 @@ const KINDS: &str = "serviceaccounts,secrets,configmaps,services,poddisruptionbu
 const WRITES: &str = "overlay_operator_writes_total";
 const RECONCILIATIONS: &str = "overlay_operator_reconciles_total";
 
-pub(crate) fn rows(count: u32, idle: Duration) -> Result<()> {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Table {
+    /// Many OverlayNodes without ConfigMaps
+    Meshes,
+    /// Memory with large ConfigMaps, and with many small ones
+    ConfigMaps,
+}
+
+pub(crate) fn rows(tables: &[Table], count: u32, idle: Duration) -> Result<()> {
+    tables.iter().try_for_each(|table| match table {
+        Table::Meshes => mesh_rows(count, idle),
+        Table::ConfigMaps => config_maps::rows(),
+    })
+}
+
+fn mesh_rows(count: u32, idle: Duration) -> Result<()> {
     let node = |index| {
         json!({
             "apiVersion": "overlay.rustyonions.io/v1alpha1", "kind": "OverlayNode",

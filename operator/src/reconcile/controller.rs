@@ -48,15 +48,23 @@ const CONCURRENCY: u16 = 16;
 /// Changes of one OverlayNode within this time trigger one reconciliation.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 
+/// The controller's clients of the API server. Each has its own connections.
+pub(super) struct Clients {
+    pub general: Client,
+    /// Carries the contents of the ConfigMaps that meshes name.
+    pub contents: Client,
+}
+
 /// Reconciles OverlayNodes and signs pod certificates until `stop` is triggered, and then finishes
 /// what has begun.
 pub(super) async fn run(
-    client: Client,
+    clients: Clients,
     args: Args,
     metrics: Arc<Metrics>,
     health: Arc<Health>,
     stop: CancellationToken,
 ) {
+    let client = clients.general;
     let scope = Scope::new(&args.watch_namespaces);
     let (watches, caches) = watch::start(&client, &scope, &health, &metrics);
     metrics.observe(caches.nodes.clone());
@@ -74,7 +82,7 @@ pub(super) async fn run(
         metrics: metrics.clone(),
     };
     let (census_changed, census_changes) = mpsc::channel(0);
-    let links = Arc::new(Links::new(client.clone(), args.trust_domain.clone(), census_changed));
+    let links = Arc::new(Links::new(client.clone(), clients.contents, args.trust_domain.clone(), census_changed));
     let context = Context {
         lease: args.leader_elect.then(|| format!("{namespace}/{}", args.lease_name)),
         namespace,

@@ -52,6 +52,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use args::{Args, LogFilter, LogFormat};
+use controller::Clients;
 use lease::Candidate;
 pub use lease::LeaseLost;
 use lease::gate::{self, WriteGate};
@@ -108,7 +109,7 @@ pub async fn run(args: Args) -> Result<(), RunError> {
     let metrics = Arc::new(Metrics::new()?);
     let health = Arc::new(Health::new(Instant::now()));
     let gate = Arc::new(WriteGate::new(Instant::now(), metrics.writes_blocked.clone()));
-    let (lease_client, client) = clients(&args, &gate).await.map_err(RunError::Client)?;
+    let (lease_client, clients) = clients(&args, &gate).await.map_err(RunError::Client)?;
     let signals = Signals::catch(&TERMINATION).map_err(RunError::Signals)?;
     let installations = Installations {
         client: lease_client.clone(),
@@ -133,7 +134,7 @@ pub async fn run(args: Args) -> Result<(), RunError> {
     };
     let mut operator = Operator { signals, tasks, health, metrics };
     tokio::select! {
-        result = operator.run(candidate, client, args) => result?,
+        result = operator.run(candidate, clients, args) => result?,
         namespace = installations.until_older() => return Err(RunError::SecondInstallation(namespace)),
     }
 
@@ -156,7 +157,7 @@ struct Operator {
 
 impl Operator {
     /// Runs until a signal arrives: as a standby until `candidate` has the lease, then as the leader.
-    async fn run(&mut self, mut candidate: Option<Candidate>, client: Client, args: Args) -> Result<(), RunError> {
+    async fn run(&mut self, mut candidate: Option<Candidate>, clients: Clients, args: Args) -> Result<(), RunError> {
         if let Some(candidate) = &mut candidate {
             tracing::info!(identity = candidate.identity(), "waiting for the lease");
             tokio::select! {
@@ -168,7 +169,7 @@ impl Operator {
         tracing::info!("leading: reconciling OverlayNodes");
         self.health.handle_leading();
         self.metrics.leader.set(1);
-        let result = self.lead(candidate.as_mut(), client, args).await;
+        let result = self.lead(candidate.as_mut(), clients, args).await;
         self.metrics.leader.set(0);
         match (&result, &mut candidate) {
             (Err(RunError::LeaseLost(error)), _) => tracing::error!("lost the lease, exiting at once: {error}"),
@@ -180,7 +181,7 @@ impl Operator {
 
     /// Runs the controller until a signal arrives, then lets it finish what has begun. Returns at once
     /// if the lease is lost.
-    async fn lead(&mut self, candidate: Option<&mut Candidate>, client: Client, args: Args) -> Result<(), RunError> {
+    async fn lead(&mut self, candidate: Option<&mut Candidate>, clients: Clients, args: Args) -> Result<(), RunError> {
         let lease_lost = async {
             match candidate {
                 Some(candidate) => candidate.renew_until_lost().await,
@@ -189,7 +190,7 @@ impl Operator {
         };
         tokio::pin!(lease_lost);
         let stop = CancellationToken::new();
-        let controller = controller::run(client, args, self.metrics.clone(), self.health.clone(), stop.clone());
+        let controller = controller::run(clients, args, self.metrics.clone(), self.health.clone(), stop.clone());
         self.tasks.spawn(controller.map(|()| "the controller"));
         tokio::select! {
             () = self.signals.next() => {}
@@ -236,12 +237,14 @@ async fn server(
     Ok(http::serve(listener, router, Limits::default(), on_accept_error, stop))
 }
 
-/// Creates a client for the lease, and one for everything else, whose writes pass `gate`.
-async fn clients(args: &Args, gate: &Arc<WriteGate>) -> Result<(Client, Client), kube::Error> {
+/// Creates a client for the lease, and those for everything else, whose writes pass `gate`.
+async fn clients(args: &Args, gate: &Arc<WriteGate>) -> Result<(Client, Clients), kube::Error> {
     let mut config = args.cluster.config().await?;
     // Callers retry with delays of their own.
     config.default_retry = false;
-    Ok((Client::try_from(config.clone())?, gated_client(config, gate)?))
+    let general = gated_client(config.clone(), gate)?;
+    let contents = gated_client(config.clone(), gate)?;
+    Ok((Client::try_from(config)?, Clients { general, contents }))
 }
 
 fn gated_client(config: Config, gate: &Arc<WriteGate>) -> Result<Client, kube::Error> {

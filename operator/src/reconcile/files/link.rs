@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::census::Census;
+use super::config_maps::{ConfigMapPool, ConfigMaps};
 use super::credentials::{Credentials, CredentialsError};
 use super::observed::Observed;
 use super::pacing::Pacing;
@@ -40,6 +41,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct Link {
     plan: Plan,
     cluster: kube::Client,
+    config_maps: ConfigMaps,
     /// The client for each ConfigMap of the plan, in their order.
     sources: Vec<Values>,
     surveys: Vec<SurveyedKeys>,
@@ -64,6 +66,7 @@ impl Link {
     pub(super) fn new(
         plan: Plan,
         cluster: kube::Client,
+        pool: &ConfigMapPool,
         credentials: &mut Credentials,
     ) -> Result<Self, CredentialsError> {
         let mut sources = Vec::new();
@@ -84,22 +87,24 @@ impl Link {
             let values = credentials.add_client(&plan, ValuePermissions { read, write: Vec::new() }).values();
             surveys.push(SurveyedKeys { keys, values });
         }
-        Ok(Self { plan, cluster, sources, surveys })
+        let config_maps = pool.for_mesh(plan.namespace());
+        Ok(Self { plan, cluster, config_maps, sources, surveys })
     }
 
     /// Runs until the future is dropped.
     pub(super) async fn run(self, outlet: Outlet) -> Infallible {
-        let Self { plan, cluster, sources, surveys } = self;
+        let Self { plan, cluster, config_maps, sources, surveys } = self;
         let observed = watch::Sender::new(Observed::default());
         let status = outlet.census.borrow().clone();
         let mut parts = vec![publish(&plan, observed.subscribe(), outlet).boxed()];
         for (config_map, values) in plan.config_maps.iter().zip(sources) {
             for feed in [Feed::of_key(&plan, config_map)].into_iter().chain(Feed::of_candidate(&plan, config_map)) {
-                parts.push(source::keep_written(&cluster, &plan, feed, values.clone(), &observed).boxed());
+                parts.push(source::keep_written(&config_maps, &plan, feed, values.clone(), &observed).boxed());
             }
             let Some(keys) = config_map.target_keys() else { continue };
             let stable = status.stable_content(config_map);
-            parts.push(Director::new(&cluster, &plan, config_map, values.clone(), &observed, stable).run().boxed());
+            let director = Director::new(&cluster, &config_maps, &plan, config_map, values.clone(), &observed, stable);
+            parts.push(director.run().boxed());
             let api = Api::namespaced(cluster.clone(), plan.namespace());
             let targets = TargetWriter { api, feed: Feed::of_key(&plan, config_map), key: keys.target, values };
             parts.push(targets.run(observed.subscribe()).boxed());

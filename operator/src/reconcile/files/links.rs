@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::census::Census;
+use super::config_maps::ConfigMapPool;
 use super::credentials::{self, Credentials, CredentialsError};
 use super::link::{Link, Outlet};
 use super::plan::Plan;
@@ -27,6 +28,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// A link for each OverlayNode that needs one.
 pub(in crate::reconcile) struct Links {
     cluster: kube::Client,
+    config_maps: ConfigMapPool,
     trust_domain: String,
     reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
     running: Mutex<HashMap<ObjectRef<OverlayNode>, RunningLink>>,
@@ -44,11 +46,13 @@ impl Links {
     /// Links that ask for a reconciliation through `reconcile` when their census changes.
     pub(in crate::reconcile) fn new(
         cluster: kube::Client,
+        content_client: kube::Client,
         trust_domain: String,
         reconcile: mpsc::Sender<ObjectRef<OverlayNode>>,
     ) -> Self {
         credentials::remove_leftovers();
-        Self { cluster, trust_domain, reconcile, running: Mutex::default() }
+        let config_maps = ConfigMapPool::new(cluster.clone(), content_client);
+        Self { cluster, config_maps, trust_domain, reconcile, running: Mutex::default() }
     }
 
     /// Ends the link of a mesh that no longer needs one.
@@ -106,7 +110,7 @@ impl Links {
         first: Census,
     ) -> Result<RunningLink, CredentialsError> {
         let mut credentials = Credentials::new(names::identity(node, &self.trust_domain)?, plan.tenant)?;
-        let link = Link::new(plan.clone(), self.cluster.clone(), &mut credentials)?;
+        let link = Link::new(plan.clone(), self.cluster.clone(), &self.config_maps, &mut credentials)?;
         credentials.renew_if_due(keys, SystemTime::now())?;
         let (sender, census) = watch::channel(first);
         let mut task = JoinSet::new();

@@ -14,7 +14,8 @@
 //! | `health`, `revision` | tell how a pod has fared since a change, and whether it is being replaced |
 //! | `observed` | holds what the link has seen |
 //! | `credentials` | issues its certificate and tokens |
-//! | `versions`, `stable_copy` | watch one ConfigMap, and keep the state of its rollout |
+//! | `quota`, `config_maps` | bound the contents that all links hold at once |
+//! | `versions`, `stable_copy` | watch ConfigMaps, and keep the state of a rollout |
 //! | `source`, `targets` | write a ConfigMap to its key, and tell followers which content to have |
 //! | `pods` | lists the pods of one application |
 //! | `rollout` | brings a change to some pods first |
@@ -29,6 +30,8 @@ mod revision;
 mod observed;
 mod credentials;
 mod versions;
+mod quota;
+mod config_maps;
 mod stable_copy;
 mod source;
 mod targets;

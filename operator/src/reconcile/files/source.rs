@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Api;
 use kube::core::ObjectMeta;
 use overlay_client::{ObjectName, TopicFilter, Values, Version};
 use overlay_files::source::{Original, Snapshot, Source, SyncError};
@@ -13,8 +11,10 @@ use overlay_files::{Log, Notice};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::config_maps::ConfigMaps;
 use super::observed::{Observed, Written};
 use super::plan::{Plan, PlannedConfigMap};
+use super::quota::Permit;
 use super::stable_copy::state_of;
 use super::versions::Versions;
 use crate::config_map;
@@ -53,7 +53,7 @@ impl Feed {
 
 /// Writes the ConfigMap whenever that is needed, and notes each result in `observed`.
 pub(super) async fn keep_written(
-    cluster: &kube::Client,
+    config_maps: &ConfigMaps,
     plan: &Plan,
     config_map: Feed,
     values: Values,
@@ -69,11 +69,12 @@ pub(super) async fn keep_written(
     let source =
         Source { values, keys: config_map.target.clone(), ttl: None, log: log(plan, config_map, observed.clone()) };
     let mut original = ConfigMapOriginal {
-        api: Api::namespaced(cluster.clone(), plan.namespace()),
-        versions: Versions::watch(cluster, plan.namespace(), &config_map.name),
+        config_maps,
+        versions: config_maps.versions(&config_map.name),
         config_map,
         observed,
         last_read: None,
+        upload: None,
     };
     loop {
         let Err(error) = source.keep_synced(&mut original).await;
@@ -98,12 +99,14 @@ fn log(plan: &Plan, config_map: &Feed, observed: watch::Sender<Observed>) -> Log
 }
 
 struct ConfigMapOriginal<'a> {
-    api: Api<ConfigMap>,
+    config_maps: &'a ConfigMaps,
     versions: Versions,
     config_map: &'a Feed,
     observed: &'a watch::Sender<Observed>,
     /// What the present attempt writes. None if the ConfigMap could not be read.
     last_read: Option<Written>,
+    /// Covers the content of the present attempt.
+    upload: Option<Permit<'a>>,
 }
 
 impl ConfigMapOriginal<'_> {
@@ -120,7 +123,10 @@ impl Original for ConfigMapOriginal<'_> {
 
     async fn read(&mut self) -> Result<Snapshot, SyncError> {
         self.last_read = None;
-        let found = self.api.get_opt(&self.config_map.name).await;
+        self.upload = None;
+        let mut upload = self.config_maps.reserve_upload().await;
+        let _permit = self.config_maps.permit().await;
+        let found = self.config_maps.api().get_opt(&self.config_map.name).await;
         let found = found.map_err(|error| SyncError::Invalid(format!("it cannot be read: {}", describe(&error))))?;
         let found = found.ok_or_else(|| SyncError::Invalid(MISSING.to_owned()))?;
         let resource_version = self.config_map.version(&found.metadata).unwrap_or_default();
@@ -134,6 +140,8 @@ impl Original for ConfigMapOriginal<'_> {
             contents.extend(files.iter().map(|(name, bytes)| (format!("{prefix}{name}"), ObjectName::of(bytes))));
         }
         self.last_read = Some(Written { resource_version, contents, replaced: self.surveyed_versions() });
+        upload.shrink_to(files.iter().map(|(name, bytes)| name.len() + bytes.len()).sum());
+        self.upload = Some(upload);
         Snapshot::of_files(files)
     }
 
@@ -147,6 +155,7 @@ impl Original for ConfigMapOriginal<'_> {
     }
 
     fn handle_result(&mut self, result: Result<Option<ObjectName>, &SyncError>) {
+        self.upload = None;
         let target = &self.config_map.target;
         self.observed.send_modify(|observed| {
             let state = observed.sources.entry(target.clone()).or_default();

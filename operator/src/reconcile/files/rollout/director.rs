@@ -17,6 +17,7 @@ use overlay_files::{FOLDER_TYPE, content_name, folder_files};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::super::config_maps::ConfigMaps;
 use super::super::observed::{Observed, ObservedRollout, Pods};
 use super::super::plan::{Plan, PlannedConfigMap};
 use super::super::pods;
@@ -47,6 +48,7 @@ struct Desired {
 
 pub(in crate::reconcile::files) struct Director<'a> {
     cluster: &'a kube::Client,
+    config_maps: &'a ConfigMaps,
     plan: &'a Plan,
     config_map: &'a PlannedConfigMap,
     values: Values,
@@ -66,6 +68,7 @@ impl<'a> Director<'a> {
     /// `stable` is the content that the status names.
     pub(in crate::reconcile::files) fn new(
         cluster: &'a kube::Client,
+        config_maps: &'a ConfigMaps,
         plan: &'a Plan,
         config_map: &'a PlannedConfigMap,
         values: Values,
@@ -76,6 +79,7 @@ impl<'a> Director<'a> {
         let judge = Judge::default();
         Self {
             cluster,
+            config_maps,
             plan,
             config_map,
             values,
@@ -106,9 +110,8 @@ impl<'a> Director<'a> {
 
     /// It ends well if there is neither `rollout` nor a copy.
     async fn direct(&mut self) -> Result<(), String> {
-        let namespace = self.plan.namespace();
-        let mut edits = Versions::watch(self.cluster, namespace, &self.config_map.name);
-        let mut copies = Versions::watch(self.cluster, namespace, &self.plan.stable_copy(self.config_map));
+        let mut edits = self.config_maps.versions(&self.config_map.name);
+        let mut copies = self.config_maps.versions(&self.plan.stable_copy(self.config_map));
         loop {
             let found = self.copy.read().await?;
             if found.is_none() && self.config_map.rollout.is_none() {

@@ -5717,6 +5717,14 @@ spec:
                                   format: int64
                                   type: integer
                               type: object
+                            spec:
+                              description: >-
+                                Its files as they were last applied. They stay in force while the spec has an
+                                invalid entry for it.
+                              items:
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              type: array
                             takeovers:
                               description: The entries that take the place of a pod's own volume.
                               items:

@@ -12,6 +12,7 @@ mod takeover;
 mod autoscaling;
 mod injection;
 mod installation;
+mod invalid_files;
 mod leader;
 mod manifests;
 mod mesh;
@@ -158,6 +159,7 @@ const CASES: &[Case<World>] = &[
     ("shortage_an_exceeded_quota_is_reported_while_it_lasts", shortage::an_exceeded_quota_is_reported_while_it_lasts),
     ("shortage_rejected_pods_are_reported", shortage::rejected_pods_are_reported),
     ("size_the_largest_mesh_with_the_longest_names_fits", size::the_largest_mesh_with_the_longest_names_fits),
+    ("invalid_files_an_application_keeps_its_previous_ones", invalid_files::an_application_keeps_its_previous_ones),
     ("status_no_character_stops_a_write", status::no_character_stops_a_write),
     ("status_normal_events_crowd_out_no_warning", status::normal_events_crowd_out_no_warning),
     ("contexts_every_command_uses_the_chosen_one", contexts::every_command_uses_the_chosen_one),

@@ -6,6 +6,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use super::file_status::{ConfigMapStatus, FileEntry, FileStatus, SignalSender, Takeover};
+use super::files::FileMount;
 use super::security::KeyExchange;
 use super::trust::TrustStatus;
 
@@ -325,6 +326,10 @@ pub struct ApplicationFiles {
     /// Identifies the version of the sidecar with these files. It ends with the hash of each entry, so a pod's annotation
     /// tells which entries it has.
     pub hash: String,
+    /// Its files as they were last applied. They stay in force while the spec has an invalid entry for it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "kubernetes_objects")]
+    pub spec: Vec<FileMount>,
     /// The entries of its files.
     pub entries: Vec<FileEntry>,
     /// Whether some files have a mode that lets only their owner and group read them.

@@ -7,8 +7,9 @@ use overlay_core::config;
 use overlay_core::identity::{NameError, SpiffeId, TopicFilter};
 use overlay_files::target::TargetKeys;
 
-use super::files::{file_mounts, has_files, source_of, takeovers};
+use super::files::{file_mounts, has_files, source_of};
 use super::inputs::{ClientCredentials, Credentials};
+use super::invalid_files::invalid_files;
 use super::secret::secret;
 use super::{layout, names};
 use crate::api::{Application, FileMount, OctetStream, OverlayNode, Permissions};
@@ -153,17 +154,14 @@ pub fn applications(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<confi
         if name.contains("-sidecar.") {
             return Err(invalid(&"contains '-sidecar.', so its Secret could be another mesh's: rename the account"));
         }
-        if let Some(FileMount { key, .. }) = user.application.and_then(|entry| file_without_folder(node, entry)) {
-            return Err(invalid(&format_args!(
-                "has no mountPath for {key}: add one, or make {key} the key of a ConfigMap in spec.values.configMaps that \
-                 its pods mount themselves, in the namespace of the OverlayNode"
-            )));
-        }
         list.push(config::Application {
             name: name.parse().map_err(|error| invalid(&error))?,
             identity: user.client(identity).map_err(|error| invalid(&error))?.client.id,
             rps: user.application.and_then(|entry| entry.requests_per_second),
         });
+    }
+    if let Some(file) = invalid_files(node).next() {
+        return Err(InvalidApplications(file.problem()));
     }
     let files = file_mounts(node).count();
     if files > MAX_FILE_MOUNTS {
@@ -179,13 +177,6 @@ pub fn applications(node: &OverlayNode, identity: &SpiffeId) -> Result<Vec<confi
         )));
     }
     Ok(list)
-}
-
-/// An entry that has no `mountPath`, and can take over no volume.
-fn file_without_folder<'a>(node: &OverlayNode, application: &'a Application) -> Option<&'a FileMount> {
-    let takeovers = takeovers(node, application);
-    let mut without_path = application.files.iter().enumerate().filter(|(_, file)| file.mount_path.is_none());
-    without_path.find(|(index, _)| takeovers.iter().all(|takeover| takeover.entry != *index)).map(|(_, file)| file)
 }
 
 /// The clients whose Secrets are in the namespace of the OverlayNode. `identity` is the OverlayNode's.

@@ -123,7 +123,7 @@ pub(super) fn takeovers(node: &OverlayNode, application: &Application) -> Vec<Ta
     takeovers
 }
 
-/// What a pod with `sidecar` gets for the files of `application`. The caller sets its hash, and `notify` of its entries.
+/// What a pod with `sidecar` gets for the files of `application`. The caller sets `hash`, `spec` and each `notify`.
 pub(super) fn application_files(
     node: &OverlayNode,
     application: &Application,
@@ -153,6 +153,7 @@ pub(super) fn application_files(
     let needs_group = files.iter().filter_map(|file| file.mode).any(|mode| mode & OTHERS_READ == 0);
     ApplicationFiles {
         hash: String::new(),
+        spec: Vec::new(),
         entries,
         needs_group,
         takeovers,

@@ -19,6 +19,7 @@ mod storage;
 mod spread;
 mod stateful_set;
 mod files;
+mod invalid_files;
 mod sidecar;
 mod network_policy;
 mod objects;
@@ -34,6 +35,7 @@ pub use files::{
 };
 pub use image::{image, pull_policy};
 pub use inputs::{ClientCredentials, Credentials, Inputs, TlsSecret};
+pub use invalid_files::{InvalidFile, invalid_files, with_last_valid_files};
 pub use layout::*;
 pub use objects::{BuildError, MAX_CONFIG, Objects, objects, pod_template, secrets};
 pub use overrides::OverrideError;

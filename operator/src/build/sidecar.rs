@@ -129,6 +129,7 @@ fn for_users(
             hashes.extend(files.entries.iter().map(|entry| entry.hash.clone()));
             files.hash = hashes.join(FileEntry::SEPARATOR);
             // This changes nothing in a pod, so it stays out of the hash.
+            files.spec = user.files().to_vec();
             for (entry, file) in files.entries.iter_mut().zip(user.files()) {
                 entry.notify = file.notify.is_some();
             }

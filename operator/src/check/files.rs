@@ -3,12 +3,15 @@
 use super::facts::Workloads;
 use super::report::Report;
 use crate::api::{ConfigMapState, ConfigMapStatus, FileState, FileStatus, RolloutState, SKIP_ROLLOUT, ways_on};
-use crate::build::names;
+use crate::build::{self, names};
 
 pub(super) fn files(workloads: &Workloads, report: &mut Report) {
     for node in workloads.nodes() {
         let Some(status) = &node.status else { continue };
         let mesh = format!("{}/{}", names::namespace(node), names::name(node));
+        if !node.spec.paused && build::invalid_files(node).next().is_some() {
+            report.error(format!("{mesh}: an entry of files is invalid"), "correct it as the mesh's warning says");
+        }
         for config_map in &status.config_maps {
             judge_config_map(&mesh, config_map, report);
         }

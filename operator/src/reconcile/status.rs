@@ -89,6 +89,8 @@ pub(super) struct Facts<'a> {
     pub values: Option<ValueState>,
     /// Which ConfigMaps the mesh has, and which pods have their files.
     pub census: Census,
+    /// Warnings about the entries of `files` that are not applied.
+    pub invalid_files: Vec<String>,
     /// The operator's Lease, as NAMESPACE/NAME.
     pub lease: Option<&'a str>,
     /// The current time.
@@ -116,6 +118,7 @@ pub(super) fn status(facts: &Facts<'_>) -> OverlayNodeStatus {
     status.observed_generation = facts.generation;
     status.oldest_daemon = facts.rollout.as_ref().and_then(|rollout| rollout.oldest).or(status.oldest_daemon);
     status.warnings.clone_from(&facts.warnings);
+    status.warnings.extend_from_slice(&facts.invalid_files);
     if let Some(Distributed { trust, exported, .. }) = facts.distributed.clone() {
         status.trust = Some(trust);
         status.exported_secrets = exported.secrets.into_iter().collect();
@@ -319,11 +322,15 @@ fn values_ready(facts: &Facts<'_>) -> Option<Condition> {
 
 /// Files don't affect `Ready` either. A mesh without ConfigMaps and files lacks the condition.
 fn files_applied(facts: &Facts<'_>, applied_generation: Option<i64>) -> Option<Condition> {
-    if facts.census == Census::default() {
+    if facts.census == Census::default() && facts.invalid_files.is_empty() {
         return None;
     }
     let is_paused = facts.held.as_ref().is_some_and(|held| held.is_paused);
-    let assessment = match facts.census.problem() {
+    let problem = match facts.invalid_files.first() {
+        Some(warning) if !is_paused => Some(Problem::invalid_spec(warning)),
+        _ => facts.census.problem(),
+    };
+    let assessment = match problem {
         Some(problem) => Assessment::no(problem.reason, problem.message),
         None if is_paused || applied_generation == facts.generation => Assessment::yes(Reason::FilesApplied, ""),
         None => Assessment::no(Reason::FilesPending, "the spec is not in force yet: the condition Ready says why"),

@@ -35,6 +35,9 @@ use crate::api::{ConfigMapStatus, OverlayNode, SidecarStatus, TlsSource, TlsStat
 use crate::build::{self, BuildError, Inputs, Layout, Objects, labels, names};
 use crate::key_secrets::CaRenewal;
 
+/// The status names at most so many invalid entries of `files`.
+const MAX_NAMED_FILES: usize = 16;
+
 /// The result of a reconciliation.
 pub(super) struct Outcome {
     /// What prevents the spec from being applied, or credentials from being renewed.
@@ -72,6 +75,9 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         upgrade: node.status.as_ref().and_then(|status| status.upgrade.clone()),
         ..Progress::default()
     };
+    let invalid_files = build::invalid_files(node).take(MAX_NAMED_FILES).map(|file| file.warning()).collect();
+    let effective = build::with_last_valid_files(node);
+    let node = &*effective;
     let problem = apply_spec(context, node, &mut progress).await.err();
     // Kubernetes deletes the objects of a namespace in any order, and creates none there.
     if problem.is_some() && scope::is_deleted(&context.reader.client, namespace).await {
@@ -118,6 +124,7 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
     let facts = Facts {
         values: None,
         census,
+        invalid_files,
         lease: context.lease.as_deref(),
         previous: node.status.as_ref(),
         generation: node.metadata.generation,

@@ -9,7 +9,7 @@ use crate::api::{
     ConfigMapState, ConfigMapStatus, FileEntry, FileState, FileStatus, OverlayNode, OverlayNodeStatus, RolloutState,
     RolloutStatus, ways_on,
 };
-use crate::build::{self, names};
+use crate::build::{self, InvalidFile, names};
 
 /// What the command waits for.
 pub(super) struct Goal<'a> {
@@ -58,7 +58,7 @@ impl Goal<'_> {
     fn judge_mesh(&self, node: &OverlayNode) -> Vec<Verdict> {
         let mesh = names::name(node);
         let status = node.status.clone().unwrap_or_default();
-        let in_force: Vec<_> = status.config_maps.iter().filter(|config_map| config_map.name == self.name).collect();
+        let in_force = self.in_force(node);
         let is_in_spec = build::config_maps(node).iter().any(|source| source.name == self.name);
         if !is_in_spec && in_force.is_empty() {
             return Vec::new();
@@ -73,7 +73,21 @@ impl Goal<'_> {
                 format!("the spec of OverlayNode {mesh} is not in force yet: `kubectl get overlaynode` says why");
             return vec![Verdict::Pending(reason)];
         }
+        if let Some(file) = build::invalid_files(node).find(|file| self.fails_for(node, file)) {
+            return vec![Verdict::Refused(file.problem())];
+        }
         in_force.into_iter().flat_map(|config_map| self.judge_config_map(mesh, &status, config_map)).collect()
+    }
+
+    /// The entries of `configMaps` that are in force for the ConfigMap.
+    fn in_force<'a>(&self, node: &'a OverlayNode) -> Vec<&'a ConfigMapStatus> {
+        let config_maps = node.status.iter().flat_map(|status| &status.config_maps);
+        config_maps.filter(|config_map| config_map.name == self.name).collect()
+    }
+
+    /// Whether an invalid entry of `files` fails the wait. A paused mesh is judged without its spec.
+    fn fails_for(&self, node: &OverlayNode, file: &InvalidFile<'_>) -> bool {
+        !node.spec.paused && self.in_force(node).into_iter().any(|config_map| file.concerns(config_map))
     }
 
     /// A verdict for each followed key of one entry of `configMaps`, or one for the entry as a whole.
@@ -82,9 +96,7 @@ impl Goal<'_> {
         if let Some(trial) = config_map.trial() {
             return vec![self.judge_trial(trial, status.files.iter().find(|file| file.key == config_map.target))];
         }
-        // Otherwise the counts may be about the previous version.
-        let is_this_version = config_map.resource_version.as_deref() == Some(self.resource_version);
-        if config_map.state != ConfigMapState::Written || !is_this_version {
+        if !self.is_written(config_map) {
             return vec![Verdict::Pending(config_map.problem())];
         }
         let applications = status.sidecar.iter().flat_map(|sidecar| &sidecar.applications);
@@ -138,16 +150,43 @@ impl Goal<'_> {
         Duration::from_secs(trials.map(seconds).max().unwrap_or(0))
     }
 
-    /// What the pods of the ConfigMap do that a change may not reach.
+    /// Why programs may lack the change although the wait succeeds.
     pub(super) fn warnings(&self, nodes: &[OverlayNode]) -> Vec<String> {
         let mut warnings = Vec::new();
-        for status in nodes.iter().flat_map(|node| &node.status) {
-            for config_map in status.config_maps.iter().filter(|config_map| config_map.name == self.name) {
-                let files = status.files.iter().filter(|file| config_map.target.covers(&file.key));
-                warnings.extend(files.flat_map(|file| file.warnings.clone()));
+        for node in nodes {
+            let in_force = self.in_force(node);
+            if !in_force.is_empty() {
+                // A mistyped key may be meant for any ConfigMap.
+                let others = build::invalid_files(node).filter(|file| !self.fails_for(node, file));
+                warnings.extend(others.map(|file| file.warning()));
+            }
+            for config_map in in_force {
+                let files = node.status.iter().flat_map(|status| &status.files);
+                for file in files.filter(|file| config_map.target.covers(&file.key)) {
+                    warnings.extend_from_slice(&file.warnings);
+                    warnings.extend(self.unconfirmed(config_map, file));
+                }
             }
         }
         warnings
+    }
+
+    /// A program that ignores a broken file and stays ready passes a rollout, unless it is asked.
+    fn unconfirmed(&self, config_map: &ConfigMapStatus, file: &FileStatus) -> Option<String> {
+        let FileStatus { key, pods, unasked, .. } = file;
+        let is_rolled_out = config_map.rollout.is_some() && self.is_written(config_map);
+        (is_rolled_out && *unasked > 0).then(|| {
+format!(
+                "in {unasked} of {pods} pods, the program has not confirmed this version of {key}, and may have ignored \
+                 it: add notify, or make sure that the readiness probe checks the files"
+)
+})
+    }
+
+    /// Whether the mesh has this version. Otherwise the counts of pods may be about the previous one.
+    fn is_written(&self, config_map: &ConfigMapStatus) -> bool {
+        let is_this_version = config_map.resource_version.as_deref() == Some(self.resource_version);
+        config_map.state == ConfigMapState::Written && is_this_version
     }
 
     /// Whether the ConfigMap gives a value to `key`, which `target` covers.
@@ -171,74 +210,4 @@ impl Goal<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::*;
-
-    const GOAL: Goal<'_> = Goal { name: "settings", resource_version: "7", entries: &["a"], pods: 1 };
-
-    /// A mesh whose two pods have applied version 7, with some fields replaced.
-    fn judge_with(changes: &[(&str, Value)]) -> Option<Verdict> {
-        let entries = json!([{ "key": "conf/a", "hash": "" }, { "key": "conf/b", "hash": "", "optional": true }]);
-        let files = json!({ "hash": "", "entries": entries, "container": {}, "volumes": [], "volumeMounts": [] });
-        let sidecar = json!({
-            "pods": 2, "outdatedPods": 0, "missingPods": 0, "hash": "", "container": {}, "volumes": [], "env": [],
-            "volumeMounts": [], "applications": [{ "name": "app", "pods": 2, "hash": "", "volumes": [], "files": files }],
-        });
-        let mut node = json!({
-            "metadata": { "name": "mesh", "generation": 2 },
-            "spec": {
-                "paused": false,
-                "values": { "configMaps": [{ "name": "settings", "keys": "conf/*" }] },
-                "sidecar": { "applications": [{ "serviceAccount": "app", "files": [{ "key": "conf/a", "mountPath": "/a" }] }] },
-            },
-            "status": {
-                "observedGeneration": 2, "appliedGeneration": 2, "sidecar": sidecar,
-                "configMaps": [{ "name": "settings", "target": "conf/*", "state": "Written", "resourceVersion": "7" }],
-                "files": [{ "key": "conf/a", "state": "Applied", "pods": 2, "applied": 2, "refused": 0 }],
-            },
-        });
-        for (pointer, value) in changes {
-            *node.pointer_mut(pointer).unwrap() = value.clone();
-        }
-        GOAL.judge(&[serde_json::from_value(node).unwrap()])
-    }
-
-    fn applied() -> Option<Verdict> {
-        Some(Verdict::Applied("2 of 2 pods have applied conf/a".to_owned()))
-    }
-
-    #[test]
-    fn it_succeeds_only_for_this_version_and_with_pods() {
-        assert_eq!(judge_with(&[]), applied());
-        for change in [
-            ("/status/configMaps/0/resourceVersion", json!("6")),
-            ("/status/configMaps/0/state", json!("Failed")),
-            ("/status/configMaps", json!([])),
-            ("/status/observedGeneration", json!(1)),
-            ("/status/appliedGeneration", json!(1)),
-            ("/status/sidecar", Value::Null),
-            ("/status/files/0/state", json!("Pending")),
-            ("/status/files/0/pods", json!(0)),
-            ("/status/files", json!([])),
-        ] {
-            assert!(matches!(judge_with(std::slice::from_ref(&change)), Some(Verdict::Pending(_))), "{change:?}");
-        }
-    }
-
-    #[test]
-    fn it_fails_for_a_refusal_and_for_a_missing_entry() {
-        let optional = "/status/sidecar/applications/0/files/entries/1/optional";
-        for change in [("/status/files/0/state", json!("Refused")), (optional, json!(false))] {
-            assert!(matches!(judge_with(&[change]), Some(Verdict::Refused(_))));
-        }
-    }
-
-    #[test]
-    fn a_paused_mesh_is_judged_by_what_was_applied_last() {
-        let spec = ("/spec", json!({ "paused": true }));
-        assert_eq!(judge_with(&[spec.clone(), ("/status/appliedGeneration", json!(1))]), applied());
-        assert_eq!(judge_with(&[spec, ("/status/configMaps", json!([]))]), None);
-    }
-}
+mod tests;

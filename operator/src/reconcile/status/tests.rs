@@ -47,6 +47,7 @@ fn facts(previous: Option<&OverlayNodeStatus>, pods: PodCounts, seconds: i64) ->
         rollout: None,
         values: None,
         census: Census::default(),
+        invalid_files: Vec::new(),
         lease: Some("system/lease"),
         now: at(seconds),
     }

@@ -63,9 +63,15 @@ pub(crate) struct Options {
     /// Measure from `kubectl apply` to the pods of a real node instead, beside ConfigMap volumes. It needs root
     #[arg(long)]
     cluster: bool,
+    /// With --cluster, measure only rollouts
+    #[arg(long, requires = "cluster")]
+    rollouts: bool,
 }
 
 pub(crate) fn rows(options: &Options, scale: Scale) -> Result<()> {
+    if options.rollouts {
+        return cluster::rollout_rows(scale);
+    }
     if options.cluster {
         return cluster::rows(scale);
     }

@@ -3,6 +3,7 @@
 
 mod volumes;
 mod rollouts;
+mod releases;
 
 use std::process::ExitCode;
 
@@ -17,6 +18,15 @@ const CASES: &[Case<World>] = &[
         volumes::a_signal_reaches_the_master_or_the_status_has_the_fix,
     ),
     ("what_a_change_does_not_reach_is_named", volumes::what_a_change_does_not_reach_is_named),
+    ("a_release_and_its_rollback_need_no_help", releases::a_release_and_its_rollback_need_no_help),
+    ("with_stable_a_release_names_the_field", releases::with_stable_a_release_names_the_field),
+    ("files_that_are_read_only_at_the_start", releases::files_that_are_read_only_at_the_start),
+    ("two_config_maps_change_together", releases::two_config_maps_change_together),
+    ("a_change_may_overtake_its_secret", releases::a_change_may_overtake_its_secret),
+    ("the_example_hook_makes_helm_fail_and_revert", releases::the_example_hook_makes_helm_fail_and_revert),
+    ("no_restore_spreads_a_failed_version", rollouts::no_restore_spreads_a_failed_version),
+    ("pods_start_although_a_quota_forbids_the_copy", rollouts::pods_start_although_a_quota_forbids_the_copy),
+    ("a_hanging_program_is_rolled_back", rollouts::a_hanging_program_is_rolled_back),
     ("harm_stops_at_one_pod", rollouts::harm_stops_at_one_pod),
     ("people_stay_in_charge", rollouts::people_stay_in_charge),
     (

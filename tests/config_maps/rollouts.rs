@@ -116,12 +116,74 @@ pub(crate) fn the_stable_copy_is_restored_and_outlasts_the_field(world: &World) 
     shop.expect_applied(2)?;
     shop.kubectl(&format!("wait configmap/{copy} --for=jsonpath={{.data.conf}}=third --timeout=300s"))?;
 
-    // Nobody keeps the copy current while the entry is gone.
+    // The running pods still know the stable version when the entry comes back, so a change from meanwhile is rolled out.
     world.apply_node(shop.namespace, "mesh", "{replicas: 2, drain: {delay: 0s}}")?;
     world.wait_ready(shop.namespace, "mesh")?;
     shop.configure("fourth")?;
     shop.apply_mesh(ENDLESS, NOTIFY)?;
-    expect_copy(shop, "fourth")?;
+    shop.expect_message("observing")?;
+    expect_copy(shop, "third")?;
+    shop.close()
+}
+
+pub(crate) fn no_restore_spreads_a_failed_version(world: &World) -> Result<()> {
+    let shop = Shop { world, namespace: "restore" }.open(ENDLESS, NOTIFY)?;
+    shop.deploy(&template("web"), 2)?;
+    let copy = stable_copy(shop)?;
+    let mut export = world.admin().must_get(shop.namespace, "configmap", &copy)?;
+    export["metadata"]["resourceVersion"].take();
+    shop.configure("second")?;
+    shop.kubectl("annotate configmap app overlay.rustyonions.io/skip-rollout=1")?;
+    shop.expect_applied(2)?;
+    shop.configure("unready")?;
+    shop.expect_message("was rolled back")?;
+
+    world.admin().run_with(&["replace", "-f-"], Some(&export.to_string()))?;
+    expect_copy(shop, "second")?;
+
+    shop.kubectl("delete overlaynode mesh --cascade=foreground")?;
+    shop.apply_mesh(ENDLESS, NOTIFY)?;
+    shop.expect_message("was rolled back")?;
+    expect_copy(shop, "second")?;
+
+    // Now only the pods know what has happened.
+    shop.kubectl("delete overlaynode mesh --cascade=foreground")?;
+    world.scale_operator(0)?;
+    shop.kubectl(&format!("delete configmap {copy}"))?;
+    world.scale_operator(2)?;
+    shop.apply_mesh(ENDLESS, NOTIFY)?;
+    shop.expect_message("Running pods keep their files")?;
+    shop.configure("second")?;
+    shop.expect_applied(2)?;
+    shop.expect_histories("web", &["first second", "first second unready second"])?;
+    shop.close()
+}
+
+pub(crate) fn pods_start_although_a_quota_forbids_the_copy(world: &World) -> Result<()> {
+    let shop = Shop { world, namespace: "quota" }.open("", NOTIFY)?;
+    shop.kubectl("create quota full --hard=configmaps=1")?;
+    shop.kubectl("wait quota/full --for=jsonpath={.status.used.configmaps} --timeout=300s")?;
+    for (name, rollout) in [("stable", ENDLESS), ("latest", "rollout: {newTemplates: Latest}")] {
+        shop.apply_mesh(rollout, NOTIFY)?;
+        shop.deploy(&template(name), 1)?;
+        shop.expect_message("exceeded quota")?;
+    }
+    shop.kubectl("delete quota full")?;
+    shop.expect_applied(2)?;
+    shop.close()
+}
+
+/// The pod stays ready throughout its grace period, which outlasts the test.
+pub(crate) fn a_hanging_program_is_rolled_back(world: &World) -> Result<()> {
+    let shop = Shop { world, namespace: "hang" }.open("rollout: {}", NOTIFY)?;
+    let mut web = template("web");
+    web["spec"]["containers"][0]["livenessProbe"] = json!({
+        "httpGet": { "port": 8080, "path": "/live" }, "periodSeconds": 2, "timeoutSeconds": 5, "terminationGracePeriodSeconds": 600,
+    });
+    shop.deploy(&web, 1)?;
+    shop.expect_applied(1)?;
+    shop.configure("hang")?;
+    shop.expect("wait configmap/app", 1, "failed its liveness probe")?;
     shop.close()
 }
 

@@ -66,6 +66,7 @@ const CASES: &[Case<()>] = &[
     ("pods_keep_their_files_e0edebb", |()| pods_keep_their_files(&FIFTH)),
     ("pods_keep_their_files_28129b68", |()| pods_keep_their_files(&SIXTH)),
     ("a_recorded_rollout_goes_on_28129b68", |()| a_recorded_rollout_goes_on(&SIXTH)),
+    ("rollouts_survive_28129b68", |()| rollouts_survive(&SIXTH)),
     ("a_held_mesh_delays_no_other_f94c602", |()| a_held_mesh_delays_no_other(&FOURTH)),
     ("pinned_daemons_6432908", |()| pinned_daemons_work(&FIRST)),
     ("pinned_daemons_d5d25a3", |()| pinned_daemons_work(&SECOND)),
@@ -253,6 +254,12 @@ fn a_recorded_rollout_goes_on(release: &Release) -> Result<()> {
     rollouts::check_stable_copy(world, &recording)?;
     rollouts::check_injected_manifest(world, &recording)?;
     rollouts::check_pod(world, &recording)
+}
+
+fn rollouts_survive(release: &Release) -> Result<()> {
+    let (world, source) = &start(release)?;
+    helm(world, &["install", RELEASE, &format!("{source}/charts/overlay-operator")])?;
+    rollouts::check_running_and_failed(world, || upgrade(world))
 }
 
 /// The first mesh in the queue is one daemon with a value. It follows when it gets a second daemon.

@@ -1,15 +1,48 @@
-//! Today's operator with the objects that a release has left after a failed rollout. See `tests/releases/README.md`.
+//! Today's operator with the rollouts of a release, live and from a recording. See `tests/releases/README.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use overlay_tests::cluster::reloader::{self, NOTIFY, Shop, template};
 use overlay_tests::cluster::world::World;
 use overlay_tests::wait::{self, Poll};
 use serde_json::{Value, json};
 
 /// The namespace of the recording.
 const NAMESPACE: &str = "default";
+
+/// One rollout is under way during the upgrade, and another has failed. No pod restarts, or sees a version twice.
+pub(crate) fn check_running_and_failed(world: &World, upgrade: impl FnOnce() -> Result<()>) -> Result<()> {
+    reloader::load_image(world)?;
+    let running = Shop { world, namespace: "running" };
+    let failed = Shop { world, namespace: "failed" };
+    for (shop, content, message) in [(running, "second", "observing"), (failed, "unready", "was rolled back")] {
+        shop.open("rollout: {observe: 1h}", NOTIFY)?;
+        shop.deploy(&template("web"), 2)?;
+        shop.expect_applied(2)?;
+        shop.configure(content)?;
+        shop.expect_message(message)?;
+    }
+    upgrade()?;
+
+    // Only today's operator warns of the missing field.
+    for shop in [running, failed] {
+        wait::until_true("today's operator", || {
+            Ok(shop.kubectl("get overlaynode mesh -o jsonpath={.status.warnings}")?.contains("newTemplates"))
+        })?;
+    }
+    running.expect_message("observing")?;
+    running.expect_histories("web", &["first", "first second"])?;
+    for shop in [running, failed] {
+        shop.apply_mesh("rollout: {newTemplates: Latest, observe: 5s}", NOTIFY)?;
+    }
+    running.expect_applied(2)?;
+    running.expect_histories("web", &["first second"; 2])?;
+    failed.expect("wait configmap/app", 1, "turned unready")?;
+    failed.deploy(&template("web"), 3)?;
+    failed.expect_histories("web", &["first", "first", "first unready first"])
+}
 
 /// Creates a recorded object as a restore from a backup does. Returns it as it was recorded.
 fn restore(world: &World, file: &Path) -> Result<Value> {

@@ -70,8 +70,8 @@ impl Rollout {
     #[must_use]
     pub fn policy(&self) -> Policy {
         let steps: Vec<Step> = self.steps.iter().filter_map(step).collect();
-        let observe = self.observe.map(Duration::get);
-        if steps.is_empty() { Policy { observe, ..Policy::default() } } else { Policy { steps, observe } }
+        let steps = if steps.is_empty() { Policy::default().steps } else { steps };
+        Policy { steps, observe: self.observe.map(Duration::get), starts_with_latest: self.starts_with_latest() }
     }
 }
 

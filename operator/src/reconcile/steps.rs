@@ -102,7 +102,7 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         tracing::warn!(namespace, name, "cannot renew certificate and tokens: {}", problem.message);
     }
     let (renewed_until, renewed) = renewal.clone().ok().flatten().map(|r| (r.not_after, r.distributed)).unzip();
-    let distributed = renewed.or(progress.distributed);
+    let distributed = renewed.or(progress.distributed.take());
     let requeue_after = [
         distributed.as_ref().and_then(Distributed::retry_after),
         progress.renew_after,
@@ -115,8 +115,8 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
     .into_iter()
     .flatten()
     .min();
-    let applied = progress.built.as_ref().filter(|_| problem.is_none());
-    let census = update_link(context, node, applied, progress.pods).await;
+    let applied = if problem.is_none() { progress.built.as_ref() } else { None };
+    let census = update_link(context, node, link_plan(node, applied), &mut progress).await;
     let now = Timestamp::now();
     if let Some(upgrade) = &mut progress.upgrade {
         upgrade.held_since = upgrade::held_since(node, &progress.gate, progress.pods, whole_seconds(now));
@@ -218,23 +218,33 @@ async fn apply_spec(context: &Context, node: &OverlayNode, progress: &mut Progre
     Ok(())
 }
 
-/// Keeps the link for ConfigMaps and files running. While the spec is paused or can't be applied, the link goes on with what
-/// was applied last.
-async fn update_link(context: &Context, node: &OverlayNode, applied: Option<&Built>, daemons: PodCounts) -> Census {
-    let plan = match (applied, &node.status) {
+/// While the spec is paused or can't be applied, the link goes on with what was applied last.
+fn link_plan(node: &OverlayNode, applied: Option<&Built>) -> Option<Plan> {
+    match (applied, &node.status) {
         (Some(built), _) => Plan::new(node, build::config_maps(node), built.sidecar.as_ref()),
         (None, Some(status)) => {
             let config_maps: Vec<_> = status.config_maps.iter().map(ConfigMapStatus::source).collect();
             Plan::new(node, &config_maps, status.sidecar.as_ref())
         }
         (None, None) => None,
-    };
+    }
+}
+
+/// Keeps the link for ConfigMaps and files running, and offers new pods only the stable copies that exist.
+async fn update_link(context: &Context, node: &OverlayNode, plan: Option<Plan>, progress: &mut Progress) -> Census {
     let Some(plan) = plan else {
         context.links.remove(node);
         return Census::default();
     };
     let keys = context.installation.keys().await.ok();
-    context.links.update(node, &plan, daemons, keys.as_deref())
+    let census = context.links.update(node, &plan, progress.pods, keys.as_deref());
+    let missing = context.links.missing_copies(&plan, &census).await;
+    let built = progress.built.as_mut().and_then(|built| built.sidecar.as_mut());
+    let held = progress.held.as_mut().and_then(|held| held.sidecar.as_mut());
+    for sidecar in built.into_iter().chain(held) {
+        plan.avoid_missing_copies(sidecar, &missing);
+    }
+    census
 }
 
 /// Notes what the status says about a mesh whose objects stay as they are.

@@ -49,6 +49,18 @@ pub struct Guidance {
     /// The content that its original had at the pod's start. A mount with `subPath` still has that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial: Option<ObjectName>,
+    /// The pod's first version, which its init containers have read. None if that is `initial`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first: Option<ObjectName>,
+    /// The version that the pod of an unlisted template has in place of the stable one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pinned: Option<ObjectName>,
+    /// The stable version according to the last target. An operator that has lost its state learns it from here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stable: Option<ObjectName>,
+    /// The version that was rolled back, according to the same target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed: Option<ObjectName>,
 }
 
 /// Whether a follower has heard a target since its watch became current.
@@ -228,11 +240,19 @@ mod tests {
             applied_version: Some("0".repeat(32)),
             problem: Some(problem),
         };
+        let name = Some(ObjectName::of(b""));
         let report = Report {
             format: FORMAT,
             key: "\"".repeat(255),
             outcome,
-            guidance: Guidance { targets: Some(Targets::Awaited), initial: Some(ObjectName::of(b"")) },
+            guidance: Guidance {
+                targets: Some(Targets::Awaited),
+                initial: name,
+                first: name,
+                pinned: name,
+                stable: name,
+                failed: name,
+            },
             answer: Some(Answer::Accepted),
             since_ms: Some(u64::MAX),
         };

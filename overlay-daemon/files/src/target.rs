@@ -63,8 +63,35 @@ impl FollowerId {
     }
 }
 
+/// Identifies a pod template by the label in which its controller puts the template's hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TemplateHash(pub(crate) u64);
+
+impl TemplateHash {
+    /// None for an empty label, which is what the downward API gives for a missing one.
+    #[must_use]
+    pub fn of(label: &str) -> Option<Self> {
+        (!label.is_empty()).then(|| Self(short_hash(label)))
+    }
+}
+
+/// With `newTemplates: Latest`, the pod templates whose pods start with the stable version.
+///
+/// Pods mount the list as a ConfigMap, so a follower chooses its first version without the mesh.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TemplateList {
+    /// A missing optional volume looks like an empty ConfigMap. This hash tells the two apart.
+    pub(crate) stable: ObjectName,
+    pub(crate) listed: BTreeSet<TemplateHash>,
+}
+
+impl TemplateList {
+    /// The key of the ConfigMap under which the list is stored as JSON. An incompatible format would get another key.
+    pub const FILE: &str = "templates.json";
+}
+
 /// It has 48 bits, which every reader of JSON represents exactly.
-fn short_hash(text: &str) -> u64 {
+pub(crate) fn short_hash(text: &str) -> u64 {
     ObjectName::of(text.as_bytes()).0.iter().take(6).fold(0, |hash, byte| hash << 8 | u64::from(*byte))
 }
 
@@ -76,7 +103,25 @@ pub struct Target {
     /// The ConfigMap that has this content.
     pub(crate) original: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    candidate: Option<Candidate>,
+    pub(crate) candidate: Option<Candidate>,
+    /// Whether `original` is immutable. The kubelet never updates such a volume, even if the ConfigMap is replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) immutable: bool,
+    /// The version that was rolled back, while the user's ConfigMap still has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failed: Option<ObjectName>,
+    /// None unless the pods of new templates may have another version than the stable one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) new_templates: Option<NewTemplates>,
+}
+
+/// What a target says to the pods of unlisted templates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NewTemplates {
+    pub(crate) listed: BTreeSet<TemplateHash>,
+    pub(crate) latest: ObjectName,
+    /// The pods that are still starting, and so switch to `latest`. The others keep their version.
+    pub(crate) starting: BTreeSet<FollowerId>,
 }
 
 /// A content that only some followers should have.
@@ -90,11 +135,21 @@ impl Target {
     /// All followers should have this content, which is that of the ConfigMap `original`.
     #[must_use]
     pub fn new(content: ObjectName, original: &str) -> Self {
-        Self { format: FORMAT, content, original: original.to_owned(), candidate: None }
+        Self {
+            format: FORMAT,
+            content,
+            original: original.to_owned(),
+            candidate: None,
+            immutable: false,
+            failed: None,
+            new_templates: None,
+        }
     }
 
-    pub(crate) fn with_candidate(self, candidate: Option<Candidate>) -> Self {
-        Self { candidate, ..self }
+    /// Says whether the ConfigMap is immutable.
+    #[must_use]
+    pub fn with_immutable(self, immutable: bool) -> Self {
+        Self { immutable, ..self }
     }
 
     /// None if the content is no target, or has a later format. That counts as silence.

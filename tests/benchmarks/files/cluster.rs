@@ -103,10 +103,21 @@ pub(super) fn rows(scale: Scale) -> Result<()> {
     rollouts::rows(&world, scale)
 }
 
+pub(super) fn rollout_rows(scale: Scale) -> Result<()> {
+    let world = World::start()?;
+    install(&world)?;
+    reloader::load_image(&world)?;
+    rollouts::rows(&world, scale)
+}
+
+fn install(world: &World) -> Result<()> {
+    let chart = World::file("charts/overlay-operator");
+    world.cluster.helm(&["install", "overlay-operator", &chart, "--namespace", SYSTEM, "--wait"]).map(drop)
+}
+
 /// Returns the UIDs of the pods, once they have their first files.
 fn start_pods(world: &World) -> Result<Vec<String>> {
-    let chart = World::file("charts/overlay-operator");
-    world.cluster.helm(&["install", "overlay-operator", &chart, "--namespace", SYSTEM, "--wait"])?;
+    install(world)?;
     world.cluster.load(IMAGE, &["/usr/bin/sleep".into()])?;
     for name in ["ours", "theirs"] {
         world.admin().apply(APPS, &manifest(name, &content(0)))?;

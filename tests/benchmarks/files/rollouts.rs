@@ -21,11 +21,16 @@ const LIMIT: Duration = Duration::from_secs(75);
 const CALM: Duration = Duration::from_secs(5);
 const VERSIONS: [(&str, &str); 3] =
     [("good", "is good"), ("unready", "fails the probe"), ("crash", "crashes after 1 s")];
-const WAYS: [(Way, &str); 2] = [(Way::Rollout, "`rollout: {}`"), (Way::RollingRestart, "a rolling restart")];
+const WAYS: [(Way, &str); 3] = [
+    (Way::Rollout, "`rollout: {}`"),
+    (Way::Latest, "`newTemplates: Latest`"),
+    (Way::RollingRestart, "a rolling restart"),
+];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Way {
     Rollout,
+    Latest,
     RollingRestart,
 }
 
@@ -74,13 +79,19 @@ fn measure_round(shop: Shop<'_>, outcomes: &mut Outcomes) -> Result<()> {
     let shop = shop.open("rollout: {}", NOTIFY)?;
     for (way, _) in WAYS {
         let mut pod = template("web");
+        if way == Way::Latest {
+            shop.kubectl("delete deployment/web --cascade=foreground")?;
+            shop.configure("first")?;
+            shop.kubectl("annotate configmap app overlay.rustyonions.io/skip-rollout=1")?;
+            shop.apply_mesh("rollout: {newTemplates: Latest}", NOTIFY)?;
+        }
         if way == Way::RollingRestart {
             pod["metadata"]["labels"] = json!({ "app": "web" });
             shop.kubectl("delete overlaynode/mesh deployment/web --cascade=foreground")?;
         }
         shop.deploy(&pod, PODS)?;
         for (content, _) in VERSIONS {
-            if way == Way::Rollout {
+            if way != Way::RollingRestart {
                 shop.expect_applied(PODS)?;
             }
             let outcome = change(shop, way, content)?;
@@ -118,7 +129,7 @@ fn change(shop: Shop<'_>, way: Way, content: &str) -> Result<Outcome> {
         fewest = fewest.min(ready);
         runs.extend(pods.iter().map(run));
         let is_over = match way {
-            Way::Rollout => is_decided(shop, &version)?,
+            Way::Rollout | Way::Latest => is_decided(shop, &version)?,
             Way::RollingRestart => pods.iter().all(|pod| !before.contains(&run(pod))),
         };
         ended = (is_over && ready == PODS).then(|| ended.unwrap_or(began.elapsed()));

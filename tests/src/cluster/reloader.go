@@ -2,6 +2,9 @@
 //
 // It refuses "refused". It accepts "unready" and then fails its probe, and it accepts "crash" and ends a second later. With the
 // argument "job", it ends at once. Like nginx, it has a worker with its own name that must get no signal.
+//
+// It also refuses "only-N" unless the variable RELEASE is N, and "pair-N" unless /etc/other/conf has the same text. It accepts
+// "hang", and then fails /live and ignores SIGTERM.
 package main
 
 import (
@@ -12,12 +15,13 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 )
 
-var isReady atomic.Bool
+var isReady, isHanging atomic.Bool
 
 func load() error {
 	bytes, err := os.ReadFile("/etc/app/conf")
@@ -25,7 +29,16 @@ func load() error {
 		return err
 	}
 	content := string(bytes)
+	if strings.HasPrefix(content, "only-") && content != "only-"+os.Getenv("RELEASE") {
+		return errors.New("it is for another release")
+	}
+	if other, _ := os.ReadFile("/etc/other/conf"); strings.HasPrefix(content, "pair-") && content != string(other) {
+		return errors.New("the other file does not match")
+	}
+	isHanging.Store(content == "hang")
 	switch content {
+	case "hang":
+		signal.Ignore(syscall.SIGTERM)
 	case "refused":
 		return errors.New("line 1 is wrong")
 	case "crash":
@@ -62,6 +75,11 @@ func main() {
 	})
 	http.HandleFunc("/ready", func(out http.ResponseWriter, _ *http.Request) {
 		if !isReady.Load() {
+			out.WriteHeader(http.StatusServiceUnavailable)
+		}
+	})
+	http.HandleFunc("/live", func(out http.ResponseWriter, _ *http.Request) {
+		if isHanging.Load() {
 			out.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})

@@ -81,14 +81,20 @@ impl Shop<'_> {
 
     /// Applies a Deployment, and waits until its pods are ready.
     pub fn deploy(self, template: &Value, replicas: usize) -> Result<()> {
+        let name = self.apply_deployment(template, replicas)?;
+        let rolled_out = self.kubectl(&format!("rollout status deployment/{name} --timeout=300s"));
+        rolled_out.map(drop).with_context(|| self.world.state(self.namespace))
+    }
+
+    /// Applies a Deployment, and returns its name.
+    pub fn apply_deployment(self, template: &Value, replicas: usize) -> Result<String> {
         let name = template["metadata"]["labels"]["app"].as_str().context("no name")?;
         let spec =
             json!({ "replicas": replicas, "selector": { "matchLabels": { "app": name } }, "template": template });
         let deployment =
             json!({ "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": name }, "spec": spec });
         self.world.admin().apply(self.namespace, &deployment.to_string())?;
-        let rolled_out = self.kubectl(&format!("rollout status deployment/{name} --timeout=300s"));
-        rolled_out.map(drop).with_context(|| self.world.state(self.namespace))
+        Ok(name.to_owned())
     }
 
     /// Runs a Job to its end, and returns the content that it has read.

@@ -4,10 +4,9 @@
 //! keys are about that version. The survey hears of a write a little later than the source does, and until then no pod counts.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
-use overlay_client::{ObjectName, TopicFilter};
+use overlay_client::TopicFilter;
 use overlay_files::status::KeyStatus;
 
 use super::history;
@@ -15,12 +14,13 @@ use super::observed::Observed;
 use super::plan::{Plan, PlannedConfigMap};
 use super::rollout::with_rollout;
 use super::standing::{CountedPod, Evidence, Standing};
-use crate::api::{ConfigMapState, ConfigMapStatus, FileChange, FileFailure, FileState, FileStatus, OverlayNodeStatus};
-use crate::reconcile::problem::quote;
+use super::warnings::warnings;
+use crate::api::{
+    ConfigMapState, ConfigMapStatus, FileChange, FileFailure, FileState, FileStatus, OverlayNodeStatus, RolloutStatus,
+};
 
 /// The status names so many pods for each key.
 const MAX_NAMED_PODS: usize = 3;
-const MAX_WARNINGS: usize = 5;
 const NO_ANSWER: &str = "no daemon has answered the operator yet";
 
 /// What the status says about ConfigMaps and files.
@@ -52,8 +52,8 @@ impl Census {
         self.config_maps.iter().find(|status| status.name == planned.name && status.target == planned.target)
     }
 
-    pub(super) fn stable_content(&self, planned: &PlannedConfigMap) -> Option<ObjectName> {
-        self.config_map(planned)?.rollout.as_ref()?.stable.as_ref()?.parse().ok()
+    pub(super) fn rollout(&self, planned: &PlannedConfigMap) -> Option<&RolloutStatus> {
+        self.config_map(planned)?.rollout.as_ref()
     }
 
     /// The census that a status has.
@@ -189,20 +189,8 @@ fn file_status(
     }
     status.content = observed.keys.get(key).and_then(|surveyed| surveyed.content).map(|content| content.to_string());
     status.last_change = last_change.map(|change| FileChange { failures, ..change });
-    status.warnings = warnings(key, observed);
+    status.warnings = warnings(plan, key, observed);
     status
-}
-
-/// They name workloads, so that pods which come and go cause no writes.
-fn warnings(key: &TopicFilter, observed: &Observed) -> Vec<String> {
-    let mut owners: BTreeMap<&str, &str> = BTreeMap::new();
-    for (name, pod) in observed.pods.values().flatten().filter(|(_, pod)| !pod.has_failed) {
-        let owner = if pod.revision.workload.is_empty() { name } else { &pod.revision.workload };
-        for warning in pod.uses.get(key).iter().flat_map(|found| &found.warnings) {
-            owners.entry(warning).or_insert(owner);
-        }
-    }
-    owners.iter().take(MAX_WARNINGS).map(|(warning, owner)| quote(&format!("{owner} {warning}"))).collect()
 }
 
 /// The state and the counts. `doubt` says why the key may not be applied even if all these pods have it.

@@ -27,6 +27,8 @@ pub(super) struct Vitals {
     pub(super) probe_time: SignedDuration,
     /// It counts a crash at once, and not only when its backoff has ended.
     pub(super) restarts: u32,
+    /// Whether an init container has been run again, and so may have read later files than the pod's first.
+    pub(super) has_repeated_init: bool,
     /// Unlike the rest, this is about the whole pod. It also ends when the pod's node is lost.
     pub(super) ready_since: Option<Timestamp>,
 }
@@ -72,7 +74,9 @@ impl Vitals {
         let specified = specified.filter(|container| is_own(&container.name));
         let liveness = specified.clone().flat_map(|container| &container.liveness_probe);
         let readiness = specified.flat_map(|container| &container.readiness_probe);
+        let mut init = pod.status.iter().flat_map(|status| &status.init_container_statuses).flatten();
         Self {
+            has_repeated_init: init.any(|container| has_succeeded(container) && container.restart_count > 0),
             liveness_delay: liveness.clone().map(time_to_fail).max().unwrap_or_default(),
             probe_time: liveness.chain(readiness).map(time_to_notice).max().unwrap_or_default(),
             restarts: containers.iter().copied().map(ended_runs).fold(0, u32::saturating_add),
@@ -157,7 +161,8 @@ fn own_containers(pod: &Pod) -> Vec<&ContainerStatus> {
     init.chain(main).filter(|container| is_own(&container.name)).collect()
 }
 
-fn is_own(container: &str) -> bool {
+/// Whether a container is the application's, and not one that admission has added.
+pub(super) fn is_own(container: &str) -> bool {
     container != names::SIDECAR_CONTAINER && container != names::FILES_CONTAINER
 }
 

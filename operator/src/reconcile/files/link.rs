@@ -21,7 +21,7 @@ use super::credentials::{Credentials, CredentialsError};
 use super::observed::Observed;
 use super::pacing::Pacing;
 use super::plan::Plan;
-use super::rollout::Director;
+use super::rollout::{Director, RolloutContext};
 use super::source::Feed;
 use super::targets::TargetWriter;
 use super::{pods, source};
@@ -92,9 +92,8 @@ impl Link {
     }
 
     /// Runs until the future is dropped.
-    pub(super) async fn run(self, outlet: Outlet) -> Infallible {
+    pub(super) async fn run(self, observed: watch::Sender<Observed>, outlet: Outlet) -> Infallible {
         let Self { plan, cluster, config_maps, sources, surveys } = self;
-        let observed = watch::Sender::new(Observed::default());
         let status = outlet.census.borrow().clone();
         let mut parts = vec![publish(&plan, observed.subscribe(), outlet).boxed()];
         for (config_map, values) in plan.config_maps.iter().zip(sources) {
@@ -102,11 +101,23 @@ impl Link {
                 parts.push(source::keep_written(&config_maps, &plan, feed, values.clone(), &observed).boxed());
             }
             let Some(keys) = config_map.target_keys() else { continue };
-            let stable = status.stable_content(config_map);
-            let director = Director::new(&cluster, &config_maps, &plan, config_map, values.clone(), &observed, stable);
-            parts.push(director.run().boxed());
+            let context = RolloutContext {
+                cluster: &cluster,
+                config_maps: &config_maps,
+                plan: &plan,
+                config_map,
+                values: values.clone(),
+                observed: &observed,
+            };
+            parts.push(Director::new(context, status.rollout(config_map)).run().boxed());
             let api = Api::namespaced(cluster.clone(), plan.namespace());
-            let targets = TargetWriter { api, feed: Feed::of_key(&plan, config_map), key: keys.target, values };
+            let targets = TargetWriter {
+                api,
+                config_map: config_map.name.clone(),
+                feed: Feed::of_key(&plan, config_map),
+                key: keys.target,
+                values,
+            };
             parts.push(targets.run(observed.subscribe()).boxed());
         }
         for survey in surveys {

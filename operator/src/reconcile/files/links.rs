@@ -1,22 +1,25 @@
 //! The links of all meshes. Reconciliations start, renew and replace them.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use futures::FutureExt;
 use futures::channel::mpsc;
 use kube::runtime::reflector::{ObjectRef, Store};
+use overlay_client::TopicFilter;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::census::Census;
 use super::config_maps::ConfigMapPool;
 use super::credentials::{self, Credentials, CredentialsError};
 use super::link::{Link, Outlet};
-use super::plan::Plan;
+use super::observed::Observed;
+use super::plan::{Plan, PlannedConfigMap};
 use crate::api::OverlayNode;
 use crate::build::names;
 use crate::key_secrets::InstallationKeys;
@@ -24,6 +27,8 @@ use crate::reconcile::dereference::PodCounts;
 
 /// The link of a deleted OverlayNode ends within this time. No reconciliation tells of a deletion.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// A new link gets this long to create its stable copies, before the status offers pods the users' ConfigMaps instead.
+const FIRST_COPY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A link for each OverlayNode that needs one.
 pub(in crate::reconcile) struct Links {
@@ -38,6 +43,8 @@ pub(in crate::reconcile) struct Links {
 struct RunningLink {
     plan: Plan,
     census: watch::Receiver<Census>,
+    observed: watch::Receiver<Observed>,
+    started: Instant,
     task: JoinSet<Infallible>,
     credentials: Credentials,
 }
@@ -102,6 +109,26 @@ impl Links {
         link.census.borrow().clone()
     }
 
+    /// The keys with a rollout whose stable copy does not exist. Until the link knows, a copy exists if `census` has a stable version.
+    pub(in crate::reconcile) async fn missing_copies(&self, plan: &Plan, census: &Census) -> BTreeSet<TopicFilter> {
+        let has_copy = |config_map: &PlannedConfigMap, observed: &Observed| {
+            let has_had_one = census.rollout(config_map).is_some_and(|rollout| rollout.stable.is_some());
+            observed.has_copy.get(&config_map.target).copied().unwrap_or(has_had_one)
+        };
+        let missing = |observed: &Observed| -> BTreeSet<TopicFilter> {
+            let with_rollout = plan.config_maps.iter().filter(|config_map| config_map.rollout.is_some());
+            with_rollout
+                .filter(|config_map| !has_copy(config_map, observed))
+                .map(|config_map| config_map.target.clone())
+                .collect()
+        };
+        let link = self.lock().get(&plan.node).map(|link| (link.observed.clone(), link.started));
+        let Some((mut observed, started)) = link else { return missing(&Observed::default()) };
+        let created = observed.wait_for(|observed| missing(observed).is_empty()).map(drop);
+        timeout_at(started + FIRST_COPY_TIMEOUT, created).await.ok();
+        missing(&observed.borrow())
+    }
+
     fn start(
         &self,
         node: &OverlayNode,
@@ -114,8 +141,9 @@ impl Links {
         credentials.renew_if_due(keys, SystemTime::now())?;
         let (sender, census) = watch::channel(first);
         let mut task = JoinSet::new();
-        task.spawn(link.run(Outlet { census: sender, reconcile: self.reconcile.clone() }));
-        Ok(RunningLink { plan: plan.clone(), census, task, credentials })
+        let (observer, observed) = watch::channel(Observed::default());
+        task.spawn(link.run(observer, Outlet { census: sender, reconcile: self.reconcile.clone() }));
+        Ok(RunningLink { plan: plan.clone(), census, observed, started: Instant::now(), task, credentials })
     }
 
     /// Ends the links of the OverlayNodes that leave `nodes`.

@@ -11,21 +11,22 @@
 //! | Module | Does |
 //! | --- | --- |
 //! | `plan` | says what a link is to do |
-//! | `health`, `revision` | tell how a pod has fared since a change, and whether it is being replaced |
+//! | `health`, `availability`, `revision` | tell how a pod has fared since a change, and whether it is being replaced |
 //! | `observed` | holds what the link has seen |
 //! | `credentials` | issues its certificate and tokens |
 //! | `quota`, `config_maps` | bound the contents that all links hold at once |
-//! | `versions`, `stable_copy` | watch ConfigMaps, and keep the state of a rollout |
+//! | `versions`, `stable_copy` | watch ConfigMaps, and read the state of a rollout |
 //! | `source`, `targets` | write a ConfigMap to its key, and tell followers which content to have |
 //! | `pods` | lists the pods of one application |
 //! | `rollout` | brings a change to some pods first |
 //! | `standing`, `history` | judge each pod, and remember when a content came and who has failed on it |
-//! | `census`, `condition`, `events` | turn what was seen into the status and events |
+//! | `warnings`, `census`, `condition`, `events` | turn what was seen into the status and events |
 //! | `pacing` | decides when the status is written |
 //! | `link`, `links` | run one link, and start and stop them all |
 
 mod plan;
 mod health;
+mod availability;
 mod revision;
 mod observed;
 mod credentials;
@@ -39,6 +40,7 @@ mod pods;
 mod standing;
 mod rollout;
 mod history;
+mod warnings;
 mod census;
 mod condition;
 mod events;

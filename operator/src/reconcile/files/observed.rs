@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::jiff::Timestamp;
 use overlay_client::{ObjectName, TopicFilter, Version};
 use overlay_files::rollout::Decision;
-use overlay_files::status::KeyStatus;
+use overlay_files::status::{FollowerStatus, KeyStatus};
 
+use super::availability::Availability;
 use super::health::Vitals;
 use super::revision::Revision;
 use crate::volume_use::VolumeUse;
@@ -22,6 +23,14 @@ pub(super) struct Observed {
     pub(super) pods: BTreeMap<String, Pods>,
     /// By the key of each ConfigMap that has a stable copy.
     pub(super) rollouts: BTreeMap<TopicFilter, ObservedRollout>,
+    /// Whether the stable copy exists, by the same keys.
+    pub(super) has_copy: BTreeMap<TopicFilter, bool>,
+}
+
+impl Observed {
+    pub(super) fn followers(&self, key: &TopicFilter) -> &[FollowerStatus] {
+        self.keys.get(key).map_or(&[], |status| &status.followers)
+    }
 }
 
 /// What the director of a rollout has last done.
@@ -34,6 +43,10 @@ pub(super) struct ObservedRollout {
     /// Why there is no decision, or no such ConfigMap.
     pub(super) failure: Option<String>,
     pub(super) warning: Option<&'static str>,
+    /// Whether it is still unknown which templates are listed, as after a restore. A target would then unpin all pods.
+    pub(super) awaits_list: bool,
+    /// Why the list of templates can't be written.
+    pub(super) list_failure: Option<String>,
 }
 
 /// The pods that are starting, running or have failed, by their names.
@@ -52,7 +65,14 @@ pub(super) struct ListedPod {
     pub(super) uses: BTreeMap<TopicFilter, VolumeUse>,
     pub(super) created: Timestamp,
     pub(super) revision: Revision,
+    /// Whether its containers are meant to end, as those of a Job are.
+    pub(super) runs_to_completion: bool,
+    /// The stable copies and lists of templates that it mounts.
+    pub(super) rollout_volumes: Vec<String>,
     pub(super) vitals: Vitals,
+    pub(super) availability: Availability,
+    /// Whether a liveness probe has failed. It is looked up only before a step of a rollout passes.
+    pub(super) is_hanging: bool,
     pub(super) follower_was_oom_killed: bool,
 }
 
@@ -72,6 +92,7 @@ pub(super) struct SourceState {
 pub(super) struct Written {
     /// For a stable copy, this is the stamp of its state.
     pub(super) resource_version: String,
+    pub(super) is_immutable: bool,
     /// The content of each key that it has given the mesh.
     pub(super) contents: BTreeMap<String, ObjectName>,
     /// The version of each followed key just before this write. While a survey still shows that version, its reports are

@@ -54,7 +54,12 @@ impl Plan {
         sidecar: Option<&SidecarStatus>,
     ) -> Option<Self> {
         let config_maps: Vec<_> = config_maps.iter().filter_map(PlannedConfigMap::of).collect();
-        let applications = sidecar.into_iter().flat_map(|sidecar| &sidecar.applications);
+        // The plan is the same whether the stable copies exist or not.
+        let mut sidecar = sidecar.cloned();
+        if let Some(sidecar) = &mut sidecar {
+            choose_originals(names::name(node), &config_maps, sidecar, &BTreeSet::new());
+        }
+        let applications = sidecar.iter().flat_map(|sidecar| &sidecar.applications);
         let applications: Vec<_> = applications.filter_map(|it| PlannedApplication::of(node, it)).collect();
         if config_maps.is_empty() && applications.is_empty() {
             return None;
@@ -113,6 +118,39 @@ impl Plan {
     /// The name of the operator's copy of a ConfigMap's stable content.
     pub(super) fn stable_copy(&self, config_map: &PlannedConfigMap) -> String {
         names::stable_copy(&self.node.name, &config_map.name, config_map.target.as_str())
+    }
+
+    /// The name of the ConfigMap with the templates that start with the stable version.
+    pub(super) fn template_list(&self, config_map: &PlannedConfigMap) -> String {
+        names::template_list(&self.node.name, &config_map.name, config_map.target.as_str())
+    }
+
+    /// Points new pods at the user's ConfigMap for these keys, which have no stable copy, and at the copy for the others.
+    pub(in crate::reconcile) fn avoid_missing_copies(
+        &self,
+        sidecar: &mut SidecarStatus,
+        missing: &BTreeSet<TopicFilter>,
+    ) {
+        choose_originals(&self.node.name, &self.config_maps, sidecar, missing);
+    }
+}
+
+/// With a list of templates, a pod's volume of the copy is optional, and its follower chooses.
+fn choose_originals(
+    mesh: &str,
+    config_maps: &[PlannedConfigMap],
+    sidecar: &mut SidecarStatus,
+    missing: &BTreeSet<TopicFilter>,
+) {
+    for files in sidecar.applications.iter_mut().flat_map(|application| &mut application.files) {
+        for takeover in files.takeovers.iter_mut().filter(|takeover| takeover.template_list.is_none()) {
+            let Some(FileEntry { key, .. }) = files.entries.get(takeover.entry) else { continue };
+            if missing.contains(key) {
+                takeover.original.clone_from(&takeover.config_map);
+            } else if config_maps.iter().any(|config_map| config_map.target == *key && config_map.rollout.is_some()) {
+                takeover.original = names::stable_copy(mesh, &takeover.config_map, key.as_str());
+            }
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use kube::{Api, ResourceExt};
 use overlay_client::TopicFilter;
 use tokio::sync::watch;
 
+use super::availability::Availability;
 use super::health::{Vitals, follower_was_oom_killed};
 use super::observed::{ListedPod, Observed, Pods};
 use super::plan::{Plan, PlannedApplication};
@@ -100,10 +101,21 @@ fn update(pods: &mut Pods, pod: &Pod, plan: &Plan, application: &PlannedApplicat
         is_running: phase == Some("Running"),
         created: pod.creation_timestamp().map(|time| time.0).unwrap_or_default(),
         revision: Revision::of(pod),
+        runs_to_completion: pod.spec.iter().flat_map(|spec| &spec.restart_policy).any(|policy| policy != "Always"),
+        rollout_volumes: rollout_volumes(pod, plan),
         vitals: Vitals::of(pod),
+        availability: Availability::of(pod),
+        is_hanging: false,
         follower_was_oom_killed: follower_was_oom_killed(pod),
     };
     pods.insert(pod.name_any(), listed);
+}
+
+fn rollout_volumes(pod: &Pod, plan: &Plan) -> Vec<String> {
+    let volumes = pod.spec.iter().flat_map(|spec| &spec.volumes).flatten();
+    let names = volumes.filter_map(|volume| Some(&volume.config_map.as_ref()?.name));
+    // The names of the operator's ConfigMaps begin with that of the mesh.
+    names.filter(|name| name.starts_with(&plan.node.name)).cloned().collect()
 }
 
 fn uses(

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures::FutureExt;
 use kube::core::ObjectMeta;
 use overlay_client::{ObjectName, TopicFilter, Values, Version};
 use overlay_files::source::{Original, Snapshot, Source, SyncError};
 use overlay_files::{Log, Notice};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::config_maps::ConfigMaps;
 use super::observed::{Observed, Written};
@@ -22,6 +23,8 @@ use crate::reconcile::problem::{describe, quote};
 
 /// The pause after the mesh has refused the operator. Daemons admit it only once they have their new configuration.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// A source may hear of a new stable version before the director has got the answer to its own write.
+const ACCEPTANCE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const MISSING: &str =
     "it does not exist, so the mesh keeps what it has: create it, or remove it from spec.values.configMaps";
 
@@ -110,6 +113,14 @@ struct ConfigMapOriginal<'a> {
 }
 
 impl ConfigMapOriginal<'_> {
+    /// Whether the director has this stable version too. An old export of the copy is consistent in itself.
+    async fn is_accepted(&self, stable: Option<ObjectName>) -> bool {
+        let key = &self.config_map.target;
+        let decided = |observed: &Observed| Some(observed.rollouts.get(key)?.decision.as_ref()?.state.stable());
+        let mut observed = self.observed.subscribe();
+        timeout(ACCEPTANCE_TIMEOUT, observed.wait_for(|observed| decided(observed) == stable).map(drop)).await.is_ok()
+    }
+
     /// The versions that the surveys show for the keys of this ConfigMap.
     fn surveyed_versions(&self) -> BTreeMap<TopicFilter, Version> {
         let observed = self.observed.borrow();
@@ -125,22 +136,27 @@ impl Original for ConfigMapOriginal<'_> {
         self.last_read = None;
         self.upload = None;
         let mut upload = self.config_maps.reserve_upload().await;
-        let _permit = self.config_maps.permit().await;
+        let permit = self.config_maps.permit().await;
         let found = self.config_maps.api().get_opt(&self.config_map.name).await;
         let found = found.map_err(|error| SyncError::Invalid(format!("it cannot be read: {}", describe(&error))))?;
         let found = found.ok_or_else(|| SyncError::Invalid(MISSING.to_owned()))?;
         let resource_version = self.config_map.version(&found.metadata).unwrap_or_default();
         let stable = state_of(&found.metadata).ok().flatten().map(|state| state.stable());
+        let is_immutable = found.immutable == Some(true);
         let files = config_map::files(found);
+        drop(permit);
+        upload.shrink_to(files.iter().map(|(name, bytes)| name.len() + bytes.len()).sum());
         if self.config_map.is_stable_copy && stable != Some(config_map::content(&files)?) {
             return Err(SyncError::Invalid("somebody has edited its stable copy, which is being restored".to_owned()));
+        }
+        if self.config_map.is_stable_copy && !self.is_accepted(stable).await {
+            return Err(SyncError::Invalid("the operator has not verified its stable copy yet".to_owned()));
         }
         let mut contents = BTreeMap::new();
         if let Some(prefix) = self.config_map.target.prefix() {
             contents.extend(files.iter().map(|(name, bytes)| (format!("{prefix}{name}"), ObjectName::of(bytes))));
         }
-        self.last_read = Some(Written { resource_version, contents, replaced: self.surveyed_versions() });
-        upload.shrink_to(files.iter().map(|(name, bytes)| name.len() + bytes.len()).sum());
+        self.last_read = Some(Written { resource_version, is_immutable, contents, replaced: self.surveyed_versions() });
         self.upload = Some(upload);
         Snapshot::of_files(files)
     }

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use overlay_files::follower_name;
-use overlay_files::rollout::{Decision, Progress};
+use overlay_client::ObjectName;
+use overlay_files::rollout::Decision;
 use overlay_files::status::{FollowerState, FollowerStatus};
+use overlay_files::{follower_name, short_name};
 
 use super::health::Health;
 use super::observed::{ListedPod, Pods};
@@ -75,7 +76,7 @@ impl Evidence<'_> {
             let by_health = self.judge_health(pod, &healthy);
             // Of two equally bad ones, the last is kept.
             let objection = by_health.into_iter().chain(by_report).max_by_key(|objection| objection.standing);
-            let objection = objection.map(|objection| self.excuse_candidate(pod, objection));
+            let objection = objection.map(|objection| self.excuse_new_version(pod, report, objection));
             let standing = objection.as_ref().map_or(Standing::Applied, |objection| objection.standing);
             if !pod.is_running && standing <= Standing::Pending {
                 continue;
@@ -119,21 +120,34 @@ impl Evidence<'_> {
     /// The follower's report says nothing about files that the program gets from the kubelet.
     fn judge_mounts(&self, pod: &ListedPod, report: Option<&FollowerStatus>) -> Option<Objection> {
         let found = pod.uses.get(&self.entry.key)?;
-        let initial = report.and_then(|report| report.guidance.initial);
-        let has_changed = initial.zip(self.change).is_some_and(|(initial, now)| initial.to_string() != now.content);
-        let restart = || "needs a restart, since it mounts a file of the ConfigMap with subPath".to_owned();
-        let reason = found.obstacle.clone().or_else(|| (found.has_sub_path && has_changed).then(restart))?;
+        let guidance = report.map(|report| report.guidance).unwrap_or_default();
+        let is_old = |version: Option<ObjectName>| {
+            version.zip(self.change).is_some_and(|(own, now)| own.to_string() != now.content)
+        };
+        let reason = if let Some(obstacle) = &found.obstacle {
+            obstacle.clone()
+        } else if found.has_sub_path && is_old(guidance.initial) {
+            "needs a restart, since it mounts a file of the ConfigMap with subPath".to_owned()
+        } else if found.is_read_only_at_start
+            && !pod.vitals.has_repeated_init
+            && is_old(guidance.first.or(guidance.initial))
+        {
+            "needs a restart, since only an init container reads the files".to_owned()
+        } else {
+            return None;
+        };
         Some(Objection { standing: Standing::Pending, reason })
     }
 
-    /// What a candidate does to a pod is no fault of the stable content.
-    fn excuse_candidate(&self, pod: &ListedPod, objection: Objection) -> Objection {
-        let reason = match self.rollout.filter(|decision| decision.state.has_chosen(&pod.uid)) {
-            None => return objection,
-            Some(Decision { progress: Progress::RolledBack(_), .. }) => {
-                format!("has tried the failed content, and {}", objection.reason)
-            }
-            Some(_) => "is trying the next content".to_owned(),
+    /// What a new version does to a pod is no fault of the stable one.
+    fn excuse_new_version(&self, pod: &ListedPod, report: Option<&FollowerStatus>, objection: Objection) -> Objection {
+        let Some(Decision { state, .. }) = self.rollout else { return objection };
+        let pinned = report.and_then(|report| report.guidance.pinned).filter(|pinned| *pinned != state.stable());
+        let reason = match (state.is_canary(&pod.uid), state.failed(), pinned) {
+            (true, Some(_), _) => format!("has tried the failed content, and {}", objection.reason),
+            (true, None, _) => "is trying the next content".to_owned(),
+            (false, _, Some(pinned)) => format!("has started with {}, since its template is new", short_name(pinned)),
+            (false, _, None) => return objection,
         };
         Objection { standing: Standing::Pending, reason }
     }

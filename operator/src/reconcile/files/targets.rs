@@ -23,6 +23,7 @@ use super::stable_copy::state_of;
 const SHORTEST_RENEWAL: Duration = Duration::from_secs(1);
 /// Each look goes through all reports, so changes within this time are handled together.
 const BATCH_TIME: Duration = Duration::from_millis(20);
+const WARN_AFTER_FAILURES: u64 = 10;
 
 #[derive(Debug, thiserror::Error)]
 enum TargetError {
@@ -40,11 +41,16 @@ struct Draft {
     content: ObjectName,
     /// The version of the ConfigMap from which the key has it.
     version: String,
+    is_immutable: bool,
     rollout: Option<State>,
+    /// The version of the user's ConfigMap that the rollout is about.
+    decided_version: Option<String>,
 }
 
 pub(super) struct TargetWriter {
     pub(super) api: Api<ConfigMap>,
+    /// The name of the user's ConfigMap.
+    pub(super) config_map: String,
     pub(super) feed: Feed,
     pub(super) key: Topic,
     pub(super) values: Values,
@@ -67,7 +73,9 @@ impl TargetWriter {
             if draft != last_draft || written_at.elapsed() >= interval {
                 let result = self.write(draft.as_ref()).await;
                 failures = if result.is_ok() { 0 } else { failures + 1 };
-                if let (Err(error), 10) = (&result, failures) {
+                if failures == WARN_AFTER_FAILURES
+                    && let Err(error) = &result
+                {
                     tracing::warn!(config_map = self.feed.name, "pods will get changes from the kubelet: {error}");
                 }
                 interval = if result.is_ok() { RENEWAL_INTERVAL } else { SHORTEST_RENEWAL };
@@ -83,7 +91,13 @@ impl TargetWriter {
     fn draft(&self, observed: &Observed) -> Option<Draft> {
         let key = &self.feed.target;
         let news = observed.rollouts.get(key);
-        if news.is_none() && followers(observed, key).iter().all(|follower| follower.guidance.initial.is_none()) {
+        // A follower that has heard a target accepts only what targets name, so it needs the next one too.
+        let needs_target =
+            |it: &FollowerStatus| it.guidance.initial.is_some() || it.guidance.targets == Some(Targets::Heard);
+        if news.is_none() && !observed.followers(key).iter().any(needs_target) {
+            return None;
+        }
+        if news.is_some_and(|news| news.awaits_list) {
             return None;
         }
         let written = observed.sources.get(key).filter(|source| source.failure.is_none())?.written.as_ref()?;
@@ -91,7 +105,9 @@ impl TargetWriter {
         Some(Draft {
             content: *written.contents.get(key.as_str())?,
             version: written.resource_version.clone(),
+            is_immutable: written.is_immutable,
             rollout,
+            decided_version: news.and_then(|news| news.resource_version.clone()),
         })
     }
 
@@ -104,9 +120,16 @@ impl TargetWriter {
         if self.feed.version(&metadata).as_ref() != Some(&draft.version) {
             return Err(TargetError::Outdated);
         }
+        // A target from before an edit would take the latest version from a new pod that has started with it.
+        if draft.rollout.as_ref().is_some_and(|state| state.template_list().is_some()) {
+            let latest = self.api.get_metadata_opt(&self.config_map).await?;
+            if latest.and_then(|latest| latest.metadata.resource_version) != draft.decided_version {
+                return Err(TargetError::Outdated);
+            }
+        }
         let target = match state_of(&metadata) {
             Ok(Some(state)) if self.feed.is_stable_copy => state.target(&self.feed.name),
-            _ => Target::new(draft.content, &self.feed.name),
+            _ => Target::new(draft.content, &self.feed.name).with_immutable(draft.is_immutable),
         };
         let mut set = ValueSet::default();
         set.insert(&self.key, "application/json", serde_json::json!(target).to_string().as_bytes())?;
@@ -114,12 +137,8 @@ impl TargetWriter {
     }
 }
 
-fn followers<'a>(observed: &'a Observed, key: &TopicFilter) -> &'a [FollowerStatus] {
-    observed.keys.get(key).map_or(&[], |status| &status.followers)
-}
-
 /// The followers that have heard no target since they connected.
 fn awaiting(observed: &Observed, key: &TopicFilter) -> BTreeSet<FollowerId> {
-    let awaiting = followers(observed, key).iter().filter(|it| it.guidance.targets == Some(Targets::Awaited));
+    let awaiting = observed.followers(key).iter().filter(|it| it.guidance.targets == Some(Targets::Awaited));
     awaiting.map(|follower| FollowerId::of(&follower.application, &follower.name)).collect()
 }

@@ -62,12 +62,17 @@ pub(crate) struct Stored {
     pub(crate) origin: Origin,
 }
 
-/// What a follower remembers about its original.
+/// What the `VersionSelector` needs to know after a restart of the follower. `Guidance` describes the versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Origin {
-    /// Its first content.
     pub(crate) initial: Option<ObjectName>,
-    /// Whether the last target has named another ConfigMap.
+    pub(crate) first: Option<ObjectName>,
+    pub(crate) pinned: Option<ObjectName>,
+    pub(crate) stable: Option<ObjectName>,
+    pub(crate) failed: Option<ObjectName>,
+    /// Whether the last target has named another ConfigMap than that of the kubelet's volume.
     pub(crate) is_superseded: bool,
+    /// Whether any target has called that ConfigMap immutable. The kubelet has then stopped watching it for good.
+    pub(crate) is_frozen: bool,
 }

@@ -231,6 +231,25 @@ impl Applier {
         }
     }
 
+    /// Whether the program has refused the wanted version, which gets no further attempt by itself.
+    pub(super) fn is_refused(&self) -> bool {
+        let has_given_up = |wanted: &Wanted| wanted.refusals > 0 && wanted.fetch.due().is_none();
+        self.next.is_none() && self.wanted.as_ref().is_some_and(|it| has_given_up(it) && it.damages <= MAX_RESTORES)
+    }
+
+    /// Gives a version that the program has refused another attempt.
+    pub(super) fn retry_refused(&mut self) {
+        if self.is_refused()
+            && let Some(wanted) = &mut self.wanted
+        {
+            wanted.fetch.reset();
+        }
+    }
+
+    pub(super) fn has_files(&self) -> bool {
+        self.files.in_place.is_some()
+    }
+
     /// What the follower has to report.
     pub(crate) fn outcome(&self) -> &Outcome {
         &self.outcome
@@ -271,7 +290,7 @@ impl Applier {
         }
     }
 
-    fn wanted_revision(&self) -> Option<Revision> {
+    pub(super) fn wanted_revision(&self) -> Option<Revision> {
         self.wanted.as_ref().map(|wanted| wanted.revision)
     }
 

@@ -23,7 +23,7 @@ pub enum FollowError {
 /// Why a version was not applied.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The version is bad. It gets no other attempt until it is set again.
+    /// The version is bad. The applier gives it no other attempt until it is set again.
     #[error("{0}")]
     Refused(String),
     /// The mesh or the program is not ready, which is expected to pass.
@@ -32,6 +32,16 @@ pub(crate) enum Failure {
     /// The volume does not take it. It is tried again, but somebody probably has to help.
     #[error("cannot write the files: {0}{advice}", advice = if is_lack_of_space(.0) { MAKE_ROOM } else { "" })]
     Volume(#[from] io::Error),
+}
+
+impl Clone for Failure {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Refused(reason) => Self::Refused(reason.clone()),
+            Self::NotReady(reason) => Self::NotReady(reason.clone()),
+            Self::Volume(error) => Self::Volume(io::Error::new(error.kind(), error.to_string())),
+        }
+    }
 }
 
 impl Failure {

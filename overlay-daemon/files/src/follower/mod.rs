@@ -6,7 +6,8 @@
 //! | Module | Does |
 //! | --- | --- |
 //! | `options`, `failure` | what the user asks for, and what can go wrong |
-//! | `action`, `freshness`, `guide`, `applier` | which content is wanted, and what is done next, without I/O |
+//! | `action`, `freshness`, `kubelet`, `selector` | which version is wanted, without I/O |
+//! | `applier`, `late_inputs`, `group` | what is done next, without I/O |
 //! | `own_volume`, `tracker` | what the kubelet and the mesh have |
 //! | `disk`, `store` | where the versions are, and how they are switched |
 //! | `unpack`, `download` | how a value becomes a candidate |
@@ -17,12 +18,15 @@
 pub(crate) mod failure;
 mod notify;
 mod signal;
+pub(crate) mod kubelet;
 mod own_volume;
+pub(crate) mod late_inputs;
 mod options;
 pub(crate) mod action;
 pub(crate) mod freshness;
-pub(crate) mod guide;
+pub(crate) mod selector;
 pub(crate) mod applier;
+pub(crate) mod group;
 mod tracker;
 pub(crate) mod disk;
 pub(crate) mod store;
@@ -35,15 +39,15 @@ mod journal;
 mod driver;
 mod reporter;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use overlay_client::Values;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::log::Log;
-use driver::{Driver, Until};
+use driver::{Channels, Driver, Until};
 use reporter::Reporter;
-use tracker::{Tracked, Tracker};
+use tracker::Tracker;
 use turns::Turns;
 
 pub use failure::FollowError;
@@ -71,32 +75,47 @@ impl Follower {
     /// # Errors
     /// The path cannot be used, or the token doesn't allow reading the key. Every later failure is logged and reported.
     pub async fn run(&self, report: &ReportOptions, stop: impl Future<Output = ()>) -> Result<(), FollowError> {
-        self.run_in_turns(report, stop, &Turns::new()).await
+        Self::run_all(std::slice::from_ref(self), report, stop).await
     }
 
-    async fn run_in_turns(
-        &self,
+    /// Runs followers that switch their files together.
+    async fn run_group<'a>(
+        group: &[&'a Self],
+        mut driver: Driver<'a>,
         report: &ReportOptions,
-        stop: impl Future<Output = ()>,
-        turns: &Turns,
+        stop: &CancellationToken,
     ) -> Result<(), FollowError> {
-        let mut driver = Driver::open(&self.values, &self.options, &self.log, turns, Until::Stopped).await?;
-        let tracked = watch::Sender::new(Tracked::new(driver.guide()));
-        let tracker = Tracker::new(&self.values, &self.options, &self.log, driver.began());
-        let mut reporter = Reporter::new(&self.values, &self.options, report, &self.log);
-        let outcomes = driver.outcomes();
+        let mut members = Vec::new();
+        for follower in group {
+            let channels = driver.add(&follower.values, &follower.options, &follower.log).await?;
+            let reporter = Reporter::new(&follower.values, &follower.options, report, &follower.log);
+            members.push((follower, channels, reporter));
+        }
+        let mut connections = Vec::new();
+        for (follower, Channels { tracked, outcomes }, reporter) in &mut members {
+            let tracker = Tracker::new(&follower.values, &follower.options, &follower.log, driver.began());
+            connections.push(async move {
+                tokio::select! {
+                    refused = tracker.run(Some(report), tracked) => refused,
+                    never = reporter.run(outcomes.clone(), tracked.subscribe()) => match never {},
+                }
+            });
+        }
         let ended = tokio::select! {
-            Err(error) = tracker.run(Some(report), &tracked) => Err(error.into()),
-            ended = driver.run(tracked.subscribe()) => ended,
-            never = reporter.run(outcomes, tracked.subscribe()) => match never {},
-            () = stop => Ok(()),
+            Err(error) = try_join_all(connections) => Err(error.into()),
+            ended = driver.run() => ended,
+            () = stop.cancelled() => Ok(()),
         };
-        reporter.withdraw().await;
+        let mut withdrawals = Vec::new();
+        for (_, _, reporter) in &mut members {
+            withdrawals.push(reporter.withdraw());
+        }
+        join_all(withdrawals).await;
         ended
     }
 
     /// Runs several followers until `stop` is ready or one of them fails. All then remove their reports. Those with the
-    /// same [`Reload`] change their files one at a time.
+    /// same [`Reload`] change their files one at a time, or together if their rollouts have `newTemplates: Latest`.
     ///
     /// # Errors
     /// As [`Self::run`].
@@ -106,20 +125,37 @@ impl Follower {
         stop: impl Future<Output = ()>,
     ) -> Result<(), FollowError> {
         let stopping = &CancellationToken::new();
-        let all_turns: &Vec<Turns> = &followers.iter().map(|_| Turns::new()).collect();
-        let runs = followers.iter().enumerate().map(|(index, follower)| async move {
-            let first = followers.iter().position(|other| other.tells_same_program(follower));
-            let turns = &all_turns[first.unwrap_or(index)];
-            let ended = follower.run_in_turns(report, stopping.cancelled(), turns).await;
-            stopping.cancel();
-            ended
-        });
+        let groups = Self::groups(followers);
+        let all_turns: Vec<Turns> = groups.iter().map(|_| Turns::new()).collect();
+        let changes = watch::Sender::new(());
+        let mut runs = Vec::new();
+        for (index, group) in groups.iter().enumerate() {
+            let first = groups.iter().position(|other| other[0].tells_same_program(group[0]));
+            let driver = Driver::new(&all_turns[first.unwrap_or(index)], changes.clone(), Until::Stopped);
+            runs.push(async move {
+                let ended = Self::run_group(group, driver, report, stopping).await;
+                stopping.cancel();
+                ended
+            });
+        }
         let forward_stop = async {
             stopping.run_until_cancelled(stop).await;
             stopping.cancel();
         };
         let (results, ()) = tokio::join!(join_all(runs), forward_stop);
         results.into_iter().collect()
+    }
+
+    /// No group is empty.
+    fn groups(followers: &[Self]) -> Vec<Vec<&Self>> {
+        let mut groups: Vec<Vec<&Self>> = Vec::new();
+        for follower in followers {
+            match groups.iter_mut().find(|group| group[0].options.switches_with(&follower.options)) {
+                Some(group) => group.push(follower),
+                None => groups.push(vec![follower]),
+            }
+        }
+        groups
     }
 
     fn tells_same_program(&self, other: &Self) -> bool {
@@ -145,12 +181,12 @@ impl Follower {
 
     async fn run_without_report(&self, until: Until) -> Result<(), FollowError> {
         let turns = Turns::new();
-        let mut driver = Driver::open(&self.values, &self.options, &self.log, &turns, until).await?;
-        let tracked = watch::Sender::new(Tracked::new(driver.guide()));
+        let mut driver = Driver::new(&turns, watch::Sender::new(()), until);
+        let Channels { tracked, .. } = driver.add(&self.values, &self.options, &self.log).await?;
         let tracker = Tracker::new(&self.values, &self.options, &self.log, driver.began());
         tokio::select! {
             Err(error) = tracker.run(None, &tracked) => Err(error.into()),
-            ended = driver.run(tracked.subscribe()) => ended,
+            ended = driver.run() => ended,
         }
     }
 }

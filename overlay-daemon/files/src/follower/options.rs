@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use overlay_client::{Token, Topic};
 
+use super::late_inputs::RetryPolicy;
 use super::notify::NotifyUrl;
-use super::own_volume::OwnVolume;
+use super::own_volume::{LatestVolumes, OwnVolume};
 use super::signal::ProcessSignal;
 use super::unpack::Limits;
 
@@ -32,7 +33,8 @@ pub struct FollowOptions {
     pub keep_previous: Option<bool>,
     /// An absolute path below which the follower keeps its state. By default, that is beside the program's folder.
     pub state_dir: Option<PathBuf>,
-    /// Whether to warn and go on if the token doesn't allow reading the key at the start. Otherwise that is an error.
+    /// Whether refusals are retried, as in a pod: that of the mesh to let the token read the key, which is otherwise an error at
+    /// the start, and that of the program to take a version.
     pub retries_refusals: bool,
     /// The pod's volume whose place the path takes.
     pub own_volume: Option<OwnVolume>,
@@ -56,6 +58,27 @@ impl FollowOptions {
             retries_refusals: false,
             own_volume: None,
         }
+    }
+
+    pub(super) fn latest_volumes(&self) -> Option<&LatestVolumes> {
+        self.own_volume.as_ref()?.latest.as_ref()
+    }
+
+    pub(super) fn retry_policy(&self) -> RetryPolicy {
+        let has_other_inputs = self.latest_volumes().is_some_and(|latest| latest.has_other_inputs);
+        match self.reload {
+            Some(Reload::Signal(_)) if has_other_inputs => RetryPolicy::RepeatSignal,
+            _ if has_other_inputs => RetryPolicy::Patient,
+            _ if self.retries_refusals => RetryPolicy::Once,
+            _ => RetryPolicy::Never,
+        }
+    }
+
+    /// Whether both followers switch their files together, and notify the program once.
+    pub(super) fn switches_with(&self, other: &Self) -> bool {
+        let is_command = matches!(self.reload, Some(Reload::Exec(_)));
+        let both_have_latest = self.latest_volumes().is_some() && other.latest_volumes().is_some();
+        both_have_latest && self.reload == other.reload && !is_command
     }
 }
 

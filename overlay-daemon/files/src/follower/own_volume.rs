@@ -12,9 +12,11 @@ use serde::Deserialize;
 
 use super::disk;
 use super::failure::Failure;
+use super::kubelet::{KubeletVolumes, Mounted};
 use super::unpack::{Limits, unpack, write_file};
 use crate::content::Mode;
 use crate::source::{Snapshot, SyncError};
+use crate::target::{TemplateHash, TemplateList};
 
 /// The link to the present version, which the kubelet switches.
 const DATA: &str = "..data";
@@ -25,8 +27,8 @@ const ENTRIES: &str = "..entries";
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnVolume {
-    /// The original, with all entries.
-    pub(super) path: PathBuf,
+    /// The kubelet's volume, with all keys. With a rollout, it has the stable copy.
+    path: PathBuf,
     pub(super) config_map: String,
     /// Whether an item may be missing.
     optional: bool,
@@ -35,6 +37,22 @@ pub struct OwnVolume {
     items: Vec<Item>,
     /// Where other volumes are mounted within this one.
     mount_points: Vec<PathBuf>,
+    /// None unless the rollout has `newTemplates: Latest`.
+    #[serde(default)]
+    pub(super) latest: Option<LatestVolumes>,
+}
+
+/// The further volumes of a pod that may start with the latest version.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct LatestVolumes {
+    /// The user's ConfigMap.
+    path: PathBuf,
+    template_list: PathBuf,
+    /// Whether the program also reads a Secret or a ConfigMap that only the kubelet updates.
+    pub(super) has_other_inputs: bool,
+    #[serde(skip)]
+    pub(super) template: Option<TemplateHash>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -45,26 +63,46 @@ struct Item {
 }
 
 impl OwnVolume {
-    /// The folder with the original's present version. Each change gives another.
-    pub(super) fn version(&self) -> io::Result<PathBuf> {
-        Ok(self.path.join(fs::read_link(self.path.join(DATA))?))
-    }
-
-    /// The original as the archive that the key has for the same entries. A ConfigMap has at most 1 MiB. It blocks.
-    pub(super) fn read(&self) -> Result<Vec<u8>, SyncError> {
-        let version = self.version().map_err(SyncError::reading(&self.path))?;
-        let archive = Snapshot::scan(&version)?.content()?;
-        // The kubelet deletes the files of a version after it has switched the link.
-        if self.version().ok() == Some(version) { Ok(archive) } else { Err(SyncError::Changed(self.path.clone())) }
-    }
-
-    /// Copies the original into an empty folder, if it still has this content. It blocks.
-    pub(super) fn copy(&self, content: ObjectName, folder: &Path, limits: Limits) -> Result<u64, Failure> {
-        let archive = self.read().map_err(|error| Failure::NotReady(error.to_string()))?;
-        if ObjectName::of(&archive) != content {
-            return Err(Failure::NotReady("the kubelet has just changed the pod's volume".to_owned()));
+    /// Sets the hash of the pod's template, which decides on its first version.
+    #[must_use]
+    pub fn with_template(mut self, template: Option<TemplateHash>) -> Self {
+        if let Some(latest) = &mut self.latest {
+            latest.template = template;
         }
-        unpack(Cursor::new(archive), folder, limits)
+        self
+    }
+
+    /// The folder with the present version of each volume. Each change gives another. It blocks.
+    pub(super) fn versions(&self) -> Result<Vec<PathBuf>, SyncError> {
+        let further = self.latest.iter().flat_map(|latest| [&latest.path, &latest.template_list]);
+        further.chain([&self.path]).map(|volume| version_folder(volume)).collect()
+    }
+
+    /// Finds out which versions the volumes have. It blocks.
+    pub(super) fn read(&self) -> Result<KubeletVolumes, SyncError> {
+        let stable = ObjectName::of(&read_archive(&self.path)?);
+        let Some(volumes) = &self.latest else { return Ok(KubeletVolumes::Single(stable)) };
+        let latest = ObjectName::of(&read_archive(&volumes.path)?);
+        let list = fs::read(volumes.template_list.join(TemplateList::FILE)).unwrap_or_default();
+        let empty = Snapshot::of_files([])?.content_name()?;
+        Ok(KubeletVolumes::WithLatest {
+            copy: Mounted { content: stable, may_be_missing: stable == empty },
+            // A pod whose own volume is optional has asked for an empty folder in place of a missing ConfigMap.
+            latest: Mounted { content: latest, may_be_missing: latest == empty && !self.optional },
+            list: serde_json::from_slice(&list).ok(),
+        })
+    }
+
+    /// Copies a version into an empty folder, if a volume still has that version. It blocks.
+    pub(super) fn copy(&self, content: ObjectName, folder: &Path, limits: Limits) -> Result<u64, Failure> {
+        let latest = self.latest.as_ref().map(|latest| &latest.path);
+        for volume in [&self.path].into_iter().chain(latest) {
+            let archive = read_archive(volume).map_err(|error| Failure::NotReady(error.to_string()))?;
+            if ObjectName::of(&archive) == content {
+                return unpack(Cursor::new(archive), folder, limits);
+            }
+        }
+        Err(Failure::NotReady("the kubelet has just changed the pod's volume".to_owned()))
     }
 
     /// Turns a folder with all entries into what the program expects. It blocks.
@@ -114,6 +152,19 @@ impl OwnVolume {
         let item = self.items.iter().rfind(|item| relative(&item.path).as_deref() == Some(path));
         item.map_or(self.default_mode, |item| item.mode) & 0o777
     }
+}
+
+fn version_folder(volume: &Path) -> Result<PathBuf, SyncError> {
+    let name = fs::read_link(volume.join(DATA)).map_err(SyncError::reading(volume))?;
+    Ok(volume.join(name))
+}
+
+/// A volume as the archive that the key has for the same files. A ConfigMap has at most 1 MiB.
+fn read_archive(volume: &Path) -> Result<Vec<u8>, SyncError> {
+    let version = version_folder(volume)?;
+    let archive = Snapshot::scan(&version)?.content()?;
+    // The kubelet deletes the files of a version after it has switched the link.
+    if version_folder(volume).ok() == Some(version) { Ok(archive) } else { Err(SyncError::Changed(volume.to_owned())) }
 }
 
 /// The path without `.`, unless it is empty or may lead out of its folder.

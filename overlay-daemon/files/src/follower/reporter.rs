@@ -49,7 +49,7 @@ impl<'a> Reporter<'a> {
         let mut backoff = Backoff::up_to(LONGEST_PAUSE);
         loop {
             let outcome = outcomes.borrow_and_update().clone();
-            let guidance = tracked.borrow().guide.guidance();
+            let guidance = tracked.borrow().selector.guidance();
             let pause = match self.write(outcome, guidance).await {
                 Ok(()) => {
                     backoff.reset();
@@ -63,7 +63,7 @@ impl<'a> Reporter<'a> {
                 }
             };
             let has_news =
-                move |now: &Tracked| now.remembers_since != remembers_since || now.guide.guidance() != guidance;
+                move |now: &Tracked| now.remembers_since != remembers_since || now.selector.guidance() != guidance;
             tokio::select! {
                 Ok(()) = outcomes.changed() => {}
                 next = wait_for(&mut tracked, has_news) => {

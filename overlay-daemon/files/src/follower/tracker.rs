@@ -1,15 +1,15 @@
-//! Watches the key, its target and the original, and says when the files may be old.
+//! Watches the key, its target and the kubelet's volumes, and says when the files may be old.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use overlay_client::{Change, ObjectName, Value, ValueError, ValueState, Values, Version};
+use overlay_client::{Change, Value, ValueError, ValueState, Values, Version};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::guide::Guide;
 use super::options::{FollowOptions, ReportOptions};
+use super::selector::VersionSelector;
 use crate::blocking::blocking;
 use crate::changes::{Changes, Event};
 use crate::content::Revision;
@@ -18,7 +18,7 @@ use crate::report::application_of;
 use crate::source::SyncError;
 use crate::target::{FollowerId, Target, TargetKeys};
 
-/// The pause between two looks at what the kubelet writes: the original and the token.
+/// The pause between two looks at what the kubelet writes: the volumes and the token.
 const KUBELET_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What the mesh and the kubelet offer.
@@ -27,14 +27,14 @@ pub(super) struct Tracked {
     /// None while the key is absent or unknown.
     value: Option<Value>,
     candidate: Option<Value>,
-    pub(super) guide: Guide,
+    pub(super) selector: VersionSelector,
     /// Since when the mesh has lost no write. None until a daemon has answered.
     pub(super) remembers_since: Option<SystemTime>,
 }
 
 impl Tracked {
-    pub(super) fn new(guide: Guide) -> Self {
-        Self { guide, ..Self::default() }
+    pub(super) fn new(selector: VersionSelector) -> Self {
+        Self { selector, ..Self::default() }
     }
 
     /// The value of the mesh with this revision.
@@ -54,18 +54,18 @@ pub(super) struct Tracker<'a> {
     values: &'a Values,
     options: &'a FollowOptions,
     log: &'a Log,
-    /// The guide's time has begun at this instant.
+    /// The selector's time has begun at this instant.
     began: Instant,
     tracked: Tracked,
     subscription: Option<Subscription>,
-    /// The version of the original that was last read.
-    original: Option<PathBuf>,
+    /// The versions of the kubelet's volumes that were last read.
+    volume_versions: Vec<PathBuf>,
     /// None until the present watch has sent a state.
     state: Option<ValueState>,
     /// A watch keeps a value that the mesh has lost.
     forgotten: Option<Version>,
     mesh_warning: LastWarning,
-    original_warning: LastWarning,
+    volume_warning: LastWarning,
 }
 
 impl<'a> Tracker<'a> {
@@ -77,11 +77,11 @@ impl<'a> Tracker<'a> {
             began,
             tracked: Tracked::default(),
             subscription: None,
-            original: None,
+            volume_versions: Vec::new(),
             state: None,
             forgotten: None,
             mesh_warning: LastWarning::default(),
-            original_warning: LastWarning::default(),
+            volume_warning: LastWarning::default(),
         }
     }
 
@@ -104,7 +104,7 @@ impl<'a> Tracker<'a> {
         loop {
             if looks_at <= Instant::now() {
                 looks_at = Instant::now() + KUBELET_INTERVAL;
-                self.read_original().await;
+                self.read_volumes().await;
                 if self.update_subscription(report) {
                     self.handle_end_of_watch();
                     changes = self.watch();
@@ -138,29 +138,28 @@ impl<'a> Tracker<'a> {
             return false;
         }
         match subscription {
-            Some(_) => self.tracked.guide.expect_targets(),
-            None => self.tracked.guide.forget_targets(),
+            Some(_) => self.tracked.selector.expect_targets(),
+            None => self.tracked.selector.forget_targets(),
         }
         self.subscription = subscription;
         true
     }
 
-    async fn read_original(&mut self) {
+    async fn read_volumes(&mut self) {
         let Some(volume) = self.options.own_volume.clone() else { return };
-        let known = self.original.clone();
+        let known = self.volume_versions.clone();
         let read = blocking(move || {
-            let version = volume.version().map_err(SyncError::reading(&volume.path))?;
-            let archive = (known.as_ref() != Some(&version)).then(|| volume.read()).transpose()?;
-            Ok(archive.map(|archive| (version, ObjectName::of(&archive))))
+            let versions = volume.versions()?;
+            if versions == known { Ok(None) } else { Ok(Some((versions, volume.read()?))) }
         });
         match read.await {
-            Ok(Some((version, content))) => {
-                self.original = Some(version);
-                self.tracked.guide.handle_original(content);
-                self.original_warning.clear();
+            Ok(Some((versions, volumes))) => {
+                self.volume_versions = versions;
+                self.tracked.selector.handle_volumes(volumes);
+                self.volume_warning.clear();
             }
             Ok(None) | Err(SyncError::Changed(_)) => {}
-            Err(error) => self.original_warning.raise(self.log, format!("the kubelet's volume is unusable: {error}")),
+            Err(error) => self.volume_warning.raise(self.log, format!("the kubelet's volume is unusable: {error}")),
         }
     }
 
@@ -189,7 +188,7 @@ impl<'a> Tracker<'a> {
         match &self.subscription {
             Some(Subscription { keys, follower }) if key == keys.target.as_str() => {
                 if let Some(target) = value.and_then(Value::bytes).and_then(|content| Target::decode(&content)) {
-                    tracked.guide.handle_target(&target, *follower, self.began.elapsed());
+                    tracked.selector.handle_target(&target, *follower, self.began.elapsed());
                 }
                 return;
             }
@@ -198,7 +197,7 @@ impl<'a> Tracker<'a> {
             _ => return,
         }
         let candidate = tracked.candidate.as_ref().map(|value| Revision::of(value).as_candidate());
-        tracked.guide.handle_values(tracked.value.as_ref().map(Revision::of), candidate);
+        tracked.selector.handle_values(tracked.value.as_ref().map(Revision::of), candidate);
     }
 
     fn handle_state(&mut self, state: ValueState) {
@@ -208,8 +207,8 @@ impl<'a> Tracker<'a> {
         }
         tracked.remembers_since = tracked.remembers_since.max(state.remembers_since());
         match state.doubt() {
-            Some(_) => tracked.guide.handle_doubt(),
-            None => tracked.guide.handle_current(self.began.elapsed()),
+            Some(_) => tracked.selector.handle_doubt(),
+            None => tracked.selector.handle_current(self.began.elapsed()),
         }
         self.state = Some(state);
     }
@@ -218,8 +217,8 @@ impl<'a> Tracker<'a> {
         self.state = None;
         self.tracked.value = None;
         self.tracked.candidate = None;
-        self.tracked.guide.handle_values(None, None);
-        self.tracked.guide.handle_doubt();
+        self.tracked.selector.handle_values(None, None);
+        self.tracked.selector.handle_doubt();
     }
 
     fn warn(&mut self, cause: &str) {

@@ -133,7 +133,7 @@ impl<'a> Volume<'a> {
     }
 
     /// Does the same with the kubelet's volume, which has this content.
-    pub(super) async fn copy_original(&mut self, content: ObjectName) -> Result<(), Failure> {
+    pub(super) async fn copy_from_kubelet(&mut self, content: ObjectName) -> Result<(), Failure> {
         let volume = self.options.own_volume.clone().ok_or(io::Error::from(io::ErrorKind::NotFound))?;
         self.open_store().await?;
         let candidate = self.lend_store(|store| store.begin_candidate(0)).await??;

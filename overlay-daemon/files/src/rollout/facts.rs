@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use overlay_client::ObjectName;
 
+use super::template::Template;
 use crate::status::{FollowerState, FollowerStatus};
 use crate::target::FollowerId;
 
@@ -14,7 +15,7 @@ pub struct Facts<'a> {
     pub policy: &'a Policy,
     /// The user's ConfigMap.
     pub request: &'a Request,
-    /// The pods whose programs would get a change, without those of Jobs. None until they are listed.
+    /// The pods whose programs would get a change, without those that run to completion. None until they are listed.
     pub pods: Option<&'a [Pod]>,
     /// Why the pods' reports say nothing about the ConfigMap's content.
     pub doubt: Option<&'a str>,
@@ -29,15 +30,24 @@ pub struct Policy {
     pub steps: Vec<Step>,
     /// The time of a step. By default, the pods' probes decide.
     pub observe: Option<Duration>,
+    /// Whether `newTemplates` is `Latest`.
+    pub starts_with_latest: bool,
+}
+
+impl Policy {
+    /// The cohort in which the pods of this template count.
+    pub(super) fn cohort_of(&self, template: Template) -> Template {
+        if self.starts_with_latest { template } else { template.workload() }
+    }
 }
 
 impl Default for Policy {
     fn default() -> Self {
-        Self { steps: vec![Step::Pods(1), Step::Percent(25)], observe: None }
+        Self { steps: vec![Step::Pods(1), Step::Percent(25)], observe: None, starts_with_latest: false }
     }
 }
 
-/// How many pods of each workload have the candidate during a step.
+/// How many pods of each workload have the new version during a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// So many, or all if there are fewer.
@@ -78,50 +88,76 @@ pub struct Pod {
     pub follower: FollowerId,
     /// The name of its Deployment or the like.
     pub workload: String,
+    /// Its workload and its pod template.
+    pub template: Template,
+    /// Whether it has the volumes with which it can start with the latest version.
+    pub mounts_latest: bool,
+    /// The time since its creation.
+    pub age: Duration,
     /// Whether its workload already has pods of a later template.
     pub is_being_replaced: bool,
     /// How far it has come.
     pub phase: Phase,
     /// When it last turned ready, by its node's clock. A later time shows that it was unready while nobody looked.
     pub ready_since: Option<i64>,
+    /// For how long it has been unready. Zero if it is ready.
+    pub downtime: Duration,
+    /// Whether it has ever been ready.
+    pub was_ready: bool,
+    /// Whether the kubelet is stopping a container that has failed its liveness probe. Its status shows that only later.
+    pub is_hanging: bool,
     /// How often its own containers have restarted.
     pub restarts: u32,
     /// How long its slowest probe may take to notice a failure.
     pub probe_time: Duration,
-    /// What its follower says about the candidate.
+    /// What its follower says about the new version.
     pub report: PodReport,
+    /// The last version that its follower has applied.
+    pub applied: Option<ObjectName>,
+    /// The version that it has in place of the stable one, because its template is not listed.
+    pub pinned: Option<ObjectName>,
+}
+
+impl Pod {
+    pub(super) fn is_ready(&self) -> bool {
+        self.ready_since.is_some()
+    }
 }
 
 /// How far a pod has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Its program has not started, and must start with the stable content.
+    /// Its program has not started.
     Pending,
+    /// Its program can't start, because the follower refuses the stable version, as for a missing key of `items`.
+    Blocked,
     /// Its program runs, and has neither been ready nor crashed yet.
     Starting,
     /// Its program has been ready, or has crashed.
     Running,
+    /// Its node does not answer, or has shut down.
+    Lost,
     /// It has ended for good.
     Failed,
 }
 
-/// What a follower says about the candidate.
+/// What a follower says about the new version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PodReport {
     /// It has no report.
     Missing,
     /// It obeys no targets, as in version 0.4.
     Incapable,
-    /// It has not applied the candidate, perhaps for this reason.
+    /// It has not applied the new version, perhaps for this reason.
     Pending(Option<String>),
-    /// It has applied the candidate.
+    /// It has applied the new version.
     Applied,
-    /// It has refused the candidate, for this reason.
+    /// It has refused the new version, for this reason.
     Refused(String),
 }
 
 impl PodReport {
-    /// Reads a status that was judged against the candidate's key.
+    /// Reads a status that was judged against the key of the new version.
     #[must_use]
     pub fn of(follower: Option<&FollowerStatus>) -> Self {
         let Some(follower) = follower else { return Self::Missing };

@@ -3,36 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::canaries::{self, MAX_CANARIES};
+use super::canary_health::{CanaryHealth, Verdict};
 use super::cohort::Cohort;
-use super::facts::{Facts, Phase, Pod, Policy, Step};
-use super::probation::{Probation, Verdict};
-use super::state::{Baseline, State, Trial};
+use super::downtime::Downtime;
+use super::facts::{Facts, Phase, Pod};
+use super::failures::{self, Failures};
+use super::listing::{self, Templates, follows_latest};
+use super::partners::{OtherRollout, Partners};
+use super::progress::Progress;
+use super::state::State;
+use super::template::{MAX_TEMPLATES, Template};
+use super::timing::{DEADLINE, SAME_COMMIT};
+use super::trial::{ALL_STEPS, Trial};
 use crate::content::short_name;
-
-/// The least time of a step, unless the user has chosen one.
-const MIN_OBSERVATION: Duration = Duration::from_secs(30);
-/// The most chosen pods of all workloads together. The saved state and the target name each, and their sizes are limited.
-const MAX_CHOSEN: usize = 1_000;
-/// Chosen pods are replaced so often in one step. The candidate may be what makes them vanish.
-const MAX_REPLACEMENTS: u32 = 3;
-
-/// Where a rollout stands.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Progress {
-    /// The ConfigMap has the stable content.
-    Stable,
-    /// The step's time is not running, for this reason.
-    Waiting(String),
-    /// Enough pods are ready with the candidate.
-    Observing {
-        /// Says which, and for how long they are observed.
-        summary: String,
-        /// The time of the step.
-        time: Duration,
-    },
-    /// The candidate has failed, for this reason.
-    RolledBack(String),
-}
 
 /// What the operator is to save and to show.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,160 +29,226 @@ pub struct Decision {
     pub has_passed: bool,
 }
 
-/// Keeps the times of the chosen pods between decisions. Use a new one after a time in which the pods were unknown.
+/// Keeps the times of a rollout between decisions. Use a new one after a time in which the pods were unknown.
 #[derive(Clone, Debug, Default)]
 pub struct Judge {
-    /// By the pods' uids.
-    probations: BTreeMap<String, Probation>,
+    /// By the uids of the pods that have the new version.
+    health: BTreeMap<String, CanaryHealth>,
+    downtime: Downtime,
+    failures: Failures,
+}
+
+/// The inputs of one decision.
+#[derive(Clone, Copy)]
+struct Inputs<'a> {
+    facts: &'a Facts<'a>,
+    pods: &'a [Pod],
+    partners: Partners<'a>,
+    listed: Option<&'a BTreeSet<Template>>,
 }
 
 impl Judge {
-    /// Call it whenever the facts change, and about once a second while there is a candidate.
-    pub fn decide(&mut self, saved: &State, facts: &Facts<'_>) -> Decision {
+    /// Call it whenever the facts change, and about once a second while the ConfigMap has a new version.
+    pub fn decide(&mut self, saved: &State, facts: &Facts<'_>, others: &[OtherRollout<'_>]) -> Decision {
         let mut state = saved.clone();
-        state.handle_request(facts.request);
-        self.probations.retain(|uid, _| state.has_chosen(uid));
+        let is_new_attempt = state.handle_request(facts.request);
+        if state.trial.is_none() && facts.policy.starts_with_latest {
+            *self = Self { downtime: Downtime::before_change(facts.pods.unwrap_or_default()), ..Self::default() };
+        } else if state.trial.is_none() || (is_new_attempt && saved.trial.is_some()) {
+            *self = Self::default();
+        }
+        listing::update(&mut state, facts);
         let Some(trial) = &mut state.trial else {
             return Decision { state, progress: Progress::Stable, has_passed: false };
         };
+
         let step_before = trial.step;
-        let progress = self.run(trial, facts);
-        let has_passed = trial.step > step_before || progress == Progress::Stable;
-        match &progress {
-            Progress::RolledBack(reason) => trial.failure = Some(reason.clone()),
-            Progress::Stable => {
-                state.stable = trial.content;
-                state.trial = None;
+        let passed_before = trial.passed;
+        // Version 0.5 has not saved which template failed, so nothing can end its rollback.
+        let is_final = !facts.policy.starts_with_latest || trial.failures.is_empty();
+        let mut progress = match (&trial.rollback, facts.pods) {
+            (Some(reason), _) if is_final => Progress::RolledBack(reason.clone()),
+            (_, None) => Progress::Waiting("the pods are not listed yet".to_owned()),
+            (_, Some(pods)) => {
+                let partners = Partners { own: facts.policy, others };
+                let pods = &partners.discount_stuck(trial, pods);
+                self.run(trial, Inputs { facts, pods, partners, listed: state.listed.as_ref() })
             }
-            Progress::Waiting(_) | Progress::Observing { .. } => {}
+        };
+        let pods = facts.pods.unwrap_or_default();
+        if !facts.policy.starts_with_latest {
+            progress.mention_release(trial, pods);
+        }
+        let has_passed = trial.step > step_before || trial.passed > passed_before || progress == Progress::Stable;
+        if progress == Progress::Stable {
+            promote(&mut state, pods);
+            *self = Self::default();
         }
         Decision { state, progress, has_passed }
     }
 
-    fn run(&mut self, trial: &mut Trial, facts: &Facts<'_>) -> Progress {
-        if let Some(failure) = &trial.failure {
-            return Progress::RolledBack(failure.clone());
+    fn run(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Progress {
+        let Inputs { facts, partners, .. } = inputs;
+        // No canary is chosen while the reports are in doubt, so this is the state of the pods before the change.
+        if trial.down.is_none() && facts.doubt.is_none() {
+            let cohorts = self.cohorts(trial, inputs);
+            trial.down = Some(self.downtime.find_down(&cohorts, trial.content));
+            trial.retries_alone = facts.policy.starts_with_latest && partners.has_failed_one();
         }
-        let Some(pods) = facts.pods else { return Progress::Waiting("the pods are not listed yet".to_owned()) };
-        let cohorts = self.cohorts(trial, pods, facts);
-        if let Some(failure) = cohorts.iter().find_map(Cohort::failure) {
-            return Progress::RolledBack(failure);
+
+        // Failures come before a change of partners, so that they are noted with the partners that the canaries have had.
+        if let Some(rolled_back) = self.review_failures(trial, inputs) {
+            return rolled_back;
+        }
+        if partners.update(trial) {
+            trial.passed = trial.step;
+            self.restart_observation();
         }
         if let Some(doubt) = facts.doubt {
             return Progress::Waiting(doubt.to_owned());
         }
-        if cohorts.is_empty() {
-            return Progress::Waiting("no pod runs that could try it, and those of Jobs don't count".to_owned());
-        }
-
-        // The user may have removed steps meanwhile.
-        trial.step = trial.step.min(facts.policy.steps.len().saturating_sub(1));
-        let step = present_step(trial, facts.policy);
-        let time = observation_time(&cohorts, facts.policy);
-        if cohorts.iter().all(|cohort| cohort.witnesses(time) >= cohort.quorum(step)) {
-            let mut later = facts.policy.steps.iter().enumerate().skip(trial.step + 1);
-            let next = later.find(|(_, step)| cohorts.iter().any(|cohort| cohort.vacancies(**step) > 0));
-            let Some((index, next)) = next else { return Progress::Stable };
-            self.begin_step(trial, &cohorts, index, *next);
-        } else if let Err(failure) = replenish(trial, &cohorts, step) {
-            return Progress::RolledBack(failure);
-        }
-        describe(trial, &self.cohorts(trial, pods, facts), facts.policy)
+        self.take_step(trial, inputs)
     }
 
-    /// Judges the chosen pods, and groups all by their workloads.
-    fn cohorts<'a>(&mut self, trial: &Trial, pods: &'a [Pod], facts: &Facts<'_>) -> Vec<Cohort<'a>> {
-        let mut cohorts: BTreeMap<&str, Cohort<'a>> = BTreeMap::new();
-        for pod in pods {
-            let report = facts.doubt.is_none().then_some(&pod.report);
-            let mut verdict = None;
-            if let Some(baseline) = trial.chosen.get(&pod.uid) {
-                let probation = self.probations.entry(pod.uid.clone()).or_default();
-                verdict = Some(probation.judge(pod, *baseline, report, facts.now));
+    /// Returns where the rollout stands if the version is taken from the canaries.
+    fn review_failures(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Option<Progress> {
+        let Inputs { facts, partners, .. } = inputs;
+        let cohorts = self.cohorts(trial, inputs);
+        let time = observation_time(&cohorts, partners);
+        self.failures.record(trial, &cohorts, time, facts);
+        if facts.policy.starts_with_latest {
+            self.failures.end_outdated(trial, &cohorts, time, facts);
+            self.failures.retry_with_other_partners(trial, partners, facts);
+        }
+
+        let first = failures::counting(trial, &cohorts, facts.policy).next().map(|(_, failure)| failure.reason.clone());
+        let Some(reason) = first else {
+            if trial.rollback.is_some() {
+                trial.resume();
             }
-            if pod.phase == Phase::Failed && !matches!(verdict, Some(Verdict::Failed(_))) {
+            return None;
+        };
+        if trial.rollback.is_none() {
+            self.failures.rolled_back_at = Some(facts.now);
+        }
+        trial.rollback = Some(reason.clone());
+        Some(self.failures.progress(trial, &reason, &cohorts, facts))
+    }
+
+    fn take_step(&mut self, trial: &mut Trial, inputs: Inputs<'_>) -> Progress {
+        let partners = inputs.partners;
+        // The user may have removed steps meanwhile.
+        trial.step = trial.step.min(partners.steps().saturating_sub(1));
+        let cohorts = self.cohorts(trial, inputs);
+        if let Some(next) = next_step(trial.step, &cohorts, partners) {
+            trial.passed = next;
+            if let Some(partner) = partners.behind(next).map(short_name) {
+                return Progress::Waiting(format!(
+                    "it goes on together with {partner} of another ConfigMap, which has yet to pass"
+                ));
+            }
+            if next == ALL_STEPS {
+                return Progress::Stable;
+            }
+            trial.begin_step(next);
+            self.restart_observation();
+            canaries::widen(trial, &cohorts, partners);
+        } else {
+            trial.passed = trial.passed.min(trial.step);
+            canaries::replenish(trial, &cohorts, partners);
+        }
+        // One loss too many fails the version before the next canary gets it.
+        if let Some(rolled_back) = self.review_failures(trial, inputs) {
+            return rolled_back;
+        }
+        let cohorts = self.cohorts(trial, inputs);
+        Progress::of_step(trial, &cohorts, observation_time(&cohorts, partners))
+    }
+
+    fn restart_observation(&mut self) {
+        self.health.values_mut().for_each(CanaryHealth::restart_observation);
+    }
+
+    /// Groups the pods, and judges those that have the new version.
+    fn cohorts<'a>(&mut self, trial: &mut Trial, inputs: Inputs<'a>) -> Vec<Cohort<'a>> {
+        let mut earlier_health = std::mem::take(&mut self.health);
+        let mut cohorts: BTreeMap<Template, Cohort<'a>> = BTreeMap::new();
+        for pod in inputs.pods {
+            let verdict = self.judge_pod(pod, earlier_health.remove(&pod.uid), trial, inputs);
+            let is_gone = pod.phase == Phase::Failed || (pod.phase == Phase::Lost && pod.downtime >= DEADLINE);
+            if is_gone && !matches!(verdict, Some(Verdict::Failed(_))) {
                 continue;
             }
-            let cohort = cohorts.entry(&pod.workload).or_default();
+            let id = inputs.facts.policy.cohort_of(pod.template);
+            let cohort = cohorts.entry(id).or_insert_with(|| Cohort::new(id, &pod.workload, inputs.partners));
             match verdict {
-                None | Some(Verdict::Silent) => cohort.others.push(pod),
-                Some(verdict) => cohort.chosen.push((pod, verdict)),
+                None | Some(Verdict::Lost) => cohort.others.push(pod),
+                Some(verdict) if trial.baseline(pod).is_some() => cohort.canaries.push((pod, verdict)),
+                Some(verdict) => cohort.new_pods.push((pod, verdict)),
             }
         }
-        let limit = MAX_CHOSEN / cohorts.len().clamp(1, MAX_CHOSEN);
-        cohorts.into_iter().take(MAX_CHOSEN).map(|(workload, cohort)| Cohort { workload, limit, ..cohort }).collect()
+        let mut cohorts: Vec<_> = cohorts.into_values().take(MAX_TEMPLATES).collect();
+        let limit = MAX_CANARIES / cohorts.len().max(1);
+        for cohort in &mut cohorts {
+            cohort.limit = limit;
+        }
+        self.downtime.review(trial, &mut cohorts, inputs.facts.now);
+        cohorts
     }
 
-    fn begin_step(&mut self, trial: &mut Trial, cohorts: &[Cohort<'_>], index: usize, step: Step) {
-        trial.step = index;
-        trial.replacements = 0;
-        self.probations.values_mut().for_each(Probation::begin_step);
-        release_lost(trial, cohorts);
-        for cohort in cohorts {
-            choose(trial, cohort, cohort.vacancies(step));
+    /// None if the pod is not to have the new version.
+    fn judge_pod(
+        &mut self,
+        pod: &Pod,
+        earlier: Option<CanaryHealth>,
+        trial: &Trial,
+        inputs: Inputs<'_>,
+    ) -> Option<Verdict> {
+        let baseline = trial.baseline(pod);
+        let is_new_pod =
+            inputs.listed.is_some_and(|listed| pod.pinned == Some(trial.content) || follows_latest(pod, listed, trial));
+        if baseline.is_none() && (!is_new_pod || pod.phase == Phase::Lost) {
+            return None;
+        }
+        let Facts { doubt, now, .. } = *inputs.facts;
+        let health = self.health.entry(pod.uid.clone()).or_insert(earlier.unwrap_or_default());
+        health.observe(pod, doubt.is_none().then_some(&pod.report), now);
+        // A canary may get this version a moment before that of a partner, without which it refuses it.
+        let refusal_grace = if inputs.partners.versions().is_empty() { Duration::ZERO } else { SAME_COMMIT };
+        Some(match baseline {
+            Some(baseline) => health.judge_canary(pod, baseline, refusal_grace, now),
+            None => health.judge_new_pod(pod, now),
+        })
+    }
+}
+
+fn observation_time(cohorts: &[Cohort<'_>], partners: Partners<'_>) -> Duration {
+    let judged = cohorts.iter().filter(|cohort| !cohort.is_ignored).flat_map(Cohort::judged);
+    partners.observation_time(judged.map(|(pod, _)| pod.probe_time).max().unwrap_or_default())
+}
+
+/// The next step that adds a canary, or [`ALL_STEPS`]. None unless the present step has passed.
+fn next_step(step: usize, cohorts: &[Cohort<'_>], partners: Partners<'_>) -> Option<usize> {
+    let time = observation_time(cohorts, partners);
+    let deciding: Vec<_> = cohorts.iter().filter(|cohort| !cohort.is_ignored).collect();
+    if deciding.is_empty() || !deciding.iter().all(|cohort| cohort.passes(step, time)) {
+        return None;
+    }
+    let adds_canary = |later: &usize| deciding.iter().any(|cohort| cohort.vacancies(*later) > 0);
+    Some((step + 1..partners.steps()).find(adds_canary).unwrap_or(ALL_STEPS))
+}
+
+/// Makes the new version stable. The templates in which it has passed are listed in the same write, since the next change
+/// may come before their pods report again.
+fn promote(state: &mut State, pods: &[Pod]) {
+    let Some(trial) = state.trial.take() else { return };
+    state.stable = trial.content;
+    if let Some(listed) = &mut state.listed {
+        let templates = Templates::of(pods);
+        for pod in pods.iter().filter(|pod| pod.is_ready() && pod.applied == Some(trial.content)) {
+            templates.add_to(listed, pod.template);
         }
     }
-}
-
-fn present_step(trial: &Trial, policy: &Policy) -> Step {
-    policy.steps.get(trial.step).copied().unwrap_or(Step::Pods(1))
-}
-
-fn observation_time(cohorts: &[Cohort<'_>], policy: &Policy) -> Duration {
-    let probe_times = cohorts.iter().flat_map(|cohort| &cohort.chosen).map(|(pod, _)| pod.probe_time);
-    policy.observe.unwrap_or_else(|| probe_times.fold(MIN_OBSERVATION, Ord::max))
-}
-
-/// Chooses pods where the step could not pass otherwise. Pods that merely come and go therefore cause no writes.
-fn replenish(trial: &mut Trial, cohorts: &[Cohort<'_>], step: Step) -> Result<(), String> {
-    let is_short = cohorts.iter().any(|cohort| cohort.is_short(step));
-    // The successor of a StatefulSet's pod has the same name, and would take the candidate without being judged.
-    let addressed: BTreeSet<_> = trial.chosen.values().map(|baseline| baseline.follower).collect();
-    let has_namesake = cohorts.iter().flat_map(|cohort| &cohort.others).any(|pod| addressed.contains(&pod.follower));
-    if is_short || has_namesake || cohorts.iter().any(Cohort::is_down) {
-        let released = release_lost(trial, cohorts);
-        trial.replacements += u32::from(is_short && released > 0);
-    }
-    if trial.replacements > MAX_REPLACEMENTS {
-        return Err(format!("the pods that had it were deleted or fell silent {} times", trial.replacements));
-    }
-    for cohort in cohorts {
-        if cohort.is_down() {
-            choose(trial, cohort, cohort.vacancies(Step::Percent(100)));
-        } else if cohort.is_short(step) {
-            choose(trial, cohort, cohort.vacancies(step));
-        }
-    }
-    Ok(())
-}
-
-/// Takes the candidate from the pods that are gone or silent, and returns their number.
-fn release_lost(trial: &mut Trial, cohorts: &[Cohort<'_>]) -> usize {
-    let present: BTreeSet<_> = cohorts.iter().flat_map(|cohort| &cohort.chosen).map(|(pod, _)| &pod.uid).collect();
-    let before = trial.chosen.len();
-    trial.chosen.retain(|uid, _| present.contains(uid));
-    before - trial.chosen.len()
-}
-
-fn choose(trial: &mut Trial, cohort: &Cohort<'_>, count: usize) {
-    for pod in cohort.next(count) {
-        trial.chosen.insert(pod.uid.clone(), Baseline::of(pod));
-    }
-}
-
-fn describe(trial: &Trial, cohorts: &[Cohort<'_>], policy: &Policy) -> Progress {
-    if let Some(obstacle) = cohorts.iter().find_map(|cohort| cohort.obstacle(present_step(trial, policy))) {
-        return Progress::Waiting(obstacle);
-    }
-    let chosen = cohorts.iter().flat_map(|cohort| &cohort.chosen);
-    let well: Vec<_> = chosen.filter(|(_, verdict)| matches!(verdict, Verdict::Well(_))).collect();
-    let who = match &well[..] {
-        [(pod, _)] => format!("{} has", pod.name),
-        _ => format!("{} pods have", well.len()),
-    };
-    let time = observation_time(cohorts, policy);
-    let summary = format!("{who} {}, observing for {}s", short_name(trial.content), time.as_secs());
-    Progress::Observing { summary, time }
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! What the operator saves about a rollout, and what the user's ConfigMap does to it.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use overlay_client::ObjectName;
 use serde::{Deserialize, Serialize};
 
-use super::facts::{Pod, Request};
-use crate::target::{Candidate, FollowerId, Target};
+use super::facts::Request;
+use super::template::Template;
+use super::trial::Trial;
+use crate::target::{Candidate, NewTemplates, Target, TemplateList};
 
 /// The version of [`State`]. Members may be added without a new one.
 const FORMAT: u32 = 1;
@@ -22,41 +24,23 @@ pub struct State {
     retry: Option<ObjectName>,
     /// None while the ConfigMap has the stable content.
     pub(super) trial: Option<Trial>,
-}
-
-/// One attempt at a candidate.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Trial {
-    pub(super) content: ObjectName,
-    /// The index of the present step.
-    pub(super) step: usize,
-    /// How often chosen pods were replaced in this step.
-    pub(super) replacements: u32,
-    /// By the pods' uids.
-    pub(super) chosen: BTreeMap<String, Baseline>,
-    /// Why it was rolled back.
-    pub(super) failure: Option<String>,
-}
-
-/// A pod as it was when it was chosen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Baseline {
-    pub(super) follower: FollowerId,
-    pub(super) ready_since: Option<i64>,
-    pub(super) restarts: u32,
-}
-
-impl Baseline {
-    pub(super) fn of(pod: &Pod) -> Self {
-        Self { follower: pod.follower, ready_since: pod.ready_since, restarts: pod.restarts }
-    }
+    /// The templates whose pods start with the stable version. None if all do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) listed: Option<BTreeSet<Template>>,
 }
 
 impl State {
     /// The state in which this content is stable, and the present annotations of `request` are old.
     #[must_use]
     pub fn new(stable: ObjectName, request: &Request) -> Self {
-        Self { format: FORMAT, stable, skips: Vec::from_iter(request.skip), retry: request.retry, trial: None }
+        Self {
+            format: FORMAT,
+            stable,
+            skips: Vec::from_iter(request.skip),
+            retry: request.retry,
+            trial: None,
+            listed: None,
+        }
     }
 
     /// Reads the JSON of a state. None if it is damaged.
@@ -76,7 +60,7 @@ impl State {
         }
     }
 
-    /// The content that the key, the original and new pods have.
+    /// The version that the key and the stable copy have.
     #[must_use]
     pub fn stable(&self) -> ObjectName {
         self.stable
@@ -94,26 +78,46 @@ impl State {
         self.trial.as_ref().map(|trial| trial.content)
     }
 
+    /// The version that was rolled back.
+    #[must_use]
+    pub fn failed(&self) -> Option<ObjectName> {
+        self.trial.as_ref().filter(|trial| trial.rollback.is_some()).map(|trial| trial.content)
+    }
+
+    /// What pods read at their start. None if all pods start with the stable version.
+    #[must_use]
+    pub fn template_list(&self) -> Option<TemplateList> {
+        let listed = self.listed.as_ref()?.iter().filter_map(|template| template.hash).collect();
+        Some(TemplateList { stable: self.stable, listed })
+    }
+
     /// The number of the present step, from 1.
     #[must_use]
     pub fn step(&self) -> Option<usize> {
         self.trial.as_ref().map(|trial| trial.step + 1)
     }
 
-    /// Whether the pod with this uid has, or has had, the candidate.
+    /// Whether the pod with this uid is a canary, or was one at the rollback.
     #[must_use]
-    pub fn has_chosen(&self, uid: &str) -> bool {
-        self.trial.as_ref().is_some_and(|trial| trial.chosen.contains_key(uid))
+    pub fn is_canary(&self, uid: &str) -> bool {
+        self.trial.as_ref().is_some_and(|trial| trial.canaries.contains_key(uid))
     }
 
     /// What the followers are told, if the ConfigMap `original` has the stable content.
     #[must_use]
     pub fn target(&self, original: &str) -> Target {
-        let candidate = self.trial.as_ref().filter(|trial| trial.failure.is_none()).map(|trial| Candidate {
+        let candidate = self.trial.as_ref().filter(|trial| trial.rollback.is_none()).map(|trial| Candidate {
             content: trial.content,
-            chosen: trial.chosen.values().map(|baseline| baseline.follower).collect(),
+            chosen: trial.canaries.values().map(|baseline| baseline.follower).collect(),
         });
-        Target::new(self.stable, original).with_candidate(candidate)
+        let mut target = Target::new(self.stable, original);
+        target.candidate = candidate;
+        target.failed = self.failed();
+        if let (Some(trial), Some(list)) = (&self.trial, self.template_list()) {
+            let starting = trial.starting.clone();
+            target.new_templates = Some(NewTemplates { listed: list.listed, latest: trial.content, starting });
+        }
+        target
     }
 
     /// Whether the request makes its content stable at once.
@@ -122,8 +126,8 @@ impl State {
         request.skip.is_some_and(|skip| !self.skips.contains(&skip))
     }
 
-    /// What people ask for needs neither pods nor the mesh.
-    pub(super) fn handle_request(&mut self, request: &Request) {
+    /// What people ask for needs neither pods nor the mesh. Returns whether a new attempt has begun.
+    pub(super) fn handle_request(&mut self, request: &Request) -> bool {
         if self.is_skipped_by(request) {
             self.stable = request.content;
         }
@@ -134,13 +138,14 @@ impl State {
         }
         if request.retry.is_some() && request.retry != self.retry {
             self.retry = request.retry;
-            self.trial.take_if(|trial| trial.failure.is_some());
+            self.trial.take_if(|trial| trial.rollback.is_some());
         }
         if request.content == self.stable {
             self.trial = None;
         } else if self.candidate() != Some(request.content) {
-            let chosen = BTreeMap::new();
-            self.trial = Some(Trial { content: request.content, step: 0, replacements: 0, chosen, failure: None });
+            self.trial = Some(Trial::new(request.content));
+            return true;
         }
+        false
     }
 }

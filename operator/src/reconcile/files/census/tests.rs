@@ -54,6 +54,7 @@ fn report(name: &str, state: FollowerState) -> FollowerStatus {
 fn observed(followers: Vec<FollowerStatus>) -> Observed {
     let written = Written {
         resource_version: "7".to_owned(),
+        is_immutable: false,
         contents: [("conf".to_owned(), NEW)].into(),
         replaced: [(key(), version(1))].into(),
     };

@@ -4,287 +4,287 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::future::pending;
 use std::time::Duration;
 
-use futures::TryStreamExt;
-use hyper::body::Bytes;
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{Api, ResourceExt};
-use overlay_client::{ObjectName, ValueError, Values};
+use k8s_openapi::jiff::Timestamp;
 use overlay_files::rollout::{Decision, Facts, Judge, Progress, Request, State};
-use overlay_files::target::RENEWAL_INTERVAL;
-use overlay_files::{FOLDER_TYPE, content_name, folder_files};
+use overlay_files::target::{RENEWAL_INTERVAL, TemplateList};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::super::config_maps::ConfigMaps;
 use super::super::observed::{Observed, ObservedRollout, Pods};
-use super::super::plan::{Plan, PlannedConfigMap};
 use super::super::pods;
 use super::super::source::MISSING;
-use super::super::stable_copy::{Found, StableCopy};
 use super::super::versions::Versions;
+use super::context::RolloutContext;
+use super::desired::{Desired, Files, request};
+use super::error::RolloutError;
 use super::evidence;
-use crate::api::{RETRY_ROLLOUT, Rollout, SKIP_ROLLOUT, requested};
+use super::hanging;
+use super::owned::{NewFiles, OwnedConfigMap};
+use super::recovery::Recovery;
+use super::verdicts::Verdicts;
+use crate::api::{Rollout, RolloutStatus};
 use crate::config_map;
-use crate::reconcile::problem::{describe, quote};
+use crate::reconcile::problem::quote;
 
-/// The pause between two decisions while there is a candidate.
+/// The pause between two decisions while canaries have a new version.
 const DECISION_INTERVAL: Duration = Duration::from_millis(250);
+/// The same at other times, when only the list of templates or a failure can change.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_secs(2);
 /// So many failures in a row change neither the status nor the time of a step.
 const TOLERATED_FAILURES: u64 = 2;
-const LOST: &str = "the stable content was lost, so the ConfigMap's content has become stable without a rollout";
 
-type Files = BTreeMap<String, Bytes>;
-
-/// One version of the user's ConfigMap.
-struct Desired {
-    request: Request,
-    /// None if it does not exist.
-    resource_version: Option<String>,
-    files: Files,
+/// The sources of news.
+struct Watches {
+    edits: Versions,
+    copy: Versions,
+    list: Versions,
+    pods_and_reports: watch::Receiver<Observed>,
 }
 
 pub(in crate::reconcile::files) struct Director<'a> {
-    cluster: &'a kube::Client,
-    config_maps: &'a ConfigMaps,
-    plan: &'a Plan,
-    config_map: &'a PlannedConfigMap,
-    values: Values,
-    observed: &'a watch::Sender<Observed>,
-    copy: StableCopy,
+    context: RolloutContext<'a>,
+    copy: OwnedConfigMap,
+    list: OwnedConfigMap,
+    /// Why the list could not be written since it was last read.
+    list_failure: Option<String>,
+    recovery: Recovery,
     judge: Judge,
     began: Instant,
-    /// The stable content as far as it is known. It tells a copy that is lost from one that has never existed.
-    stable: Option<ObjectName>,
-    /// It goes into a copy that is restored.
-    last_state: Option<State>,
-    warning: Option<&'static str>,
     failures: u64,
 }
 
 impl<'a> Director<'a> {
-    /// `stable` is the content that the status names.
-    pub(in crate::reconcile::files) fn new(
-        cluster: &'a kube::Client,
-        config_maps: &'a ConfigMaps,
-        plan: &'a Plan,
-        config_map: &'a PlannedConfigMap,
-        values: Values,
-        observed: &'a watch::Sender<Observed>,
-        stable: Option<ObjectName>,
-    ) -> Self {
-        let copy = StableCopy::new(cluster, plan, config_map);
-        let judge = Judge::default();
+    pub(in crate::reconcile::files) fn new(context: RolloutContext<'a>, status: Option<&RolloutStatus>) -> Self {
         Self {
-            cluster,
-            config_maps,
-            plan,
-            config_map,
-            values,
-            observed,
-            copy,
-            judge,
+            copy: OwnedConfigMap::new("stable copy", context.plan.stable_copy(context.config_map)),
+            list: OwnedConfigMap::new("list of templates", context.plan.template_list(context.config_map)),
+            list_failure: None,
+            recovery: Recovery::new(status.map(Verdicts::of_status).unwrap_or_default()),
+            judge: Judge::default(),
             began: Instant::now(),
-            stable,
-            last_state: None,
-            warning: None,
             failures: 0,
+            context,
         }
     }
 
     pub(in crate::reconcile::files) async fn run(mut self) -> Infallible {
-        while let Err(failure) = self.direct().await {
+        // The box is freed if there is no rollout, as for most ConfigMaps.
+        while let Err(error) = Box::pin(self.direct()).await {
+            if matches!(error, RolloutError::Edited) {
+                continue;
+            }
             self.failures += 1;
             if self.failures > TOLERATED_FAILURES {
                 // The pods' health was unknown meanwhile, so the step's time begins again.
                 self.judge = Judge::default();
-                self.publish(ObservedRollout { failure: Some(quote(&failure)), ..ObservedRollout::default() });
+                if self.copy.is_read {
+                    self.publish_copy();
+                }
+                self.publish(ObservedRollout {
+                    failure: Some(quote(&error.to_string())),
+                    ..ObservedRollout::default()
+                });
             }
             sleep(FAILURE_PAUSE).await;
         }
-        self.observed.send_modify(|observed| drop(observed.rollouts.remove(&self.config_map.target)));
-        std::future::pending().await
+        self.context.observed.send_modify(|observed| drop(observed.rollouts.remove(self.context.key())));
+        pending().await
     }
 
     /// It ends well if there is neither `rollout` nor a copy.
-    async fn direct(&mut self) -> Result<(), String> {
-        let mut edits = self.config_maps.versions(&self.config_map.name);
-        let mut copies = self.config_maps.versions(&self.plan.stable_copy(self.config_map));
+    async fn direct(&mut self) -> Result<(), RolloutError> {
+        let config_maps = self.context.config_maps;
+        let mut watches = Watches {
+            edits: config_maps.versions(&self.context.config_map.name),
+            copy: config_maps.versions(&self.copy.name),
+            list: config_maps.versions(&self.list.name),
+            pods_and_reports: self.context.observed.subscribe(),
+        };
         loop {
-            let found = self.copy.read().await?;
-            if found.is_none() && self.config_map.rollout.is_none() {
+            self.copy.read(&self.context).await?;
+            if self.copy.found.is_none() && self.context.config_map.rollout.is_none() {
                 return Ok(());
             }
-            // A copy of our own that the status does not name is left from a time without this entry, and may have any age.
-            if let Some(Found { state, content, .. }) = found.as_ref().filter(|it| self.stable.is_some() || !it.is_own)
-            {
-                self.stable = state.as_ref().map(State::stable).or(self.stable).or(Some(*content));
+            // A deleted copy is usually back at once. New pods then wait for it, and don't start with a failed version.
+            if self.copy.found.is_some() {
+                self.publish_copy();
             }
-            let desired = self.read_desired().await?;
-            let version = desired.resource_version.clone();
-            let state = self.ensure_copy(found, &desired).await?;
-            if self.settle(state, desired, &mut edits, &mut copies).await? {
-                self.await_change(version.as_deref(), &mut edits, &mut copies).await;
-            }
+            let desired = Desired::read(&self.context).await?;
+            // A restore may wait for the mesh, and a revert or `skip-rollout` must not.
+            let state = tokio::select! {
+                biased;
+                prepared = self.prepare(desired.as_ref()) => prepared?,
+                () = watches.edits.other_than(desired.as_ref().map(|desired| desired.resource_version.as_str())) => continue,
+            };
+            self.follow(state, desired.as_ref(), &mut watches).await?;
         }
     }
 
-    /// Returns true once the content is stable or has failed, and false if both ConfigMaps must be read again. Reading them
-    /// from time to time also shows whether the API server, and so the news of pods, is still there.
-    async fn settle(
-        &mut self,
-        mut state: State,
-        desired: Desired,
-        edits: &mut Versions,
-        copies: &mut Versions,
-    ) -> Result<bool, String> {
-        let read_at = Instant::now();
-        while read_at.elapsed() < RENEWAL_INTERVAL {
-            let Some(decision) = self.advance(&state, &desired).await? else { break };
-            if matches!(decision.progress, Progress::Stable | Progress::RolledBack(_)) {
-                return Ok(true);
-            }
-            state = decision.state;
-            let changed = self.await_change(desired.resource_version.as_deref(), edits, copies);
-            if timeout(DECISION_INTERVAL, changed).await.is_ok() {
-                break;
-            }
-        }
-        Ok(false)
-    }
+    /// Makes sure that the copy is right, and returns its state.
+    async fn prepare(&mut self, desired: Option<&Desired>) -> Result<State, RolloutError> {
+        self.copy.set_owners(&self.context, desired);
+        let state = self.recovery.ensure_copy(&self.context, &mut self.copy, desired).await?;
+        self.recovery.remember(&state);
+        self.publish_copy();
+        self.copy.adopt(&self.context).await?;
 
-    async fn await_change(&self, version: Option<&str>, edits: &mut Versions, copies: &mut Versions) {
-        tokio::select! {
-            () = edits.other_than(version) => {}
-            () = copies.other_than(self.copy.resource_version()) => {}
-        }
-    }
-
-    /// A ConfigMap that is deleted withdraws its candidate, and leaves the stable content.
-    async fn read_desired(&self) -> Result<Desired, String> {
-        let api = Api::<ConfigMap>::namespaced(self.cluster.clone(), self.plan.namespace());
-        let found = api.get_opt(&self.config_map.name).await;
-        let Some(found) = found.map_err(|error| format!("it cannot be read: {}", describe(&error)))? else {
-            let request = Request { content: self.stable.ok_or(MISSING)?, skip: None, retry: None };
-            return Ok(Desired { request, resource_version: None, files: Files::new() });
-        };
-        let annotation =
-            |name: &str| requested(found.annotations(), name).map(|value| ObjectName::of(value.as_bytes()));
-        let skip = annotation(SKIP_ROLLOUT);
-        let retry = annotation(RETRY_ROLLOUT);
-        let resource_version = found.resource_version();
-        let files = config_map::files(found);
-        let content = config_map::content(&files).map_err(|error| error.to_string())?;
-        Ok(Desired { request: Request { content, skip, retry }, resource_version, files })
-    }
-
-    /// Returns the saved state. Before that, it creates the first copy, or restores one that was deleted or edited.
-    async fn ensure_copy(&mut self, found: Option<Found>, desired: &Desired) -> Result<State, String> {
-        let expected = self.stable.unwrap_or(desired.request.content);
-        let is_intact = found.as_ref().is_some_and(|found| found.content == expected);
-        let saved = found.and_then(|found| found.state);
-        if let Some(state) = saved.clone().filter(|state| is_intact && state.stable() == expected) {
-            self.stable = Some(expected);
-            return Ok(state);
-        }
-        let saved = saved.or_else(|| self.last_state.clone());
-        if saved.as_ref().is_some_and(|state| state.is_skipped_by(&desired.request)) {
-            self.stable = Some(desired.request.content);
-        }
-        let files = self.stable_files(desired).await?;
-        let content = config_map::content(&files).map_err(|error| error.to_string())?;
-        let saved = saved.filter(|state| state.stable() == content);
-        let state = saved.unwrap_or_else(|| State::new(content, &desired.request));
-        self.copy.save(&state, Some(&files)).await?;
-        self.stable = Some(content);
+        self.list.set_owners(&self.context, desired);
+        self.list.read(&self.context).await?;
+        self.list.adopt(&self.context).await?;
+        self.list_failure = None;
         Ok(state)
     }
 
-    async fn stable_files(&mut self, desired: &Desired) -> Result<Files, String> {
-        let present = desired.resource_version.as_ref().map(|_| desired.files.clone());
-        if let Some(stable) = self.stable.filter(|stable| present.is_none() || *stable != desired.request.content) {
-            let of_key = self.read_key(stable).await;
-            match of_key.map_err(|error| format!("its stable copy is lost, and the mesh can't restore it: {error}"))? {
-                Some(files) => return Ok(files),
-                None => self.warning = Some(LOST),
+    /// Decides again and again, until the ConfigMaps must be read anew. During a step that is every 20 s, which also shows
+    /// whether the API server, and so the news of pods, is still there.
+    async fn follow(
+        &mut self,
+        mut state: State,
+        desired: Option<&Desired>,
+        watches: &mut Watches,
+    ) -> Result<(), RolloutError> {
+        let read_at = Instant::now();
+        let keeps_list = self.keeps_list();
+        loop {
+            state = self.advance(&state, desired).await?;
+            let is_in_step = state.candidate().is_some() && state.failed().is_none();
+            if (is_in_step || self.list_failure.is_some()) && read_at.elapsed() >= RENEWAL_INTERVAL {
+                return Ok(());
+            }
+            // With `Stable`, only the words of a rollback can change, and only when pods do.
+            let needs_clock = is_in_step || (keeps_list && state.candidate().is_some()) || self.list_failure.is_some();
+            let needs_pods = keeps_list || state.candidate().is_some();
+            let next_decision = async {
+                sleep(if is_in_step { DECISION_INTERVAL } else { IDLE_INTERVAL }).await;
+                if !needs_clock {
+                    watches.pods_and_reports.changed().await.ok();
+                }
+            };
+            tokio::select! {
+                () = watches.edits.other_than(desired.map(|desired| desired.resource_version.as_str())) => return Ok(()),
+                () = watches.copy.other_than(self.copy.resource_version()) => return Ok(()),
+                () = watches.list.other_than(self.list.resource_version()) => return Ok(()),
+                () = next_decision, if needs_clock || needs_pods => {}
             }
         }
-        present.ok_or_else(|| MISSING.to_owned())
     }
 
-    /// None if the mesh has lost this content too.
-    async fn read_key(&self, stable: ObjectName) -> Result<Option<Files>, ValueError> {
-        let Some(key) = self.config_map.target.topic() else { return Ok(None) };
-        let (value, state) = match self.values.get(&key).await {
-            Err(ValueError::Unknown(_)) => return Ok(None),
-            read => read?,
-        };
-        let Some(value) = value.filter(|it| it.content_type() == Some(FOLDER_TYPE) && content_name(it) == stable)
-        else {
-            return state.doubt().map_or(Ok(None), |doubt| Err(ValueError::Unavailable(doubt.to_string())));
-        };
-        let pieces: Vec<Bytes> = self.values.content(&value).await?.try_collect().await?;
-        Ok(folder_files(&pieces.concat()).ok())
-    }
-
-    /// Decides, saves, and tells the rest of the link. None if the ConfigMap has changed meanwhile.
-    async fn advance(&mut self, state: &State, desired: &Desired) -> Result<Option<Decision>, String> {
+    /// Decides, saves, and tells the rest of the link. Returns the saved state.
+    async fn advance(&mut self, state: &State, desired: Option<&Desired>) -> Result<State, RolloutError> {
+        // Deleting the ConfigMap withdraws its new version, unless new pods may depend on it: the user may be replacing it.
+        let if_missing = if self.keeps_list() { state.candidate().unwrap_or(state.stable()) } else { state.stable() };
+        let asked = request(desired, if_missing);
+        let resource_version = desired.map(|desired| desired.resource_version.as_str());
         let judge_before = self.judge.clone();
-        let mut decision = self.decide(state, desired, None);
+        let mut decision = self.decide(state, &asked, resource_version, None);
+        // A watch may be behind without knowing it, and would then hide a crash or a revert.
         if decision.has_passed {
             self.judge = judge_before;
-            let pods = self.list_pods().await.map_err(|error| format!("cannot list the pods: {}", describe(&error)))?;
-            // The watch of the ConfigMap may be behind as well, and would then hide a revert.
-            if self.read_desired().await?.request != desired.request {
-                return Ok(None);
+            let pods = self.list_pods().await.map_err(|error| RolloutError::Pods(error.into()))?;
+            if request(Desired::read(&self.context).await?.as_ref(), if_missing) != asked {
+                return Err(RolloutError::Edited);
             }
-            decision = self.decide(state, desired, Some(&pods));
+            decision = self.decide(state, &asked, resource_version, Some(&pods));
         }
-        if decision.state != *state {
-            let files = (decision.state.stable() != state.stable()).then_some(&desired.files);
-            self.copy.save(&decision.state, files).await?;
-            self.stable = Some(decision.state.stable());
-            self.warning = None;
+
+        let next = decision.state.clone();
+        if next != *state {
+            let files =
+                if next.stable() == state.stable() { NewFiles::Unchanged } else { NewFiles::OfUser(next.stable()) };
+            self.copy.save(&self.context, Some(&next), files).await?;
+            self.recovery.remember(&next);
+        }
+        let awaits_list = self.keeps_list() && next.template_list().is_none();
+        // Without a list, new pods start with the stable version. That must not keep changes from the running pods.
+        if self.list_failure.is_none() && !awaits_list {
+            self.list_failure =
+                self.write_list(next.template_list()).await.err().map(|error| quote(&error.to_string()));
         }
         self.publish(ObservedRollout {
-            decision: Some(decision.clone()),
-            resource_version: desired.resource_version.clone(),
-            failure: desired.resource_version.is_none().then(|| MISSING.to_owned()),
-            warning: self.warning,
+            decision: Some(decision),
+            resource_version: resource_version.map(str::to_owned),
+            failure: desired.is_none().then(|| MISSING.to_owned()),
+            warning: self.recovery.warning,
+            awaits_list,
+            list_failure: self.list_failure.clone(),
         });
-        self.last_state = Some(decision.state.clone());
         self.failures = 0;
-        Ok(Some(decision))
+        Ok(next)
     }
 
     /// `listed` takes the place of the watched pods.
-    fn decide(&mut self, state: &State, desired: &Desired, listed: Option<&BTreeMap<String, Pods>>) -> Decision {
-        let request = &desired.request;
-        let Some(policy) = self.config_map.rollout.as_ref().map(Rollout::policy) else {
+    fn decide(
+        &mut self,
+        state: &State,
+        request: &Request,
+        resource_version: Option<&str>,
+        listed: Option<&BTreeMap<String, Pods>>,
+    ) -> Decision {
+        let RolloutContext { plan, config_map, .. } = self.context;
+        let Some(policy) = config_map.rollout.as_ref().map(Rollout::policy) else {
             let state = State::new(request.content, request);
             return Decision { state, progress: Progress::Stable, has_passed: false };
         };
-        let key = &self.config_map.target;
-        let observed = self.observed.borrow();
-        let reports = evidence::reports(self.plan, key, desired.resource_version.as_deref(), &observed);
-        let doubt = reports.as_ref().err().map(String::as_str);
-        let pods = evidence::pods(self.plan, key, listed.unwrap_or(&observed.pods), reports.as_deref().unwrap_or(&[]));
-        self.judge
-            .decide(state, &Facts { policy: &policy, request, pods: pods.as_deref(), doubt, now: self.began.elapsed() })
+        let observed = self.context.observed.borrow();
+        let reports = evidence::reports(plan, &config_map.target, resource_version, &observed);
+        let undecided = evidence::undecided_partner(plan, &config_map.target, &observed);
+        let doubt = reports.as_ref().err().or(undecided.as_ref()).map(String::as_str);
+        let sources = evidence::Sources {
+            plan,
+            config_map,
+            latest: request.content,
+            about_latest: reports.as_deref().unwrap_or_default(),
+            about_stable: observed.followers(&config_map.target),
+            now: Timestamp::now(),
+        };
+        let pods = sources.pods(listed.unwrap_or(&observed.pods));
+        let others = if request.content == state.stable() {
+            Vec::new()
+        } else {
+            evidence::other_rollouts(plan, &config_map.target, &observed)
+        };
+        let facts = Facts { policy: &policy, request, pods: pods.as_deref(), doubt, now: self.began.elapsed() };
+        self.judge.decide(state, &facts, &others)
     }
 
     async fn list_pods(&self) -> kube::Result<BTreeMap<String, Pods>> {
+        let RolloutContext { cluster, plan, .. } = self.context;
         let mut listed = BTreeMap::new();
-        for application in evidence::applications(self.plan, &self.config_map.target) {
-            listed.insert(application.name.clone(), pods::list(self.cluster, self.plan, application).await?);
+        for application in evidence::applications(plan, self.context.key()) {
+            let mut pods = pods::list(cluster, plan, application).await?;
+            hanging::mark(cluster, &application.namespace, &mut pods).await?;
+            listed.insert(application.name.clone(), pods);
         }
         Ok(listed)
     }
 
+    /// A list that is no longer wanted is emptied, since pods may still mount it.
+    async fn write_list(&mut self, list: Option<TemplateList>) -> Result<(), RolloutError> {
+        let file = |list| (TemplateList::FILE.to_owned(), serde_json::json!(list).to_string().into());
+        let files: Files = list.map(file).into_iter().collect();
+        let is_current = match &self.list.found {
+            Some(found) => found.content == config_map::content(&files)?,
+            None => files.is_empty(),
+        };
+        if is_current { Ok(()) } else { self.list.save(&self.context, None, NewFiles::These(files)).await }
+    }
+
+    fn keeps_list(&self) -> bool {
+        self.context.config_map.rollout.as_ref().is_some_and(Rollout::starts_with_latest)
+    }
+
     fn publish(&self, news: ObservedRollout) {
-        let key = self.config_map.target.clone();
-        self.observed.send_if_modified(|observed| observed.rollouts.insert(key, news.clone()) != Some(news));
+        let key = self.context.key().clone();
+        self.context.observed.send_if_modified(|observed| observed.rollouts.insert(key, news.clone()) != Some(news));
+    }
+
+    fn publish_copy(&self) {
+        let key = self.context.key().clone();
+        let exists = self.copy.found.is_some();
+        self.context.observed.send_if_modified(|observed| observed.has_copy.insert(key, exists) != Some(exists));
     }
 }

@@ -3,13 +3,21 @@
 //! ```text
 //! ConfigMap ──┬── source ──▶ the candidate's key
 //!             └─ director ─▶ stable copy ── source ──▶ the key ── targets ──▶ the target
-//!                   ▲             └──▶ the kubelets
+//!                   ▲             └──▶ the kubelets, with the list of templates
 //!           pods and reports
 //! ```
 
+mod error;
+mod context;
+mod desired;
+mod owned;
 mod evidence;
+mod hanging;
+mod verdicts;
+mod recovery;
 mod director;
 mod status;
 
+pub(super) use context::RolloutContext;
 pub(super) use director::Director;
 pub(super) use status::with_rollout;

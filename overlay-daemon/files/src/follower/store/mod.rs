@@ -133,7 +133,7 @@ impl Store {
     }
 
     pub(crate) fn remember(&mut self, origin: Origin) -> io::Result<()> {
-        self.save(Record { origin, ..self.record.clone() })
+        if origin == self.record.origin { Ok(()) } else { self.save(Record { origin, ..self.record.clone() }) }
     }
 
     /// Returns an empty folder for the files of a value of this size.
@@ -254,11 +254,14 @@ impl Store {
         let previous = self.previous(files.inventory.bytes().max(self.present.inventory.bytes()));
         self.inspect();
         let fallback = self.record.fallback.as_ref().map(|fallback| fallback.standing);
+        // Nobody else keeps the version of a pinned pod, so a canary saves it even if its program can't refuse.
+        let is_pinned_canary = revision.is_candidate && self.record.origin.pinned.is_some();
+        let listener = if is_pinned_canary { Listener::Endpoint } else { self.listener };
         // A fallback that is in place is saved again, since a rollback uses a retained file up.
         let is_fallback = self.stored().in_place.is_some_and(|in_place| in_place.is_fallback);
         if let Some(standing) = fallback.filter(|_| is_fallback) {
             self.save_fallback(standing)?;
-        } else if !self.record.is_candidate && becomes_fallback(self.record.standing, fallback, self.listener) {
+        } else if !self.record.is_candidate && becomes_fallback(self.record.standing, fallback, listener) {
             self.save_fallback(self.record.standing)?;
         }
 
@@ -271,7 +274,7 @@ impl Store {
             standing: self.standing_of_news(),
             is_candidate: revision.is_candidate,
             origin: before.origin,
-            fallback: before.fallback.clone().filter(|_| self.listener != Listener::Nobody),
+            fallback: if listener == Listener::Nobody { None } else { before.fallback.clone() },
         })?;
         if let Err(error) = self.layout.switch(&folder, &files, previous) {
             self.inspect();

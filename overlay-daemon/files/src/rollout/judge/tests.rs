@@ -1,6 +1,6 @@
 use overlay_client::ObjectName;
 
-use super::super::facts::{PodReport, Request};
+use super::super::facts::{PodReport, Policy, Request, Step};
 use super::*;
 use crate::target::FollowerId;
 
@@ -14,6 +14,14 @@ fn pod(workload: &str, number: usize) -> Pod {
         follower: FollowerId::of("app", &name),
         name,
         workload: workload.to_owned(),
+        template: Template::new("ReplicaSet", workload, "one"),
+        mounts_latest: true,
+        age: Duration::ZERO,
+        downtime: Duration::ZERO,
+        was_ready: true,
+        is_hanging: false,
+        applied: Some(OLD),
+        pinned: None,
         is_being_replaced: false,
         phase: Phase::Running,
         ready_since: Some(1_700_000_000),
@@ -54,12 +62,13 @@ impl Scene {
         self.now += Duration::from_secs(1);
         let pods = Some(&self.pods[..]);
         let facts = Facts { policy: &self.policy, request: &self.request, pods, doubt: self.doubt, now: self.now };
-        let decision = self.judge.decide(&self.state, &facts);
+        let decision = self.judge.decide(&self.state, &facts, &[]);
         self.saves += usize::from(decision.state != self.state);
         self.state = decision.state;
         let target = self.state.target("copy");
         for pod in self.pods.iter_mut().filter(|pod| pod.report.obeys_targets()) {
-            pod.report = target.candidate_for(pod.follower).map_or(PodReport::Pending(None), |_| PodReport::Applied);
+            pod.applied = target.candidate_for(pod.follower).or(pod.pinned).or(Some(OLD));
+            pod.report = if pod.applied == Some(NEW) { PodReport::Applied } else { PodReport::Pending(None) };
         }
         decision.progress
     }
@@ -111,7 +120,8 @@ fn steps_count_for_each_workload_and_one_that_adds_no_pod_is_skipped() {
 #[test]
 fn a_ready_pod_fails_by_any_harm_even_if_no_operator_has_seen_it_happen() {
     type Harm = fn(&mut Pod);
-    let harms: [(Harm, &str); 5] = [
+    let harms: [(Harm, &str); 6] = [
+        (|pod| pod.is_hanging = true, "failed its liveness probe"),
         (|pod| pod.report = PodReport::Refused("no".to_owned()), "refused it: no"),
         (|pod| pod.ready_since = None, "turned unready"),
         (|pod| pod.ready_since = Some(i64::MAX), "turned unready"),
@@ -176,6 +186,59 @@ fn lost_pods_are_replaced_a_few_times() {
         scene.tick();
     }
     assert_rolled_back(scene.tick(), "4 times");
+}
+
+#[test]
+fn standby_pods_and_a_lost_node_fail_no_version() {
+    let mut scene = Scene::new(12);
+    for standby in &mut scene.pods[2..] {
+        standby.ready_since = None;
+    }
+    scene.run(5);
+    let lost = scene.canary();
+    lost.phase = Phase::Lost;
+    lost.ready_since = None;
+    assert_eq!(scene.steps(), [1]);
+}
+
+#[test]
+fn workloads_of_one_name_are_told_apart_by_their_kind() {
+    let mut scene = Scene::new(4);
+    scene.pods.push(Pod { template: Template::new("", "web", ""), ..pod("web", 4) });
+    assert_eq!(scene.steps(), [2]);
+}
+
+/// A pod of the template that replaces that of the scene's first pods.
+fn released_pod(number: usize) -> Pod {
+    let template = Template::new("ReplicaSet", "web", "two");
+    Pod { template, applied: Some(NEW), pinned: Some(NEW), ..pod("web", number) }
+}
+
+#[test]
+fn a_failure_is_not_the_last_word_while_its_template_is_being_replaced() {
+    let mut scene = Scene::new(1);
+    scene.policy.starts_with_latest = true;
+    scene.tick();
+    scene.canary().report = PodReport::Refused("too new".to_owned());
+    assert!(matches!(scene.run(3), Progress::Waiting(_)));
+    assert_eq!(scene.exposed(), 0);
+    scene.pods.clear();
+    assert!(matches!(scene.run(60), Progress::Waiting(_)));
+    scene.pods.push(Pod { ready_since: None, was_ready: false, ..released_pod(1) });
+    assert!(matches!(scene.run(300), Progress::Waiting(_)));
+    assert_rolled_back(scene.run(100), "web-1 is not ready after six minutes");
+    scene.pods[0] = released_pod(1);
+    assert_eq!(scene.run(40), Progress::Stable);
+}
+
+#[test]
+fn with_stable_a_release_gets_a_status_that_names_the_field() {
+    let mut scene = Scene::new(1);
+    scene.tick();
+    scene.canary().report = PodReport::Refused("too new".to_owned());
+    assert_eq!(scene.tick(), Progress::RolledBack("web-0 refused it: too new".to_owned()));
+    scene.pods[0] = Pod { pinned: None, ..released_pod(1) };
+    assert_rolled_back(scene.tick(), "set rollout.newTemplates to Latest");
 }
 
 #[test]

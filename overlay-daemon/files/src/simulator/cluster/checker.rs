@@ -15,6 +15,33 @@ pub(super) enum Situation {
     Forced,
     /// A harmful content has reached a second pod, because the first was lost or the workload was down.
     ExcusedSpread,
+    /// With a plain volume, all workloads have ended healthy on the new versions.
+    ControlArrived,
+    /// More pods are healthy in the end than with a plain volume.
+    BetterThanControl,
+    /// A check has failed, and this limit explains why.
+    Exempt(Limit),
+}
+
+/// The limits that `operator/docs/rollouts.md` names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Limit {
+    /// A canary that fails for a reason of its own rolls a good change back, until somebody retries it.
+    UnrelatedFailure,
+    /// So does a failed workload that is then removed.
+    RemovedWorkload,
+    /// A program that stays ready with a broken file lets that version pass.
+    SilentProgram,
+    /// A workload that has no pods, or has been down for six minutes, can't stop a version.
+    AbsentWorkload,
+    /// A new template that has been ready with the stable version is listed, even if it then crashes.
+    BrieflyReady,
+    /// If all pods of a broken workload are recreated while no operator runs, that looks like a failed release.
+    UnseenDowntime,
+    /// A return to the stable version reaches all pods of a new template at once.
+    EarlyRevert,
+    /// One ConfigMap harms a canary just as the other one that it needs arrives.
+    StaggeredPair,
 }
 
 /// The program of one pod.
@@ -22,6 +49,8 @@ pub(super) enum Situation {
 pub(super) struct Reader {
     pub(super) uid: u64,
     pub(super) workload: usize,
+    /// False if its template is new and may start with the latest version, as it would with a plain volume.
+    pub(super) is_protected: bool,
 }
 
 #[derive(Default)]
@@ -31,6 +60,8 @@ pub(super) struct Checker {
     pub(super) is_outage: bool,
     pub(super) violation: Option<String>,
     pub(super) situations: BTreeSet<Situation>,
+    /// The limits whose causes have occurred, each with the workload in which.
+    pub(super) limits: BTreeSet<(Limit, usize)>,
     pub(super) history: Vec<String>,
     edits: Vec<(u64, Content)>,
     /// The earliest edit that each program may be at.
@@ -65,11 +96,10 @@ impl Checker {
     pub(super) fn handle_edit(&mut self, content: Content) {
         self.trace(format!("the ConfigMap gets {content:?}"));
         self.edits.push((self.now, content));
-        self.handle_retry();
     }
 
-    pub(super) fn handle_retry(&mut self) {
-        *self.attempts.entry(self.last_edit().1.number).or_default() += 1;
+    pub(super) fn handle_attempt(&mut self, content: Content) {
+        *self.attempts.entry(content.number).or_default() += 1;
     }
 
     pub(super) fn handle_skip(&mut self) {
@@ -89,6 +119,9 @@ impl Checker {
 
     pub(super) fn handle_read(&mut self, reader: Reader, content: Content) {
         self.trace(format!("{reader:?} reads {}", content.number));
+        if !reader.is_protected {
+            return;
+        }
         let position = self.positions.get(&reader).copied();
         let next = (position.unwrap_or(0)..self.edits.len()).find(|index| self.edits[*index].1 == content);
         self.positions.insert(reader, next.unwrap_or(0));
@@ -101,13 +134,27 @@ impl Checker {
         if next.is_none() && !self.has_rollout {
             self.fail(format!("{reader:?} goes back to {content:?}"));
         }
-        if content.harm_to(reader.workload).is_none() || self.forced.contains(&content.number) {
+        if !content.is_bad_for(reader.workload) || self.forced.contains(&content.number) {
             return;
         }
         if position.is_none() {
-            self.fail(format!("{reader:?} starts with {content:?}"));
+            self.fail_to_protect(reader, format!("{reader:?} starts with {content:?}"));
         }
         self.handle_harm(reader, content);
+    }
+
+    /// Counts the run as exempt if the cause of one of these limits has occurred, in this workload or in any.
+    pub(super) fn excuse(&mut self, limits: &[Limit], workload: Option<usize>) -> bool {
+        let applies = |(limit, own): &&(Limit, usize)| limits.contains(limit) && workload.is_none_or(|it| it == *own);
+        let Some(&(limit, _)) = self.limits.iter().find(applies) else { return false };
+        self.situations.insert(Situation::Exempt(limit));
+        true
+    }
+
+    fn fail_to_protect(&mut self, reader: Reader, text: String) {
+        if !self.excuse(&[Limit::SilentProgram, Limit::AbsentWorkload], Some(reader.workload)) {
+            self.fail(text);
+        }
     }
 
     fn handle_harm(&mut self, reader: Reader, content: Content) {
@@ -125,7 +172,7 @@ impl Checker {
         if replicas.len() - lost <= allowed || self.rescues.contains(&(content.number, reader.workload)) {
             self.situations.insert(Situation::ExcusedSpread);
         } else {
-            self.fail(format!("{content:?} has reached {replicas:?}"));
+            self.fail_to_protect(reader, format!("{content:?} has reached {replicas:?}"));
         }
     }
 }

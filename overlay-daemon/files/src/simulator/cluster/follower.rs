@@ -1,122 +1,192 @@
-//! One run of a pod's follower. This takes the place of the driver, the tracker and the reporter.
+//! One run of a pod's follower. This takes the place of the driver, the trackers and the reporters.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use overlay_client::{ObjectName, REPORT_PREFIX, Version};
 
-use super::platform::{APPLICATION, KEY};
+use super::platform::{APPLICATION, KEYS};
 use super::program::{Context, FILE, Program};
 use crate::Log;
 use crate::content::Revision;
 use crate::follower::FollowOptions;
-use crate::follower::action::Action;
+use crate::follower::action::{Action, DiskAction};
 use crate::follower::applier::Applier;
 use crate::follower::failure::Failure;
-use crate::follower::guide::Guide;
+use crate::follower::group::{Group, Task};
+use crate::follower::late_inputs::RetryPolicy;
+use crate::follower::selector::VersionSelector;
 use crate::follower::store::{Listener, PathKind, Store};
 use crate::report::{FORMAT, Report};
-use crate::target::FollowerId;
+use crate::target::{FollowerId, TemplateHash};
 
 const RENEWAL_SECONDS: u64 = 25;
 /// A follower that takes more actions without a pause is in a loop.
 const MAX_ACTIONS_PER_TICK: usize = 50;
 
-pub(super) struct Follower {
-    pub(super) began: u64,
-    pub(super) guide: Guide,
+/// What follows one ConfigMap.
+pub(super) struct Member {
+    config_map: usize,
+    pub(super) selector: VersionSelector,
     store: Store,
-    applier: Applier,
+    last_action: Option<DiskAction>,
     /// A watch keeps the values that the mesh has lost.
     key: Option<Revision>,
     candidate: Option<Revision>,
     target: Option<Version>,
-    is_connected: bool,
     reported: Option<Report>,
     renews_at: u64,
 }
 
-impl Follower {
-    pub(super) fn start(program: &Program, config_map: Option<&str>, cx: &mut Context) -> Self {
-        let options = FollowOptions::new(KEY.parse().unwrap(), program.folder.clone());
-        let store = Store::open(options, PathKind::Folder, Listener::Endpoint, Log::new(|_| ())).unwrap();
+impl Member {
+    pub(super) fn open(
+        config_map: usize,
+        folder: &Path,
+        listener: Listener,
+        volume: Option<&str>,
+        template: Option<TemplateHash>,
+    ) -> Self {
+        let options = FollowOptions::new(KEYS[config_map].parse().unwrap(), folder.to_owned());
+        let store = Store::open(options, PathKind::Folder, listener, Log::new(|_| ())).unwrap();
         Self {
-            began: cx.now,
-            guide: Guide::new(config_map.map(str::to_owned), store.stored()),
-            applier: Applier::new(store.stored(), cx.random.u64(..)),
+            config_map,
+            selector: VersionSelector::new(volume.map(str::to_owned), template, store.stored()),
             store,
+            last_action: None,
             key: None,
             candidate: None,
             target: None,
-            is_connected: false,
             reported: None,
             renews_at: 0,
         }
     }
 
+    fn carry_out(&mut self, action: DiskAction) -> Result<(), Failure> {
+        // Nothing damages the files here, and repeated inspections would take most of a run's time.
+        let is_repeated = self.last_action.replace(action) == Some(action) && matches!(action, DiskAction::Inspect(_));
+        if is_repeated { Ok(()) } else { Ok(self.store.carry_out(action)?) }
+    }
+
+    fn fetch(&mut self, name: ObjectName, is_connected: bool, program: &Program, cx: &Context) -> Result<(), Failure> {
+        let is_in_mesh = is_connected && self.key.iter().chain(&self.candidate).any(|value| value.content == name);
+        if !is_in_mesh && !self.selector.is_mounted(name) {
+            return Err(Failure::NotReady("the mesh is away".to_owned()));
+        }
+        let content = cx.api.content(name);
+        if program.lacks_item_in(content) {
+            return Err(Failure::Refused("an item is missing".to_owned()));
+        }
+        fs::write(self.store.begin_candidate(0)?.join(FILE), content.number.to_string())?;
+        Ok(self.store.finish_candidate()?)
+    }
+}
+
+/// Members that switch their files together. With `Latest`, a pod has one such group, and otherwise one for each ConfigMap.
+pub(super) struct Follower {
+    pub(super) began: u64,
+    pub(super) members: Vec<Member>,
+    pub(super) group: Group,
+    is_connected: bool,
+}
+
+impl Follower {
+    pub(super) fn start(members: Vec<Member>, policy: RetryPolicy, cx: &mut Context) -> Self {
+        let mut group = Group::default();
+        for member in &members {
+            group.add(Applier::new(member.store.stored(), cx.random.u64(..)), policy);
+        }
+        Self { began: cx.now, members, group, is_connected: false }
+    }
+
     pub(super) fn disconnect(&mut self) {
         self.is_connected = false;
-        self.reported = None;
-        self.guide.handle_doubt();
+        for member in &mut self.members {
+            member.reported = None;
+            member.selector.handle_doubt();
+        }
     }
 
     /// A watch that connects sends its values before it is current. Later, a target may overtake them.
     pub(super) fn watch(&mut self, id: FollowerId, cx: &mut Context) {
-        if !self.is_connected || cx.random.u8(..4) > 0 {
-            self.key = cx.mesh.key.or(self.key);
-            self.candidate = cx.mesh.candidate.or(self.candidate);
-            self.guide.handle_values(self.key, self.candidate);
+        let time = self.time(cx);
+        let gets_values = !self.is_connected || cx.random.u8(..4) > 0;
+        for member in &mut self.members {
+            let values = &cx.mesh.values[member.config_map];
+            if gets_values {
+                member.key = values.key.or(member.key);
+                member.candidate = values.candidate.or(member.candidate);
+                member.selector.handle_values(member.key, member.candidate);
+            }
+            if let Some((version, target)) = &values.target
+                && member.selector.guidance().targets.is_some()
+                && member.target.replace(*version) != Some(*version)
+            {
+                member.selector.handle_target(target, id, time);
+            }
+            member.selector.handle_current(time);
         }
-        if let Some((version, target)) = &cx.mesh.target
-            && self.guide.guidance().targets.is_some()
-            && self.target.replace(*version) != Some(*version)
-        {
-            self.guide.handle_target(target, id, self.time(cx));
-        }
-        self.guide.handle_current(self.time(cx));
         self.is_connected = true;
     }
 
-    pub(super) fn act(&mut self, program: &mut Program, cx: &mut Context) {
+    /// Returns whether the program has accepted a new version.
+    pub(super) fn act(&mut self, program: &mut Program, cx: &mut Context) -> bool {
         let time = self.time(cx);
-        self.store.remember(self.guide.origin()).unwrap();
+        let group_time = VersionSelector::time_of_group(self.members.iter().map(|member| &member.selector), time);
+        let mut has_accepted = false;
         for _ in 0..MAX_ACTIONS_PER_TICK {
-            self.applier.handle_watch(self.guide.choose(time), time);
-            let Some(action) = self.applier.poll_action(time) else { return };
-            let result = match action {
-                Action::Disk(action) => self.store.carry_out(action).map_err(Failure::from),
-                Action::Fetch(revision) => self.fetch(revision.content, cx),
-                Action::Tell(_) => program.reload(cx),
+            for (index, member) in self.members.iter_mut().enumerate() {
+                member.store.remember(member.selector.origin()).unwrap();
+                self.group.handle_watch(index, member.selector.choose(group_time), time);
+            }
+            let (actions, result) = match self.group.poll_task(time) {
+                None => return has_accepted,
+                Some(Task::Act(index, action)) => (vec![(index, action)], self.carry_out(index, action, program, cx)),
+                Some(Task::Tell(waiting)) => (waiting, program.reload(cx)),
+                Some(Task::RepeatSignal) => (Vec::new(), program.reload(cx)),
             };
-            self.applier.handle_done(action, result, self.store.stored().in_place, time);
+            for (index, action) in actions {
+                let in_place = self.members[index].store.stored().in_place;
+                has_accepted |= self.group.handle_done(index, action, result.clone(), in_place, time).is_some();
+            }
             // The follower may be killed between any two actions.
             if cx.random.u8(..10) == 0 {
-                return;
+                return has_accepted;
             }
         }
         cx.checker.fail(format!("the follower of {:?} is in a loop", program.reader));
+        has_accepted
+    }
+
+    fn carry_out(
+        &mut self,
+        index: usize,
+        action: Action,
+        program: &mut Program,
+        cx: &mut Context,
+    ) -> Result<(), Failure> {
+        match action {
+            Action::Disk(action) => self.members[index].carry_out(action),
+            Action::Fetch(revision) => self.members[index].fetch(revision.content, self.is_connected, program, cx),
+            Action::Tell(_) => program.reload(cx),
+        }
     }
 
     pub(super) fn report(&mut self, name: &str, cx: &mut Context) {
-        let outcome = self.applier.outcome();
-        let guidance = self.guide.guidance();
-        let is_known = self.reported.as_ref().is_some_and(|last| last.outcome == *outcome && last.guidance == guidance);
-        if !self.is_connected || (is_known && cx.now < self.renews_at) {
-            return;
+        for (index, member) in self.members.iter_mut().enumerate() {
+            let outcome = self.group.outcome(index);
+            let guidance = member.selector.guidance();
+            let is_known =
+                member.reported.as_ref().is_some_and(|last| last.outcome == outcome && last.guidance == guidance);
+            if !self.is_connected || (is_known && cx.now < member.renews_at) {
+                continue;
+            }
+            let key = KEYS[member.config_map];
+            let report = Report { format: FORMAT, key: key.to_owned(), outcome, guidance, ..Report::default() };
+            cx.mesh.write_report(format!("{REPORT_PREFIX}{APPLICATION}/{name}/{key}"), report.clone(), cx.now);
+            member.reported = Some(report);
+            member.renews_at = cx.now + RENEWAL_SECONDS;
         }
-        let outcome = outcome.clone();
-        let report = Report { format: FORMAT, key: KEY.to_owned(), outcome, guidance, ..Report::default() };
-        cx.mesh.write_report(format!("{REPORT_PREFIX}{APPLICATION}/{name}/0"), report.clone(), cx.now);
-        self.reported = Some(report);
-        self.renews_at = cx.now + RENEWAL_SECONDS;
-    }
-
-    fn fetch(&mut self, content: ObjectName, cx: &Context) -> Result<(), Failure> {
-        if !self.is_connected && !self.guide.is_original(content) {
-            return Err(Failure::NotReady("the mesh is away".to_owned()));
-        }
-        fs::write(self.store.begin_candidate(0)?.join(FILE), cx.api.content(content).number.to_string())?;
-        Ok(self.store.finish_candidate()?)
     }
 
     fn time(&self, cx: &Context) -> Duration {

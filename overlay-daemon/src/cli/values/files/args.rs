@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use overlay_client::{ObjectName, TenantId, Topic, TopicFilter};
 use overlay_files::follower::NotifyUrl;
 use overlay_files::source::Exclude;
+use overlay_files::target::TemplateHash;
 use overlay_sidecar::format::time::parse_duration;
 use overlay_sidecar::format::value_json::keys;
 
@@ -143,6 +144,12 @@ pub struct FollowArgs {
     /// The pod's own volumes that the entries replace. Admission sets it
     #[arg(long, env = "OVERLAY_TAKEOVERS", value_name = "JSON", value_parser = Takeovers::parse, hide = true)]
     takeovers: Option<Takeovers>,
+    /// The hash of the pod's template in a Deployment. Admission sets it
+    #[arg(long, env = "OVERLAY_POD_TEMPLATE_HASH", value_name = "HASH", hide = true)]
+    pod_template_hash: Option<String>,
+    /// The hash of the pod's template in a StatefulSet or a DaemonSet. Admission sets it
+    #[arg(long, env = "OVERLAY_CONTROLLER_REVISION_HASH", value_name = "HASH", hide = true)]
+    controller_revision_hash: Option<String>,
     /// Only look at the disk, as a startup probe: succeed if each path that is not optional has a whole version
     #[arg(long, conflicts_with = "once")]
     pub(super) present: bool,
@@ -200,7 +207,8 @@ impl FollowArgs {
         if let Some(Entries(entries)) = &self.entries {
             let mut entries = entries.clone();
             if let Some(takeovers) = &self.takeovers {
-                takeovers.apply(&mut entries);
+                let mut labels = self.pod_template_hash.iter().chain(&self.controller_revision_hash);
+                takeovers.apply(&mut entries, labels.find_map(|label| TemplateHash::of(label)));
             }
             return entries;
         }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use overlay_client::Topic;
 use overlay_files::follower::{NotifyUrl, OwnVolume, ProcessSignal, Reload};
+use overlay_files::target::TemplateHash;
 use serde::Deserialize;
 
 use super::parse::{mode, one_key, size};
@@ -47,10 +48,10 @@ impl Takeovers {
     }
 
     /// A program waits for exactly the files that it mounts, and is told of only those.
-    pub(super) fn apply(&self, entries: &mut [Entry]) {
+    pub(super) fn apply(&self, entries: &mut [Entry], template: Option<TemplateHash>) {
         for takeover in &self.0 {
             let Some(entry) = entries.get_mut(takeover.entry) else { continue };
-            entry.own_volume.clone_from(&takeover.volume);
+            entry.own_volume = takeover.volume.clone().map(|volume| volume.with_template(template));
             entry.is_optional = !takeover.is_mounted;
             entry.reload.take_if(|_| !takeover.is_mounted);
         }

@@ -1,0 +1,181 @@
+//! Orders the actions of followers that switch their files together. Performs no I/O.
+//!
+//! One commit renames a backend in two ConfigMaps, and the program refuses either change without the other. So a group waits a
+//! moment for further changes, installs all of them, and notifies the program once. The answer counts for each change.
+//!
+//! Most followers are a group of their own, which waits for nothing.
+
+use std::time::Duration;
+
+use overlay_client::ObjectName;
+
+use super::action::{Action, DiskAction, InPlace};
+use super::applier::Applier;
+use super::failure::Failure;
+use super::freshness::Watched;
+use super::late_inputs::{LateInputs, RetryPolicy};
+use crate::report::{Outcome, ProblemKind, shorten};
+
+/// How long a change waits for those of the other members. The operator writes their targets one after the other.
+pub(crate) const GATHERING_TIME: Duration = Duration::from_secs(2);
+
+/// What a group does next. Members are named by their index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Task {
+    /// Carry out an action of one member. It is never [`Action::Tell`].
+    Act(usize, Action),
+    /// Notify the program once, and give the answer to each of these members as that to its action.
+    Tell(Vec<(usize, Action)>),
+    /// Notify the program again of files that it already has.
+    RepeatSignal,
+}
+
+#[derive(Debug)]
+struct Member {
+    applier: Applier,
+    late_inputs: LateInputs,
+}
+
+impl Member {
+    fn retry_at(&self) -> Option<Duration> {
+        if self.applier.is_refused() { self.late_inputs.retry_at() } else { None }
+    }
+}
+
+/// Use it like an [`Applier`]: show each member its watch, carry out [`Group::poll_task`], and report the result.
+#[derive(Debug, Default)]
+pub(crate) struct Group {
+    members: Vec<Member>,
+    /// None while no member has a version to install.
+    installs_at: Option<Duration>,
+}
+
+impl Group {
+    pub(crate) fn add(&mut self, applier: Applier, policy: RetryPolicy) {
+        self.members.push(Member { applier, late_inputs: LateInputs::new(policy) });
+    }
+
+    pub(super) fn applier(&mut self, index: usize) -> &mut Applier {
+        &mut self.members[index].applier
+    }
+
+    pub(crate) fn handle_watch(&mut self, index: usize, watched: Watched, now: Duration) {
+        let member = &mut self.members[index];
+        member.applier.handle_watch(watched, now);
+        if let Some(wanted) = member.applier.wanted_revision() {
+            member.late_inputs.handle_wanted(wanted.content);
+        }
+        if member.retry_at().is_some_and(|time| time <= now) {
+            member.applier.retry_refused();
+        }
+    }
+
+    /// Other files of the pod have changed, which may be what a refused version has lacked.
+    pub(crate) fn retry_refused(&mut self) {
+        for member in self.members.iter_mut().filter(|member| member.late_inputs.policy != RetryPolicy::Never) {
+            member.applier.retry_refused();
+        }
+    }
+
+    /// Whether the program may be judging this group's files.
+    pub(super) fn needs_turn(&self, now: Duration) -> bool {
+        self.members.iter().any(|member| {
+            let repeats_signal = member.late_inputs.signal_at.is_some_and(|time| time <= now);
+            repeats_signal || member.applier.poll_action(now).is_some_and(Action::needs_turn)
+        })
+    }
+
+    /// What is to be done now. Installations wait for all downloads, and the notification for all installations. A round
+    /// ends before the next download, so that a new version finds the refused ones.
+    pub(crate) fn poll_task(&mut self, now: Duration) -> Option<Task> {
+        let mut fetch = None;
+        let mut installs = Vec::new();
+        let mut tells = Vec::new();
+        for (index, member) in self.members.iter().enumerate() {
+            match member.applier.poll_action(now) {
+                None => {}
+                Some(action @ Action::Fetch(_)) => fetch = Some(Task::Act(index, action)),
+                Some(action @ Action::Disk(DiskAction::Install(_))) => installs.push((index, action)),
+                Some(action @ Action::Tell(_)) => tells.push((index, action)),
+                Some(action) => return Some(Task::Act(index, action)),
+            }
+        }
+        if fetch.is_some() && tells.is_empty() {
+            return fetch;
+        }
+        if let Some(&(index, install)) = installs.first() {
+            let is_complete = installs.len() == self.members.len();
+            let is_starting = installs.iter().any(|(index, _)| !self.members[*index].applier.has_files());
+            if is_complete || is_starting {
+                self.installs_at = Some(now);
+            }
+            let installs_at = *self.installs_at.get_or_insert(now + GATHERING_TIME);
+            return (installs_at <= now).then_some(Task::Act(index, install));
+        }
+        self.installs_at = None;
+        if tells.is_empty() { self.take_repeated_signal(now) } else { Some(Task::Tell(tells)) }
+    }
+
+    fn take_repeated_signal(&mut self, now: Duration) -> Option<Task> {
+        let mut task = None;
+        for member in &mut self.members {
+            if member.late_inputs.signal_at.take_if(|time| *time <= now).is_some() {
+                task = Some(Task::RepeatSignal);
+            }
+        }
+        task
+    }
+
+    /// When there is something to do, if the watches stay as they are.
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+        let times =
+            |member: &Member| [Some(member.applier.poll_timeout()), member.retry_at(), member.late_inputs.signal_at];
+        self.installs_at.or_else(|| self.members.iter().flat_map(times).flatten().min())
+    }
+
+    /// Takes the result of a member's action. Returns the version that the program has thereby newly accepted.
+    pub(crate) fn handle_done(
+        &mut self,
+        index: usize,
+        action: Action,
+        result: Result<(), Failure>,
+        in_place: Option<InPlace>,
+        now: Duration,
+    ) -> Option<ObjectName> {
+        // A new version takes the refused ones along. A retry does not, or two refused versions would retry each other forever.
+        if matches!(action, Action::Fetch(_)) && result.is_ok() && self.members[index].late_inputs.is_first_attempt() {
+            self.retry_refused();
+        }
+        let Member { applier, late_inputs } = &mut self.members[index];
+        // A retry that already fails its check counts too, or it would be repeated without a pause.
+        let is_retry = matches!(action, Action::Fetch(_)) && !late_inputs.is_first_attempt();
+        if let Some(wanted) = applier.wanted_revision()
+            && matches!(result, Err(Failure::Refused(_) | Failure::Volume(_)))
+            && (action == Action::Tell(wanted.content) || is_retry)
+        {
+            late_inputs.handle_refusal(wanted.content, now);
+        }
+        let applied_before = applier.outcome().applied;
+        applier.handle_done(action, result, in_place, now);
+        let accepted = applier.outcome().applied.filter(|applied| applied_before != Some(*applied))?;
+        if applied_before.is_some() {
+            late_inputs.handle_change(now);
+        }
+        Some(accepted)
+    }
+
+    /// What a member has to report.
+    pub(crate) fn outcome(&self, index: usize) -> Outcome {
+        let member = &self.members[index];
+        let mut outcome = member.applier.outcome().clone();
+        if let Some(problem) = &mut outcome.problem
+            && problem.kind == ProblemKind::Refused
+            && member.late_inputs.excuses_refusal()
+        {
+            problem.kind = ProblemKind::Pending;
+            let preface = "retrying for two minutes, in case the kubelet is late with another volume";
+            problem.reason = shorten(&format!("{preface}: {}", problem.reason));
+        }
+        outcome
+    }
+}

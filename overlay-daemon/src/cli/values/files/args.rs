@@ -159,7 +159,7 @@ pub struct FollowArgs {
     /// A shell command that tells the program of a new version. If it fails, the last good version is put back
     #[arg(long, value_name = "COMMAND", value_parser = script)]
     pub(super) exec: Option<String>,
-    /// The same with a POST to this URL on loopback
+    /// A URL on loopback that gets a POST for each new version, in place of --exec
     #[arg(long, value_name = "URL", conflicts_with = "exec")]
     pub(super) notify: Option<NotifyUrl>,
     /// How long --check, --exec and --notify may each take

@@ -36,6 +36,7 @@ pub(crate) fn within<T>(limit: Duration, what: &str, mut poll: impl FnMut() -> R
     let start = now();
     let mut pause = FIRST_PAUSE;
     loop {
+        let check_began = now();
         let last = match poll()? {
             Poll::Ready(value) => return Ok(value),
             Poll::Pending(seen) => seen,
@@ -43,7 +44,8 @@ pub(crate) fn within<T>(limit: Duration, what: &str, mut poll: impl FnMut() -> R
         if start.elapsed() >= limit {
             bail!("waited {limit:?} for {what}; last seen: {last}");
         }
-        thread::sleep(pause);
+        // A check that starts kubectl is costly, and must leave the processors to what it waits for.
+        thread::sleep(pause.max(3 * check_began.elapsed()).min(LONGEST_PAUSE));
         pause = (pause * 3 / 2).min(LONGEST_PAUSE);
     }
 }

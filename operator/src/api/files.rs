@@ -27,7 +27,8 @@ pub struct ConfigMapSource {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "prefix")]
     pub keys: Option<TopicFilter>,
-    /// Brings each change to a few pods first, and takes it back if it harms them. It needs key. Write {} for the defaults.
+    /// Gives each change to a few canary pods first, and rolls it back if it harms them. It needs key. Start with
+    /// {newTemplates: Latest}.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<Rollout>,
 }

@@ -96,7 +96,7 @@ impl VolumeUse {
             && let Some(annotation) = checksum(pod)
         {
             let advice = if !needs_restarts && is_confirmed(pod, index, safeguards) {
-                "turn it off, as config-maps.md in the manual describes"
+                "turn it off, as operator/docs/helm-charts.md#the-checksum-annotation describes"
             } else if safeguards.has_rollout {
                 "keep it, and set rollout.newTemplates to Latest, or they restart with the previous version"
             } else if needs_restarts {

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::api::Takeover;
-use crate::build::files_volume;
+use crate::build::{files_volume, latest_volume};
 use crate::pod_json::{containers, lasting_containers, list, program_mounts, text};
 
 /// What the OverlayNode does to protect the pods from a broken version of one key.
@@ -31,7 +31,10 @@ pub(crate) fn rollout_warnings(pod: &Value, index: usize, safeguards: Safeguards
     }
     let volume = files_volume(index);
     let sees_changes = lasting_containers(pod).any(|container| program_mounts(container, &volume).next().is_some());
-    if sees_changes && !is_confirmed(pod, index, safeguards) {
+    // Each version then has to start a new pod, which a program can't do with a file that it would ignore.
+    let mounts_latest = list(&pod["spec"]["volumes"]).iter().any(|volume| volume["name"] == latest_volume(index));
+    let starts_with_changes = mounts_latest && checksum(pod).is_some();
+    if sees_changes && !starts_with_changes && !is_confirmed(pod, index, safeguards) {
         let warning = "has a program that does not confirm a version, so a broken one that it ignores can pass the rollout: \
                        use notify in files, or check the files by their path in the command of its readinessProbe";
         warnings.push(warning.to_owned());

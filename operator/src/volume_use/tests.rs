@@ -118,6 +118,8 @@ fn a_program_confirms_a_version_by_notify_or_by_a_probe_of_its_files() {
         let mut pod = pod(&latest());
         pod["spec"]["containers"][0]["readinessProbe"]["exec"]["command"] = json!(["sh", "-c", command]);
         assert_warns(&rollout_warnings(&pod, 0, Safeguards { has_rollout: true, can_refuse }), expected);
+        pod["metadata"]["annotations"]["checksum/config"] = "5ea88f16".into();
+        assert_warns(&rollout_warnings(&pod, 0, ROLLOUT), "");
     }
 }
 

@@ -164,23 +164,10 @@ impl Goal<'_> {
                 let files = node.status.iter().flat_map(|status| &status.files);
                 for file in files.filter(|file| config_map.target.covers(&file.key)) {
                     warnings.extend_from_slice(&file.warnings);
-                    warnings.extend(self.unconfirmed(config_map, file));
                 }
             }
         }
         warnings
-    }
-
-    /// A program that ignores a broken file and stays ready passes a rollout, unless it is asked.
-    fn unconfirmed(&self, config_map: &ConfigMapStatus, file: &FileStatus) -> Option<String> {
-        let FileStatus { key, pods, unasked, .. } = file;
-        let is_rolled_out = config_map.rollout.is_some() && self.is_written(config_map);
-        (is_rolled_out && *unasked > 0).then(|| {
-format!(
-                "in {unasked} of {pods} pods, the program has not confirmed this version of {key}, and may have ignored \
-                 it: add notify, or make sure that the readiness probe checks the files"
-)
-})
     }
 
     /// Whether the mesh has this version. Otherwise the counts of pods may be about the previous one.

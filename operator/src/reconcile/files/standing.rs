@@ -143,10 +143,17 @@ impl Evidence<'_> {
     fn excuse_new_version(&self, pod: &ListedPod, report: Option<&FollowerStatus>, objection: Objection) -> Objection {
         let Some(Decision { state, .. }) = self.rollout else { return objection };
         let pinned = report.and_then(|report| report.guidance.pinned).filter(|pinned| *pinned != state.stable());
+        // After a revert, the pod of a new template still shows the crashes of the version with which it has started.
+        let first = report.and_then(|report| report.guidance.first.or(report.guidance.initial));
+        let is_newer_than_stable = self.change.is_some_and(|change| change.time.0 < pod.created);
+        let has_started_otherwise = is_newer_than_stable && first.is_some_and(|first| first != state.stable());
         let reason = match (state.is_canary(&pod.uid), state.failed(), pinned) {
             (true, Some(_), _) => format!("has tried the failed content, and {}", objection.reason),
-            (true, None, _) => "is trying the next content".to_owned(),
+            (true, None, _) => "is a canary of the new version".to_owned(),
             (false, _, Some(pinned)) => format!("has started with {}, since its template is new", short_name(pinned)),
+            (false, _, None) if has_started_otherwise && objection.standing == Standing::Unhealthy => {
+                "has started with another version, and has yet to recover".to_owned()
+            }
             (false, _, None) => return objection,
         };
         Objection { standing: Standing::Pending, reason }

@@ -93,20 +93,6 @@ fn an_invalid_entry_fails_its_own_config_map_and_is_a_warning_for_others() {
 }
 
 #[test]
-fn a_rollout_that_programs_have_not_confirmed_succeeds_with_a_warning() {
-    let rollout = || ("/status/configMaps/0/rollout", json!({ "state": "Stable", "settings": {} }));
-    let unasked = || ("/status/files/0/unasked", json!(1));
-    let nodes = [mesh_with(&[rollout(), unasked()])];
-    assert_eq!(GOAL.judge(&nodes), applied());
-    assert!(GOAL.warnings(&nodes)[0].starts_with("in 1 of 2 pods, the program has not confirmed"));
-
-    let earlier = ("/status/configMaps/0/resourceVersion", json!("6"));
-    for changes in [vec![rollout()], vec![unasked()], vec![rollout(), unasked(), earlier]] {
-        assert!(GOAL.warnings(&[mesh_with(&changes)]).is_empty(), "{changes:?}");
-    }
-}
-
-#[test]
 fn a_paused_mesh_is_judged_by_what_was_applied_last() {
     let spec = ("/spec", json!({ "paused": true }));
     assert_eq!(judge_with(&[spec.clone(), ("/status/appliedGeneration", json!(1))]), applied());

@@ -122,6 +122,10 @@ impl CanaryHealth {
 
 fn what_is_missing(pod: &Pod) -> String {
     match &pod.report {
+        // The follower only sees that the program does not run.
+        PodReport::Applied | PodReport::Pending(_) if pod.restarts > 0 && !pod.is_ready() => {
+            "has crashed, and is not ready".to_owned()
+        }
         PodReport::Applied => "is not ready".to_owned(),
         PodReport::Pending(Some(reason)) | PodReport::Refused(reason) => format!("has not applied it ({reason})"),
         PodReport::Pending(None) => "has not applied it".to_owned(),

@@ -118,14 +118,23 @@ impl Failures {
         if !facts.policy.starts_with_latest {
             return Progress::RolledBack(reason.to_owned());
         }
-        let waiting =
-            |outlook: &str| Progress::Waiting(format!("{reason}. It was taken from the canaries, and {outlook}"));
+        let waiting = |outlook: &str| {
+            Progress::Waiting(format!(
+                "{reason}. The canaries get the previous version back, and the rollout {outlook}"
+            ))
+        };
         let lasting = counting(trial, cohorts, facts.policy)
             .filter(|(template, _)| !self.may_be_replaced(**template, trial, cohorts, facts.now));
         // That the new pods can't start matters more than what the outgoing ones have said.
         let lasting = lasting.max_by_key(|(_, failure)| failure.is_at_start);
         match lasting {
-            None => waiting("goes on once new pods have replaced those that failed"),
+            None => {
+                let lagging = cohorts
+                    .iter()
+                    .find(|cohort| !cohort.new_pods.is_empty() && cohort.healthy_pods(Duration::ZERO) == 0);
+                let detail = lagging.map(|cohort| format!(". So far, {}", obstacle(cohort))).unwrap_or_default();
+                waiting(&format!("goes on once new pods have replaced those that failed{detail}"))
+            }
             Some((_, failure)) if failure.is_at_start => Progress::RolledBack(failure.reason.clone()),
             Some(_) if trial.retries_alone => waiting("is tried again without the change of the pod's other ConfigMap"),
             Some(_) if is_within(self.rolled_back_at, SAME_COMMIT, facts.now) => {

@@ -38,7 +38,7 @@ impl Progress {
         let who = match (&healthy[..], ignored.first()) {
             ([], Some(cohort)) => return Self::Waiting(obstacle(cohort)),
             ([], None) => {
-                return Self::Waiting("no pod runs that could try it, and those of Jobs don't count".to_owned());
+                return Self::Waiting("no long-running pod could try it at present".to_owned());
             }
             ([(pod, _)], _) => format!("{} has", pod.name),
             _ => format!("{} pods have", healthy.len()),

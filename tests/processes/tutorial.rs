@@ -29,10 +29,25 @@ fn the_tutorial_works_on_a_laptop() -> Result<()> {
 
 #[test]
 fn the_overlaynode_of_the_readme_is_valid() -> Result<()> {
-    let (_, rest) = include_str!("../../README.md").split_once("```yaml\n").context("the README has no manifest")?;
-    let (manifest, _) = rest.split_once("```").context("the manifest has no end")?;
-    let command = format!("target/debug/overlay-operator local --dry-run - <<'END'\n{manifest}END");
-    Shell::new(&Command::new("bash"))?.run(&Step { command, shown: Vec::new() })
+    let blocks: Vec<&str> = include_str!("../../README.md").split("```yaml\n").skip(1).collect();
+    ensure!(!blocks.is_empty(), "the README has no manifest");
+    for block in blocks {
+        let (manifest, _) = block.split_once("```").context("the manifest has no end")?;
+        let command = format!("target/debug/overlay-operator local --dry-run - <<'END'\n{manifest}END");
+        Shell::new(&Command::new("bash"))?.run(&Step { command, shown: Vec::new() })?;
+    }
+    Ok(())
+}
+
+/// The tests with a kubelet run the tutorial's commands, and compare their output.
+#[test]
+fn the_rollback_of_the_readme_is_that_of_the_tutorial() -> Result<()> {
+    let tutorial = manual::steps("operator/docs/tutorial.md", "## Move to a cluster")?;
+    for step in manual::steps("README.md", "## Roll out a ConfigMap")? {
+        let is_tested = tutorial.iter().any(|tested| tested.command == step.command && tested.shown == step.shown);
+        ensure!(is_tested, "the tutorial lacks {step:?}");
+    }
+    Ok(())
 }
 
 #[test]
@@ -65,6 +80,7 @@ fn follow(steps: &[Step]) -> Result<()> {
     let mut mesh = shell.start(&format!("exec {local}"))?;
     let variables = text_after(&mut mesh, "  export ")?;
     shell.define(&format!("export {variables}"));
+    wait::until(local, || Ok(manual::compare(&steps[start].shown, &mesh.log())))?;
     let addresses = text_after(&mut mesh, "mesh-0 is ready, address ")?;
     let (address, _) = addresses.split_once(',').context("mesh-0 has only one address")?;
     let metrics = text_after(&mut mesh, "Each daemon serves /readyz and /metrics: http://")?;

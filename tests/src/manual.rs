@@ -170,7 +170,7 @@ impl Shell {
 }
 
 /// Ready if `seen` has every line that the page shows.
-fn compare(shown: &[String], seen: &str) -> Poll<()> {
+pub fn compare(shown: &[String], seen: &str) -> Poll<()> {
     for pattern in shown {
         if !seen.lines().any(|line| is_match(pattern, line)) {
             return Poll::Pending(format!("no line {pattern:?} in:\n{seen}"));

@@ -18,7 +18,7 @@ pub struct Sidecar {
     /// What pods may do whose ServiceAccount is not in `applications`.
     #[serde(flatten)]
     pub permissions: Permissions,
-    /// Applications with a name, credentials and a quota of their own. Other pods of this namespace share the rights
+    /// Applications with a name, credentials and a quota of their own. Other pods of this namespace share the permissions
     /// beside this field, and get no sidecar without any. At most 100. Pods that ran before their entry was added
     /// need a restart, and so does a change of octetStream; other changes don't.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -89,7 +89,7 @@ pub struct Application {
     /// sidecar.octetStream applies. A change applies to new pods, and does not restart others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub octet_stream: Option<OctetStream>,
-    /// Folders in these pods that are kept equal to a key, and the rights that this needs. At most 16, and 128 in all
+    /// Folders in these pods that are kept equal to a key, and the permissions that this needs. At most 16, and 128 in all
     /// applications. A change applies to new pods, and does not restart others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "files")]
@@ -118,7 +118,7 @@ pub struct Permissions {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "topics")]
     pub publish: Vec<TopicFilter>,
-    /// Topics to which subscribing is allowed, in the same form. At most 64. A change issues new tokens, which reach
+    /// Topics to which subscribing is allowed, written as for publish. At most 64. A change issues new tokens, which reach
     /// running pods without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "topics")]
@@ -142,7 +142,7 @@ pub struct ValuePermissions {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "keys")]
     pub read: Vec<TopicFilter>,
-    /// Keys that may be set and deleted, in the same form. At most 64. A change issues new tokens, which reach running pods
+    /// Keys that may be set and deleted, written as for read. At most 64. A change issues new tokens, which reach running pods
     /// without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "keys")]

@@ -17,7 +17,7 @@ pub struct ConfigMapStatus {
     /// The key or the prefix to which it is written.
     #[schemars(with = "String")]
     pub target: TopicFilter,
-    /// Written, Pending or Failed. With a rollout, a content is written once it is stable.
+    /// Written, Pending or Failed. With a rollout, a version is written once it is stable.
     #[schemars(with = "String")]
     pub state: ConfigMapState,
     /// The version of the ConfigMap that was last written.
@@ -87,7 +87,7 @@ pub struct FileEntry {
     /// Whether the application starts without it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
-    /// Whether the program is notified, and so can refuse a content.
+    /// Whether the program is notified, and so can refuse a version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub notify: bool,
     /// Identifies what a running pod does with the key.
@@ -173,7 +173,7 @@ pub struct FileStatus {
     /// What some pods do that a change may not reach, such as variables from the ConfigMap. It does not affect the state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The last change of the content. It stays while the mesh is away.
+    /// The last change of the content. It stays while the mesh is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_change: Option<FileChange>,
 }
@@ -239,7 +239,7 @@ impl FileChange {
     }
 }
 
-/// How a pod has failed on a content.
+/// How a pod has failed on a version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FileFailure {
     /// The name of its application.

@@ -11,7 +11,7 @@ use super::duration::{Duration, within};
 
 /// Annotation of a ConfigMap. A new value makes its content stable at once.
 pub const SKIP_ROLLOUT: &str = "overlay.rustyonions.io/skip-rollout";
-/// Annotation of a ConfigMap. A new value gives a content that was rolled back another attempt.
+/// Annotation of a ConfigMap. A new value gives a version that was rolled back another attempt.
 pub const RETRY_ROLLOUT: &str = "overlay.rustyonions.io/retry-rollout";
 
 /// The value of one of these annotations, unless it says no. A chart may well render `skip-rollout: "false"`.
@@ -155,7 +155,7 @@ pub enum RolloutState {
     Waiting,
 }
 
-/// What people can do about a content that was rolled back.
+/// What people can do about a version that was rolled back.
 #[must_use]
 pub fn ways_on() -> String {
     format!(

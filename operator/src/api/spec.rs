@@ -137,7 +137,7 @@ pub struct OverlayNodeSpec {
     /// where it can. Must be true with profile Micronode. Default: true. A change restarts the pods.
     #[serde(default = "default_amnesia")]
     pub amnesia: bool,
-    /// Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is away.
+    /// Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is unreachable.
     /// Default: 3. Range: 0 to 1000. More than 100 need daemons of version 0.2 or later, a `gossip.fanout` of 4 to 16,
     /// and no `peers.static`. Scaling does not restart the pods that stay. Scaling down waits until these
     /// have the objects of the others, except to 0.

@@ -34,7 +34,7 @@ impl Downtime {
     /// Looks at the pods while the ConfigMap has the stable version.
     pub(super) fn before_change(pods: &[Pod]) -> Self {
         let mut down: BTreeSet<_> =
-            pods.iter().filter(|pod| is_established(pod)).map(|pod| pod.template.workload()).collect();
+            pods.iter().filter(|pod| is_in_trouble(pod)).map(|pod| pod.template.workload()).collect();
         for pod in pods.iter().filter(|pod| pod.is_ready()) {
             down.remove(&pod.template.workload());
         }
@@ -52,7 +52,7 @@ impl Downtime {
         for cohort in cohorts.iter().filter(is_down) {
             let mut siblings = cohorts.iter().filter(|other| other.id.is_sibling_of(cohort.id));
             down.insert(cohort.id);
-            if !siblings.any(Cohort::has_ready_pod) {
+            if cohort.pods().any(is_in_trouble) && !siblings.any(Cohort::has_ready_pod) {
                 down.insert(cohort.id.workload());
             }
         }
@@ -100,6 +100,11 @@ impl Downtime {
         let has_never_worked = cohort.pods().all(|pod| !pod.was_ready);
         cohort.pods().all(is_long_down) && (has_pod_without_change || has_never_worked)
     }
+}
+
+/// Whether an unready pod excuses the next template of its workload too. One that is merely starting does not.
+fn is_in_trouble(pod: &Pod) -> bool {
+    is_established(pod) && (pod.phase != Phase::Starting || pod.downtime >= DEADLINE)
 }
 
 /// A younger pod may have come with the change.

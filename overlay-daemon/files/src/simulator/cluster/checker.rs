@@ -42,6 +42,8 @@ pub(super) enum Limit {
     EarlyRevert,
     /// One ConfigMap harms a canary just as the other one that it needs arrives.
     StaggeredPair,
+    /// A rolling update deletes a canary that has yet to recover.
+    DeletedCanary,
 }
 
 /// The program of one pod.
@@ -87,6 +89,15 @@ impl Checker {
 
     pub(super) fn fail(&mut self, text: String) {
         self.violation.get_or_insert(format!("at {}, {text}", self.now));
+    }
+
+    /// When the user has first changed a ConfigMap.
+    pub(super) fn first_edit(&self) -> Option<u64> {
+        self.edits.iter().map(|(time, _)| *time).find(|time| *time > 0)
+    }
+
+    pub(super) fn was_harmed(&self, reader: Reader) -> bool {
+        self.harmed.values().any(|readers| readers.contains(&reader))
     }
 
     pub(super) fn last_edit(&self) -> (u64, Content) {

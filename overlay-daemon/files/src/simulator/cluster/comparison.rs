@@ -14,11 +14,12 @@ use super::story::Story;
 const NEED_A_RETRY: [Limit; 3] = [Limit::UnrelatedFailure, Limit::RemovedWorkload, Limit::StaggeredPair];
 const BLOCK_A_VERSION: [Limit; 4] =
     [Limit::SilentProgram, Limit::BrieflyReady, Limit::EarlyRevert, Limit::UnseenDowntime];
-const COST_PODS: [Limit; 4] = [Limit::SilentProgram, Limit::BrieflyReady, Limit::EarlyRevert, Limit::AbsentWorkload];
+const COST_PODS: [Limit; 5] =
+    [Limit::SilentProgram, Limit::BrieflyReady, Limit::EarlyRevert, Limit::AbsentWorkload, Limit::DeletedCanary];
 
 pub(super) fn compare(story: &Story, mode: Mode) -> Checker {
-    let control = Release::play(story, Mode::Plain).outcomes();
     let mut release = Release::play(story, mode);
+    let control = release.play_control(story).outcomes();
     if has_arrived(&control) {
         release.world.cx.checker.situations.insert(Situation::ControlArrived);
         check_arrival(story, &mut release);

@@ -156,9 +156,8 @@ impl Program {
             (Reload::Answers, Some(Harm::Refused)) => return Err(Failure::Refused("500".to_owned())),
             (Reload::Silent, Some(Harm::Refused)) | (Reload::Never, Some(_)) => {
                 // A Secret that is late is no broken file.
-                if contents.iter().any(|content| content.harm.is_some()) {
-                    cx.checker.limits.insert((Limit::SilentProgram, self.reader.workload));
-                }
+                let is_broken = contents.iter().any(|content| content.harm.is_some());
+                cx.checker.limits.extend(is_broken.then_some((Limit::SilentProgram, self.reader.workload)));
             }
             (Reload::Answers | Reload::Silent, _) if contents != self.loaded => {
                 if harm.is_some()

@@ -1,5 +1,7 @@
 //! Plays a story, and asks the programs what they have in the end.
 
+use std::collections::BTreeMap;
+
 use fastrand::Rng;
 
 use super::checker::Limit;
@@ -28,12 +30,23 @@ pub(super) struct Outcome {
 pub(super) struct Release {
     pub(super) world: World,
     workloads: Vec<Workload>,
+    /// The name of the pod that a fault has hit, by the time and the workload.
+    victims: BTreeMap<(u64, usize), String>,
 }
 
 impl Release {
     pub(super) fn play(story: &Story, mode: Mode) -> Self {
+        Self::play_with(story, mode, BTreeMap::new())
+    }
+
+    /// Plays the story again with a plain volume. Faults hit the pods with the same names, which matters in a StatefulSet.
+    pub(super) fn play_control(&self, story: &Story) -> Self {
+        Self::play_with(story, Mode::Plain, self.victims.clone())
+    }
+
+    fn play_with(story: &Story, mode: Mode, victims: BTreeMap<(u64, usize), String>) -> Self {
         let world = World::new(Rng::with_seed(story.seed), mode, &story.first, story.workloads.len());
-        let mut release = Self { world, workloads: story.workloads.clone() };
+        let mut release = Self { world, workloads: story.workloads.clone(), victims };
         for workload in &release.workloads {
             release.world.cx.checker.trace(format!("{:?} with {workload:?}", story.plot));
             workload.populate(&mut release.world);
@@ -137,8 +150,7 @@ impl Release {
     }
 
     fn handle_for(&mut self, index: usize, event: WorkloadEvent) {
-        let own = self.workloads[index].pods(&self.world);
-        let victim = own.min_by_key(|(_, pod)| !self.has_latest(pod)).map(|(index, _)| index);
+        let victim = self.choose_victim(index);
         let workload = &mut self.workloads[index];
         let World { cx, pods, operator, .. } = &mut self.world;
         match (event, victim) {
@@ -185,11 +197,20 @@ impl Release {
         }
     }
 
+    /// The index of the pod that a fault would hit now.
+    fn choose_victim(&mut self, workload: usize) -> Option<usize> {
+        let occasion = (self.world.cx.now, workload);
+        let named = self.victims.get(&occasion);
+        let own = self.workloads[workload].pods(&self.world);
+        let (index, pod) = own.min_by_key(|(_, pod)| (Some(&pod.name) != named, !self.has_latest(pod)))?;
+        self.victims.insert(occasion, pod.name.clone());
+        Some(index)
+    }
+
     /// Trouble from before the first change excuses nothing.
     fn note_unrelated_failure(&mut self, workload: usize) {
         let checker = &mut self.world.cx.checker;
-        let (edited_at, _) = checker.last_edit();
-        if edited_at > 0 {
+        if checker.first_edit().is_some() {
             checker.limits.insert((Limit::UnrelatedFailure, workload));
         }
     }

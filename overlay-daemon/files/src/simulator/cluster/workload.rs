@@ -1,5 +1,6 @@
 //! Models of the controllers of Deployments and StatefulSets, with their default settings.
 
+use super::checker::Limit;
 use super::platform::Mode;
 use super::pod::{Node, Pod, Spec};
 use super::world::World;
@@ -111,6 +112,9 @@ impl Workload {
             && old.len() + available > min_available
         {
             let deleted = world.delete_pod(index);
+            if !deleted.program.is_ready() && world.cx.checker.was_harmed(deleted.program.reader) {
+                world.cx.checker.limits.insert((Limit::DeletedCanary, self.template.workload));
+            }
             self.old_replicas -= usize::from(deleted.spec.is_same_template(&self.completed));
         } else if new.len() < self.replicas && old.len() + new.len() < max_pods {
             self.create(0, &self.template, world);

@@ -71,6 +71,10 @@ impl World {
         self.cx.api.has_new_secret |= content.needs_secret;
         self.cx.checker.handle_edit(content);
         self.count_attempt();
+        // A change that fails beside the other ConfigMap is tried once more alone.
+        if config_map == 1 && self.cx.mode == Mode::Latest {
+            self.cx.checker.handle_attempt(content);
+        }
     }
 
     /// Notes that the latest versions may get new canaries. With `Latest`, a change of one ConfigMap retries the other.
@@ -118,7 +122,8 @@ impl World {
             }
             // Downtime excuses nothing if the rollout itself may have caused it.
             let is_injected = |pod: &Pod| pod.spec.workload == workload && cx.now < pod.program.outage_until;
-            if last_ready + ABSENT_SECONDS <= cx.now && self.pods.iter().any(is_injected) {
+            let predates_edits = cx.checker.first_edit().is_some_and(|time| last_ready < time);
+            if last_ready + ABSENT_SECONDS <= cx.now && (predates_edits || self.pods.iter().any(is_injected)) {
                 cx.checker.limits.insert((Limit::AbsentWorkload, workload));
             }
         }

@@ -511,8 +511,8 @@ spec:
                           x-kubernetes-list-type: set
                         subscribe:
                           description: >-
-                            Topics to which subscribing is allowed, in the same form. At most 64. A change
-                            issues new tokens, which reach running pods without a restart.
+                            Topics to which subscribing is allowed, written as for publish. At most 64. A
+                            change issues new tokens, which reach running pods without a restart.
                           items:
                             maxLength: 255
                             minLength: 1
@@ -548,8 +548,8 @@ spec:
                               x-kubernetes-list-type: set
                             write:
                               description: >-
-                                Keys that may be set and deleted, in the same form. At most 64. A change issues
-                                new tokens, which reach running pods without a restart.
+                                Keys that may be set and deleted, written as for read. At most 64. A change
+                                issues new tokens, which reach running pods without a restart.
                               items:
                                 maxLength: 255
                                 minLength: 1
@@ -4178,7 +4178,7 @@ spec:
                   rule: self.recoverAtPercent < self.shedAtPercent
               replicas:
                 default: 3
-                description: "Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is away. Default: 3. Range: 0 to 1000. More than 100 need daemons of version 0.2 or later, a `gossip.fanout` of 4 to 16, and no `peers.static`. Scaling does not restart the pods that stay. Scaling down waits until these have the objects of the others, except to 0."
+                description: "Number of daemons. Each is a peer of `gossip.fanout` others. A mesh of 2 accepts no messages while one is unreachable. Default: 3. Range: 0 to 1000. More than 100 need daemons of version 0.2 or later, a `gossip.fanout` of 4 to 16, and no `peers.static`. Scaling does not restart the pods that stay. Scaling down waits until these have the objects of the others, except to 0."
                 format: int32
                 maximum: 1000
                 minimum: 0
@@ -4273,17 +4273,17 @@ spec:
                   applications:
                     description: >-
                       Applications with a name, credentials and a quota of their own. Other pods of
-                      this namespace share the rights beside this field, and get no sidecar without any.
-                      At most 100. Pods that ran before their entry was added need a restart, and so
-                      does a change of octetStream; other changes don't.
+                      this namespace share the permissions beside this field, and get no sidecar without
+                      any. At most 100. Pods that ran before their entry was added need a restart, and
+                      so does a change of octetStream; other changes don't.
                     items:
                       description: The pods with a sidecar that run as one ServiceAccount.
                       properties:
                         files:
                           description: >-
-                            Folders in these pods that are kept equal to a key, and the rights that this
-                            needs. At most 16, and 128 in all applications. A change applies to new pods, and
-                            does not restart others.
+                            Folders in these pods that are kept equal to a key, and the permissions that
+                            this needs. At most 16, and 128 in all applications. A change applies to new pods,
+                            and does not restart others.
                           items:
                             description: A folder in the pods of an application that is kept equal to a key.
                             properties:
@@ -4586,8 +4586,8 @@ spec:
                             rule: self.matches('^[a-z0-9]+((-+|[.])[a-z0-9]+)*$')
                         subscribe:
                           description: >-
-                            Topics to which subscribing is allowed, in the same form. At most 64. A change
-                            issues new tokens, which reach running pods without a restart.
+                            Topics to which subscribing is allowed, written as for publish. At most 64. A
+                            change issues new tokens, which reach running pods without a restart.
                           items:
                             maxLength: 255
                             minLength: 1
@@ -4623,8 +4623,8 @@ spec:
                               x-kubernetes-list-type: set
                             write:
                               description: >-
-                                Keys that may be set and deleted, in the same form. At most 64. A change issues
-                                new tokens, which reach running pods without a restart.
+                                Keys that may be set and deleted, written as for read. At most 64. A change
+                                issues new tokens, which reach running pods without a restart.
                               items:
                                 maxLength: 255
                                 minLength: 1
@@ -4738,8 +4738,8 @@ spec:
                     type: object
                   subscribe:
                     description: >-
-                      Topics to which subscribing is allowed, in the same form. At most 64. A change
-                      issues new tokens, which reach running pods without a restart.
+                      Topics to which subscribing is allowed, written as for publish. At most 64. A
+                      change issues new tokens, which reach running pods without a restart.
                     items:
                       maxLength: 255
                       minLength: 1
@@ -4775,8 +4775,8 @@ spec:
                         x-kubernetes-list-type: set
                       write:
                         description: >-
-                          Keys that may be set and deleted, in the same form. At most 64. A change issues
-                          new tokens, which reach running pods without a restart.
+                          Keys that may be set and deleted, written as for read. At most 64. A change
+                          issues new tokens, which reach running pods without a restart.
                         items:
                           maxLength: 255
                           minLength: 1
@@ -5115,9 +5115,7 @@ spec:
                           - message: "must be the name of a ConfigMap in the namespace of the OverlayNode: lowercase letters, digits, '-' and '.'"
                             rule: self.matches('^[a-z0-9]+((-+|[.])[a-z0-9]+)*$')
                         rollout:
-                          description: >-
-                            Brings each change to a few pods first, and takes it back if it harms them. It
-                            needs key. Write {} for the defaults.
+                          description: "Gives each change to a few canary pods first, and rolls it back if it harms them. It needs key. Start with {newTemplates: Latest}."
                           properties:
                             newTemplates:
                               description: "The version of the ConfigMap with which the pods of a new pod template start. With Latest, they start with the ConfigMap as it is, as with a plain volume, so a release may change the image and the configuration together. With Stable, every new pod starts with the last version that was rolled out successfully. Default: Stable."
@@ -5404,7 +5402,7 @@ spec:
                       type: object
                     state:
                       description: >-
-                        Written, Pending or Failed. With a rollout, a content is written once it is
+                        Written, Pending or Failed. With a rollout, a version is written once it is
                         stable.
                       type: string
                     target:
@@ -5543,7 +5541,7 @@ spec:
                       description: The key.
                       type: string
                     lastChange:
-                      description: The last change of the content. It stays while the mesh is away.
+                      description: The last change of the content. It stays while the mesh is unreachable.
                       properties:
                         content:
                           description: The BLAKE3 hash of the new content.
@@ -5553,7 +5551,7 @@ spec:
                             The applications whose pods have failed on it. An entry stays until one of
                             their pods has applied it and none fails.
                           items:
-                            description: How a pod has failed on a content.
+                            description: How a pod has failed on a version.
                             properties:
                               application:
                                 description: The name of its application.
@@ -5682,7 +5680,7 @@ spec:
                                     description: The key.
                                     type: string
                                   notify:
-                                    description: Whether the program is notified, and so can refuse a content.
+                                    description: Whether the program is notified, and so can refuse a version.
                                     type: boolean
                                   optional:
                                     description: Whether the application starts without it.

@@ -24,6 +24,8 @@ use super::trial::Trial;
 pub(super) struct Downtime {
     /// The workloads that were down at the last look before the change. The same commit may replace all their pods.
     before_change: BTreeSet<Template>,
+    /// When this leader has first looked at the new version.
+    changed_at: Option<Duration>,
     /// Until when each cohort stays without a canary.
     recovers_until: BTreeMap<Template, Duration>,
     /// The cohorts that have been down for six minutes, and not because of the new version.
@@ -70,6 +72,12 @@ impl Downtime {
         self.recovers_until.retain(|id, until| now < *until && trial.was_down(*id));
         self.broken.retain(|id| trial.was_down(*id) && cohorts.iter().any(|cohort| cohort.id == *id));
 
+        // The successor of a pod that was down is Pending for a moment too, and must still get its say.
+        let age_of_change = now - *self.changed_at.get_or_insert(now);
+        let stuck =
+            cohorts.iter().flat_map(Cohort::pods).filter(|pod| pod.phase == Phase::Pending && pod.age >= age_of_change);
+        let stuck: BTreeSet<_> = stuck.map(|pod| pod.template.workload()).collect();
+
         for cohort in cohorts {
             if !trial.was_down(cohort.id) {
                 continue;
@@ -84,8 +92,9 @@ impl Downtime {
             if self.is_broken(cohort) {
                 self.broken.insert(cohort.id);
             }
-            cohort.is_ignored =
-                self.broken.contains(&cohort.id) || cohort.pods().all(|pod| pod.phase == Phase::Pending);
+            let is_pending =
+                stuck.contains(&cohort.id.workload()) && cohort.pods().all(|pod| pod.phase == Phase::Pending);
+            cohort.is_ignored = self.broken.contains(&cohort.id) || is_pending;
             cohort.is_recovering = self.is_recovering(cohort.id);
         }
     }

@@ -34,6 +34,8 @@ pub struct Decision {
 pub struct Judge {
     /// By the uids of the pods that have the new version.
     health: BTreeMap<String, CanaryHealth>,
+    /// The workloads that had pods at the last decision.
+    workloads: BTreeSet<Template>,
     downtime: Downtime,
     failures: Failures,
 }
@@ -100,7 +102,12 @@ impl Judge {
         if let Some(rolled_back) = self.review_failures(trial, inputs) {
             return rolled_back;
         }
-        if partners.update(trial) {
+        let has_other_partners = partners.update(trial);
+        // A workload whose only pod is being replaced has none for a while. The others must not decide in that gap.
+        let workloads: BTreeSet<_> = inputs.pods.iter().map(|pod| pod.template.workload()).collect();
+        let has_lost_workload = !self.workloads.is_subset(&workloads);
+        self.workloads = workloads;
+        if has_other_partners || has_lost_workload {
             trial.passed = trial.step;
             self.restart_observation();
         }

@@ -202,6 +202,18 @@ fn standby_pods_and_a_lost_node_fail_no_version() {
 }
 
 #[test]
+fn a_workload_keeps_its_say_while_its_only_pod_is_replaced() {
+    let mut scene = Scene::new(2);
+    let unready = Pod { ready_since: None, ..pod("single", 0) };
+    scene.pods.push(Pod { phase: Phase::Lost, age: DEADLINE, ..unready.clone() });
+    assert!(matches!(scene.run(100), Progress::Waiting(_)));
+    scene.pods.pop();
+    assert_ne!(scene.run(20), Progress::Stable);
+    scene.pods.push(Pod { phase: Phase::Pending, ..unready });
+    assert!(matches!(scene.run(100), Progress::Waiting(_)));
+}
+
+#[test]
 fn workloads_of_one_name_are_told_apart_by_their_kind() {
     let mut scene = Scene::new(4);
     scene.pods.push(Pod { template: Template::new("", "web", ""), ..pod("web", 4) });

@@ -202,7 +202,10 @@ impl Release {
         let occasion = (self.world.cx.now, workload);
         let named = self.victims.get(&occasion);
         let own = self.workloads[workload].pods(&self.world);
-        let (index, pod) = own.min_by_key(|(_, pod)| (Some(&pod.name) != named, !self.has_latest(pod)))?;
+        // In the control, the pod with the latest version may be a spare one that has never worked, and whose loss costs nothing.
+        let is_spare = |pod: &Pod| named.is_some() && pod.program.status.last_ready.is_none();
+        let (index, pod) =
+            own.min_by_key(|(_, pod)| (Some(&pod.name) != named, is_spare(pod), !self.has_latest(pod)))?;
         self.victims.insert(occasion, pod.name.clone());
         Some(index)
     }

@@ -44,6 +44,8 @@ pub(super) enum Limit {
     StaggeredPair,
     /// A rolling update deletes a canary that has yet to recover.
     DeletedCanary,
+    /// The pod of a new template turns ready while a harmful change is on its way to it.
+    StartingPod,
 }
 
 /// The program of one pod.

@@ -14,8 +14,14 @@ use super::story::Story;
 const NEED_A_RETRY: [Limit; 3] = [Limit::UnrelatedFailure, Limit::RemovedWorkload, Limit::StaggeredPair];
 const BLOCK_A_VERSION: [Limit; 4] =
     [Limit::SilentProgram, Limit::BrieflyReady, Limit::EarlyRevert, Limit::UnseenDowntime];
-const COST_PODS: [Limit; 5] =
-    [Limit::SilentProgram, Limit::BrieflyReady, Limit::EarlyRevert, Limit::AbsentWorkload, Limit::DeletedCanary];
+const COST_PODS: [Limit; 6] = [
+    Limit::SilentProgram,
+    Limit::BrieflyReady,
+    Limit::EarlyRevert,
+    Limit::AbsentWorkload,
+    Limit::DeletedCanary,
+    Limit::StartingPod,
+];
 
 pub(super) fn compare(story: &Story, mode: Mode) -> Checker {
     let mut release = Release::play(story, mode);

@@ -160,18 +160,24 @@ impl Program {
                 cx.checker.limits.extend(is_broken.then_some((Limit::SilentProgram, self.reader.workload)));
             }
             (Reload::Answers | Reload::Silent, _) if contents != self.loaded => {
-                if harm.is_some()
-                    && !self.reader.is_protected
-                    && contents == [cx.api.latest(0)]
-                    && contents[0].number == 0
-                {
-                    cx.checker.limits.insert((Limit::EarlyRevert, self.reader.workload));
+                if harm.is_some() && !self.reader.is_protected {
+                    self.note_unstaged_harm(&contents, cx);
                 }
                 self.load(contents, cx);
             }
             _ => {}
         }
         Ok(())
+    }
+
+    /// Notes the two ways in which a harmful change reaches the ready pod of a new template without steps.
+    fn note_unstaged_harm(&self, contents: &[Content], cx: &mut Context) {
+        if contents == [cx.api.latest(0)] && contents[0].number == 0 {
+            cx.checker.limits.insert((Limit::EarlyRevert, self.reader.workload));
+        }
+        if self.status.ready_since.is_some_and(|since| cx.now.cast_signed() - since <= 5) {
+            cx.checker.limits.insert((Limit::StartingPod, self.reader.workload));
+        }
     }
 
     pub(super) fn lacks_item_in(&self, content: Content) -> bool {

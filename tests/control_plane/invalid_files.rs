@@ -12,7 +12,9 @@ const NAMESPACE: &str = "mistyped";
 
 /// Applies a mesh with the ConfigMap and the application `blog`, and a new application. Returns its status.
 fn apply(world: &World, written_key: &str, followed_key: &str, newcomer: &Value) -> Result<Value> {
-    let config_maps = json!([{ "name": "blog", "key": written_key, "rollout": {} }, { "name": "shop", "key": "shop" }]);
+    let rollout = json!({ "newTemplates": "Latest" });
+    let config_maps =
+        json!([{ "name": "blog", "key": written_key, "rollout": rollout }, { "name": "shop", "key": "shop" }]);
     let blog = json!({ "serviceAccount": "blog", "files": [{ "key": followed_key, "notify": { "port": 80 } }] });
     let sidecar = json!({ "applications": [blog, newcomer] });
     let spec = json!({ "replicas": 0, "values": { "configMaps": config_maps }, "sidecar": sidecar });

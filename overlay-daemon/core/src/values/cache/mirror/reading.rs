@@ -1,0 +1,210 @@
+//! What applications get from a mirror: single values, lists, and the changes of a watch.
+
+use std::collections::BTreeSet;
+
+use super::Mirror;
+use crate::identity::TopicFilter;
+use crate::time::{Millis, Time};
+use crate::values::cache::interests::{Interest, LoadState, MAX_WATCHED_KEYS, ReadError, ReaderId};
+use crate::values::cache::state::{Answer, Change, State};
+use crate::values::model::cursor::StoreCursor;
+use crate::values::model::entry::{Entry, Kind};
+use crate::values::records::standing::ClientVersion;
+
+/// A watch's place in a mirror. The mirror holds its keys until [`Mirror::close`].
+#[derive(Debug)]
+pub struct Reader {
+    id: ReaderId,
+    keys: Vec<TopicFilter>,
+    /// None until a daemon has begun to send its keys.
+    cursor: Option<StoreCursor>,
+    /// The hidden values that it was not given. It gets them if a daemon sends them after all.
+    skipped: Vec<Entry>,
+    /// How often a daemon had sent a hidden value after all, when the reader last looked at `skipped`.
+    seen_revivals: u64,
+    /// The state that it was last given.
+    last_state: Option<State>,
+}
+
+impl Reader {
+    /// The id that stands for it in [`View::take_woken`](crate::values::View::take_woken).
+    #[must_use]
+    pub fn id(&self) -> ReaderId {
+        self.id
+    }
+
+    /// What it watches.
+    #[must_use]
+    pub fn keys(&self) -> &[TopicFilter] {
+        &self.keys
+    }
+}
+
+impl Mirror {
+    /// A reader that begins with all values. None if too many keys are watched.
+    pub(crate) fn open(&mut self, id: ReaderId, keys: Vec<TopicFilter>, now: Millis) -> Option<Reader> {
+        let is_watched = |key: &TopicFilter| self.interests.all().get(key).is_some_and(Interest::is_watched);
+        let newly_watched = keys.iter().filter(|key| !is_watched(key)).count();
+        if self.interests.watched_count() + newly_watched > MAX_WATCHED_KEYS {
+            return None;
+        }
+        for filter in &keys {
+            self.add_interest(filter, now);
+        }
+        self.handle_use(now);
+        self.interests.open(id, &keys);
+        Some(Reader { id, keys, cursor: None, skipped: Vec::new(), seen_revivals: 0, last_state: None })
+    }
+
+    /// Ends a reader. Its keys stay for a while, as if they had been read.
+    pub fn close(&mut self, reader: &Reader, now: Millis) {
+        self.interests.close(reader.id, &reader.keys, now);
+        self.evict_surplus();
+    }
+
+    pub(crate) fn take_woken(&mut self) -> BTreeSet<ReaderId> {
+        self.interests.take_woken()
+    }
+
+    /// Whether a daemon has begun to send a reader's keys.
+    #[must_use]
+    pub fn has_begun(&self, reader: &Reader) -> bool {
+        self.interests.load_state(&reader.keys) >= LoadState::Loading
+    }
+
+    /// Whether any of a reader's keys has a source. None until a daemon has said so.
+    #[must_use]
+    pub fn has_source(&self, reader: &Reader) -> Option<bool> {
+        let standing = match self.interests.load_state(&reader.keys) {
+            LoadState::Requested => None,
+            LoadState::Loading => self.session.standing.as_ref(),
+            LoadState::Loaded => self.standing.as_ref(),
+        };
+        let standing_of_keys = standing?.for_client(&reader.keys, self.entries.lost(), ClientVersion::Current);
+        Some(standing_of_keys.has_source())
+    }
+
+    /// The state of a reader's keys. None while they are not loaded, unless the mirror counts as disconnected.
+    #[must_use]
+    pub fn state(&self, reader: &Reader) -> Option<State> {
+        let is_loaded = self.interests.load_state(&reader.keys) == LoadState::Loaded;
+        if is_loaded && let Some(answer) = self.empty_answer(&reader.keys) {
+            return Some(answer.state);
+        }
+        self.own_doubt.filter(|_| self.is_disconnected()).map(State::unanswered)
+    }
+
+    /// An answer for these loaded keys that has their state, and no values yet.
+    fn empty_answer(&self, keys: &[TopicFilter]) -> Option<Answer> {
+        let standing = self.standing.as_ref()?.for_client(keys, self.entries.lost(), ClientVersion::Current);
+        let state = State { doubt: self.doubt(), ..State::from(&standing) };
+        Some(Answer { values: Vec::new(), state, has_source: standing.has_source() })
+    }
+
+    /// Records a use of these keys. Returns an answer without values, if they are all loaded.
+    fn begin_answer(&mut self, keys: &[TopicFilter], time: Time) -> Option<Answer> {
+        // If the process was paused, the mirror's timer may be overdue.
+        self.handle_timeout(time);
+        self.handle_use(time.now);
+        let answer = self.empty_answer(keys)?;
+        for filter in keys {
+            let cover = self.interests.loaded_cover(filter)?.clone();
+            self.handle_answered(filter, &cover, time.now);
+        }
+        Some(answer)
+    }
+
+    /// The value of a key. None if a daemon has to be asked.
+    pub(crate) fn get(&mut self, key: &TopicFilter, time: Time) -> Option<Answer> {
+        let mut answer = self.begin_answer(std::slice::from_ref(key), time)?;
+        let Some(entry) = self.store().get(key.as_str().as_bytes()) else { return Some(answer) };
+        if entry.is_tombstone() || self.entries.is_hidden(entry) {
+            return Some(answer);
+        }
+        if !entry.has_expired(time.unix_ms) {
+            answer.values.push(entry.clone());
+        } else if !self.is_disconnected() {
+            // The value has expired by this machine's clock, which may be wrong. So a daemon is asked, as long as there
+            // is one.
+            return None;
+        }
+        Some(answer)
+    }
+
+    /// The values of some keys and prefixes. None until a daemon has sent them all.
+    pub fn list(&mut self, keys: &[TopicFilter], time: Time) -> Option<Answer> {
+        let mut answer = self.begin_answer(keys, time)?;
+        let mut cursor = StoreCursor::new(keys, self.store());
+        cursor.read(self.store(), |entry| {
+            let has_expired = self.is_disconnected() && entry.has_expired(time.unix_ms);
+            if !entry.is_tombstone() && !has_expired && !self.entries.is_hidden(entry) {
+                answer.values.push(entry.clone());
+            }
+            true
+        });
+        Some(answer)
+    }
+
+    /// Why a reader can't go on.
+    #[must_use]
+    pub fn error(&self, reader: &Reader) -> Option<ReadError> {
+        // A reader that has not begun can't have missed anything.
+        let position = reader.cursor.as_ref().map_or(u64::MAX, StoreCursor::position);
+        self.interests.error(reader.id, &reader.keys, position)
+    }
+
+    /// The next changes for a reader, with about `max` entries at most. Once the reader has all entries, its state
+    /// follows, if that has changed.
+    ///
+    /// # Errors
+    /// The reader can't go on.
+    pub fn read(&self, reader: &mut Reader, max: usize) -> Result<Vec<Change>, ReadError> {
+        if let Some(error) = self.error(reader) {
+            return Err(error);
+        }
+        if reader.cursor.is_none() && self.has_begun(reader) {
+            reader.cursor = Some(StoreCursor::new(&reader.keys, self.store()));
+        }
+        let mut changes = self.take_revived(reader);
+        let mut has_read_all = true;
+        if let Some(cursor) = &mut reader.cursor {
+            has_read_all = cursor.read(self.store(), |entry| {
+                if changes.len() >= max {
+                    return false;
+                }
+                // Nobody is told to drop a value because the mesh has lost it.
+                if self.entries.is_hidden(entry) {
+                    reader.skipped.push(entry.clone());
+                } else if entry.kind() != Kind::Forgotten {
+                    changes.push(Change::Entry(entry.clone()));
+                }
+                true
+            });
+        }
+        if has_read_all
+            && let Some(state) = self.state(reader)
+            && reader.last_state.as_ref() != Some(&state)
+        {
+            reader.last_state = Some(state.clone());
+            changes.push(Change::State(state));
+        }
+        Ok(changes)
+    }
+
+    /// The values that a reader has skipped as hidden, and that a daemon has sent since.
+    fn take_revived(&self, reader: &mut Reader) -> Vec<Change> {
+        let mut revived = Vec::new();
+        if reader.seen_revivals == self.entries.revivals() {
+            return revived;
+        }
+        reader.seen_revivals = self.entries.revivals();
+        for entry in std::mem::take(&mut reader.skipped) {
+            if self.entries.is_hidden(&entry) {
+                reader.skipped.push(entry);
+            } else if !entry.is_tombstone() && self.store().contains(&entry) {
+                revived.push(Change::Entry(entry));
+            }
+        }
+        revived
+    }
+}

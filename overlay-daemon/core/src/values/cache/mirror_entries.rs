@@ -1,0 +1,294 @@
+//! The entries of a mirror, and what becomes of those that its daemon lacks.
+//!
+//! Suppose that a client reconnects, and its new daemon does not send the key `a`. The key may have been deleted while
+//! the client was away, it may still be on its way to that daemon, or the mesh may have lost it. Only the first
+//! case is a deletion, and the daemon's standing tells the three apart. A lost value stays for the open watches
+//! that have it, and is *hidden* from everybody else.
+
+use super::interests::Interests;
+use crate::identity::TopicFilter;
+use crate::values::model::entry::{Entry, Kind, NEVER};
+use crate::values::model::store::Store;
+use crate::values::records::standing::Standing;
+
+/// The entries of a mirror. `store` has them all, and each of the other stores indexes some of them. Their size is
+/// bounded by the view's limit on bytes.
+#[derive(Debug, Default)]
+pub(crate) struct MirrorEntries {
+    store: Store,
+    /// The entries that the daemon of this session has not sent, or has forgotten.
+    absent_at_daemon: Store,
+    /// Those absent entries that came from another session after this daemon had begun to send their keys.
+    learnt_elsewhere: Store,
+    /// The values that the mesh has lost, and that are kept only for open watches.
+    hidden: Store,
+    /// How often a daemon has sent a hidden value after all.
+    revivals: u64,
+    /// The tombstones of large values whose object is lost.
+    lost: Store,
+    /// [`Self::review`] has nothing to do before this time, unless the standing changes.
+    next_review_ms: u64,
+    /// The tombstones of versions up to this time are purged.
+    purged_ms: u64,
+}
+
+/// Whether it is a value with a lifetime that its writer has chosen.
+fn has_own_lifetime(entry: &Entry) -> bool {
+    !entry.is_tombstone() && !entry.has_default_lifetime()
+}
+
+impl MirrorEntries {
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    pub(crate) fn lost(&self) -> &Store {
+        &self.lost
+    }
+
+    pub(crate) fn revivals(&self) -> u64 {
+        self.revivals
+    }
+
+    pub(crate) fn is_hidden(&self, entry: &Entry) -> bool {
+        self.hidden.contains(entry)
+    }
+
+    /// Whether an entry is a tombstone that this mirror no longer keeps.
+    fn is_purged(&self, entry: &Entry) -> bool {
+        !entry.may_have_value() && entry.stamp().at_ms <= self.purged_ms
+    }
+
+    /// Adds an entry, unless its key has that version or a later one. Returns whether it was added.
+    fn merge(&mut self, entry: &Entry, interests: &mut Interests) -> bool {
+        // A daemon may keep a tombstone for longer than this mirror, and send it again.
+        if self.is_purged(entry) && !self.store.contains_key(entry.key_bytes()) {
+            return false;
+        }
+        let is_new = self.store.merge(entry);
+        if is_new {
+            self.handle_change(entry, interests);
+        }
+        is_new
+    }
+
+    /// Updates the indexes for an entry that was just stored, and wakes its readers.
+    fn handle_change(&mut self, entry: &Entry, interests: &mut Interests) {
+        self.learnt_elsewhere.remove(entry.key_bytes());
+        self.hidden.remove(entry.key_bytes());
+        self.lost.remove(entry.key_bytes());
+        if let Some(until_ms) = entry.lost_until_ms() {
+            self.lost.insert(entry.clone());
+            self.next_review_ms = self.next_review_ms.min(until_ms);
+        }
+        interests.wake(entry.key());
+    }
+
+    /// Takes an entry that the client has come to know in another session.
+    pub(crate) fn learn(&mut self, entry: &Entry, interests: &mut Interests) {
+        // An entry this old is ignored, because it may have been deleted and its tombstone purged. If it still exists,
+        // this mirror's daemon sends it anyway.
+        if entry.version().unix_ms() <= self.purged_ms && !self.store.contains_key(entry.key_bytes()) {
+            return;
+        }
+        let is_new = self.merge(entry, interests);
+        if !is_new {
+            return;
+        }
+        self.absent_at_daemon.remove(entry.key_bytes());
+        if entry.may_have_value() {
+            self.absent_at_daemon.insert(entry.clone());
+            self.learnt_elsewhere.insert(entry.clone());
+        }
+        if has_own_lifetime(entry) {
+            self.next_review_ms = self.next_review_ms.min(entry.stamp().at_ms);
+        }
+    }
+
+    /// Takes an entry that the daemon has sent.
+    pub(crate) fn handle_entry(&mut self, entry: &Entry, interests: &mut Interests) {
+        let key = entry.key_bytes();
+        self.absent_at_daemon.remove(key);
+        self.learnt_elsewhere.remove(key);
+        self.merge(entry, interests);
+        // A forgotten key counts as one that the daemon lacks, since the daemon will purge its tombstone. The tombstone
+        // of a lost content is the exception: it stays until the key changes.
+        if entry.kind() == Kind::Forgotten && !entry.is_lost_content() {
+            self.absent_at_daemon.insert(entry.clone());
+            return;
+        }
+        let was_hidden = self.hidden.remove(key).is_some();
+        if was_hidden {
+            // An earlier daemon lacked the key, and this one has it. For example, a partition has ended.
+            self.revivals += 1;
+            interests.wake(entry.key());
+        }
+        // The tombstone of a lost content belongs in `lost` even if it is not new to the mirror. It was taken out of
+        // there if an earlier daemon lacked it.
+        if entry.is_lost_content() && self.store.contains(entry) {
+            self.handle_change(entry, interests);
+        }
+    }
+
+    /// Deletes the keys that a replace has left out. Only those that the daemon lacks are deleted here, since it sends
+    /// tombstones for the keys that it has.
+    pub(crate) fn handle_cutoff(&mut self, cutoff: &Entry, interests: &mut Interests) {
+        let tombstones: Vec<Entry> =
+            self.absent_at_daemon.iter().filter_map(|entry| entry.cut_off_by(cutoff)).collect();
+        for tombstone in tombstones {
+            self.absent_at_daemon.remove(tombstone.key_bytes());
+            let is_new = self.store.merge(&tombstone);
+            if is_new {
+                self.handle_change(&tombstone, interests);
+            }
+        }
+    }
+
+    /// Forgets what the last daemon lacked. The next one sends everything again.
+    pub(crate) fn handle_new_daemon(&mut self) {
+        self.absent_at_daemon = Store::default();
+    }
+
+    /// Counts the entries of `filter` as absent until they come again. Call it when the daemon begins to send them all.
+    pub(crate) fn begin_listing(&mut self, filter: &TopicFilter) {
+        for entry in self.store.matching(filter).filter(|entry| entry.may_have_value()) {
+            self.absent_at_daemon.insert(entry.clone());
+            self.learnt_elsewhere.remove(entry.key_bytes());
+            self.next_review_ms = 0;
+        }
+    }
+
+    /// Takes the entries of `filter` from the mirror of an earlier token.
+    pub(crate) fn inherit(&mut self, earlier: &Self, filter: &TopicFilter, interests: &mut Interests) {
+        self.purged_ms = self.purged_ms.max(earlier.purged_ms);
+        for entry in earlier.store.matching(filter).filter(|entry| !earlier.is_hidden(entry)) {
+            self.merge(entry, interests);
+            if earlier.absent_at_daemon.contains(entry) {
+                self.absent_at_daemon.insert(entry.clone());
+            }
+        }
+    }
+
+    /// Drops the entries of an evicted interest, except for those that another interest covers.
+    pub(crate) fn evict(&mut self, filter: &TopicFilter, interests: &Interests) {
+        let unwanted = self.store.matching(filter).filter(|entry| !interests.all().matches(entry.key()));
+        for entry in unwanted.cloned().collect::<Vec<_>>() {
+            self.remove(entry.key_bytes());
+        }
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        for store in
+            [&mut self.store, &mut self.absent_at_daemon, &mut self.learnt_elsewhere, &mut self.hidden, &mut self.lost]
+        {
+            store.remove(key);
+        }
+    }
+
+    /// Makes the next [`Self::review`] look at all absent entries, because the standing or the loaded interests have
+    /// changed.
+    pub(crate) fn review_soon(&mut self) {
+        self.next_review_ms = 0;
+    }
+
+    /// Decides about the entries that the daemon lacks. Call it only when the daemon has nothing more to send.
+    pub(crate) fn review(&mut self, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
+        if self.next_review_ms <= unix_ms {
+            self.review_lost(unix_ms, interests);
+            // For an interest that is not loaded, the daemon may not have been asked yet, so its silence means nothing.
+            let absent = self.absent_at_daemon.iter().filter(|entry| interests.is_loaded(entry.key()));
+            let absent: Vec<Entry> = absent.cloned().collect();
+            for entry in &absent {
+                self.review_absent(entry, standing, unix_ms, interests);
+            }
+            self.next_review_ms = self.next_expiry_ms();
+        }
+        if standing.horizon.purged_ms > self.purged_ms {
+            // The mirror stays one purge behind the daemon, so that readers have time for the newest tombstones.
+            self.purge(interests);
+            self.purged_ms = standing.horizon.purged_ms;
+        }
+    }
+
+    /// The next time at which the mirror has to end an entry itself, because no daemon will say so.
+    fn next_expiry_ms(&self) -> u64 {
+        let with_lifetime = self.absent_at_daemon.iter().filter(|entry| has_own_lifetime(entry));
+        let of_values = with_lifetime.map(|entry| entry.stamp().at_ms);
+        let of_lost_contents = self.lost.iter().filter_map(Entry::lost_until_ms);
+        of_values.chain(of_lost_contents).min().unwrap_or(NEVER)
+    }
+
+    /// Removes the tombstones up to `purged_ms`.
+    fn purge(&mut self, interests: &mut Interests) {
+        let purged = self.store.after(0).filter(|(_, entry)| self.is_purged(entry));
+        let purged: Vec<(u64, Entry)> = purged.map(|(position, entry)| (position, entry.clone())).collect();
+        for (position, tombstone) in purged {
+            self.remove(tombstone.key_bytes());
+            interests.handle_purge(tombstone.key(), position);
+        }
+    }
+
+    /// Takes the tombstones out of `lost` that have expired or that the daemon lacks. Their keys are then no longer
+    /// unknown.
+    fn review_lost(&mut self, unix_ms: u64, interests: &mut Interests) {
+        let has_ended = |entry: &&Entry| {
+            let has_expired = entry.lost_until_ms().is_none_or(|until_ms| until_ms <= unix_ms);
+            has_expired || self.absent_at_daemon.contains_key(entry.key_bytes())
+        };
+        let ended: Vec<Entry> = self.lost.iter().filter(has_ended).cloned().collect();
+        for entry in ended {
+            self.lost.remove(entry.key_bytes());
+            interests.wake(entry.key());
+        }
+    }
+
+    fn review_absent(&mut self, entry: &Entry, standing: &Standing, unix_ms: u64, interests: &mut Interests) {
+        let key = entry.key_bytes();
+        if !self.store.contains(entry) {
+            self.absent_at_daemon.remove(key);
+            return;
+        }
+        match self.explain_absence(entry, standing, unix_ms) {
+            Absence::Expired => self.end(entry.ended(Kind::Expired, entry.stamp().at_ms), interests),
+            Absence::Deleted => self.end(entry.ended(Kind::Deleted, unix_ms), interests),
+            Absence::MayStillCome => {}
+            Absence::Forgotten if interests.is_watched(entry.key()) => {
+                self.hidden.merge(entry);
+            }
+            Absence::Forgotten => self.remove(key),
+        }
+    }
+
+    fn explain_absence(&self, entry: &Entry, standing: &Standing, unix_ms: u64) -> Absence {
+        if has_own_lifetime(entry) && entry.has_expired(unix_ms) {
+            return Absence::Expired;
+        }
+        // The daemon was following this key already, and would have sent a deletion. So the entry may still come even
+        // if it is older than a purge, as the values of the client's own slow replace can be.
+        if self.learnt_elsewhere.contains_key(entry.key_bytes()) && standing.remembers(entry) {
+            return Absence::MayStillCome;
+        }
+        if standing.proves_deletion(entry) {
+            return Absence::Deleted;
+        }
+        if standing.doubt.is_some() || standing.may_be_on_its_way(entry) {
+            return Absence::MayStillCome;
+        }
+        Absence::Forgotten
+    }
+
+    /// Replaces an entry that the daemon lacks with its tombstone.
+    fn end(&mut self, tombstone: Entry, interests: &mut Interests) {
+        self.absent_at_daemon.remove(tombstone.key_bytes());
+        self.store.insert(tombstone.clone());
+        self.handle_change(&tombstone, interests);
+    }
+}
+
+/// Why a daemon lacks an entry that the mirror has.
+enum Absence {
+    Expired,
+    Deleted,
+    MayStillCome,
+    Forgotten,
+}

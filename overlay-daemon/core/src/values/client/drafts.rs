@@ -1,0 +1,102 @@
+//! A *draft* is an entry that a client is about to write. One write can have millions of tiny drafts, and an [`Entry`]
+//! for each would take several times their size. So they are packed into one buffer, and become entries only while they
+//! are sent.
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::values::model::entry::{Entry, Kind};
+use crate::values::model::wire::{Batch, decode_text, encode_text};
+
+/// The first byte of a packed draft holds its kind and this bit, which says that a content type follows. Otherwise the
+/// previous draft's type applies.
+const HAS_TYPE: u8 = 0x80;
+/// How many bytes encode the length of a draft's content.
+const LENGTH_BYTES: usize = 3;
+
+/// A sequence of entries. Their lifetimes are given when they are read.
+#[derive(Clone, Default)]
+pub struct Drafts {
+    bytes: Vec<u8>,
+    last_type: String,
+    len: usize,
+}
+
+impl Drafts {
+    /// Adds an entry at the end.
+    pub fn push(&mut self, draft: &Entry) {
+        if draft.content_type() == self.last_type {
+            self.bytes.put_u8(draft.kind() as u8);
+        } else {
+            self.bytes.put_u8(draft.kind() as u8 | HAS_TYPE);
+            encode_text(draft.content_type(), &mut self.bytes);
+            draft.content_type().clone_into(&mut self.last_type);
+        }
+        encode_text(draft.key(), &mut self.bytes);
+        self.bytes.put_uint(draft.content().len() as u64, LENGTH_BYTES);
+        self.bytes.put_slice(draft.content());
+        self.len += 1;
+    }
+
+    /// How many entries there are.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there is none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The entries, each with this lifetime.
+    pub fn iter(&self, ttl_ms: Option<u64>) -> impl Iterator<Item = Entry> {
+        let mut rest = &self.bytes[..];
+        let mut content_type = "";
+        std::iter::from_fn(move || {
+            let first_byte = rest.try_get_u8().ok()?;
+            if first_byte & HAS_TYPE != 0 {
+                content_type = decode_text(&mut rest)?;
+            }
+            let key = decode_text(&mut rest)?;
+            let length = rest.try_get_uint(LENGTH_BYTES).ok()?;
+            let length = usize::try_from(length).ok()?;
+            let kind = *Kind::ALL.get(usize::from(first_byte & !HAS_TYPE))?;
+            let content = rest.split_off(..length)?;
+            Entry::new(kind, key, content_type, content, ttl_ms)
+        })
+    }
+
+    /// The payloads of the frames that carry the entries.
+    pub(crate) fn batches(&self, ttl_ms: Option<u64>) -> impl Iterator<Item = Bytes> {
+        let mut drafts = self.iter(ttl_ms).peekable();
+        std::iter::from_fn(move || {
+            let mut batch = Batch::default();
+            while let Some(draft) = drafts.peek() {
+                let fits = batch.push(draft);
+                if !fits {
+                    break;
+                }
+                drafts.next();
+            }
+            (!batch.is_empty()).then(|| batch.encode(&[]))
+        })
+    }
+}
+
+impl<'a> FromIterator<&'a Entry> for Drafts {
+    fn from_iter<T: IntoIterator<Item = &'a Entry>>(entries: T) -> Self {
+        let mut drafts = Self::default();
+        for entry in entries {
+            drafts.push(entry);
+        }
+        drafts
+    }
+}
+
+/// The contents may be secrets, and are not shown.
+impl std::fmt::Debug for Drafts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Drafts").field("len", &self.len).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,270 @@
+//! A client's side of one write, through all its attempts.
+//!
+//! An attempt without an answer may still be stored later. So once a daemon may have stored the write with some clock,
+//! every further attempt carries that same clock. `versioning` explains why that is enough.
+//!
+//! For each attempt, send [`Write::start`], [`Write::batches`] and [`Write::commit`]. Then pass on what the daemon
+//! answers, or call [`Write::handle_no_answer`].
+
+use std::borrow::Borrow;
+
+use bytes::Bytes;
+
+use super::drafts::Drafts;
+use super::view::View;
+use crate::identity::TopicFilter;
+use crate::record::COMMITS_SINCE;
+use crate::time::{Millis, Time};
+use crate::values::model::entry::{Entry, Version};
+use crate::values::records::client_record::{Request, Scope};
+use crate::values::records::write_record::{Accepted, Commit, Intent, NO_REPLACE, Offer, Tagger, decode_stamps};
+
+/// Identifies a write, so that its repetition counts as the same one.
+#[derive(Clone, Copy, Debug)]
+pub enum WriteId {
+    /// Only this client repeats it.
+    Random(u64),
+    /// The application may repeat it too, also through another client.
+    Idempotent(u64),
+}
+
+/// Why a write can't go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WriteError {
+    /// The daemon is too old for a replace. Another one may be newer.
+    #[error("{}", NO_REPLACE.message)]
+    OlderDaemon,
+    /// The daemon refuses the write's version. The write must not get another one, since it may have taken effect with
+    /// this.
+    #[error("the daemon no longer accepts the version with which it was first sent")]
+    TooOld,
+    /// The daemon has broken the protocol.
+    #[error("the daemon sent an answer that cannot be read")]
+    Malformed,
+}
+
+#[derive(Debug)]
+enum Attempt {
+    /// No commit was sent.
+    Sending,
+    Committed {
+        commit: Commit,
+        sent_at: Millis,
+    },
+    /// The daemon is of version 0.3, and has sent these stamps.
+    Legacy(Vec<u8>),
+}
+
+/// One write. It owns or borrows its drafts.
+#[derive(Debug)]
+pub struct Write<D> {
+    id: WriteId,
+    scope: Scope,
+    drafts: D,
+    ttl_ms: Option<u64>,
+    /// The clock that every further attempt must carry.
+    clock: Option<u64>,
+    is_unconfirmed: bool,
+    attempt: Attempt,
+}
+
+/// The version that a source gets for a replace. Its tag is a checksum, so that no other version is mistaken for one.
+fn replace_version(prefix: &TopicFilter, clock: u64) -> Version {
+    let mut tagger = Tagger::new(clock);
+    tagger.add_text(prefix.as_str());
+    Version { clock, tag: tagger.tag() }
+}
+
+/// Asks for the version of a replace. Pass the answer to [`handle_begun`].
+#[must_use]
+pub fn begin(prefix: &TopicFilter, view: &View, time: Time) -> Request {
+    Request::Begin { prefix: prefix.clone(), at_least: view.lowest_clock(prefix.as_str(), time) }
+}
+
+/// The version of a replace. None if the payload is not well-formed.
+pub fn handle_begun(prefix: &TopicFilter, payload: &[u8], view: &mut View, time: Time) -> Option<Version> {
+    let offer = Offer::decode(payload)?;
+    view.clock.handle_used(prefix.as_str(), offer.clock, time);
+    Some(replace_version(prefix, offer.clock))
+}
+
+impl<D: Borrow<Drafts>> Write<D> {
+    /// A write that gets its version when it is sent. Use [`Self::replace`] for [`Scope::Replace`].
+    #[must_use]
+    pub fn new(id: WriteId, scope: Scope, drafts: D, ttl_ms: Option<u64>) -> Self {
+        Self { id, scope, drafts, ttl_ms, clock: None, is_unconfirmed: false, attempt: Attempt::Sending }
+    }
+
+    /// A replace of a prefix or of one key. None unless [`handle_begun`] has given this version for these keys.
+    #[must_use]
+    pub fn replace(keys: &TopicFilter, version: Version, drafts: D, ttl_ms: Option<u64>) -> Option<Self> {
+        if version != replace_version(keys, version.clock) {
+            return None;
+        }
+        let write = match keys.prefix() {
+            Some(_) => Self::new(WriteId::Idempotent(version.tag), Scope::Replace(keys.clone()), drafts, ttl_ms),
+            // To a daemon, this is an ordinary write that arrives late.
+            None => Self::new(WriteId::Random(version.tag), Scope::Keys, drafts, ttl_ms),
+        };
+        Some(Self { clock: Some(version.clock), ..write })
+    }
+
+    /// Whether an attempt without an answer may have taken effect, or still may.
+    #[must_use]
+    pub fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed
+    }
+
+    /// Begins an attempt at a daemon with this version of the records.
+    ///
+    /// # Errors
+    /// That daemon can't carry it out.
+    pub fn start(&mut self, records: u16) -> Result<Request, WriteError> {
+        let (WriteId::Random(id) | WriteId::Idempotent(id)) = self.id;
+        if records >= COMMITS_SINCE {
+            self.attempt = Attempt::Sending;
+            let receipt = matches!(self.id, WriteId::Idempotent(_));
+            return Ok(Request::Commit { id, scope: self.scope.clone(), receipt });
+        }
+        let complete = match &self.scope {
+            Scope::Keys => None,
+            Scope::Complete(prefix) => Some(prefix.clone()),
+            Scope::Replace(_) | Scope::Delete(_) => return Err(WriteError::OlderDaemon),
+        };
+        self.attempt = Attempt::Legacy(Vec::new());
+        Ok(Request::Write { id, complete })
+    }
+
+    /// The frames that follow the START.
+    pub fn batches(&self) -> impl Iterator<Item = Bytes> {
+        self.drafts.borrow().batches(self.ttl_ms)
+    }
+
+    /// The frame that follows the batches.
+    pub fn commit(&mut self, view: &mut View, time: Time) -> Bytes {
+        if matches!(self.attempt, Attempt::Legacy(_)) {
+            return Bytes::new();
+        }
+        if let Some(clock) = self.clock {
+            return self.begin_commit(Commit { intent: Intent::Insist, clock }, view, time);
+        }
+        let lowest = view.lowest_clock(&self.subject(), time);
+        // A write that may have been sent before has to ask, since only a daemon can tell whether it has a clock
+        // already.
+        let is_new = matches!(self.id, WriteId::Random(_)) && !self.is_unconfirmed;
+        let commit = match view.clock.now(time) {
+            Some(now) if is_new => Commit { intent: Intent::Propose, clock: now.max(lowest) },
+            Some(_) | None => Commit { intent: Intent::Ask, clock: lowest },
+        };
+        self.begin_commit(commit, view, time)
+    }
+
+    /// The name under which the client's clock remembers this write: its prefix, or its first key.
+    fn subject(&self) -> String {
+        if let Some(prefix) = self.scope.prefix() {
+            return prefix.as_str().to_owned();
+        }
+        let first = self.drafts.borrow().iter(None).next();
+        first.map(|draft| draft.key().to_owned()).unwrap_or_default()
+    }
+
+    /// Records that this commit is being sent, and returns its frame.
+    fn begin_commit(&mut self, commit: Commit, view: &mut View, time: Time) -> Bytes {
+        if commit.intent != Intent::Ask {
+            view.clock.handle_used(&self.subject(), commit.clock, time);
+        }
+        self.attempt = Attempt::Committed { commit, sent_at: time.now };
+        commit.encode()
+    }
+
+    /// Handles an answer that is not the last. Returns a frame to send.
+    ///
+    /// # Errors
+    /// The write can't go on.
+    pub fn handle_answer(&mut self, payload: &[u8], view: &mut View, time: Time) -> Result<Option<Bytes>, WriteError> {
+        match &mut self.attempt {
+            Attempt::Sending => Err(WriteError::Malformed),
+            Attempt::Legacy(stamps) => {
+                stamps.extend_from_slice(payload);
+                Ok(None)
+            }
+            Attempt::Committed { sent_at, .. } => {
+                let offer = Offer::decode(payload).ok_or(WriteError::Malformed)?;
+                view.clock.handle_answer(offer.now_ms, *sent_at, time);
+                if self.clock.is_some() {
+                    return Err(WriteError::TooOld);
+                }
+                let commit = Commit { intent: Intent::Insist, clock: offer.clock };
+                Ok(Some(self.begin_commit(commit, view, time)))
+            }
+        }
+    }
+
+    /// Handles the last answer, which says that the write is accepted. Returns its first entry, as that is stored.
+    ///
+    /// # Errors
+    /// The answer is not well-formed.
+    pub fn handle_accepted(
+        &mut self,
+        payload: &[u8],
+        view: &mut View,
+        time: Time,
+    ) -> Result<Option<Entry>, WriteError> {
+        match std::mem::replace(&mut self.attempt, Attempt::Sending) {
+            Attempt::Sending => Err(WriteError::Malformed),
+            Attempt::Legacy(mut stamps) => {
+                stamps.extend_from_slice(payload);
+                self.learn_stamps(&stamps, view)
+            }
+            Attempt::Committed { sent_at, .. } => {
+                let accepted = Accepted::decode(payload).ok_or(WriteError::Malformed)?;
+                view.clock.handle_answer(accepted.now_ms, sent_at, time);
+                Ok(self.learn_accepted(accepted, view))
+            }
+        }
+    }
+
+    /// Tells the view how a daemon of version 0.3 has stored the drafts. Returns the first entry.
+    fn learn_stamps(&self, stamps: &[u8], view: &mut View) -> Result<Option<Entry>, WriteError> {
+        let drafts = self.drafts.borrow();
+        if decode_stamps(stamps).count() < drafts.len() {
+            return Err(WriteError::Malformed);
+        }
+        let entries = drafts.iter(self.ttl_ms).zip(decode_stamps(stamps)).map(|(draft, stamp)| draft.stamped(stamp));
+        Ok(view.learn_write(entries, None))
+    }
+
+    /// Tells the view what a committed write has changed. Returns the first entry.
+    fn learn_accepted(&self, accepted: Accepted, view: &mut View) -> Option<Entry> {
+        let mut stamping = accepted.stamping;
+        if let (Scope::Replace(_), Some(clock)) = (&self.scope, self.clock) {
+            // The daemon may have lifted the replace to a later clock. The view gets the original clock, because the
+            // replace still loses to everything that was written since then.
+            stamping.first.clock = clock;
+        }
+        let drafts = self.drafts.borrow().iter(self.ttl_ms);
+        let stored = drafts.enumerate().filter(|(_, draft)| !self.scope.ignores(draft));
+        let mut entries = stored.map(|(index, draft)| stamping.entry(index, &draft));
+        if let Some(winners) = accepted.winners {
+            view.learn_write(winners.into_iter(), None);
+            return entries.next();
+        }
+        let cutoff = self.scope.replaced_prefix().and_then(|prefix| Entry::of_cutoff(prefix, stamping.first.clock));
+        view.learn_write(entries, cutoff)
+    }
+
+    /// Ends an attempt that has no answer, or whose answer says that no peer has confirmed it. Returns whether the
+    /// write may be repeated.
+    pub fn handle_no_answer(&mut self) -> bool {
+        match std::mem::replace(&mut self.attempt, Attempt::Sending) {
+            Attempt::Sending | Attempt::Committed { commit: Commit { intent: Intent::Ask, .. }, .. } => {}
+            Attempt::Legacy(_) => self.is_unconfirmed = true,
+            Attempt::Committed { commit, .. } => {
+                self.is_unconfirmed = true;
+                self.clock = Some(commit.clock);
+            }
+        }
+        // A fill is not repeated. The mesh may have lost a key that was set since, so its source must read again.
+        !matches!(self.scope, Scope::Complete(_))
+    }
+}

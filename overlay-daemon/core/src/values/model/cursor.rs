@@ -1,0 +1,135 @@
+//! Reads a store for one watcher, in pieces of any size, while the store keeps changing.
+//!
+//! A cursor first *lists* the entries that the store had when it began, in the order of their keys. It then follows the
+//! changes, in the order of their arrival. An entry that changes during the listing is left out there, and comes as a
+//! change.
+
+use std::collections::VecDeque;
+
+use super::entry::Entry;
+use super::filters::{FilterMap, distinct};
+use super::store::Store;
+use crate::identity::TopicFilter;
+
+#[derive(Debug)]
+pub(crate) struct StoreCursor {
+    filters: FilterMap<()>,
+    /// The filters whose entries are still to be listed.
+    unlisted: VecDeque<TopicFilter>,
+    /// The last entry that was listed for the first of those filters.
+    last_listed: Option<Entry>,
+    position: u64,
+}
+
+impl StoreCursor {
+    pub(crate) fn new(filters: &[TopicFilter], store: &Store) -> Self {
+        let mut cursor = Self {
+            filters: FilterMap::default(),
+            unlisted: VecDeque::new(),
+            last_listed: None,
+            position: store.head(),
+        };
+        cursor.add(&distinct(filters), None);
+        cursor
+    }
+
+    pub(crate) fn filters(&self) -> &FilterMap<()> {
+        &self.filters
+    }
+
+    /// The position up to which it has read all changes.
+    pub(crate) fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Moves to a later position. No change before it may concern the cursor's filters.
+    pub(crate) fn skip_to(&mut self, position: u64) {
+        self.position = position;
+    }
+
+    pub(crate) fn is_listing(&self) -> bool {
+        !self.unlisted.is_empty()
+    }
+
+    /// Adds filters. Their entries are listed, unless `after` says that only the changes after a position are wanted.
+    pub(crate) fn add(&mut self, filters: &[TopicFilter], after: Option<u64>) {
+        for filter in filters {
+            self.filters.insert(filter.clone(), ());
+        }
+        match after {
+            Some(position) => self.position = self.position.min(position),
+            None => self.unlisted.extend(distinct(filters)),
+        }
+    }
+
+    pub(crate) fn remove(&mut self, filter: &TopicFilter) {
+        self.filters.remove(filter);
+    }
+
+    /// Whether a tombstone may have been removed from the store before this cursor came to it.
+    pub(crate) fn may_have_missed_deletion(&self, store: &Store) -> bool {
+        self.position < store.last_removed_position()
+    }
+
+    /// Offers entries to `take` until that returns false. The declined entry is offered again next time. Returns
+    /// whether all entries were taken.
+    pub(crate) fn read(&mut self, store: &Store, mut take: impl FnMut(&Entry) -> bool) -> bool {
+        let has_listed_all = self.list(store, &mut take);
+        if !has_listed_all {
+            return false;
+        }
+        self.read_changes(store, &mut take)
+    }
+
+    fn list(&mut self, store: &Store, take: &mut impl FnMut(&Entry) -> bool) -> bool {
+        while let Some(filter) = self.unlisted.front() {
+            let mut last_taken: Option<&Entry> = None;
+            for (position, entry) in store.matching_after(filter, self.last_listed.as_ref().map(Entry::key_bytes)) {
+                if position > self.position {
+                    continue;
+                }
+                let is_taken = take(entry);
+                if !is_taken {
+                    if let Some(last_taken) = last_taken {
+                        self.last_listed = Some(last_taken.clone());
+                    }
+                    return false;
+                }
+                last_taken = Some(entry);
+            }
+            self.unlisted.pop_front();
+            self.last_listed = None;
+        }
+        true
+    }
+
+    fn read_changes(&mut self, store: &Store, take: &mut impl FnMut(&Entry) -> bool) -> bool {
+        if self.can_skip_changes(store) {
+            self.position = store.head();
+        }
+        for (position, entry) in store.after(self.position) {
+            if !entry.is_mark() && self.filters.matches(entry.key()) {
+                let is_taken = take(entry);
+                if !is_taken {
+                    return false;
+                }
+            }
+            self.position = position;
+        }
+        self.position = store.head();
+        true
+    }
+
+    /// A shortcut for a cursor with a few keys: looking each of them up is cheaper than walking through many changes.
+    fn can_skip_changes(&self, store: &Store) -> bool {
+        if self.filters.has_prefixes() {
+            return false;
+        }
+        let changes = store.head() - self.position;
+        if changes <= self.filters.len() as u64 {
+            return false;
+        }
+        let mut positions = self.filters.filters().filter_map(|key| store.position_of(key.as_str().as_bytes()));
+        positions.all(|position| position <= self.position)
+    }
+}

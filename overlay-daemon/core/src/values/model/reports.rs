@@ -1,0 +1,49 @@
+//! *Reports* are the values in which the followers of files say what they have applied.
+//!
+//! Every pod may write some, and they must not crowd out other values. So they are small, and have room of their own.
+//! Otherwise they are ordinary values under one prefix, whose content the daemon never reads.
+
+use super::entry::{Entry, Kind};
+use crate::grant::REPORT_PREFIX;
+use crate::status::{Rejection, Status};
+
+/// The most bytes of a report's content.
+const MAX_REPORT_BYTES: usize = 2_048;
+
+const TOO_LARGE: Rejection = Rejection::new(
+    Status::BadRequest,
+    "keys under .overlay/reports/ are for the reports of followers, which have at most 2 KiB: choose another key",
+);
+pub(crate) const ONE_AT_A_TIME: Rejection =
+    Rejection::new(Status::Forbidden, "the token only allows reporting, with one key in a request");
+
+/// Whether an entry is a report, or the tombstone of one.
+pub(crate) fn is_report(entry: &Entry) -> bool {
+    entry.key_bytes().starts_with(REPORT_PREFIX.as_bytes()) && !entry.is_mark()
+}
+
+/// How many keys the clients of a daemon have set or deleted.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WrittenKeys {
+    pub(crate) all: u64,
+    /// Those of them that are reports.
+    pub(crate) reports: u64,
+}
+
+impl WrittenKeys {
+    pub(crate) fn count(&mut self, entry: &Entry) {
+        self.all += 1;
+        self.reports += u64::from(is_report(entry));
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        self.all += other.all;
+        self.reports += other.reports;
+    }
+}
+
+/// Refuses a report that is large or an object.
+pub(crate) fn check_size(draft: &Entry) -> Result<(), Rejection> {
+    let is_large = draft.kind() == Kind::Object || draft.content().len() > MAX_REPORT_BYTES;
+    if is_report(draft) && is_large { Err(TOO_LARGE) } else { Ok(()) }
+}

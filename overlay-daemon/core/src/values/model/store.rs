@@ -1,0 +1,182 @@
+//! The newest entry of each key, in the order of the keys and in the order of their arrival.
+//!
+//! A queue of changes for each reader would grow without bound behind a slow one. So each arrival gets the next
+//! *position*, and a reader only remembers the position up to which it has read. An entry that is replaced gives up its
+//! old position. A slow reader therefore skips versions, and costs no memory.
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
+
+use super::entry::Entry;
+use super::filters::stem;
+use super::targets::is_spared;
+use crate::identity::TopicFilter;
+
+/// An entry and its position, ordered by the key.
+#[derive(Debug)]
+struct Keyed {
+    entry: Entry,
+    position: u64,
+}
+
+impl Borrow<[u8]> for Keyed {
+    fn borrow(&self) -> &[u8] {
+        self.entry.key_bytes()
+    }
+}
+
+impl Ord for Keyed {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.entry.key_bytes().cmp(other.entry.key_bytes())
+    }
+}
+
+impl PartialOrd for Keyed {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Keyed {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Keyed {}
+
+/// A place in the order of arrival.
+#[derive(Debug)]
+struct Slot {
+    position: u64,
+    /// None once the entry was replaced or removed.
+    entry: Option<Entry>,
+}
+
+/// Entries by key and by position. The store has no size limit of its own, so its owner must enforce one.
+#[derive(Debug, Default)]
+pub(crate) struct Store {
+    by_key: BTreeSet<Keyed>,
+    /// Empty slots are removed in one pass when they are half of all, since removing each from the middle is slow.
+    by_position: VecDeque<Slot>,
+    head: u64,
+    last_removed_position: u64,
+    bytes: u64,
+}
+
+impl Store {
+    pub(crate) fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The position of the latest arrival.
+    pub(crate) fn head(&self) -> u64 {
+        self.head
+    }
+
+    /// The highest position of an entry that was removed without a successor.
+    pub(crate) fn last_removed_position(&self) -> u64 {
+        self.last_removed_position
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Entry> {
+        self.by_key.get(key).map(|keyed| &keyed.entry)
+    }
+
+    /// Whether the entry of its key is exactly this one.
+    pub(crate) fn contains(&self, entry: &Entry) -> bool {
+        self.get(entry.key_bytes()) == Some(entry)
+    }
+
+    pub(crate) fn contains_key(&self, key: &[u8]) -> bool {
+        self.by_key.contains(key)
+    }
+
+    pub(crate) fn position_of(&self, key: &[u8]) -> Option<u64> {
+        self.by_key.get(key).map(|keyed| keyed.position)
+    }
+
+    /// Adds an entry, and returns the one that it replaces.
+    pub(crate) fn insert(&mut self, entry: Entry) -> Option<Entry> {
+        self.head += 1;
+        self.bytes += entry.memory();
+        self.by_position.push_back(Slot { position: self.head, entry: Some(entry.clone()) });
+        let old = self.by_key.replace(Keyed { entry, position: self.head })?;
+        self.vacate_slot(&old);
+        Some(old.entry)
+    }
+
+    /// Adds an entry, unless its key has that version or a later one. Returns whether it was added.
+    pub(crate) fn merge(&mut self, entry: &Entry) -> bool {
+        let is_new = self.get(entry.key_bytes()).is_none_or(|held| entry.supersedes(held));
+        if is_new {
+            self.insert(entry.clone());
+        }
+        is_new
+    }
+
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+        let old = self.by_key.take(key)?;
+        self.last_removed_position = self.last_removed_position.max(old.position);
+        self.vacate_slot(&old);
+        Some(old.entry)
+    }
+
+    fn vacate_slot(&mut self, old: &Keyed) {
+        self.bytes -= old.entry.memory();
+        let index = self.by_position.partition_point(|slot| slot.position < old.position);
+        if let Some(slot) = self.by_position.get_mut(index) {
+            slot.entry = None;
+        }
+        while self.by_position.front().is_some_and(|slot| slot.entry.is_none()) {
+            self.by_position.pop_front();
+        }
+        if self.by_position.len() > 2 * self.by_key.len() + 16 {
+            self.by_position.retain(|slot| slot.entry.is_some());
+            self.by_position.shrink_to(3 * self.by_key.len());
+        }
+    }
+
+    /// The entries that arrived after a position, each with its own position.
+    pub(crate) fn after(&self, position: u64) -> impl Iterator<Item = (u64, &Entry)> {
+        let first = self.by_position.partition_point(|slot| slot.position <= position);
+        self.by_position.range(first..).filter_map(|slot| Some((slot.position, slot.entry.as_ref()?)))
+    }
+
+    /// All entries, the earliest arrival first.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Entry> {
+        self.after(0).map(|(_, entry)| entry)
+    }
+
+    /// The entries that a filter asks for, in the order of their keys.
+    pub(crate) fn matching<'a>(&'a self, filter: &'a TopicFilter) -> impl Iterator<Item = &'a Entry> {
+        self.matching_after(filter, None).map(|(_, entry)| entry)
+    }
+
+    /// The entries that a fill, replace or deletion of a prefix may delete.
+    pub(crate) fn replaceable<'a>(&'a self, prefix: &'a TopicFilter) -> impl Iterator<Item = &'a Entry> {
+        self.matching(prefix).filter(|entry| !is_spared(entry.key_bytes(), prefix.as_str()))
+    }
+
+    /// Like [`Self::matching`], but only the entries after `last_key`, and each with its position.
+    pub(crate) fn matching_after<'a>(
+        &'a self,
+        filter: &'a TopicFilter,
+        last_key: Option<&[u8]>,
+    ) -> impl Iterator<Item = (u64, &'a Entry)> + use<'a> {
+        let stem = stem(filter).as_bytes();
+        let start = last_key.map_or(Bound::Included(stem), Bound::Excluded);
+        let is_within = move |key: &[u8]| if filter.prefix().is_some() { key.starts_with(stem) } else { key == stem };
+        self.by_key
+            .range::<[u8], _>((start, Bound::Unbounded))
+            .take_while(move |keyed| is_within(keyed.entry.key_bytes()))
+            .filter(|keyed| !keyed.entry.is_mark())
+            .map(|keyed| (keyed.position, &keyed.entry))
+    }
+}

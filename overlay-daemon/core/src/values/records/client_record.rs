@@ -1,0 +1,208 @@
+//! The requests of clients about values, and the updates with which a daemon answers readers. The answers to writers
+//! are in `write_record`. `docs/client-protocol.md` has the bytes.
+
+use bytes::{Buf, BufMut, Bytes};
+use serde::{Deserialize, Serialize};
+
+use super::standing::Standing;
+use crate::identity::{Topic, TopicFilter};
+use crate::values::model::entry::Entry;
+use crate::values::model::targets::is_spared;
+use crate::values::model::wire::{Batch, pack, unpack};
+
+/// The operation of a START in protocol 5.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "op", rename_all = "lowercase", deny_unknown_fields)]
+pub enum Request {
+    /// Read one key. The answer is one [`Update`].
+    Read {
+        /// The key.
+        key: Topic,
+    },
+    /// Read all matching keys, and then their changes, as [`Update`]s.
+    Watch {
+        /// From 1 to 64 keys or prefixes.
+        keys: Vec<TopicFilter>,
+    },
+    /// Watch keys that later [`KeyChange`]s add and remove. The answers are [`Update`]s.
+    Copy,
+    /// Write the [`Batch`]es that follow, up to an empty frame, as version 0.3 does. The answers are the
+    /// [`Stamp`](crate::values::Stamp)s of the entries.
+    Write {
+        /// A random number, which stays the same if the request is repeated.
+        id: u64,
+        /// A prefix with a source, of which these are all the keys.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        complete: Option<TopicFilter>,
+    },
+    /// Write the [`Batch`]es that follow, all or none, with the clock of a commit.
+    Commit {
+        /// A random number, which stays the same if the request is repeated.
+        id: u64,
+        /// What the write does to the keys that it does not list.
+        #[serde(default, skip_serializing_if = "Scope::is_keys")]
+        scope: Scope,
+        /// Whether the request may be repeated by somebody who does not know its clock.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        receipt: bool,
+    },
+    /// Give a source the clock for a replace, before it reads its original.
+    Begin {
+        /// The prefix that the source is going to replace.
+        prefix: TopicFilter,
+        /// The clock is at least this one, unless that is far ahead.
+        #[serde(default)]
+        at_least: u64,
+    },
+}
+
+/// The most keys and prefixes in one [`KeyChange`]. With the longest ones, it has about 64 KiB.
+pub(crate) const MAX_CHANGED_KEYS: usize = 250;
+
+/// What a client changes of the keys and prefixes of a [`Request::Copy`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct KeyChange {
+    /// Set if the client has the entries of the added keys up to this position, from an earlier stream at the same
+    /// daemon.
+    pub after: Option<u64>,
+    pub(crate) added: Vec<TopicFilter>,
+    pub(crate) removed: Vec<TopicFilter>,
+}
+
+impl KeyChange {
+    /// Whether the client asks for the values of further keys.
+    #[must_use]
+    pub fn adds_keys(&self) -> bool {
+        !self.added.is_empty()
+    }
+
+    /// The payload of its frame.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = Vec::new();
+        bytes.put_u64(self.after.unwrap_or(0));
+        for (sign, filters) in [('-', &self.removed), ('+', &self.added)] {
+            for filter in filters {
+                bytes.extend(format!("{sign}{filter}\n").bytes());
+            }
+        }
+        bytes.into()
+    }
+
+    /// Decodes a change of keys. Returns None if the payload is not well-formed, or names too many keys.
+    #[must_use]
+    pub fn decode(mut payload: &[u8]) -> Option<Self> {
+        let position = payload.try_get_u64().ok()?;
+        let mut change = Self { after: (position > 0).then_some(position), ..Self::default() };
+        let lines = str::from_utf8(payload).ok()?.split_terminator('\n');
+        for (index, line) in lines.enumerate() {
+            if index >= MAX_CHANGED_KEYS {
+                return None;
+            }
+            match line.split_at_checked(1)? {
+                ("+", filter) => change.added.push(filter.parse().ok()?),
+                ("-", filter) => change.removed.push(filter.parse().ok()?),
+                _ => return None,
+            }
+        }
+        Some(change)
+    }
+}
+
+/// What a write does to the keys that it does not list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Scope {
+    /// The write leaves them alone.
+    #[default]
+    Keys,
+    /// A *fill*: it marks this prefix, which has a source, as complete. If the prefix was unknown, the unlisted keys
+    /// from before that are deleted.
+    Complete(TopicFilter),
+    /// A *replace*: it deletes the older keys under this prefix, and marks the sources within the prefix as complete.
+    Replace(TopicFilter),
+    /// The write lists no keys, and deletes the older keys under this prefix.
+    Delete(TopicFilter),
+}
+
+impl Scope {
+    /// Whether a draft is accepted and not stored. A saved list of `*` has targets, and must still be restorable.
+    pub(crate) fn ignores(&self, draft: &Entry) -> bool {
+        matches!(self, Self::Replace(prefix) if is_spared(draft.key_bytes(), prefix.as_str()))
+    }
+
+    fn is_keys(&self) -> bool {
+        *self == Self::Keys
+    }
+
+    /// The prefix for which the write leaves a cutoff.
+    pub(crate) fn replaced_prefix(&self) -> Option<&TopicFilter> {
+        match self {
+            Self::Keys | Self::Complete(_) => None,
+            Self::Replace(prefix) | Self::Delete(prefix) => Some(prefix),
+        }
+    }
+
+    pub(crate) fn prefix(&self) -> Option<&TopicFilter> {
+        match self {
+            Self::Keys => None,
+            Self::Complete(prefix) | Self::Replace(prefix) | Self::Delete(prefix) => Some(prefix),
+        }
+    }
+}
+
+/// What a daemon sends to a reader.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Update {
+    /// The daemon has nothing more to send for now.
+    pub is_drained: bool,
+    /// It comes with the first update, and again if it has changed when the daemon has nothing more to send.
+    pub standing: Option<Standing>,
+    pub(crate) progress: CopyProgress,
+    pub(crate) entries: Vec<Entry>,
+}
+
+/// The fields that only the updates of a [`Request::Copy`] have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CopyProgress {
+    /// The update is the first one after a [`KeyChange`].
+    pub(crate) follows_change: bool,
+    /// The position in the daemon's table up to which it has sent all changes. Present if it has nothing more to send.
+    pub(crate) position: Option<u64>,
+}
+
+/// An [`Update`] without its entries, as the daemon builds it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UpdateHead<'a> {
+    pub(crate) is_drained: bool,
+    pub(crate) standing: Option<&'a Standing>,
+    pub(crate) progress: CopyProgress,
+}
+
+impl UpdateHead<'_> {
+    /// The payload of the update with these entries.
+    pub(crate) fn encode(self, batch: Batch) -> Bytes {
+        let Self { is_drained, standing, progress } = self;
+        let flags = pack([is_drained, standing.is_some(), progress.follows_change, progress.position.is_some()]);
+        let mut head = vec![flags];
+        if let Some(standing) = standing {
+            standing.encode(&mut head);
+        }
+        if let Some(position) = progress.position {
+            head.put_u64(position);
+        }
+        batch.encode(&head)
+    }
+}
+
+impl Update {
+    /// Decodes an update. Returns None if the payload is not well-formed.
+    #[must_use]
+    pub fn decode(mut payload: &[u8]) -> Option<Self> {
+        let [is_drained, has_standing, follows_change, has_position] = unpack(&mut payload)?;
+        let standing = if has_standing { Some(Standing::decode(&mut payload)?) } else { None };
+        let position = if has_position { Some(payload.try_get_u64().ok()?) } else { None };
+        let progress = CopyProgress { follows_change, position };
+        Some(Self { is_drained, standing, progress, entries: Batch::decode(payload)? })
+    }
+}

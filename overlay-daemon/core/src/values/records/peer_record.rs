@@ -1,0 +1,265 @@
+//! The records with which two daemons keep their tables equal. `docs/peer-protocol.md` has the bytes.
+//!
+//! Each side sends `Hello` when its stream opens, and `Compare` with digests of its table. The other side answers with
+//! numbered `Entries`: first those in which the tables differ, and then every change. `Ack` acknowledges them.
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::hop_countdown::HopCountdown;
+use crate::counts::Serial;
+use crate::values::model::entry::Entry;
+use crate::values::model::wire::{Batch, pack, unpack};
+use crate::values::storage::accounting::BUCKETS;
+use crate::values::storage::horizon::Horizon;
+use crate::values::storage::notes::Note;
+use crate::values::storage::purge::PurgeAgreement;
+
+/// The first byte of these records. The kinds in [`crate::record`] use other numbers.
+pub const RECORD_KIND: u8 = 32;
+/// The most write counts in one record.
+pub(crate) const MAX_WRITE_COUNTS: u8 = 64;
+
+const HELLO: u8 = 0;
+const COMPARE: u8 = 1;
+const ENTRIES: u8 = 2;
+const ACK: u8 = 3;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum PeerRecord {
+    Hello(Hello),
+    Compare(Comparison),
+    Entries(Entries),
+    /// The sender has handled all `Entries` up to this number.
+    Ack {
+        number: u64,
+        availability: Availability,
+    },
+}
+
+/// Says that the sender's stream is open. Records that it has sent before may be lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Hello {
+    pub(crate) unix_ms: u64,
+    /// The sender has no entries.
+    pub(crate) is_empty: bool,
+    /// The sender understands notes and [`Extension`], as daemons do from version 0.4 on.
+    pub(crate) has_extension: bool,
+}
+
+/// Asks for the entries of the buckets whose digests differ, and then for every change.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Comparison {
+    pub(crate) unix_ms: u64,
+    /// The number that the first record of the answer must have.
+    pub(crate) first_number: u64,
+    /// One digest for each bucket, or none if the sender has no entries.
+    pub(crate) digests: Vec<u64>,
+}
+
+/// One record of the answer to a [`Comparison`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Entries {
+    pub(crate) unix_ms: u64,
+    pub(crate) number: u64,
+    pub(crate) wants_ack: bool,
+    /// Present if the sender has no more entries and notes to send.
+    pub(crate) progress: Option<Progress>,
+    /// The sender's write counts that have changed. They are sent only with a progress.
+    pub(crate) write_counts: Vec<Serial>,
+    pub(crate) extension: Option<Extension>,
+    /// The receiver applies the notes after the entries.
+    pub(crate) notes: Vec<Note>,
+    pub(crate) entries: Vec<Entry>,
+}
+
+/// The state of a daemon, which it reports whenever it has sent all its entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Progress {
+    /// The sender's round of catching up. See `catch_up`.
+    pub(crate) round: u32,
+    /// The last round of the receiver that the sender has heard of.
+    pub(crate) echo: u32,
+    /// The sender has the entries of all daemons within this many hops.
+    pub(crate) hops: u8,
+    /// On while entries are queued at some link of the mesh. No daemon then gives up a write, which may be among them.
+    pub(crate) backlog: HopCountdown,
+    pub(crate) horizon: Horizon,
+    pub(crate) availability: Availability,
+}
+
+/// What daemons from version 0.4 on add to each record with entries.
+///
+/// The receiver uses it only if the record has a progress too. The exception is the released fence, which may make room
+/// for the entries of the same record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Extension {
+    pub(crate) purge: PurgeAgreement,
+    /// On while the mesh has a daemon of version 0.3.
+    pub(crate) older_daemon: HopCountdown,
+}
+
+/// Whether a daemon can be relied on to keep what it is sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Availability {
+    /// It has dropped entries for lack of memory.
+    pub(crate) is_full: bool,
+    pub(crate) is_draining: bool,
+}
+
+impl Availability {
+    pub(crate) fn can_confirm(self) -> bool {
+        !self.is_full && !self.is_draining
+    }
+}
+
+impl PeerRecord {
+    /// Decodes a peer's record. Returns None if the payload is not well-formed.
+    pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
+        let (&[RECORD_KIND, kind], rest) = payload.split_first_chunk()? else { return None };
+        match kind {
+            HELLO => Hello::decode(rest).map(Self::Hello),
+            COMPARE => Comparison::decode(rest).map(Self::Compare),
+            ENTRIES => Entries::decode(rest).map(Self::Entries),
+            ACK => decode_ack(rest),
+            _ => None,
+        }
+    }
+}
+
+pub(crate) fn encode_ack(number: u64, availability: Availability) -> Bytes {
+    let mut bytes = vec![RECORD_KIND, ACK, pack([availability.is_full, availability.is_draining])];
+    bytes.put_u64(number);
+    bytes.into()
+}
+
+fn decode_ack(mut from: &[u8]) -> Option<PeerRecord> {
+    let [is_full, is_draining] = unpack(&mut from)?;
+    let number = from.try_get_u64().ok()?;
+    Some(PeerRecord::Ack { number, availability: Availability { is_full, is_draining } })
+}
+
+impl Hello {
+    pub(crate) fn encode(self) -> Bytes {
+        let mut bytes = vec![RECORD_KIND, HELLO, pack([self.is_empty, self.has_extension])];
+        bytes.put_u64(self.unix_ms);
+        bytes.into()
+    }
+
+    fn decode(mut from: &[u8]) -> Option<Self> {
+        let [is_empty, has_extension] = unpack(&mut from)?;
+        let unix_ms = from.try_get_u64().ok()?;
+        Some(Self { unix_ms, is_empty, has_extension })
+    }
+}
+
+impl Comparison {
+    pub(crate) fn encode(&self) -> Bytes {
+        let flags = 0;
+        let mut bytes = vec![RECORD_KIND, COMPARE, flags];
+        bytes.put_u64(self.unix_ms);
+        bytes.put_u64(self.first_number);
+        for digest in &self.digests {
+            bytes.put_u64(*digest);
+        }
+        bytes.into_boxed_slice().into()
+    }
+
+    fn decode(mut from: &[u8]) -> Option<Self> {
+        let _flags = from.try_get_u8().ok()?;
+        let unix_ms = from.try_get_u64().ok()?;
+        let first_number = from.try_get_u64().ok()?;
+        if !from.is_empty() && from.len() != 8 * BUCKETS {
+            return None;
+        }
+        let (digests, _) = from.as_chunks();
+        let digests = digests.iter().copied().map(u64::from_be_bytes).collect();
+        Some(Self { unix_ms, first_number, digests })
+    }
+}
+
+impl Entries {
+    /// Encodes the record with the entries of `batch`, which are encoded already. The field `entries` is ignored.
+    pub(crate) fn encode(&self, batch: Batch) -> Bytes {
+        let availability = self.progress.map(|progress| progress.availability).unwrap_or_default();
+        let flags = pack([
+            availability.is_full,
+            availability.is_draining,
+            self.wants_ack,
+            self.progress.is_some(),
+            self.extension.is_some(),
+            !self.notes.is_empty(),
+        ]);
+        let mut head = vec![RECORD_KIND, ENTRIES, flags];
+        head.put_u64(self.unix_ms);
+        head.put_u64(self.number);
+        if let Some(progress) = self.progress {
+            progress.encode(&mut head);
+            head.put_u8(u8::try_from(self.write_counts.len()).unwrap_or(MAX_WRITE_COUNTS));
+            for count in &self.write_counts {
+                count.encode(&mut head);
+            }
+        }
+        if let Some(extension) = self.extension {
+            extension.purge.encode(&mut head);
+            head.put_u8(extension.older_daemon.0);
+        }
+        if !self.notes.is_empty() {
+            head.put_u8(u8::try_from(self.notes.len()).unwrap_or(u8::MAX));
+            for note in &self.notes {
+                note.encode(&mut head);
+            }
+        }
+        batch.encode(&head)
+    }
+
+    fn decode(mut from: &[u8]) -> Option<Self> {
+        let [is_full, is_draining, wants_ack, has_progress, has_extension, has_notes] = unpack(&mut from)?;
+        let unix_ms = from.try_get_u64().ok()?;
+        let number = from.try_get_u64().ok()?;
+        let mut progress = None;
+        let mut write_counts = Vec::new();
+        if has_progress {
+            progress = Some(Progress::decode(&mut from, Availability { is_full, is_draining })?);
+            write_counts = decode_list(&mut from, Serial::decode)?;
+        }
+        let mut extension = None;
+        if has_extension {
+            let purge = PurgeAgreement::decode(&mut from)?;
+            let older_daemon = HopCountdown(from.try_get_u8().ok()?);
+            extension = Some(Extension { purge, older_daemon });
+        }
+        let notes = if has_notes { decode_list(&mut from, Note::decode)? } else { Vec::new() };
+        let entries = Batch::decode(from)?;
+        Some(Self { unix_ms, number, wants_ack, progress, write_counts, extension, notes, entries })
+    }
+}
+
+impl Progress {
+    /// The availability is left out, since it travels in the flags of the record.
+    fn encode(self, to: &mut Vec<u8>) {
+        to.put_u32(self.round);
+        to.put_u32(self.echo);
+        to.put_u8(self.hops);
+        to.put_u8(self.backlog.0);
+        self.horizon.encode(to);
+    }
+
+    fn decode(from: &mut &[u8], availability: Availability) -> Option<Self> {
+        let round = from.try_get_u32().ok()?;
+        let echo = from.try_get_u32().ok()?;
+        let hops = from.try_get_u8().ok()?;
+        let backlog = HopCountdown(from.try_get_u8().ok()?);
+        let horizon = Horizon::decode(from)?;
+        Some(Self { round, echo, hops, backlog, horizon, availability })
+    }
+}
+
+/// Reads a count of one byte, and that many items.
+fn decode_list<'a, T>(from: &mut &'a [u8], decode_item: impl Fn(&mut &'a [u8]) -> Option<T>) -> Option<Vec<T>> {
+    let count = from.try_get_u8().ok()?;
+    let mut items = Vec::new();
+    for _ in 0..count {
+        items.push(decode_item(from)?);
+    }
+    Some(items)
+}

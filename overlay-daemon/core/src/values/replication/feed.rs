@@ -1,0 +1,248 @@
+//! Answers one comparison of a peer: first with the entries in which the two tables differ, and then with every change.
+//!
+//! A queue for each peer would grow without bound behind a slow link. So a feed only has a position in each of three
+//! sequences: the entries, the notes and the write counts. It sends them in that order. A peer that gets a note or a
+//! count therefore has all entries that came before it.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::inbound::WINDOW;
+use crate::counts::Serial;
+use crate::values::freshness::write_counts::WriteCounts;
+use crate::values::model::entry::{Entry, MAX_CONTENT_BYTES};
+use crate::values::model::store::Store;
+use crate::values::model::wire::Batch;
+use crate::values::records::peer_record::{Entries, Extension, MAX_WRITE_COUNTS, Progress};
+use crate::values::storage::accounting::bucket;
+use crate::values::storage::notes::{MAX_NOTE_BYTES, Note, Notes};
+use crate::values::storage::table::ValueTable;
+
+/// One number for the heads of all three sequences. Each head only grows, so a peer that has acknowledged this sum has
+/// the entries, notes and counts of that moment.
+pub(crate) fn total_position(table: &ValueTable, write_counts: &WriteCounts) -> u64 {
+    table.store().head() + table.notes().head() + write_counts.head()
+}
+
+/// The sequences that a feed sends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Sequence {
+    Entries,
+    Notes,
+    WriteCounts,
+}
+
+/// Everything that a daemon has to send to a peer.
+#[derive(Clone, Copy)]
+pub(crate) struct Outgoing<'a> {
+    pub(crate) table: &'a ValueTable,
+    pub(crate) write_counts: &'a WriteCounts,
+    pub(crate) status: OwnStatus,
+    /// The peer is asked for an acknowledgement once it has been sent everything up to this [`total_position`].
+    pub(crate) awaited_position: u64,
+    /// This daemon's own clock.
+    pub(crate) unix_ms: u64,
+}
+
+/// What a daemon reports about itself. If it changes, the peer is sent a record even if there are no entries to send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OwnStatus {
+    pub(crate) progress: Progress,
+    /// None for a peer of version 0.3, which gets no notes either.
+    pub(crate) extension: Option<Extension>,
+}
+
+/// A moment at which the feed had sent everything.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Checkpoint {
+    /// The number of the last record until then.
+    number: u64,
+    pub(crate) total_position: u64,
+    pub(crate) notes_position: u64,
+}
+
+/// The result of a comparison that found differences.
+#[derive(Debug)]
+pub(crate) struct Difference {
+    /// The head of the store at the time of the comparison.
+    pub(crate) head: u64,
+    /// For each bucket, whether its digests differed.
+    pub(crate) buckets: Vec<bool>,
+}
+
+impl Difference {
+    /// Whether the peer may lack the entry at this position.
+    fn includes(&self, position: u64, entry: &Entry) -> bool {
+        position > self.head || self.buckets[bucket(entry)]
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Feed {
+    /// The position in each sequence up to which the peer has, or has been sent, everything.
+    entries_position: u64,
+    notes_position: u64,
+    counts_position: u64,
+    /// None if the tables were equal, and after the first checkpoint.
+    difference: Option<Difference>,
+    next_number: u64,
+    first_unacknowledged: u64,
+    /// The checkpoints that are not acknowledged yet. [`WINDOW`] bounds them.
+    checkpoints: VecDeque<Checkpoint>,
+    /// The status in the last record, if that had a progress.
+    reported: Option<OwnStatus>,
+    /// The highest [`total_position`] for which the peer was asked for an acknowledgement.
+    ack_requested_position: u64,
+}
+
+impl Feed {
+    /// `acknowledged` is the peer's last checkpoint in an earlier feed. Notes are not compared, so they go on from
+    /// there.
+    pub(crate) fn new(
+        first_number: u64,
+        difference: Option<Difference>,
+        acknowledged: Checkpoint,
+        store: &Store,
+    ) -> Self {
+        Self {
+            entries_position: if difference.is_some() { 0 } else { store.head() },
+            notes_position: acknowledged.notes_position,
+            counts_position: 0,
+            difference,
+            next_number: first_number,
+            first_unacknowledged: first_number,
+            checkpoints: VecDeque::new(),
+            reported: None,
+            ack_requested_position: acknowledged.total_position,
+        }
+    }
+
+    /// Handles the acknowledgement of all records up to `number`. Returns the last checkpoint among them.
+    pub(crate) fn handle_ack(&mut self, number: u64) -> Option<Checkpoint> {
+        if !(self.first_unacknowledged..self.next_number).contains(&number) {
+            return None;
+        }
+        self.first_unacknowledged = number + 1;
+        let mut reached = None;
+        while self.checkpoints.front().is_some_and(|checkpoint| checkpoint.number <= number) {
+            reached = self.checkpoints.pop_front();
+        }
+        reached
+    }
+
+    /// Skips positions that the peer's own records have filled, unless something before them is still to be sent.
+    pub(crate) fn skip(&mut self, sequence: Sequence, filled: Range<u64>) {
+        let position = match sequence {
+            Sequence::Entries => &mut self.entries_position,
+            Sequence::Notes => &mut self.notes_position,
+            Sequence::WriteCounts => &mut self.counts_position,
+        };
+        if *position == filled.start {
+            *position = filled.end;
+        }
+    }
+
+    /// Makes the feed report the status again, even if that has not changed.
+    pub(crate) fn repeat_status(&mut self) {
+        self.reported = None;
+    }
+
+    /// The next record, which the caller must send. None if there is no news, or if the window is full.
+    pub(crate) fn poll(&mut self, outgoing: Outgoing<'_>) -> Option<Bytes> {
+        if self.next_number - self.first_unacknowledged >= WINDOW {
+            return None;
+        }
+        let Outgoing { table, write_counts, status, awaited_position, unix_ms } = outgoing;
+
+        let batch = self.take_entries(table.store());
+        let has_sent_entries = self.entries_position == table.store().head();
+
+        let mut notes = Vec::new();
+        if status.extension.is_none() {
+            self.notes_position = table.notes().head();
+        } else if has_sent_entries {
+            notes = self.take_notes(table.notes(), MAX_CONTENT_BYTES.saturating_sub(batch.bytes()));
+        }
+        let has_sent_table = has_sent_entries && self.notes_position == table.notes().head();
+
+        let counts = if has_sent_table { self.take_counts(write_counts) } else { Vec::new() };
+        let has_sent_all = has_sent_table && self.counts_position == write_counts.head();
+
+        let wants_ack = has_sent_all && self.ack_requested_position < awaited_position;
+        let has_content = !batch.is_empty() || !notes.is_empty() || !counts.is_empty();
+        if !has_content && !wants_ack && self.reported == Some(status) {
+            return None;
+        }
+
+        let number = self.next_number;
+        self.next_number = number.checked_add(1)?;
+        self.reported = has_sent_table.then_some(status);
+        let total_position = total_position(table, write_counts);
+        if has_sent_all {
+            self.difference = None;
+            self.checkpoints.push_back(Checkpoint { number, total_position, notes_position: self.notes_position });
+        }
+        if wants_ack {
+            self.ack_requested_position = total_position;
+        }
+        let record = Entries {
+            unix_ms,
+            number,
+            wants_ack,
+            progress: has_sent_table.then_some(status.progress),
+            write_counts: counts,
+            extension: status.extension,
+            notes,
+            entries: Vec::new(),
+        };
+        Some(record.encode(batch))
+    }
+
+    /// The next entries that the peer may lack, as many as fit into a batch.
+    fn take_entries(&mut self, store: &Store) -> Batch {
+        let mut batch = Batch::default();
+        for (position, entry) in store.after(self.entries_position) {
+            let is_needed = self.difference.as_ref().is_none_or(|difference| difference.includes(position, entry));
+            if !is_needed {
+                continue;
+            }
+            let fits = batch.push(entry);
+            if !fits {
+                self.entries_position = position - 1;
+                return batch;
+            }
+        }
+        self.entries_position = store.head();
+        batch
+    }
+
+    /// The next notes, as many as surely fit into `max_bytes`.
+    fn take_notes(&mut self, notes: &Notes, max_bytes: usize) -> Vec<Note> {
+        let mut taken = Vec::new();
+        for (position, note) in notes.after(self.notes_position) {
+            if taken.len() == max_bytes / MAX_NOTE_BYTES {
+                return taken;
+            }
+            taken.push(note.clone());
+            self.notes_position = position;
+        }
+        self.notes_position = notes.head();
+        taken
+    }
+
+    /// The next write counts, as many as fit into a record.
+    fn take_counts(&mut self, write_counts: &WriteCounts) -> Vec<Serial> {
+        let mut taken = Vec::new();
+        for (position, count) in write_counts.after(self.counts_position) {
+            if taken.len() == usize::from(MAX_WRITE_COUNTS) {
+                return taken;
+            }
+            taken.push(count);
+            self.counts_position = position;
+        }
+        self.counts_position = write_counts.head();
+        taken
+    }
+}

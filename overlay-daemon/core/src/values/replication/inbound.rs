@@ -1,0 +1,176 @@
+//! The receiving half of a link: detects lost records, and decides when to acknowledge.
+//!
+//! The peer numbers its records, beginning with a number that this daemon chooses in each comparison. A gap in the
+//! numbers means that a record was lost, and the remedy is a new comparison. The first numbers of two comparisons are
+//! 2^32 apart, so a late record of the old one can't be taken for one of the new.
+
+use crate::time::{Millis, TICK_MS};
+use crate::values::freshness::promise::{BACKLOG_MS, LINK_LAG_MS};
+use crate::values::model::entry::Entry;
+use crate::values::records::peer_record::{Entries, Progress};
+
+/// The most records that a peer may send without an acknowledgement.
+pub(crate) const WINDOW: u64 = 16;
+/// The most marks that are held back. Further ones are dropped, and come again with the next comparison.
+const MAX_HELD_MARKS: usize = 256;
+
+/// Whether a record is the one that was expected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Arrival {
+    InOrder,
+    /// An earlier record is missing, or this one belongs to an earlier comparison.
+    OutOfOrder,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Inbound {
+    /// How many comparisons this daemon has sent.
+    comparisons: u32,
+    /// When it sent the last one.
+    compared_at: Millis,
+    /// The number of the next record. None while a comparison has to be sent.
+    expected_number: Option<u64>,
+    /// How many records have come since the last acknowledgement.
+    unacknowledged: u64,
+    owes_ack: bool,
+    /// Marks wait here until the peer has sent all its entries, so that a mark can't overtake the keys of its prefix.
+    held_marks: Vec<Entry>,
+    /// Since when the peer has had more to send. None if its last record had a progress.
+    busy_since: Option<Millis>,
+    progress: Option<Progress>,
+    queueing: Queueing,
+}
+
+/// Detects that entries wait in the link itself. A peer that forwards entries one by one says in each record that it
+/// has no more, so a whole [`WINDOW`] can be on its way without any record saying so.
+#[derive(Debug, Default)]
+struct Queueing {
+    /// The least time that a record has taken since the last comparison, plus the offset between the two clocks.
+    shortest_transit_ms: Option<i128>,
+    /// When entries last came that took over [`BACKLOG_MS`] longer than that.
+    delayed_at: Option<Millis>,
+}
+
+impl Queueing {
+    fn handle_record(&mut self, record: &Entries, now: Millis) {
+        let transit_ms = i128::from(now.0) - i128::from(record.unix_ms);
+        let shortest_ms = self.shortest_transit_ms.map_or(transit_ms, |shortest| shortest.min(transit_ms));
+        self.shortest_transit_ms = Some(shortest_ms);
+        if !record.entries.is_empty() && transit_ms - shortest_ms > i128::from(BACKLOG_MS) {
+            self.delayed_at = Some(now);
+        }
+    }
+
+    /// Whether delayed entries have just come. That lasts for longer than a tick, so that a review sees it.
+    fn is_recent(&self, now: Millis) -> bool {
+        self.delayed_at.is_some_and(|at| now.since(at) <= BACKLOG_MS + TICK_MS)
+    }
+}
+
+/// The number of the first record that answers a comparison.
+fn first_number_of(comparison: u32) -> u64 {
+    u64::from(comparison) << 32
+}
+
+impl Inbound {
+    /// What the peer reported when it last had no more entries to send.
+    pub(crate) fn progress(&self) -> Option<Progress> {
+        self.progress
+    }
+
+    pub(crate) fn is_lagging(&self, now: Millis) -> bool {
+        self.busy_since.is_some_and(|since| now.since(since) > LINK_LAG_MS)
+    }
+
+    pub(crate) fn has_backlog(&self, now: Millis) -> bool {
+        self.busy_since.is_some_and(|since| now.since(since) > BACKLOG_MS) || self.queueing.is_recent(now)
+    }
+
+    /// Abandons the present comparison, so that the next flush sends a new one.
+    pub(crate) fn compare_again(&mut self) {
+        self.expected_number = None;
+        self.unacknowledged = 0;
+        self.owes_ack = false;
+        self.held_marks.clear();
+    }
+
+    pub(crate) fn owes_comparison(&self) -> bool {
+        self.expected_number.is_none()
+    }
+
+    pub(crate) fn has_compared(&self) -> bool {
+        self.comparisons > 0
+    }
+
+    /// The first number to ask for in the next comparison.
+    pub(crate) fn next_first_number(&self) -> u64 {
+        first_number_of(self.comparisons.wrapping_add(1))
+    }
+
+    pub(crate) fn handle_comparison_sent(&mut self, now: Millis) {
+        self.compared_at = now;
+        // The peer's clock may have been set back, which makes all its records look delayed.
+        self.queueing.shortest_transit_ms = None;
+        self.expected_number = Some(self.next_first_number());
+        self.comparisons = self.comparisons.wrapping_add(1);
+    }
+
+    /// If the record with this number is the first answer to the last comparison: when that comparison was sent.
+    pub(crate) fn round_trip_start(&self, number: u64) -> Option<Millis> {
+        let is_first_answer = self.awaits_first_answer() && self.expected_number == Some(number);
+        is_first_answer.then_some(self.compared_at)
+    }
+
+    fn awaits_first_answer(&self) -> bool {
+        self.expected_number == Some(first_number_of(self.comparisons))
+    }
+
+    /// Whether the last comparison is answered in full, and was sent at least `ms` ago.
+    pub(crate) fn is_idle_for(&self, ms: u64, now: Millis) -> bool {
+        let is_answered = !self.owes_comparison() && !self.awaits_first_answer() && self.busy_since.is_none();
+        is_answered && now.since(self.compared_at) >= ms
+    }
+
+    /// Checks the number of a record, and counts the record if it is in order.
+    pub(crate) fn handle_record(&mut self, record: &Entries, now: Millis) -> Arrival {
+        let Some(expected) = self.expected_number else { return Arrival::OutOfOrder };
+        if record.number > expected {
+            self.compare_again();
+        }
+        if record.number != expected {
+            return Arrival::OutOfOrder;
+        }
+        self.expected_number = expected.checked_add(1);
+        self.unacknowledged += 1;
+        if record.wants_ack || self.unacknowledged >= WINDOW / 2 {
+            self.owes_ack = true;
+        }
+        self.busy_since.get_or_insert(now);
+        self.queueing.handle_record(record, now);
+        Arrival::InOrder
+    }
+
+    pub(crate) fn hold_mark(&mut self, mark: Entry) {
+        if self.held_marks.len() < MAX_HELD_MARKS {
+            self.held_marks.push(mark);
+        }
+    }
+
+    /// Records that the peer has no more entries to send. Returns the marks that were held back until then.
+    pub(crate) fn handle_progress(&mut self, progress: Progress) -> Vec<Entry> {
+        self.progress = Some(progress);
+        self.busy_since = None;
+        std::mem::take(&mut self.held_marks)
+    }
+
+    /// The number to acknowledge now, if any.
+    pub(crate) fn due_ack(&self) -> Option<u64> {
+        let expected = self.expected_number?;
+        self.owes_ack.then(|| expected - 1)
+    }
+
+    pub(crate) fn handle_ack_sent(&mut self) {
+        self.unacknowledged = 0;
+        self.owes_ack = false;
+    }
+}

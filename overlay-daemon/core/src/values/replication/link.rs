@@ -1,0 +1,185 @@
+//! The exchange with one peer for one tenant: the greeting, what the peer has said about itself, and which record goes
+//! into which lane of its outbox.
+
+use bytes::Bytes;
+
+use super::feed::Outgoing;
+use super::inbound::Inbound;
+use super::outbound::Outbound;
+use crate::gossip::{LinkId, LinkOutboxes};
+use crate::identity::TenantId;
+use crate::outbox::{Source, TrafficClass};
+use crate::time::Millis;
+use crate::values::freshness::clock::PeerClock;
+use crate::values::records::hop_countdown::HopCountdown;
+use crate::values::records::peer_record::{Availability, Comparison, Extension, Hello, encode_ack};
+use crate::values::storage::table::ValueTable;
+
+/// All entries take one lane, so that they stay in order, and that no small message waits behind many of them.
+const ENTRIES_LANE: TrafficClass = TrafficClass::Bulk;
+
+/// The outbox of one link, during one flush.
+pub(crate) struct Lanes<'a, O> {
+    out: &'a mut O,
+    link: LinkId,
+    tenant: TenantId,
+    /// A lane was too full for a record.
+    pub(crate) is_blocked: bool,
+}
+
+impl<'a, O: LinkOutboxes> Lanes<'a, O> {
+    pub(crate) fn new(out: &'a mut O, link: LinkId, tenant: TenantId) -> Self {
+        Self { out, link, tenant, is_blocked: false }
+    }
+
+    /// Returns whether the lane has taken the record.
+    fn send_control(&mut self, record: Bytes) -> bool {
+        let is_sent = self.out.send(self.link, self.tenant, TrafficClass::Control, Source::Local, record);
+        if !is_sent {
+            self.is_blocked = true;
+        }
+        is_sent
+    }
+
+    /// Sends the records of `next_record` until it has none, or the lane is full.
+    fn send_entries(&mut self, mut next_record: impl FnMut() -> Option<Bytes>) {
+        while self.out.capacity(self.link, self.tenant, ENTRIES_LANE, Source::Local) > 0 {
+            let Some(record) = next_record() else { return };
+            self.out.send(self.link, self.tenant, ENTRIES_LANE, Source::Local, record);
+        }
+        self.is_blocked = true;
+    }
+}
+
+/// The state of this daemon's stream to the peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum OwnStream {
+    #[default]
+    Closed,
+    OwesHello,
+    Greeted,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PeerLink {
+    stream: OwnStream,
+    /// The peer's Hello. A peer whose version does not support values never sends one.
+    hello: Option<Hello>,
+    /// The extension that came with the peer's last progress.
+    pub(crate) extension: Option<Extension>,
+    pub(crate) availability: Availability,
+    pub(crate) clock: PeerClock,
+    pub(crate) inbound: Inbound,
+    pub(crate) outbound: Outbound,
+}
+
+impl PeerLink {
+    pub(crate) fn is_open(&self) -> bool {
+        self.stream != OwnStream::Closed
+    }
+
+    pub(crate) fn has_peer_greeted(&self) -> bool {
+        self.hello.is_some()
+    }
+
+    pub(crate) fn have_both_greeted(&self) -> bool {
+        self.stream == OwnStream::Greeted && self.has_peer_greeted()
+    }
+
+    fn knows_extension(&self) -> bool {
+        self.hello.is_some_and(|hello| hello.has_extension)
+    }
+
+    /// Whether the peer is still answering this daemon's first comparison.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.inbound.has_compared() && self.outbound.has_comparison() && self.inbound.progress().is_none()
+    }
+
+    /// The countdown that is on while entries are queued at this link, or at one behind its peer.
+    pub(crate) fn backlog(&self, now: Millis) -> HopCountdown {
+        if self.inbound.has_backlog(now) {
+            return HopCountdown::HERE;
+        }
+        self.inbound.progress().map_or(HopCountdown::OFF, |progress| progress.backlog.after_hop())
+    }
+
+    /// The countdown that is on while the peer, or a daemon behind it, is of version 0.3.
+    pub(crate) fn older_daemon(&self) -> HopCountdown {
+        if !self.knows_extension() {
+            return HopCountdown::HERE;
+        }
+        self.extension.map_or(HopCountdown::OFF, |extension| extension.older_daemon.after_hop())
+    }
+
+    /// Handles the opening of this daemon's stream. If it had one before, records on that one may be lost.
+    pub(crate) fn handle_stream_up(&mut self) {
+        if self.is_open() {
+            self.inbound.compare_again();
+            self.outbound.stop();
+        }
+        self.stream = OwnStream::OwesHello;
+    }
+
+    pub(crate) fn handle_hello(&mut self, hello: Hello) {
+        self.hello = Some(hello);
+        self.inbound.compare_again();
+    }
+
+    pub(crate) fn send_hello(&mut self, outgoing: Outgoing<'_>, lanes: &mut Lanes<'_, impl LinkOutboxes>) {
+        if self.stream != OwnStream::OwesHello {
+            return;
+        }
+        let hello = Hello { unix_ms: outgoing.unix_ms, is_empty: outgoing.table.is_empty(), has_extension: true };
+        let is_sent = lanes.send_control(hello.encode());
+        if is_sent {
+            self.stream = OwnStream::Greeted;
+        }
+    }
+
+    /// Whether this daemon may send its first comparison to the peer.
+    ///
+    /// A daemon sends entries only after it has sent its own comparison. An empty daemon loads from one peer at a time,
+    /// so it does not choose a peer with entries before that peer's comparison has come.
+    pub(crate) fn is_ready_for_first_comparison(&self, own_table: &ValueTable) -> bool {
+        let is_peer_empty = self.hello.is_some_and(|hello| hello.is_empty);
+        !own_table.is_empty() || is_peer_empty || self.outbound.has_comparison()
+    }
+
+    /// Returns whether the lane has taken the comparison.
+    pub(crate) fn send_comparison(
+        &mut self,
+        outgoing: Outgoing<'_>,
+        lanes: &mut Lanes<'_, impl LinkOutboxes>,
+        now: Millis,
+    ) -> bool {
+        let comparison = Comparison {
+            unix_ms: outgoing.unix_ms,
+            first_number: self.inbound.next_first_number(),
+            digests: outgoing.table.digests().to_vec(),
+        };
+        let is_sent = lanes.send_control(comparison.encode());
+        if is_sent {
+            self.inbound.handle_comparison_sent(now);
+        }
+        is_sent
+    }
+
+    pub(crate) fn send_ack(&mut self, availability: Availability, lanes: &mut Lanes<'_, impl LinkOutboxes>) {
+        let Some(number) = self.inbound.due_ack() else { return };
+        let is_sent = lanes.send_control(encode_ack(number, availability));
+        if is_sent {
+            self.inbound.handle_ack_sent();
+        }
+    }
+
+    pub(crate) fn send_entries(&mut self, mut outgoing: Outgoing<'_>, lanes: &mut Lanes<'_, impl LinkOutboxes>) {
+        if !self.inbound.has_compared() {
+            return;
+        }
+        outgoing.status.progress.echo = self.inbound.progress().map_or(0, |progress| progress.round);
+        if !self.knows_extension() {
+            outgoing.status.extension = None;
+        }
+        lanes.send_entries(|| self.outbound.poll(outgoing));
+    }
+}

@@ -1,0 +1,450 @@
+//! Keeps the table of one tenant equal to those of the peers, and knows how far it can be trusted.
+//!
+//! Records of peers come in through [`Replica::handle_record`]. Before anything is sent, [`Replica::review`] gathers
+//! the evidence on whether the values are current. [`Replica::flush`] then sends each peer what it lacks.
+
+use super::feed::{Outgoing, OwnStatus, Sequence, total_position};
+use super::inbound::Arrival;
+use super::peers::Peers;
+use crate::config::ValueLimits;
+use crate::counts::{Cause, Serial};
+use crate::gossip::{LinkId, LinkOutboxes, Situation};
+use crate::identity::{Incarnation, TenantId};
+use crate::object::ObjectName;
+use crate::subscriber::Doubt;
+use crate::time::{Millis, Time};
+use crate::values::freshness::catch_up::{ALL_HOPS, CatchUpRound};
+use crate::values::freshness::clock::MeshClock;
+use crate::values::freshness::currency::{self, Evidence};
+use crate::values::freshness::write_counts::WriteCounts;
+use crate::values::model::entry::Entry;
+use crate::values::model::reports::WrittenKeys;
+use crate::values::records::hop_countdown::HopCountdown;
+use crate::values::records::peer_record::{Availability, Entries, Extension, PeerRecord, Progress};
+use crate::values::records::standing::{SourceState, Standing};
+use crate::values::storage::capacity;
+use crate::values::storage::notes::Note;
+use crate::values::storage::table::{Merged, TableContext, ValueTable};
+
+/// How often a daemon that has entries compares them with each peer's.
+const COMPARE_INTERVAL_MS: u64 = 60_000;
+/// The shortest interval between two comparisons whose only purpose is to measure a peer's clock.
+const MEASURE_INTERVAL_MS: u64 = 10_000;
+
+/// Whether the table has had room for all entries of peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Capacity {
+    Sufficient,
+    /// Entries of a peer were dropped.
+    Exceeded,
+    /// There is room again, and the dropped entries are being fetched.
+    Recovering,
+}
+
+#[derive(Debug)]
+pub(crate) struct Replica {
+    /// This daemon process.
+    origin: Incarnation,
+    pub(crate) table: ValueTable,
+    pub(crate) write_counts: WriteCounts,
+    /// The objects that clients' writes have named. The engine takes them before anything is sent.
+    pub(crate) written_objects: Vec<ObjectName>,
+    pub(crate) written_keys: WrittenKeys,
+    peers: Peers,
+    clock: MeshClock,
+    capacity: Capacity,
+    /// The daemon has had the entries of all its connected peers once.
+    is_loaded: bool,
+    is_draining: bool,
+    /// Peers are asked to acknowledge this [`total_position`].
+    awaited_position: u64,
+    next_comparison_at: Millis,
+    catch_up: CatchUpRound,
+    /// Whether entries were queued anywhere in the mesh at the last review.
+    backlog: HopCountdown,
+    /// Why the values were not current at the last review.
+    doubt: Option<Doubt>,
+    /// How often this daemon has concluded that writes may be lost.
+    losses: u64,
+}
+
+impl Replica {
+    pub(crate) fn new(origin: Incarnation) -> Self {
+        Self {
+            origin,
+            table: ValueTable::new(),
+            write_counts: WriteCounts::default(),
+            written_objects: Vec::new(),
+            written_keys: WrittenKeys::default(),
+            peers: Peers::default(),
+            clock: MeshClock::default(),
+            capacity: Capacity::Sufficient,
+            is_loaded: false,
+            is_draining: false,
+            awaited_position: 0,
+            next_comparison_at: Millis(0),
+            catch_up: CatchUpRound::default(),
+            backlog: HopCountdown::OFF,
+            doubt: None,
+            losses: 0,
+        }
+    }
+
+    pub(crate) fn origin(&self) -> Incarnation {
+        self.origin
+    }
+
+    pub(crate) fn clock(&self) -> &MeshClock {
+        &self.clock
+    }
+
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.is_loaded
+    }
+
+    /// Whether the daemon has just started, and a connected peer is still sending its entries.
+    pub(crate) fn is_loading(&self) -> bool {
+        !self.is_loaded && self.peers.working().any(|link| link.inbound.progress().is_none())
+    }
+
+    /// Whether the daemon has dropped entries for lack of room, and has not got them again yet.
+    pub(crate) fn is_full(&self) -> bool {
+        self.capacity != Capacity::Sufficient
+    }
+
+    pub(crate) fn is_current(&self) -> bool {
+        self.doubt.is_none()
+    }
+
+    pub(crate) fn losses(&self) -> u64 {
+        self.losses
+    }
+
+    /// What readers are told about the values.
+    pub(crate) fn standing(&self, limits: &ValueLimits) -> Standing {
+        let sources = limits.sources.iter().map(|prefix| SourceState::new(prefix, self.table.fill(prefix))).collect();
+        Standing { doubt: self.doubt, is_full: self.is_full(), horizon: self.table.horizon, sources }
+    }
+
+    /// Reads this daemon's clock. If that has jumped, each peer gets a record with the new time.
+    pub(crate) fn handle_time(&mut self, time: Time) {
+        let has_jumped = self.clock.handle_time(time);
+        if has_jumped {
+            for link in self.peers.all_mut() {
+                link.outbound.repeat_status();
+            }
+        }
+    }
+
+    /// Takes what a record shows of its sender's clock.
+    pub(crate) fn read_peer_clock(&mut self, id: LinkId, record: &PeerRecord, now: Millis) {
+        let link = self.peers.link(id);
+        match record {
+            PeerRecord::Hello(hello) => link.clock.handle_record(hello.unix_ms, now),
+            PeerRecord::Compare(comparison) => link.clock.handle_record(comparison.unix_ms, now),
+            PeerRecord::Entries(record) => {
+                link.clock.handle_record(record.unix_ms, now);
+                if let Some(asked_at) = link.inbound.round_trip_start(record.number) {
+                    link.clock.handle_answer(record.unix_ms, asked_at);
+                    self.update_clock(Some(id));
+                }
+            }
+            PeerRecord::Ack { .. } => {}
+        }
+    }
+
+    fn update_clock(&mut self, answering: Option<LinkId>) {
+        if !self.peers.situation.has_peers {
+            self.clock.forget_peers();
+        }
+        self.clock.update(self.peers.clocks(answering));
+    }
+
+    pub(crate) fn handle_stream_up(&mut self, id: LinkId) {
+        self.peers.link(id).handle_stream_up();
+    }
+
+    pub(crate) fn handle_link_down(&mut self, id: LinkId) {
+        self.peers.remove(id);
+    }
+
+    pub(crate) fn handle_drain(&mut self) {
+        self.is_draining = true;
+        self.request_acks();
+    }
+
+    pub(crate) fn handle_record(&mut self, id: LinkId, record: PeerRecord, cx: TableContext<'_>, now: Millis) {
+        let link = self.peers.link(id);
+        match record {
+            PeerRecord::Hello(hello) => link.handle_hello(hello),
+            PeerRecord::Compare(comparison) => link.outbound.handle_comparison(comparison),
+            PeerRecord::Entries(record) => self.handle_entries(id, record, cx, now),
+            PeerRecord::Ack { number, availability } => {
+                link.availability = availability;
+                link.outbound.handle_ack(number, availability);
+            }
+        }
+    }
+
+    /// Merges a record of a peer's feed.
+    ///
+    /// The entries of a record that is out of order are merged too. Its marks, notes and progress are ignored, because
+    /// they assume that all earlier records have arrived.
+    fn handle_entries(&mut self, id: LinkId, record: Entries, cx: TableContext<'_>, now: Millis) {
+        let inbound = &mut self.peers.link(id).inbound;
+        let arrival = inbound.handle_record(&record, now);
+        let mut entries = Vec::new();
+        for entry in record.entries {
+            let completes_prefix = entry.is_mark() && !entry.is_tombstone();
+            if !completes_prefix {
+                entries.push(entry);
+            } else if arrival == Arrival::InOrder {
+                inbound.hold_mark(entry);
+            }
+        }
+        // A daemon that is loading must not purge: it lacks the notes that say which tombstones have to stay.
+        if self.is_loaded
+            && let Some(extension) = record.extension
+        {
+            self.table.change_purge(cx, |purge| purge.merge_released(extension.purge));
+        }
+        self.merge_entries(id, entries, cx);
+        if arrival == Arrival::OutOfOrder {
+            return;
+        }
+        self.merge_notes(id, record.notes, cx);
+        if let Some(progress) = record.progress {
+            self.merge_write_counts(id, record.write_counts, progress);
+            self.handle_progress(id, progress, cx);
+            self.handle_extension(id, record.extension, cx);
+        }
+    }
+
+    fn merge_entries(&mut self, from: LinkId, entries: Vec<Entry>, cx: TableContext<'_>) {
+        let head_before = self.table.store().head();
+        let mut has_new_tombstones = false;
+        for entry in entries {
+            match self.table.merge(entry, cx) {
+                Merged::Done => {}
+                Merged::CreatedTombstone => has_new_tombstones = true,
+                Merged::NoCapacity => self.capacity = Capacity::Exceeded,
+            }
+        }
+        // The peer's own entries need not go back to it, but a tombstone that they have caused here must.
+        if !has_new_tombstones {
+            self.peers.link(from).outbound.skip(Sequence::Entries, head_before..self.table.store().head());
+        }
+    }
+
+    fn merge_notes(&mut self, from: LinkId, notes: Vec<Note>, cx: TableContext<'_>) {
+        // A cutoff would delete the keys whose new values this daemon has dropped.
+        if self.capacity == Capacity::Exceeded {
+            return;
+        }
+        let head_before = self.table.notes().head();
+        let has_only_receipts = notes.iter().all(|note| matches!(note, Note::Receipt { .. }));
+        for note in notes {
+            self.table.add_note(note, cx);
+        }
+        // A note on a prefix is merged with what this daemon knew, so the result may be news to its sender.
+        if has_only_receipts {
+            self.peers.link(from).outbound.skip(Sequence::Notes, head_before..self.table.notes().head());
+        }
+    }
+
+    /// Takes the write counts of a peer. Those of a full peer are valid too, since it took them while it had room.
+    fn merge_write_counts(&mut self, from: LinkId, counts: Vec<Serial>, progress: Progress) {
+        if self.capacity == Capacity::Exceeded {
+            return;
+        }
+        let head_before = self.write_counts.head();
+        for count in counts {
+            self.write_counts.raise(count);
+        }
+        self.peers.link(from).outbound.skip(Sequence::WriteCounts, head_before..self.write_counts.head());
+        // A count may include a write that was given up, so the time of that loss has to come with it.
+        self.table.horizon.record_loss(progress.horizon.lost_ms);
+    }
+
+    /// Handles the news that a peer has sent all its entries.
+    fn handle_progress(&mut self, id: LinkId, progress: Progress, cx: TableContext<'_>) {
+        let link = self.peers.link(id);
+        link.availability = progress.availability;
+        let marks = link.inbound.handle_progress(progress);
+        let head_before = self.table.store().head();
+        if !progress.availability.is_full && self.capacity != Capacity::Exceeded {
+            self.table.horizon.merge(progress.horizon);
+            self.merge_entries(id, marks, cx);
+        }
+        // A peer that has not caught up may have been away while the mesh lost writes, so its mark may be outdated.
+        let has_new_marks = self.table.store().head() > head_before;
+        if has_new_marks && progress.hops < ALL_HOPS {
+            self.catch_up.restart();
+        }
+        // This daemon has to hand over what another draining daemon has just handed to it.
+        if self.is_draining && progress.availability.is_draining {
+            self.request_acks();
+        }
+    }
+
+    fn handle_extension(&mut self, id: LinkId, extension: Option<Extension>, cx: TableContext<'_>) {
+        let link = self.peers.link(id);
+        link.extension = extension;
+        if !link.availability.is_full
+            && let Some(extension) = extension
+        {
+            self.table.change_purge(cx, |purge| purge.merge(extension.purge));
+        }
+    }
+
+    /// Decides whether the values are current. `reaches` says whether gossip has a path to an origin.
+    pub(crate) fn review(
+        &mut self,
+        situation: Situation,
+        reaches: impl Fn(Incarnation) -> bool,
+        mut overdue_writes: impl Iterator<Item = Serial>,
+        now: Millis,
+    ) {
+        let has_gossip_lost_holders = situation.losses > self.peers.situation.losses;
+        self.peers.situation = situation;
+        self.update_clock(None);
+        let now_ms = self.clock.mesh_ms(now);
+        self.review_loading(now);
+        self.backlog = self.peers.backlog(now);
+
+        let sees_whole_mesh = currency::hidden_by(situation.cause, self.is_loaded).is_none();
+        // An announced write is lost if its origin is out of reach, and no reachable daemon can still bring it.
+        let has_all_there_is = sees_whole_mesh && self.is_nothing_on_its_way();
+        let may_come = |origin| !has_all_there_is || reaches(origin);
+        let has_given_up = self.write_counts.give_up_overdue(may_come, now);
+        if has_given_up || has_gossip_lost_holders {
+            self.losses += 1;
+            self.table.horizon.record_loss(now_ms);
+        }
+
+        let mut has_announced_writes = false;
+        if sees_whole_mesh {
+            let keeps_up = self.write_counts.update_lag(now);
+            has_announced_writes = keeps_up && overdue_writes.all(|write| self.write_counts.has(write));
+            let progress_of_peers = self.peers.with_room().map(|link| link.inbound.progress());
+            self.catch_up.advance(progress_of_peers, situation.daemons);
+        } else {
+            self.write_counts.reset_lag();
+            self.catch_up.restart();
+        }
+        if self.capacity == Capacity::Recovering && self.catch_up.is_complete() {
+            self.capacity = Capacity::Sufficient;
+        }
+
+        let evidence = Evidence {
+            gossip_cause: situation.cause,
+            is_loaded: self.is_loaded,
+            has_caught_up: self.catch_up.is_complete(),
+            has_announced_writes,
+            has_lagging_link: self.peers.working().any(|link| link.inbound.is_lagging(now)),
+            has_only_full_peers: self.peers.are_all_full(),
+        };
+        self.doubt = currency::doubt(evidence, self.doubt, now_ms);
+    }
+
+    /// Ends the start of the daemon once its peers have sent their entries.
+    fn review_loading(&mut self, now: Millis) {
+        if self.is_loaded || self.peers.situation.cause == Some(Cause::Starting) {
+            return;
+        }
+        // The first peers may have just started too. That they have nothing doesn't show that the mesh has lost its data.
+        let is_joining = self.peers.situation.joins_until.is_some_and(|until| now < until);
+        if is_joining && !self.table.horizon.has_begun() {
+            return;
+        }
+        if self.peers.have_sent_their_entries() {
+            self.is_loaded = true;
+            self.table.horizon.begin_if_unset(self.clock.mesh_ms(now));
+        }
+    }
+
+    /// Whether every entry that some reachable daemon has is here too, as far as this daemon can tell.
+    fn is_nothing_on_its_way(&self) -> bool {
+        self.catch_up.is_complete() && !self.backlog.is_on() && !self.is_full() && !self.peers.are_all_full()
+    }
+
+    /// Expires entries, and starts the comparisons that are due. Call it about once a second.
+    pub(crate) fn tick(&mut self, cx: TableContext<'_>, now: Millis) {
+        self.table.expire(cx);
+        let has_room_again =
+            self.capacity == Capacity::Exceeded && capacity::has_recovered(self.table.usage() + cx.others, cx.limits);
+        if has_room_again {
+            self.fetch_dropped_entries(now);
+        } else if self.table.is_empty() {
+            self.next_comparison_at = now.after(COMPARE_INTERVAL_MS);
+        } else if now >= self.next_comparison_at {
+            self.compare_routinely(now);
+        }
+        for link in self.peers.all_mut() {
+            if self.clock.is_unsure_of(link.clock) && link.inbound.is_idle_for(MEASURE_INTERVAL_MS, now) {
+                link.inbound.compare_again();
+            }
+        }
+    }
+
+    fn fetch_dropped_entries(&mut self, now: Millis) {
+        self.capacity = Capacity::Recovering;
+        self.catch_up.restart();
+        self.next_comparison_at = now.after(COMPARE_INTERVAL_MS);
+        for link in self.peers.all_mut() {
+            link.inbound.compare_again();
+        }
+    }
+
+    /// Starts the periodic comparison. Links that are loading or lagging are left out, since they would begin again.
+    fn compare_routinely(&mut self, now: Millis) {
+        self.next_comparison_at = now.after(COMPARE_INTERVAL_MS);
+        for link in self.peers.all_mut() {
+            if link.inbound.progress().is_some() && !link.inbound.is_lagging(now) {
+                link.inbound.compare_again();
+            }
+        }
+    }
+
+    /// Sends each peer what it is owed. Returns false if a lane was too full for something.
+    pub(crate) fn flush(&mut self, tenant: TenantId, now: Millis, out: &mut impl LinkOutboxes) -> bool {
+        let progress = Progress {
+            round: self.catch_up.round(),
+            // Each link fills in the round of its own peer.
+            echo: 0,
+            hops: self.catch_up.hops(),
+            backlog: self.backlog,
+            horizon: self.table.horizon,
+            availability: Availability { is_full: self.capacity == Capacity::Exceeded, is_draining: self.is_draining },
+        };
+        let extension = Extension { purge: self.table.purge(), older_daemon: self.peers.older_daemon() };
+        let outgoing = Outgoing {
+            table: &self.table,
+            write_counts: &self.write_counts,
+            status: OwnStatus { progress, extension: Some(extension) },
+            awaited_position: self.awaited_position,
+            unix_ms: self.clock.own_ms(now),
+        };
+        self.peers.flush(tenant, outgoing, now, out)
+    }
+
+    /// Gives a number to the write that was just stored.
+    pub(crate) fn number_write(&mut self) -> Serial {
+        self.write_counts.number_write(self.origin)
+    }
+
+    /// Asks peers to acknowledge everything that is here now. Returns its total position.
+    pub(crate) fn request_acks(&mut self) -> u64 {
+        self.awaited_position = total_position(&self.table, &self.write_counts);
+        self.awaited_position
+    }
+
+    /// Whether every peer with room has what this draining daemon has to hand over.
+    pub(crate) fn has_handed_over(&self) -> bool {
+        self.peers.with_room().all(|link| link.outbound.received_position() >= self.awaited_position)
+    }
+}

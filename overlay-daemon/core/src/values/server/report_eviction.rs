@@ -1,0 +1,60 @@
+//! Admits a report for which no purge can free capacity, at the expense of the application that `report_shares` chooses.
+
+use std::cmp::Reverse;
+
+use super::tenant::Tenant;
+use super::tenants::Tenants;
+use crate::grant::REPORT_PREFIX;
+use crate::identity::{TenantId, TopicFilter};
+use crate::status::Refusal;
+use crate::time::Millis;
+use crate::transfer::StreamId;
+use crate::values::model::entry::Entry;
+use crate::values::storage::capacity::Usage;
+use crate::values::storage::report_shares::{choose_victim, owner};
+use crate::values::writes::writer::WriterEffect;
+
+/// Evicts reports for the write of this stream, and resumes it. None if it is no report, or nobody has to give way.
+pub(crate) fn admit(
+    tenants: &mut Tenants,
+    id: TenantId,
+    stream: StreamId,
+    shortfall: Usage,
+    now: Millis,
+) -> Option<Result<WriterEffect, Refusal>> {
+    let report = tenants.by_id.get(&id)?.writers.get(&stream)?.competing_report()?;
+    let shares = tenants.replicas().map(|replica| replica.table.report_shares());
+    let victim = choose_victim(shares, report)?.to_owned();
+
+    // Tombstones go with the next purge. And a write frees only its own size, even if the mesh is far above its limit.
+    let live_excess = shortfall.saturating_sub(tenants.tombstone_usage()).report_bytes;
+    let bytes = live_excess.min(report.memory());
+    if bytes > 0 {
+        evict(tenants, &victim, bytes, now);
+    }
+
+    let (Tenant { replica, writers, .. }, cx) = tenants.with_context(id, now)?;
+    Some(writers.get_mut(&stream)?.resume_above_limit(replica, cx, now))
+}
+
+/// The reports that would stay longest go first, since those of running followers have short lifetimes.
+fn evict(tenants: &mut Tenants, victim: &str, bytes: u64, now: Millis) {
+    let Ok(all_reports) = format!("{REPORT_PREFIX}*").parse::<TopicFilter>() else { return };
+    let mut candidates: Vec<(TenantId, Entry)> = Vec::new();
+    for (id, tenant) in &tenants.by_id {
+        let reports = tenant.replica.table.store().matching(&all_reports);
+        let of_victim = reports.filter(|report| !report.is_tombstone() && owner(report) == victim);
+        candidates.extend(of_victim.map(|report| (*id, report.clone())));
+    }
+    candidates.sort_by_cached_key(|(_, report)| Reverse(report.stamp().at_ms));
+
+    let mut freed = 0;
+    for (id, report) in candidates {
+        let Some((tenant, cx)) = tenants.with_context(id, now) else { continue };
+        tenant.replica.table.evict_report(&report, cx);
+        freed += report.memory();
+        if freed >= bytes {
+            return;
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The values of one tenant, with the streams of its clients. It checks each request against the client's token, and
+//! hands it to a writer or to the watchers.
+
+use std::collections::BTreeMap;
+
+use super::watchers::Watchers;
+use crate::control::MAX_TOPICS;
+use crate::counts::Serial;
+use crate::gossip;
+use crate::grant::{Action, Grant};
+use crate::identity::{Incarnation, MAX_TOPIC_BYTES, TenantId, TopicFilter};
+use crate::status::{Rejection, Status};
+use crate::time::Millis;
+use crate::transfer::{Command, StreamId};
+use crate::values::model::wire::Batch;
+use crate::values::records::client_record::{CopyProgress, KeyChange, Request, Scope, UpdateHead};
+use crate::values::records::standing::ClientVersion;
+use crate::values::records::write_record::Offer;
+use crate::values::replication::admission;
+use crate::values::replication::replica::Replica;
+use crate::values::storage::table::TableContext;
+use crate::values::writes::versioning::Versioning;
+use crate::values::writes::write_rights::WriteRights;
+use crate::values::writes::writer::{UNCONFIRMED, WriteProtocol, WriteResult, WriteStart, Writer};
+
+const NO_KEYS: Rejection = Rejection::new(Status::BadRequest, "a watch has 1 to 64 keys or prefixes");
+const NO_PREFIX: Rejection =
+    Rejection::new(Status::BadRequest, "a prefix has at most 254 bytes and ends with '*', such as flags/*");
+
+/// Who opens a stream.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller<'a> {
+    /// The new stream.
+    pub stream: StreamId,
+    /// What its token allows.
+    pub grant: &'a Grant,
+    /// What the client understands.
+    pub version: ClientVersion,
+}
+
+#[derive(Debug)]
+pub(crate) struct Tenant {
+    id: TenantId,
+    pub(crate) replica: Replica,
+    pub(crate) writers: BTreeMap<StreamId, Writer>,
+    pub(crate) watchers: Watchers,
+    /// The position in the write counts up to which gossip has been told of them.
+    reported_position: u64,
+}
+
+impl Tenant {
+    pub(crate) fn new(id: TenantId, daemon: Incarnation) -> Self {
+        let replica = Replica::new(daemon);
+        Self { id, replica, writers: BTreeMap::new(), watchers: Watchers::default(), reported_position: 0 }
+    }
+
+    /// Opens the stream of a client. Returns the answer to a request that has only one and needs no further frames.
+    pub(crate) fn handle_start(
+        &mut self,
+        request: Request,
+        caller: Caller<'_>,
+        cx: TableContext<'_>,
+        now: Millis,
+    ) -> Result<Option<Command>, Rejection> {
+        let mut answer = None;
+        match request {
+            Request::Read { key } => answer = Some(self.read(&TopicFilter::from(&key), caller, cx)?),
+            Request::Begin { prefix, at_least } => answer = Some(self.begin_replace(prefix, at_least, caller, cx)?),
+            Request::Watch { keys } => self.open_watch(&keys, caller)?,
+            Request::Copy => self.open_copy(caller)?,
+            Request::Write { id, complete } => {
+                let scope = complete.map_or(Scope::Keys, Scope::Complete);
+                self.open_writer(WriteStart { id, scope, protocol: WriteProtocol::Legacy }, caller, cx, now)?;
+            }
+            Request::Commit { id, scope, receipt } => {
+                let protocol = WriteProtocol::Commit { needs_receipt: receipt };
+                self.open_writer(WriteStart { id, scope, protocol }, caller, cx, now)?;
+            }
+        }
+        Ok(answer)
+    }
+
+    fn open_writer(
+        &mut self,
+        start: WriteStart,
+        caller: Caller<'_>,
+        cx: TableContext<'_>,
+        now: Millis,
+    ) -> Result<(), Rejection> {
+        self.permit_write(&start.scope, caller)?;
+        let rights = WriteRights { grant: caller.grant.clone(), tenant: self.id };
+        let writer = Writer::open(start, rights, &self.replica, cx, now)?;
+        self.writers.insert(caller.stream, writer);
+        Ok(())
+    }
+
+    fn permit(&self, action: Action<'_>, caller: Caller<'_>) -> Result<(), Rejection> {
+        let permission = caller.grant.permit(action, self.id);
+        permission.map_err(|rejection| admission::explain_missing_right(&self.replica, rejection))
+    }
+
+    fn permit_write(&self, scope: &Scope, caller: Caller<'_>) -> Result<(), Rejection> {
+        if let Some(prefix) = scope.replaced_prefix()
+            && (prefix.prefix().is_none() || prefix.as_str().len() > MAX_TOPIC_BYTES)
+        {
+            return Err(NO_PREFIX);
+        }
+        self.permit(scope.prefix().map_or(Action::WriteSome, Action::Write), caller)
+    }
+
+    fn read(&self, key: &TopicFilter, caller: Caller<'_>, cx: TableContext<'_>) -> Result<Command, Rejection> {
+        self.permit(Action::Read(key), caller)?;
+        admission::admit_read(&self.replica)?;
+        let table = &self.replica.table;
+        let mut batch = Batch::default();
+        if let Some(entry) = table.store().get(key.as_str().as_bytes()) {
+            batch.push(entry);
+        }
+        let standing = self.replica.standing(cx.limits);
+        let standing = standing.for_client(std::slice::from_ref(key), table.lost(), caller.version);
+        let head = UpdateHead { is_drained: true, standing: Some(&standing), progress: CopyProgress::default() };
+        Ok(Command::Finish(caller.stream, head.encode(batch)))
+    }
+
+    fn open_watch(&mut self, keys: &[TopicFilter], caller: Caller<'_>) -> Result<(), Rejection> {
+        if keys.is_empty() || keys.len() > MAX_TOPICS {
+            return Err(NO_KEYS);
+        }
+        for filter in keys {
+            self.permit(Action::Read(filter), caller)?;
+        }
+        admission::admit_read(&self.replica)?;
+        self.watchers.add_watch(caller.stream, keys, caller.version, &self.replica.table);
+        Ok(())
+    }
+
+    fn open_copy(&mut self, caller: Caller<'_>) -> Result<(), Rejection> {
+        self.permit(Action::ReadSome, caller)?;
+        admission::admit_read(&self.replica)?;
+        self.watchers.add_copy(caller.stream, caller.grant.clone(), &self.replica.table);
+        Ok(())
+    }
+
+    /// Changes the keys of a copy. Their names may take `spare_bytes` more than they do now.
+    pub(crate) fn change_keys(
+        &mut self,
+        stream: StreamId,
+        change: &KeyChange,
+        spare_bytes: u64,
+    ) -> Result<(), Rejection> {
+        let Some(grant) = self.watchers.grant_of_copy(stream) else { return Ok(()) };
+        for filter in &change.added {
+            grant.permit(Action::Read(filter), self.id)?;
+        }
+        self.watchers.handle_change(stream, change, spare_bytes, &self.replica.table)
+    }
+
+    fn begin_replace(
+        &mut self,
+        prefix: TopicFilter,
+        at_least: u64,
+        caller: Caller<'_>,
+        cx: TableContext<'_>,
+    ) -> Result<Command, Rejection> {
+        let scope = Scope::Replace(prefix.clone());
+        self.permit_write(&scope, caller)?;
+        admission::admit_write(&self.replica, &scope)?;
+        let begun = Versioning { table: &self.replica.table, cx }.begin_replace(&prefix, at_least);
+        if let Some(note) = begun.note {
+            self.replica.table.add_note(note, cx);
+        }
+        Ok(Command::Finish(caller.stream, Offer { clock: begun.clock, now_ms: cx.now_ms }.encode()))
+    }
+
+    /// Tells gossip which writes of other origins have arrived. That must happen before this daemon confirms them, so
+    /// that whoever reaches this second holder hears of them.
+    pub(crate) fn report_writes(&mut self, gossip: &mut gossip::Engine, now: Millis) {
+        let own_origin = self.replica.origin();
+        let write_counts = &mut self.replica.write_counts;
+        let changed = write_counts.after(self.reported_position).map(|(_, write)| write);
+        let of_others: Vec<Serial> = changed.filter(|write| write.origin != own_origin).collect();
+        self.reported_position = write_counts.head();
+        for write in of_others {
+            let is_origin_known = gossip.vouch_for_write(self.id, write, now);
+            if !is_origin_known {
+                write_counts.handle_unknown_origin(write.origin);
+            }
+        }
+    }
+
+    /// Takes the writes that gossip has heard of, and the origins that it has forgotten.
+    pub(crate) fn take_announcements(&mut self, gossip: &mut gossip::Engine) {
+        for (origin, number) in gossip.take_writes(self.id) {
+            match number {
+                Some(number) => self.replica.write_counts.handle_announcement(Serial { origin, number }),
+                None => self.replica.write_counts.handle_unknown_origin(origin),
+            }
+        }
+    }
+
+    /// Answers and removes the writers whose entries are confirmed, or were not confirmed in time.
+    pub(crate) fn answer_writers(&mut self, gossip: &mut gossip::Engine, commands: &mut Vec<Command>, now: Millis) {
+        let mut answered = Vec::new();
+        for (stream, writer) in &self.writers {
+            match writer.result(&self.replica, now) {
+                Some(WriteResult::Confirmed { write, answer }) => {
+                    gossip.vouch_for_write(self.id, write, now);
+                    commands.push(Command::Finish(*stream, answer));
+                }
+                Some(WriteResult::Unconfirmed) => commands.push(Command::Reject(*stream, UNCONFIRMED, String::new())),
+                None => continue,
+            }
+            answered.push(*stream);
+        }
+        for stream in answered {
+            self.writers.remove(&stream);
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! The daemon's side of one stream that follows values. It builds the next update from the table whenever the client's
+//! session has room, so a slow client skips versions instead of filling a queue.
+//!
+//! The stream is a *watch*, which names its keys once, or a *copy*, which adds and removes keys while it runs.
+
+use bytes::Bytes;
+
+use crate::control::MAX_TOPICS;
+use crate::grant::Grant;
+use crate::identity::TopicFilter;
+use crate::status::{Rejection, Status};
+use crate::values::model::cursor::StoreCursor;
+use crate::values::model::entry::Entry;
+use crate::values::model::filters::FilterMap;
+use crate::values::model::wire::Batch;
+use crate::values::records::client_record::{CopyProgress, KeyChange, UpdateHead};
+use crate::values::records::standing::{ClientVersion, Standing};
+use crate::values::storage::notes::Note;
+use crate::values::storage::table::ValueTable;
+
+const TOO_EARLY: Rejection =
+    Rejection::new(Status::BadRequest, "the keys of a copy can change again once the last change is answered");
+const TOO_MANY_KEYS: Rejection =
+    Rejection::new(Status::PayloadTooLarge, "the daemon has no room for the names of more keys that clients copy");
+
+/// The most keys and prefixes of one copy.
+const MAX_COPIED_KEYS: usize = 16_384;
+
+/// What the allocator and a map take for each name.
+const NAME_OVERHEAD_BYTES: u64 = 64;
+
+/// The memory for one key or prefix of a copy. A [`FilterMap`] stores a prefix twice.
+fn bytes_for_name(filter: &TopicFilter) -> u64 {
+    let bytes = NAME_OVERHEAD_BYTES + filter.as_str().len() as u64;
+    if filter.prefix().is_some() { 2 * bytes } else { bytes }
+}
+
+/// The positions of a table's latest entry and latest note.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Heads {
+    pub(crate) entries: u64,
+    pub(crate) notes: u64,
+}
+
+impl Heads {
+    pub(crate) fn of(table: &ValueTable) -> Self {
+        Self { entries: table.store().head(), notes: table.notes().head() }
+    }
+}
+
+#[derive(Debug)]
+enum WatcherKind {
+    Watch {
+        keys: Vec<TopicFilter>,
+        client: ClientVersion,
+    },
+    Copy {
+        /// Each key that is added later is checked against it.
+        grant: Grant,
+        /// The keys have changed since the last update.
+        has_changed: bool,
+        name_bytes: u64,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct Watcher {
+    kind: WatcherKind,
+    cursor: StoreCursor,
+    /// The position in the notes up to which the client has been sent the cutoffs.
+    notes_position: u64,
+    /// The generation of the daemon's standing that `sent_standing` was last compared with. None forces a comparison.
+    checked_generation: Option<u64>,
+    sent_standing: Option<Standing>,
+    /// The last update said that there is nothing more to send.
+    has_sent_all: bool,
+    /// The last flush could send it nothing, because its session was full.
+    pub(crate) is_blocked: bool,
+}
+
+impl Watcher {
+    pub(crate) fn watch(keys: &[TopicFilter], client: ClientVersion, table: &ValueTable) -> Self {
+        Self::new(WatcherKind::Watch { keys: keys.to_vec(), client }, StoreCursor::new(keys, table.store()))
+    }
+
+    /// A copy without keys.
+    pub(crate) fn copy(grant: Grant, table: &ValueTable) -> Self {
+        let kind = WatcherKind::Copy { grant, has_changed: false, name_bytes: 0 };
+        let cursor = StoreCursor::new(&[], table.store());
+        Self { notes_position: table.notes().head(), ..Self::new(kind, cursor) }
+    }
+
+    fn new(kind: WatcherKind, cursor: StoreCursor) -> Self {
+        Self {
+            kind,
+            cursor,
+            notes_position: 0,
+            checked_generation: None,
+            sent_standing: None,
+            has_sent_all: false,
+            is_blocked: false,
+        }
+    }
+
+    /// The memory for the names of its keys, if it is a copy. Those of a watch are few, and are not counted.
+    pub(crate) fn name_bytes(&self) -> u64 {
+        match self.kind {
+            WatcherKind::Watch { .. } => 0,
+            WatcherKind::Copy { name_bytes, .. } => name_bytes,
+        }
+    }
+
+    /// The keys of a watch. None for a copy, whose keys change.
+    pub(crate) fn fixed_keys(&self) -> Option<&[TopicFilter]> {
+        match &self.kind {
+            WatcherKind::Watch { keys, .. } => Some(keys),
+            WatcherKind::Copy { .. } => None,
+        }
+    }
+
+    /// Moves past entries and notes that do not concern it.
+    pub(crate) fn skip_to(&mut self, heads: Heads) {
+        self.cursor.skip_to(heads.entries);
+        self.notes_position = heads.notes;
+    }
+
+    pub(crate) fn grant_of_copy(&self) -> Option<&Grant> {
+        match &self.kind {
+            WatcherKind::Watch { .. } => None,
+            WatcherKind::Copy { grant, .. } => Some(grant),
+        }
+    }
+
+    pub(crate) fn may_have_missed_deletion(&self, table: &ValueTable) -> bool {
+        self.cursor.may_have_missed_deletion(table.store())
+    }
+
+    /// Whether the client will take itself for up to date, although there may be more to send.
+    pub(crate) fn may_withhold_update(&self) -> bool {
+        self.has_sent_all && self.is_blocked
+    }
+
+    /// The next update, which the caller must send. `generation` grows whenever the daemon's standing changes.
+    pub(crate) fn poll(&mut self, table: &ValueTable, standing: &Standing, generation: u64) -> Option<Bytes> {
+        let mut batch = Batch::default();
+        let mut has_sent_all = self.cursor.read(table.store(), |entry| batch.push(entry));
+        if has_sent_all {
+            has_sent_all = self.add_cutoffs(table, &mut batch);
+        }
+        let mut progress = CopyProgress::default();
+        if let WatcherKind::Copy { has_changed, .. } = &mut self.kind {
+            progress.follows_change = std::mem::take(has_changed);
+            progress.position = has_sent_all.then(|| self.cursor.position());
+        }
+        // The first standing is sent at once. A later one waits behind all entries, since it may say that the client is
+        // current with them.
+        let mut new_standing = None;
+        if has_sent_all || self.checked_generation.is_none() {
+            new_standing = self.take_new_standing(table, standing, generation);
+        }
+        let has_news = !batch.is_empty() || new_standing.is_some() || progress.follows_change;
+        if !has_news && self.has_sent_all {
+            return None;
+        }
+        self.has_sent_all = has_sent_all;
+        let head = UpdateHead { is_drained: has_sent_all, standing: new_standing.as_ref(), progress };
+        Some(head.encode(batch))
+    }
+
+    /// The standing for this stream, if it differs from the one that was sent last.
+    fn take_new_standing(&mut self, table: &ValueTable, standing: &Standing, generation: u64) -> Option<Standing> {
+        if self.checked_generation == Some(generation) {
+            return None;
+        }
+        self.checked_generation = Some(generation);
+        let own = self.own_part(standing, table);
+        if self.sent_standing.as_ref() == Some(&own) {
+            return None;
+        }
+        self.sent_standing = Some(own.clone());
+        Some(own)
+    }
+
+    /// The part of the daemon's standing that concerns this stream's keys.
+    fn own_part(&self, standing: &Standing, table: &ValueTable) -> Standing {
+        match &self.kind {
+            WatcherKind::Watch { keys, client } => standing.for_client(keys, table.lost(), *client),
+            // The client of a copy finds the keys whose content is lost among its entries.
+            WatcherKind::Copy { .. } => standing.with_sources(|prefix| self.cursor.filters().overlaps(prefix)),
+        }
+    }
+
+    /// Changes the keys of a copy. Their names may take `spare_bytes` more than they do now.
+    pub(crate) fn handle_change(
+        &mut self,
+        change: &KeyChange,
+        spare_bytes: u64,
+        table: &ValueTable,
+    ) -> Result<(), Rejection> {
+        let WatcherKind::Copy { has_changed, name_bytes, .. } = &mut self.kind else { return Ok(()) };
+        if *has_changed || self.cursor.is_listing() {
+            return Err(TOO_EARLY);
+        }
+        let max_bytes = *name_bytes + spare_bytes;
+        for filter in &change.removed {
+            if self.cursor.filters().contains(filter) {
+                self.cursor.remove(filter);
+                *name_bytes -= bytes_for_name(filter);
+            }
+        }
+        let added = FilterMap::from_iter(&change.added);
+        for filter in added.filters() {
+            if !self.cursor.filters().contains(filter) {
+                *name_bytes += bytes_for_name(filter);
+            }
+        }
+        self.cursor.add(&change.added, change.after);
+        // The limit on bytes applies only above `MAX_TOPICS` keys, since a watch could have that many too.
+        let count = self.cursor.filters().len();
+        if count > MAX_COPIED_KEYS || (count > MAX_TOPICS && *name_bytes > max_bytes) {
+            return Err(TOO_MANY_KEYS);
+        }
+        // The cutoffs that concern the added keys were skipped until now.
+        if let Some(position) = table.notes().first_prefix_position(|prefix| added.overlaps(prefix)) {
+            self.notes_position = self.notes_position.min(position - 1);
+        }
+        *has_changed = true;
+        self.checked_generation = None;
+        Ok(())
+    }
+
+    /// Adds the cutoffs that the client has not been sent. Returns whether all of them fit.
+    ///
+    /// A client may hold keys that the mesh has lost. A replace leaves no tombstones for those, so the client
+    /// needs the cutoff itself to delete them.
+    fn add_cutoffs(&mut self, table: &ValueTable, batch: &mut Batch) -> bool {
+        if matches!(self.kind, WatcherKind::Watch { client: ClientVersion::BeforeCommits, .. }) {
+            return true;
+        }
+        for (position, note) in table.notes().after(self.notes_position) {
+            if let Some(cutoff) = self.cutoff_in(note) {
+                let fits = batch.push(&cutoff);
+                if !fits {
+                    return false;
+                }
+            }
+            self.notes_position = position;
+        }
+        true
+    }
+
+    /// The cutoff in a note, if it has one that concerns this stream's keys.
+    fn cutoff_in(&self, note: &Note) -> Option<Entry> {
+        let Note::Prefix(prefix, clocks) = note else { return None };
+        if clocks.cutoff == 0 || !self.cursor.filters().overlaps(prefix) {
+            return None;
+        }
+        Entry::of_cutoff(prefix, clocks.cutoff)
+    }
+}

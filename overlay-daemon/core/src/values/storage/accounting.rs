@@ -1,0 +1,141 @@
+//! Everything that can be derived from the entries of a table: digests, totals, and indexes of large values. It is
+//! updated with each entry that comes or goes, because a walk through millions of entries would take too long.
+
+use super::marks::has_source;
+use super::report_shares::ReportShares;
+use crate::config::ValueLimits;
+use crate::grant::{TARGET_PREFIX, is_target};
+use crate::values::model::entry::{Entry, Kind, Version};
+use crate::values::model::reports::is_report;
+use crate::values::model::store::Store;
+
+/// Daemons compare their entries in this many buckets.
+pub(crate) const BUCKETS: usize = 1_024;
+
+/// The bucket of an entry. Two versions of a key are mostly in different buckets, and then both buckets differ.
+pub(crate) fn bucket(entry: &Entry) -> usize {
+    (entry.version().tag % BUCKETS as u64) as usize
+}
+
+/// What an entry adds to the digest of its bucket. It differs between a value and its tombstone, and is never 0.
+fn hash(entry: &Entry) -> u64 {
+    let Version { clock, tag } = entry.version();
+    let of_version = tag ^ clock.rotate_left(32);
+    let factor = if entry.is_tombstone() { 3 } else { 1 };
+    of_version.wrapping_mul(factor) | 1
+}
+
+/// The totals of a table. Marks count in none of them, and reports only in their own.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TableStats {
+    pub(crate) values: u64,
+    /// The values that no source would write again.
+    pub(crate) without_source: u64,
+    /// The targets among them, which the operator writes again.
+    pub(crate) targets: u64,
+    pub(crate) tombstones: u64,
+    pub(crate) tombstone_bytes: u64,
+    /// Reports and their tombstones.
+    pub(crate) report_entries: u64,
+    pub(crate) report_bytes: u64,
+    pub(crate) report_tombstone_bytes: u64,
+    /// How many reports were evicted for those of another application.
+    pub(crate) report_evictions: u64,
+    /// How often a large value has come or gone.
+    pub(crate) object_changes: u64,
+    /// How often the tombstone of a lost content has come or gone.
+    pub(crate) lost_changes: u64,
+    /// How many keys have come from a peer although they are older than a purged tombstone.
+    pub(crate) returned: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Accounting {
+    /// The sum of the hashes in each bucket. It is empty until the first entry comes.
+    pub(crate) digests: Vec<u64>,
+    pub(crate) stats: TableStats,
+    pub(crate) report_shares: ReportShares,
+    /// The values that name an object.
+    pub(crate) objects: Store,
+    /// The tombstones of the values whose object is lost.
+    pub(crate) lost: Store,
+}
+
+impl Accounting {
+    pub(crate) fn add(&mut self, entry: &Entry, limits: &ValueLimits) {
+        self.update(entry, Direction::Added, limits);
+    }
+
+    pub(crate) fn remove(&mut self, entry: &Entry, limits: &ValueLimits) {
+        self.update(entry, Direction::Removed, limits);
+    }
+
+    fn update(&mut self, entry: &Entry, direction: Direction, limits: &ValueLimits) {
+        self.digests.resize(BUCKETS, 0);
+        direction.update_sum(&mut self.digests[bucket(entry)], hash(entry));
+        if entry.is_mark() {
+            return;
+        }
+        let stats = &mut self.stats;
+        if is_report(entry) {
+            match direction {
+                Direction::Added => self.report_shares.add(entry),
+                Direction::Removed => self.report_shares.remove(entry),
+            }
+            direction.update_sum(&mut stats.report_entries, 1);
+            direction.update_sum(&mut stats.report_bytes, entry.memory());
+            if entry.is_tombstone() {
+                direction.update_sum(&mut stats.report_tombstone_bytes, entry.memory());
+            }
+        } else if entry.is_tombstone() {
+            direction.update_sum(&mut stats.tombstones, 1);
+            direction.update_sum(&mut stats.tombstone_bytes, entry.memory());
+        } else {
+            direction.update_sum(&mut stats.values, 1);
+            if !has_source(entry, limits) {
+                direction.update_sum(&mut stats.without_source, 1);
+                direction.update_sum(&mut stats.targets, is_target(entry.key_bytes()).into());
+            }
+        }
+        if entry.kind() == Kind::Object {
+            stats.object_changes += 1;
+            direction.update_index(&mut self.objects, entry);
+        } else if entry.is_lost_content() {
+            stats.lost_changes += 1;
+            direction.update_index(&mut self.lost, entry);
+        }
+    }
+
+    /// Counts the values without a source again, after the sources have changed.
+    pub(crate) fn handle_limits(&mut self, store: &Store, limits: &ValueLimits) {
+        let under_sources = limits.sources.iter().flat_map(|source| store.matching(source));
+        let with_source = under_sources.filter(|entry| !entry.is_tombstone() && !is_report(entry)).count() as u64;
+        self.stats.without_source = self.stats.values.saturating_sub(with_source);
+        if let Ok(prefix) = format!("{TARGET_PREFIX}*").parse() {
+            let targets = store.matching(&prefix).filter(|entry| !entry.is_tombstone() && !has_source(entry, limits));
+            self.stats.targets = targets.count() as u64;
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Direction {
+    Added,
+    Removed,
+}
+
+impl Direction {
+    fn update_sum(self, sum: &mut u64, amount: u64) {
+        *sum = match self {
+            Self::Added => sum.wrapping_add(amount),
+            Self::Removed => sum.wrapping_sub(amount),
+        };
+    }
+
+    fn update_index(self, index: &mut Store, entry: &Entry) {
+        match self {
+            Self::Added => index.insert(entry.clone()),
+            Self::Removed => index.remove(entry.key_bytes()),
+        };
+    }
+}

@@ -1,0 +1,124 @@
+//! Carries out a client's commit. `versioning` decides what should happen to the write. This module stores it, or
+//! starts the purge that has to come first.
+
+use super::stage::StagedWrite;
+use super::storing;
+use super::versioning::{Decision, Versioning, outdated};
+use super::write_rights::WriteRights;
+use crate::status::{Refusal, Rejection, Status};
+use crate::values::freshness::clock::TOLERANCE_MS;
+use crate::values::model::entry::{Entry, Kind, Version};
+use crate::values::model::wire::Batch;
+use crate::values::records::write_record::{Accepted, Commit, Offer, Stamping};
+use crate::values::replication::purging;
+use crate::values::replication::replica::Replica;
+use crate::values::storage::capacity::Usage;
+use crate::values::storage::notes::{Note, PrefixClocks};
+use crate::values::storage::purge::Watermark;
+use crate::values::storage::table::{TableContext, ValueTable};
+
+const TOO_MANY_PREFIXES: Rejection = Rejection::retry_after(
+    Status::QuotaExhausted,
+    "1,024 prefixes were replaced or deleted while a daemon is missing, and further ones must wait until it is back",
+    30_000,
+);
+
+/// What has become of a commit.
+#[derive(Debug)]
+pub(crate) enum Committed {
+    /// Nothing was stored. The client may commit again with this clock.
+    Offered(Offer),
+    /// The write is stored. The client gets this answer once a peer has confirmed it.
+    Stored(Accepted),
+    /// The commit is decided again when the purge that is under way has ended.
+    AwaitsPurge,
+    /// The write does not fit, by this amount.
+    NeedsRoom(Usage),
+}
+
+pub(crate) fn carry_out(
+    staged: &StagedWrite,
+    commit: Commit,
+    rights: &WriteRights,
+    replica: &mut Replica,
+    cx: TableContext<'_>,
+) -> Result<Committed, Refusal> {
+    let versioning = Versioning { table: &replica.table, cx };
+    let decision = versioning.decide(staged, commit)?;
+    let is_overtaken = versioning.is_overtaken(staged, decision);
+    let endangered_cutoff = staged.scope.replaced_prefix().and_then(|prefix| versioning.endangered_cutoff(prefix));
+    let stamping = match (decision, endangered_cutoff) {
+        (Decision::Offer(clock), _) => return Ok(Committed::Offered(Offer { clock, now_ms: cx.now_ms })),
+        (Decision::Done(clock), _) => {
+            storing::record_written_objects(staged, replica);
+            storing::stamping(staged, clock, cx)
+        }
+        (Decision::Store(clocks), None) => match storing::store(staged, clocks, replica, cx) {
+            Ok(stamping) => stamping,
+            Err(shortfall) => return Ok(Committed::NeedsRoom(shortfall)),
+        },
+        (Decision::Claim | Decision::Wait, _) if !purging::is_possible(replica) => {
+            return Err(outdated("tombstones were purged since, and a daemon is missing"));
+        }
+        (_, Some(cutoff)) => {
+            raise_fence_past_cutoff(cutoff, replica, cx)?;
+            return Ok(Committed::AwaitsPurge);
+        }
+        (Decision::Claim, None) => {
+            claim_lift(staged, commit.clock, replica, cx);
+            return Ok(Committed::AwaitsPurge);
+        }
+        (Decision::Wait, None) => return Ok(Committed::AwaitsPurge),
+    };
+    let winners = is_overtaken.then(|| winners(staged, stamping, rights, &replica.table, cx));
+    Ok(Committed::Stored(Accepted { stamping, now_ms: cx.now_ms, winners }))
+}
+
+/// Makes room for the note on another prefix. The oldest cutoff may be evicted once the fence refuses every write that
+/// this cutoff would delete.
+fn raise_fence_past_cutoff(cutoff: u64, replica: &mut Replica, cx: TableContext<'_>) -> Result<(), Rejection> {
+    if !purging::is_possible(replica) {
+        return Err(TOO_MANY_PREFIXES);
+    }
+    let version_ms = Version::ms_of(cutoff).max(cx.now_ms.saturating_sub(TOLERANCE_MS));
+    purging::request(replica, Watermark::fence_only(version_ms), cx);
+    Ok(())
+}
+
+/// Tells the mesh that a replace wants to be lifted, and starts an agreement that brings all competing claims here.
+fn claim_lift(staged: &StagedWrite, clock: u64, replica: &mut Replica, cx: TableContext<'_>) {
+    let Some(prefix) = staged.scope.prefix() else { return };
+    let claim = PrefixClocks { claimed: clock, ..PrefixClocks::default() };
+    replica.table.add_note(Note::Prefix(prefix.clone(), claim), cx);
+    let next_fence = Watermark::fence_only(replica.table.fence_ms() + 1);
+    purging::request(replica, next_fence, cx);
+}
+
+/// What the keys of an overtaken write have now, as far as the client may read them and one batch takes them.
+fn winners(
+    staged: &StagedWrite,
+    stamping: Stamping,
+    rights: &WriteRights,
+    table: &ValueTable,
+    cx: TableContext<'_>,
+) -> Vec<Entry> {
+    let mut batch = Batch::default();
+    let mut winners = Vec::new();
+    for (index, draft) in staged.drafts().iter().enumerate() {
+        if !rights.may_read(draft.key()) || staged.scope.ignores(draft) {
+            continue;
+        }
+        let own = stamping.entry(index, draft);
+        let winner = match table.store().get(draft.key_bytes()) {
+            Some(held) if !held.is_tombstone() || !own.supersedes(held) => held.clone(),
+            // The tombstone that beat the write was purged, or a replace has deleted the key without leaving one.
+            Some(_) | None => own.ended(Kind::Deleted, cx.now_ms),
+        };
+        let fits = batch.push(&winner);
+        if !fits {
+            break;
+        }
+        winners.push(winner);
+    }
+    winners
+}

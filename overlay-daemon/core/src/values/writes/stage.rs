@@ -1,0 +1,220 @@
+//! A write is stored as a whole or not at all. So a daemon first *stages* its drafts, and then makes a plan of all that
+//! storing them would change. Only a plan that fits is applied.
+
+use crate::identity::TopicFilter;
+use crate::values::model::entry::{Entry, Kind, Version};
+use crate::values::model::reports::{WrittenKeys, is_report};
+use crate::values::records::client_record::Scope;
+use crate::values::records::write_record::{Stamping, Tagger};
+use crate::values::storage::capacity::{Growth, Usage};
+use crate::values::storage::marks;
+use crate::values::storage::notes::{Note, PrefixClocks};
+use crate::values::storage::table::{TableContext, ValueTable};
+
+/// The clocks with which a write is stored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteClocks {
+    /// The write wins over what is older than this.
+    pub(crate) order: u64,
+    /// Its entries get this clock. It is later than `order` only for a replace that is lifted. See `versioning`.
+    pub(crate) stored: u64,
+}
+
+impl WriteClocks {
+    pub(crate) fn at(clock: u64) -> Self {
+        Self { order: clock, stored: clock }
+    }
+}
+
+/// What storing a write would do to a table.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// In the order in which peers must get them: the values, the tombstones of what is left out, and the marks.
+    entries: Vec<Entry>,
+    notes: Vec<Note>,
+    pub(crate) growth: Growth,
+    /// The keys that the write lists, and those that it deletes by leaving them out.
+    pub(crate) written: WrittenKeys,
+}
+
+impl Plan {
+    pub(crate) fn apply(self, table: &mut ValueTable, cx: TableContext<'_>) {
+        for entry in self.entries {
+            table.insert(entry, cx);
+        }
+        for note in self.notes {
+            table.add_note(note, cx);
+        }
+    }
+
+    fn add(&mut self, entry: Entry, held: Option<&Entry>) {
+        self.growth.count(&entry, held);
+        self.entries.push(entry);
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct StagedWrite {
+    pub(crate) scope: Scope,
+    /// A fill deletes the keys that it leaves out if they were set until this time.
+    pub(crate) stale_ms: u64,
+    /// Whether daemons must recognise the request if it is repeated without its version.
+    pub(crate) needs_receipt: bool,
+    /// Another application has given way to this report, so only the hard cap applies to it.
+    pub(crate) may_exceed_limit: bool,
+    drafts: Vec<Entry>,
+    usage: Usage,
+    tagger: Tagger,
+}
+
+impl StagedWrite {
+    pub(crate) fn new(id: u64, scope: Scope, stale_ms: u64) -> Self {
+        let mut tagger = Tagger::new(id);
+        if let Some(prefix) = scope.prefix() {
+            tagger.add_text(prefix.as_str());
+        }
+        Self {
+            scope,
+            stale_ms,
+            needs_receipt: false,
+            may_exceed_limit: false,
+            drafts: Vec::new(),
+            usage: Usage::default(),
+            tagger,
+        }
+    }
+
+    pub(crate) fn push(&mut self, draft: Entry) {
+        self.may_exceed_limit = false;
+        self.tagger.add(&draft);
+        self.usage += Usage::of(&draft);
+        self.drafts.push(draft);
+    }
+
+    /// Frees the memory of a write that is stored.
+    pub(crate) fn free_drafts(&mut self) {
+        self.drafts = Vec::new();
+        self.usage = Usage::default();
+    }
+
+    pub(crate) fn drafts(&self) -> &[Entry] {
+        &self.drafts
+    }
+
+    /// The report, if the write sets one and does nothing else.
+    pub(crate) fn single_report(&self) -> Option<&Entry> {
+        let [draft] = self.drafts.as_slice() else { return None };
+        (self.scope == Scope::Keys && is_report(draft) && !draft.is_tombstone()).then_some(draft)
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        self.usage
+    }
+
+    /// Identifies the request, and is the tag of its first entry.
+    pub(crate) fn tag(&self) -> u64 {
+        self.tagger.tag()
+    }
+
+    fn key_at(&self, index: usize) -> &[u8] {
+        self.drafts[index].key_bytes()
+    }
+
+    /// The index of the last draft of each key, in the order of the keys.
+    fn last_drafts(&self) -> Vec<usize> {
+        // The sort is stable, so each key's last draft comes first, and that is the one that `dedup` keeps.
+        let mut indexes: Vec<usize> = (0..self.drafts.len()).rev().collect();
+        indexes.sort_by_key(|index| self.key_at(*index));
+        indexes.dedup_by_key(|index| self.key_at(*index));
+        indexes
+    }
+
+    /// Works out what storing this write would change. `stamping` must have the clock `clocks.stored`.
+    pub(crate) fn plan(
+        &self,
+        clocks: WriteClocks,
+        stamping: Stamping,
+        table: &ValueTable,
+        cx: TableContext<'_>,
+    ) -> Plan {
+        let mut plan = Plan::default();
+        let last_drafts = self.last_drafts();
+        for &index in &last_drafts {
+            let draft = &self.drafts[index];
+            if self.scope.ignores(draft) {
+                continue;
+            }
+            plan.written.count(draft);
+            let held = table.store().get(draft.key_bytes());
+            let version = Version { clock: clocks.order, ..stamping.version(index) };
+            let wins = held.is_none_or(|held| version > held.version()) && !table.is_cut_off(draft, clocks.order);
+            if wins {
+                plan.add(stamping.entry(index, draft), held);
+            }
+        }
+        if let Some(prefix) = self.scope.prefix() {
+            let is_listed = |key: &[u8]| last_drafts.binary_search_by_key(&key, |index| self.key_at(*index)).is_ok();
+            for held in table.store().replaceable(prefix).filter(|held| !is_listed(held.key_bytes())) {
+                if let Some(tombstone) = self.tombstone_for_left_out(held, clocks, cx) {
+                    plan.growth.count_left_out(&tombstone, held);
+                    plan.written.count(&tombstone);
+                    plan.entries.push(tombstone);
+                }
+            }
+        }
+        for mark in self.marks(clocks, stamping, cx) {
+            let held = table.store().get(mark.key_bytes());
+            if held.is_none_or(|held| mark.supersedes(held)) {
+                plan.add(mark, held);
+            }
+        }
+        plan.notes = self.notes(clocks, stamping);
+        plan
+    }
+
+    /// The marks of the sources whose keys this write has completely.
+    fn marks(&self, clocks: WriteClocks, stamping: Stamping, cx: TableContext<'_>) -> Vec<Entry> {
+        let version = Version { clock: clocks.order, ..stamping.first };
+        let drafts = cx.limits.sources.iter().filter(|source| self.completes(source)).filter_map(marks::draft);
+        drafts.map(|draft| draft.written(version, stamping.start_ms, stamping.max_ttl_ms)).collect()
+    }
+
+    /// The cutoff and the receipt, as far as this write leaves them.
+    fn notes(&self, clocks: WriteClocks, stamping: Stamping) -> Vec<Note> {
+        let mut notes = Vec::new();
+        if let Some(prefix) = self.scope.replaced_prefix() {
+            let lifted_ms = if clocks.stored > clocks.order { Version::ms_of(clocks.stored) } else { 0 };
+            let cutoff = PrefixClocks { cutoff: clocks.order, lifted_ms, ..PrefixClocks::default() };
+            notes.push(Note::Prefix(prefix.clone(), cutoff));
+        }
+        if self.needs_receipt {
+            notes.push(Note::Receipt { tag: stamping.first.tag, clock: clocks.stored });
+        }
+        notes
+    }
+
+    /// The tombstone for an entry under the prefix whose key the write leaves out. None if that entry stays.
+    fn tombstone_for_left_out(&self, held: &Entry, clocks: WriteClocks, cx: TableContext<'_>) -> Option<Entry> {
+        match self.scope {
+            Scope::Keys => None,
+            Scope::Replace(_) | Scope::Delete(_) => held.cut_off(clocks.order, cx.now_ms),
+            Scope::Complete(_) => {
+                let is_stale = match held.kind() {
+                    Kind::Bytes | Kind::Object => held.version().unix_ms() <= self.stale_ms,
+                    Kind::Forgotten => true,
+                    Kind::Deleted | Kind::Expired => false,
+                };
+                is_stale.then(|| held.superseding_tombstone(Kind::Deleted, clocks.order, cx.now_ms))
+            }
+        }
+    }
+
+    /// Whether the write has all keys of a source.
+    fn completes(&self, source: &TopicFilter) -> bool {
+        match &self.scope {
+            Scope::Complete(prefix) => prefix == source,
+            Scope::Replace(prefix) => prefix.covers(source),
+            Scope::Keys | Scope::Delete(_) => false,
+        }
+    }
+}

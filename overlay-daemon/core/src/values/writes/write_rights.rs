@@ -1,0 +1,60 @@
+//! Checks each entry that a client sends. The START of a write names no keys, so its token can be checked against them
+//! only as they arrive.
+
+use crate::config::ValueLimits;
+use crate::grant::{Action, Grant};
+use crate::identity::{TenantId, TopicFilter};
+use crate::status::{Refusal, Rejection, Status};
+use crate::values::model::entry::{Entry, Kind};
+use crate::values::model::reports;
+use crate::values::records::client_record::Scope;
+
+pub(crate) const MALFORMED: Rejection =
+    Rejection::new(Status::BadRequest, "the frame is no batch of values and deletions");
+const OUTSIDE_FILL: Rejection =
+    Rejection::new(Status::BadRequest, "a key is outside the prefix that is to be complete");
+const OUTSIDE_REPLACE: Rejection = Rejection::new(Status::BadRequest, "a key is outside the prefix that is replaced");
+const TOO_LONG: Rejection = Rejection::new(Status::BadRequest, "the lifetime is too long");
+
+/// What the token of a writer allows in its tenant.
+#[derive(Debug)]
+pub(crate) struct WriteRights {
+    pub(crate) grant: Grant,
+    pub(crate) tenant: TenantId,
+}
+
+impl WriteRights {
+    pub(crate) fn may_read(&self, key: &str) -> bool {
+        let Ok(key) = key.parse::<TopicFilter>() else { return false };
+        self.grant.permit(Action::Read(&key), self.tenant).is_ok()
+    }
+
+    /// False for a token that only allows writing reports.
+    pub(crate) fn may_write_several_keys(&self) -> bool {
+        self.grant.permit(Action::WriteLarge, self.tenant).is_ok()
+    }
+
+    /// Checks that a draft is valid, and that the client may write it in a request with this scope.
+    pub(crate) fn check(&self, draft: &Entry, scope: &Scope, limits: &ValueLimits) -> Result<(), Refusal> {
+        // Only daemons make marks, and tombstones that say that a key has expired or is forgotten.
+        if draft.is_mark() || !matches!(draft.kind(), Kind::Bytes | Kind::Object | Kind::Deleted) {
+            return Err(MALFORMED.into());
+        }
+        let key: TopicFilter = draft.key().parse().map_err(|_| MALFORMED)?;
+        let naming_key = |rejection| Refusal(rejection, format!(": {key}"));
+        if !scope.ignores(draft) {
+            self.grant.permit(Action::Write(&key), self.tenant).map_err(naming_key)?;
+        }
+        reports::check_size(draft)?;
+        match scope {
+            Scope::Complete(prefix) if !prefix.covers(&key) => return Err(naming_key(OUTSIDE_FILL)),
+            Scope::Replace(prefix) if !prefix.covers(&key) => return Err(naming_key(OUTSIDE_REPLACE)),
+            Scope::Delete(_) => return Err(MALFORMED.into()),
+            Scope::Keys | Scope::Complete(_) | Scope::Replace(_) => {}
+        }
+        if draft.draft_ttl_ms() > limits.max_ttl_ms {
+            return Err(Refusal(TOO_LONG, format!(": values.maxLifetime is {} s", limits.max_ttl_ms / 1_000)));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,361 @@
+//! The daemon's side of one write, from its START to its last answer.
+//!
+//! A write must be stored as a whole, and may be answered only when a second daemon has it. So a writer collects the
+//! client's batches, stores them when the commit comes, and then waits for a peer's confirmation. If the write needs a
+//! purge first, it waits for that in between. Clients of version 0.3 send no commit: see `legacy_write`.
+
+use bytes::Bytes;
+
+use super::commit::{self, Committed};
+use super::legacy_write::{self, LegacyWrite};
+use super::stage::StagedWrite;
+use super::write_rights::{MALFORMED, WriteRights};
+use crate::counts::Serial;
+use crate::gossip::CONFIRM_MS;
+use crate::status::{Refusal, Rejection, Status};
+use crate::time::Millis;
+use crate::values::model::entry::{Entry, MAX_CONTENT_BYTES};
+use crate::values::model::reports;
+use crate::values::model::wire::Batch;
+use crate::values::records::client_record::Scope;
+use crate::values::records::write_record::{Accepted, Commit};
+use crate::values::replication::admission;
+use crate::values::replication::purging;
+use crate::values::replication::replica::Replica;
+use crate::values::storage::capacity::{self, Usage};
+use crate::values::storage::table::TableContext;
+
+/// How long a write waits for a purge. Together with [`CONFIRM_MS`], that is less than a client waits for its answer.
+const PURGE_WAIT_MS: u64 = 1_000;
+/// A client that sends nothing for this long loses what it has not committed.
+const STALL_MS: u64 = 60_000;
+/// A write with more bytes than this has to yield to larger ones when memory is short.
+const LARGE_WRITE_BYTES: u64 = 2 * MAX_CONTENT_BYTES as u64;
+
+const NO_SOURCE: Rejection =
+    Rejection::new(Status::BadRequest, "only a prefix in values.sources can be marked as complete");
+/// The refusal of a fill whose prefix has become unknown again. It is not a 503, since the client must not send the
+/// same keys again. The mesh may have lost a key that was set after the source read them.
+const INTERRUPTED: Rejection = Rejection::new(
+    Status::BadRequest,
+    "the prefix became unknown again while it was being filled: read the source once more, and fill with that",
+);
+const STALLED: Rejection = Rejection::unavailable("the client has not gone on with its write for a minute");
+const BUSY: Rejection =
+    Rejection::retry_after(Status::QuotaExhausted, "other large writes take the daemon's memory for now", 500);
+const PURGING: Rejection =
+    Rejection::retry_after(Status::QuotaExhausted, "the daemons are still agreeing to purge tombstones for room", 200);
+/// The client takes a 503 with these words for a write that may have taken effect.
+pub const UNCONFIRMED: Rejection = Rejection::unavailable("no peer has confirmed the write in time");
+
+/// What a client has asked for in its START.
+#[derive(Debug)]
+pub(crate) struct WriteStart {
+    pub(crate) id: u64,
+    pub(crate) scope: Scope,
+    pub(crate) protocol: WriteProtocol,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteProtocol {
+    /// The daemon chooses the clock, as in version 0.3.
+    Legacy,
+    /// The client commits with a clock that it knows.
+    Commit { needs_receipt: bool },
+}
+
+/// What the engine must do for a writer.
+#[derive(Debug)]
+pub(crate) enum WriterEffect {
+    /// Send this answer, which is not the last.
+    Send(Bytes),
+    /// Entries were stored. Send their stamps if there are any.
+    Stored {
+        stamps: Option<Bytes>,
+    },
+    /// Purge tombstones that take this much. The write goes on afterwards.
+    NeedsRoom(Usage),
+    /// Refuse the write, which exceeds the daemon's whole memory for values by this much.
+    TooLarge(Usage),
+    None,
+}
+
+/// The last answer to a write.
+#[derive(Debug)]
+pub(crate) enum WriteResult {
+    Confirmed { write: Serial, answer: Bytes },
+    Unconfirmed,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Receiving {
+        deadline: Millis,
+    },
+    /// The commit is decided again when the purge has ended.
+    AwaitingPurge {
+        commit: Commit,
+        deadline: Millis,
+    },
+    /// The write is stored, and a peer must acknowledge the total position `position`.
+    AwaitingConfirmation {
+        write: Serial,
+        position: u64,
+        answer: LastAnswer,
+        deadline: Millis,
+    },
+}
+
+#[derive(Clone, Debug)]
+enum LastAnswer {
+    Accepted(Accepted),
+    LegacyStamps(Bytes),
+}
+
+#[derive(Debug)]
+pub(crate) struct Writer {
+    rights: WriteRights,
+    staged: StagedWrite,
+    protocol: WriteProtocol,
+    /// It stays empty unless the protocol is [`WriteProtocol::Legacy`].
+    legacy: LegacyWrite,
+    phase: Phase,
+}
+
+/// For a fill, the time until which the keys of its prefix are stale. It is 0 for any other write.
+fn stale_ms(scope: &Scope, replica: &Replica) -> u64 {
+    match scope {
+        Scope::Complete(source) => replica.table.fill(source).stale_ms(),
+        Scope::Keys | Scope::Replace(_) | Scope::Delete(_) => 0,
+    }
+}
+
+impl Writer {
+    pub(crate) fn open(
+        start: WriteStart,
+        rights: WriteRights,
+        replica: &Replica,
+        cx: TableContext<'_>,
+        now: Millis,
+    ) -> Result<Self, Rejection> {
+        let WriteStart { id, scope, protocol } = start;
+        if let Scope::Complete(prefix) = &scope
+            && !cx.limits.sources.contains(prefix)
+        {
+            return Err(NO_SOURCE);
+        }
+        admission::admit_write(replica, &scope)?;
+        let stale_ms = stale_ms(&scope, replica);
+        let mut staged = StagedWrite::new(id, scope, stale_ms);
+        if let WriteProtocol::Commit { needs_receipt } = protocol {
+            staged.needs_receipt = needs_receipt;
+        }
+        let phase = Phase::Receiving { deadline: now.after(STALL_MS) };
+        Ok(Self { rights, staged, protocol, legacy: LegacyWrite::new(id), phase })
+    }
+
+    /// The bytes of the entries that it has received and not stored.
+    pub(crate) fn staged_bytes(&self) -> u64 {
+        self.staged.usage().memory()
+    }
+
+    /// Handles a frame of the client. `all_staged_bytes` is the sum over all writers of the daemon, with this one.
+    pub(crate) fn handle_frame(
+        &mut self,
+        payload: &[u8],
+        all_staged_bytes: u64,
+        replica: &mut Replica,
+        cx: TableContext<'_>,
+        now: Millis,
+    ) -> Result<WriterEffect, Refusal> {
+        let Phase::Receiving { deadline } = &mut self.phase else { return Err(MALFORMED.into()) };
+        *deadline = now.after(STALL_MS);
+        if self.protocol == WriteProtocol::Legacy {
+            return if payload.is_empty() {
+                self.finish_legacy(replica, cx, now)
+            } else {
+                self.store_legacy_batch(payload, replica, cx)
+            };
+        }
+        match Commit::decode(payload) {
+            Some(commit) => self.commit(commit, now.after(PURGE_WAIT_MS), replica, cx, now),
+            None => self.stage_batch(payload, all_staged_bytes, replica, cx),
+        }
+    }
+
+    /// Decodes a batch, and checks that the client may write each of its entries now.
+    fn read_batch(&self, payload: &[u8], replica: &Replica, cx: TableContext<'_>) -> Result<Vec<Entry>, Refusal> {
+        let drafts = Batch::decode(payload).filter(|drafts| !drafts.is_empty()).ok_or(MALFORMED)?;
+        admission::admit_write(replica, &self.staged.scope)?;
+        for draft in &drafts {
+            self.rights.check(draft, &self.staged.scope, cx.limits)?;
+        }
+        Ok(drafts)
+    }
+
+    fn stage_batch(
+        &mut self,
+        payload: &[u8],
+        all_staged_bytes: u64,
+        replica: &Replica,
+        cx: TableContext<'_>,
+    ) -> Result<WriterEffect, Refusal> {
+        let others_bytes = all_staged_bytes - self.staged_bytes();
+        for draft in self.read_batch(payload, replica, cx)? {
+            self.staged.push(draft);
+        }
+        if self.staged.drafts().len() > 1 && !self.rights.may_write_several_keys() {
+            return Err(reports::ONE_AT_A_TIME.into());
+        }
+        let own_bytes = self.staged_bytes();
+        // A mesh that is above its limits still takes a write that replaces what it has.
+        let max_bytes = cx.limits.memory_bytes.max(replica.table.usage().bytes);
+        if own_bytes > max_bytes {
+            return Ok(WriterEffect::TooLarge(Usage { bytes: own_bytes - max_bytes, ..Usage::default() }));
+        }
+        // If large writes don't fit together, the smaller one yields, so that one of them can finish.
+        let fit_together = own_bytes + others_bytes <= max_bytes;
+        if own_bytes > LARGE_WRITE_BYTES && !fit_together && own_bytes < others_bytes {
+            return Err(BUSY.into());
+        }
+        Ok(WriterEffect::None)
+    }
+
+    fn commit(
+        &mut self,
+        commit: Commit,
+        purge_deadline: Millis,
+        replica: &mut Replica,
+        cx: TableContext<'_>,
+        now: Millis,
+    ) -> Result<WriterEffect, Refusal> {
+        admission::admit_write(replica, &self.staged.scope)?;
+        self.check_fill_is_uninterrupted(replica)?;
+        match commit::carry_out(&self.staged, commit, &self.rights, replica, cx)? {
+            Committed::Offered(offer) => {
+                self.phase = Phase::Receiving { deadline: now.after(STALL_MS) };
+                Ok(WriterEffect::Send(offer.encode()))
+            }
+            Committed::Stored(accepted) => {
+                self.await_confirmation(LastAnswer::Accepted(accepted), replica, now);
+                Ok(WriterEffect::Stored { stamps: None })
+            }
+            Committed::AwaitsPurge => {
+                self.phase = Phase::AwaitingPurge { commit, deadline: purge_deadline };
+                Ok(WriterEffect::None)
+            }
+            Committed::NeedsRoom(shortfall) => {
+                self.phase = Phase::AwaitingPurge { commit, deadline: purge_deadline };
+                Ok(WriterEffect::NeedsRoom(shortfall))
+            }
+        }
+    }
+
+    /// Refuses a fill whose prefix has become unknown again since the START.
+    fn check_fill_is_uninterrupted(&self, replica: &Replica) -> Result<(), Rejection> {
+        if stale_ms(&self.staged.scope, replica) > self.staged.stale_ms { Err(INTERRUPTED) } else { Ok(()) }
+    }
+
+    fn store_legacy_batch(
+        &mut self,
+        payload: &[u8],
+        replica: &mut Replica,
+        cx: TableContext<'_>,
+    ) -> Result<WriterEffect, Refusal> {
+        let drafts = self.read_batch(payload, replica, cx)?;
+        match self.legacy.store_batch(drafts, self.staged.stale_ms, replica, cx) {
+            Ok(()) => Ok(WriterEffect::Stored { stamps: self.legacy.take_overdue_stamps() }),
+            Err(shortfall) => Ok(WriterEffect::NeedsRoom(shortfall)),
+        }
+    }
+
+    fn finish_legacy(
+        &mut self,
+        replica: &mut Replica,
+        cx: TableContext<'_>,
+        now: Millis,
+    ) -> Result<WriterEffect, Refusal> {
+        self.check_fill_is_uninterrupted(replica)?;
+        if let Err(shortfall) = legacy_write::finish(&self.staged, replica, cx) {
+            return Ok(WriterEffect::NeedsRoom(shortfall));
+        }
+        let stamps = self.legacy.take_stamps();
+        self.await_confirmation(LastAnswer::LegacyStamps(stamps), replica, now);
+        Ok(WriterEffect::None)
+    }
+
+    fn await_confirmation(&mut self, answer: LastAnswer, replica: &mut Replica, now: Millis) {
+        self.staged.free_drafts();
+        let write = replica.number_write();
+        let position = replica.request_acks();
+        self.phase = Phase::AwaitingConfirmation { write, position, answer, deadline: now.after(CONFIRM_MS) };
+    }
+
+    /// Checks that this write can wait for the purge that the engine has begun for it.
+    ///
+    /// # Errors
+    /// A client of version 0.3 would go on sending meanwhile, so it has to repeat its request instead.
+    pub(crate) fn check_can_await_purge(&self) -> Result<(), Rejection> {
+        if self.protocol == WriteProtocol::Legacy { Err(PURGING) } else { Ok(()) }
+    }
+
+    /// The report for which another application may have to give way. That happens once for each write.
+    pub(crate) fn competing_report(&self) -> Option<&Entry> {
+        if self.staged.may_exceed_limit { None } else { self.staged.single_report() }
+    }
+
+    /// Stores a report to which another application has given way. It does not wait for the purge of the evicted
+    /// reports, since that needs every daemon.
+    pub(crate) fn resume_above_limit(
+        &mut self,
+        replica: &mut Replica,
+        cx: TableContext<'_>,
+        now: Millis,
+    ) -> Result<WriterEffect, Refusal> {
+        self.staged.may_exceed_limit = true;
+        self.resume(replica, cx, now)
+    }
+
+    pub(crate) fn awaits_purge(&self) -> bool {
+        matches!(self.phase, Phase::AwaitingPurge { .. })
+    }
+
+    pub(crate) fn awaits_confirmation(&self) -> bool {
+        matches!(self.phase, Phase::AwaitingConfirmation { .. })
+    }
+
+    /// Goes on with a write that has waited for a purge.
+    pub(crate) fn resume(
+        &mut self,
+        replica: &mut Replica,
+        cx: TableContext<'_>,
+        now: Millis,
+    ) -> Result<WriterEffect, Refusal> {
+        let Phase::AwaitingPurge { commit, deadline } = self.phase else { return Ok(WriterEffect::None) };
+        self.commit(commit, deadline, replica, cx, now)
+    }
+
+    /// The refusal for a write that has waited too long for its client or for a purge.
+    pub(crate) fn timeout_refusal(&self, replica: &Replica, now: Millis) -> Option<Refusal> {
+        match self.phase {
+            Phase::Receiving { deadline } if now >= deadline && self.staged_bytes() > 0 => Some(STALLED.into()),
+            Phase::AwaitingPurge { deadline, .. } if now >= deadline => {
+                Some(if purging::is_possible(replica) { PURGING.into() } else { capacity::waits_for_daemons() })
+            }
+            Phase::Receiving { .. } | Phase::AwaitingPurge { .. } | Phase::AwaitingConfirmation { .. } => None,
+        }
+    }
+
+    /// The result of a stored write, once a peer has confirmed it or the time for that is over.
+    pub(crate) fn result(&self, replica: &Replica, now: Millis) -> Option<WriteResult> {
+        let Phase::AwaitingConfirmation { write, position, answer, deadline } = &self.phase else { return None };
+        if !replica.peers().have_confirmed(*position) {
+            return (now >= *deadline).then_some(WriteResult::Unconfirmed);
+        }
+        let answer = match answer.clone() {
+            LastAnswer::Accepted(accepted) => Accepted { now_ms: replica.clock().mesh_ms(now), ..accepted }.encode(),
+            LastAnswer::LegacyStamps(stamps) => stamps,
+        };
+        Some(WriteResult::Confirmed { write: *write, answer })
+    }
+}

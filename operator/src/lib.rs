@@ -21,6 +21,7 @@ pub mod api;
 pub mod manifest;
 pub mod trust;
 pub mod build;
+mod log_target;
 mod admin_client;
 mod daemon_metrics;
 mod values;

@@ -25,6 +25,7 @@ use super::server::metrics::{Metrics, WriteKind};
 use super::trust::certificate_request::PodCertificateRequest;
 use crate::api::{API_VERSION, KIND, OverlayNode, OverlayNodeStatus};
 use crate::build::{labels, names};
+use crate::log_target;
 
 /// Applies the objects that differ from the existing ones, and deletes those that the spec no longer has.
 /// Updates `pods` if it reads a newer StatefulSet than the cached one.
@@ -85,7 +86,7 @@ pub(super) async fn apply_changes(
         }
         let applied = writer.apply(namespace, object).await.map_err(|error| failed(object, error))?;
         let reverted_field = reverted_field.or_else(|| changed_in_spec(edited?, &applied));
-        tracing::info!(namespace, kind = object.kind.as_str(), name = object.name, reverted_field, "applied");
+        tracing::info!(target: log_target::APPLY, namespace, kind = object.kind.as_str(), name = object.name, reverted_field, "applied");
         // Something that the API server changes each time was not changed by a person.
         if let Some(field) = &reverted_field
             && is_subset(&object.manifest, &applied)
@@ -274,7 +275,7 @@ impl Writer {
         let namespace = object.namespace().unwrap_or_default();
         let name = object.name_any();
         let api: Api<K> = Api::namespaced(self.client.clone(), &namespace);
-        tracing::info!(namespace, name, "deleting a {}: {reason}", K::kind(&()));
+        tracing::info!(target: log_target::APPLY, namespace, name, "deleting a {}: {reason}", K::kind(&()));
         self.metrics.count_write(kind);
         let params = DeleteParams::default().preconditions(Preconditions { uid: object.uid(), resource_version: None });
         match api.delete(&name, &params).await {

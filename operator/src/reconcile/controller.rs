@@ -34,6 +34,7 @@ use super::values::ValuePolls;
 use super::watch::{self, Watches};
 use crate::api::{KIND, OverlayNode};
 use crate::build::{labels, names};
+use crate::log_target;
 
 /// How often every OverlayNode is reconciled without a change. Secrets are not watched, so this is
 /// how changes to them are noticed.
@@ -138,7 +139,9 @@ async fn reconcile_all(
                 Ok(_) | Err(controller::Error::ReconcilerFailed(..) | controller::Error::QueueError(_)) => {}
                 // The OverlayNode was deleted before its reconciliation started.
                 Err(controller::Error::ObjectNotFound(_)) => {}
-                Err(error) => tracing::warn!(%error, "the controller reported an error"),
+                Err(error) => {
+                    tracing::warn!(target: log_target::CONTROLLER, %error, "the controller reported an error")
+                }
             }
         });
     tokio::select! {
@@ -202,7 +205,7 @@ fn result(outcome: &Result<Outcome, kube::Error>) -> ReconcileResult {
 fn handle_error(node: Arc<OverlayNode>, error: &kube::Error, reconciler: Arc<Reconciler>) -> Action {
     let namespace = names::namespace(&node);
     let name = names::name(&node);
-    tracing::warn!(namespace, name, "cannot write the status: {}", describe(error));
+    tracing::warn!(target: log_target::CONTROLLER, namespace, name, "cannot write the status: {}", describe(error));
     Action::requeue(reconciler.retries.failed(&node, &reconciler.context.reader.caches.nodes))
 }
 

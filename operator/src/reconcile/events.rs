@@ -14,6 +14,7 @@ use super::problem::{describe, truncate};
 use super::scope::is_deleted;
 use super::server::metrics::{Metrics, WriteKind};
 use crate::build::labels;
+use crate::log_target;
 
 /// The period to which the limits below apply.
 const WINDOW: Duration = Duration::from_secs(600);
@@ -90,7 +91,7 @@ impl Events {
         let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
         if let Err(error) = recorder.publish(&event, object).await {
             if !is_deleted(&self.client, object.namespace.as_deref().unwrap_or_default()).await {
-                tracing::warn!(name = object.name, reason, "cannot publish an event: {}", describe(&error));
+                tracing::warn!(target: log_target::EVENTS, name = object.name, reason, "cannot publish an event: {}", describe(&error));
             }
             recent.lock().unwrap_or_else(PoisonError::into_inner).allow_again(budget, text);
         }

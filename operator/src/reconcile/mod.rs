@@ -51,6 +51,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::log_target;
 pub use args::{Args, LogFilter, LogFormat};
 use controller::Clients;
 use lease::Candidate;
@@ -142,7 +143,7 @@ pub async fn run(args: Args) -> Result<(), RunError> {
     operator.health.handle_stopping();
     stop_server.cancel();
     tokio::time::timeout(SERVER_SHUTDOWN_TIMEOUT, operator.tasks.join_next()).await.ok();
-    tracing::info!("stopped");
+    tracing::info!(target: log_target::RUNTIME, "stopped");
     Ok(())
 }
 
@@ -159,20 +160,22 @@ impl Operator {
     /// Runs until a signal arrives: as a standby until `candidate` has the lease, then as the leader.
     async fn run(&mut self, mut candidate: Option<Candidate>, clients: Clients, args: Args) -> Result<(), RunError> {
         if let Some(candidate) = &mut candidate {
-            tracing::info!(identity = candidate.identity(), "waiting for the lease");
+            tracing::info!(target: log_target::RUNTIME, identity = candidate.identity(), "waiting for the lease");
             tokio::select! {
                 () = candidate.acquire(&self.health) => {}
                 () = self.signals.next() => return Ok(()),
                 Some(task) = self.tasks.join_next() => return Err(RunError::TaskEnded(task.unwrap_or("a task"))),
             }
         }
-        tracing::info!("leading: reconciling OverlayNodes");
+        tracing::info!(target: log_target::RUNTIME, "leading: reconciling OverlayNodes");
         self.health.handle_leading();
         self.metrics.leader.set(1);
         let result = self.lead(candidate.as_mut(), clients, args).await;
         self.metrics.leader.set(0);
         match (&result, &mut candidate) {
-            (Err(RunError::LeaseLost(error)), _) => tracing::error!("lost the lease, exiting at once: {error}"),
+            (Err(RunError::LeaseLost(error)), _) => {
+                tracing::error!(target: log_target::RUNTIME, "lost the lease, exiting at once: {error}")
+            }
             (_, Some(candidate)) => candidate.release().await,
             (_, None) => {}
         }
@@ -197,7 +200,7 @@ impl Operator {
             error = &mut lease_lost => return Err(error.into()),
             Some(task) = self.tasks.join_next() => return Err(RunError::TaskEnded(task.unwrap_or("a task"))),
         }
-        tracing::info!("stopping: finishing what has begun");
+        tracing::info!(target: log_target::RUNTIME, "stopping: finishing what has begun");
         self.health.handle_stopping();
         stop.cancel();
         tokio::select! {
@@ -231,8 +234,8 @@ async fn server(
     let listen_error = |source| RunError::Listen { address: args.admin_addr, source };
     let listener = listen::tcp(args.admin_addr).map_err(listen_error)?;
     let address = listener.local_addr().map_err(listen_error)?;
-    tracing::info!(version = env!("CARGO_PKG_VERSION"), admin = %address, namespace = args.namespace, "started");
-    let on_accept_error = |error: &std::io::Error| tracing::warn!(%error, "the HTTP server cannot accept a connection");
+    tracing::info!(target: log_target::RUNTIME, version = env!("CARGO_PKG_VERSION"), admin = %address, namespace = args.namespace, "started");
+    let on_accept_error = |error: &std::io::Error| tracing::warn!(target: log_target::RUNTIME, %error, "the HTTP server cannot accept a connection");
     let router = server::router(health.clone(), metrics.clone());
     Ok(http::serve(listener, router, Limits::default(), on_accept_error, stop))
 }

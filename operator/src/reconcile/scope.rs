@@ -12,6 +12,7 @@ use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, Resource, ResourceExt};
 
 use super::retry::LONGEST_RETRY;
+use crate::log_target;
 
 /// Some namespaces, or all.
 #[derive(Clone, Debug)]
@@ -73,8 +74,9 @@ fn empty_while_deleted<K: Send + 'static>(
     namespace: String,
     events: BoxStream<'static, watcher::Result<Event<K>>>,
 ) -> impl Stream<Item = watcher::Result<Event<K>>> + Send {
-    let batches =
-        stream::unfold((events, client, namespace, false), |(mut events, client, namespace, rests)| async move {
+    let batches = stream::unfold(
+        (events, client, namespace, false),
+        |(mut events, client, namespace, rests)| async move {
             if rests {
                 while crate::namespace::is_deleted(&client, &namespace).await.unwrap_or(true) {
                     tokio::time::sleep(LONGEST_RETRY).await;
@@ -83,11 +85,12 @@ fn empty_while_deleted<K: Send + 'static>(
             let event = events.next().await?;
             let rests = event.as_ref().is_err_and(is_forbidden) && is_deleted(&client, &namespace).await;
             if rests {
-                tracing::info!(namespace, "the namespace is deleted: take it off the chart's value namespaces");
+                tracing::info!(target: log_target::SCOPE, namespace, "the namespace is deleted: take it off the chart's value namespaces");
             }
             let batch = if rests { vec![Ok(Event::Init), Ok(Event::InitDone)] } else { vec![event] };
             Some((stream::iter(batch), (events, client, namespace, rests)))
-        });
+        },
+    );
     batches.flatten()
 }
 

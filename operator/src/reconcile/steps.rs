@@ -34,6 +34,7 @@ use super::values::{self, Answers};
 use crate::api::{ConfigMapStatus, OverlayNode, SidecarStatus, TlsSource, TlsStatus, Upgrade};
 use crate::build::{self, BuildError, Inputs, Layout, Objects, labels, names};
 use crate::key_secrets::CaRenewal;
+use crate::log_target;
 
 /// The status names at most so many invalid entries of `files`.
 const MAX_NAMED_FILES: usize = 16;
@@ -84,7 +85,7 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
         return Ok(Outcome { problem: None, requeue_after: None });
     }
     if let Some(problem) = problem.as_ref().filter(|problem| problem.reason.is_warning()) {
-        tracing::warn!(namespace, name, reason = problem.reason.as_str(), "cannot apply the spec: {}", problem.message);
+        tracing::warn!(target: log_target::STEPS, namespace, name, reason = problem.reason.as_str(), "cannot apply the spec: {}", problem.message);
     }
     let paused = progress.held.as_ref().filter(|held| held.is_paused);
     // A paused mesh may be scaled by hand. If it is stopped that way, it lacks all daemons of its spec.
@@ -99,7 +100,7 @@ pub(super) async fn reconcile(context: &Context, node: &OverlayNode) -> Result<O
     let (rollout, next_check) = rollout.unzip();
     let renewal = if problem.is_some() || progress.held.is_some() { renew(context, node).await } else { Ok(None) };
     if let Some(problem) = renewal.as_ref().err().filter(|problem| problem.reason.is_warning()) {
-        tracing::warn!(namespace, name, "cannot renew certificate and tokens: {}", problem.message);
+        tracing::warn!(target: log_target::STEPS, namespace, name, "cannot renew certificate and tokens: {}", problem.message);
     }
     let (renewed_until, renewed) = renewal.clone().ok().flatten().map(|r| (r.not_after, r.distributed)).unzip();
     let distributed = renewed.or(progress.distributed.take());
@@ -303,7 +304,7 @@ async fn apply_objects(
     for pod in &step.delete {
         // No problem of the spec: in most cases Kubernetes deletes it too.
         if let Err(error) = writer.delete_pod(pod).await {
-            tracing::warn!(pod = pod.metadata.name, "cannot delete an outdated pod: {}", describe(&error));
+            tracing::warn!(target: log_target::STEPS, pod = pod.metadata.name, "cannot delete an outdated pod: {}", describe(&error));
         }
     }
     progress.gate = std::mem::take(&mut progress.gate).and(step.notes);

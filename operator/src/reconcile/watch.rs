@@ -31,6 +31,7 @@ use super::server::health::{Health, Watch};
 use super::server::metrics::Metrics;
 use crate::api::{LAST_APPLIED, NullSwitch, OverlayNode, OverlayNodeSpec};
 use crate::build::{SidecarUser, labels, names, sidecar_users};
+use crate::log_target;
 
 /// How long a failed watch makes the operator unready, unless an object arrives. This is longer than
 /// any retry takes, so a watch that keeps failing keeps the operator unready.
@@ -227,7 +228,7 @@ fn valid_node(event: Event<DeserializeGuard<OverlayNode>>) -> Option<Event<Overl
             let namespace = invalid.metadata.namespace.as_deref();
             let name = invalid.metadata.name.as_deref();
             let generation = invalid.metadata.generation;
-            tracing::error!(
+            tracing::error!(target: log_target::WATCH,
                 namespace,
                 name,
                 generation,
@@ -303,11 +304,11 @@ impl Reporter {
                 self.metrics.watch_errors.inc();
                 self.health.handle_error(self.watch, Instant::now() + UNREADY_FOR);
                 if self.watch == Watch::OverlayNode && is_not_served(error) {
-                    tracing::warn!(
+                    tracing::warn!(target: log_target::WATCH,
                         "the API server does not know OverlayNodes: install the CRD (overlay-operator crd | kubectl apply -f -)"
                     );
                 } else {
-                    tracing::warn!(watch = ?self.watch, %error, "watch failed, retrying");
+                    tracing::warn!(target: log_target::WATCH, watch = ?self.watch, %error, "watch failed, retrying");
                 }
             }
         }

@@ -13,6 +13,7 @@ use super::dereference::{PodCounts, Reader, belongs_to};
 use super::problem::{Problem, describe};
 use crate::api::OverlayNode;
 use crate::build::names;
+use crate::log_target;
 
 /// Pods whose events are read. Usually all pods have the same problem.
 const PODS_WITH_EVENTS: usize = 4;
@@ -54,11 +55,11 @@ impl Diagnoses {
         let name = names::name(node);
         let previous = self.schedule.cause(node);
         let cause = find_cause(reader, node, replicas).await.unwrap_or_else(|error| {
-            tracing::warn!(namespace, name, "cannot read pods and events: {}", describe(&error));
+            tracing::warn!(target: log_target::DIAGNOSE, namespace, name, "cannot read pods and events: {}", describe(&error));
             previous.clone()
         });
         if let Some(cause) = cause.as_ref().filter(|cause| previous.as_ref() != Some(cause)) {
-            tracing::warn!(namespace, name, reason = cause.reason.as_str(), "daemons are not ready: {}", cause.message);
+            tracing::warn!(target: log_target::DIAGNOSE, namespace, name, reason = cause.reason.as_str(), "daemons are not ready: {}", cause.message);
         }
         let next = self.schedule.handle_diagnosis(node, cause.clone(), Instant::now());
         Diagnosis { cause, next: Some(next) }

@@ -26,6 +26,7 @@ use super::source::Feed;
 use super::targets::TargetWriter;
 use super::{pods, source};
 use crate::api::{FileState, OverlayNode, ValuePermissions};
+use crate::log_target;
 
 /// Each census and each look at a survey goes through all pods. Changes within this time are handled together.
 const BATCH_TIME: Duration = Duration::from_millis(100);
@@ -135,7 +136,7 @@ async fn keep_surveyed(plan: &Plan, surveyed: SurveyedKeys, observed: &watch::Se
     loop {
         let Err(error) = survey(&surveyed, observed).await;
         if !has_warned {
-            tracing::info!(namespace = plan.namespace(), name = plan.node.name, "cannot read the reports yet: {error}");
+            tracing::info!(target: log_target::FILES_LINK, namespace = plan.namespace(), name = plan.node.name, "cannot read the reports yet: {error}");
             has_warned = true;
         }
         sleep(REFUSED_PAUSE).await;

@@ -23,6 +23,7 @@ use super::plan::{Plan, PlannedConfigMap};
 use crate::api::OverlayNode;
 use crate::build::names;
 use crate::key_secrets::InstallationKeys;
+use crate::log_target;
 use crate::reconcile::dereference::PodCounts;
 
 /// The link of a deleted OverlayNode ends within this time. No reconciliation tells of a deletion.
@@ -104,7 +105,7 @@ impl Links {
         if let Some(keys) = keys
             && let Err(error) = link.credentials.renew_if_due(keys, SystemTime::now())
         {
-            tracing::warn!(namespace = plan.namespace(), name = plan.node.name, "{error}");
+            tracing::warn!(target: log_target::FILES_LINKS, namespace = plan.namespace(), name = plan.node.name, "{error}");
         }
         link.census.borrow().clone()
     }

@@ -19,6 +19,7 @@ use super::observed::{ListedPod, Observed, Pods};
 use super::plan::{Plan, PlannedApplication};
 use super::revision::Revision;
 use crate::build::labels;
+use crate::log_target;
 use crate::reconcile::retry;
 use crate::volume_use::{Safeguards, VolumeUse, overridden_isolation, rollout_warnings};
 
@@ -47,7 +48,9 @@ pub(super) async fn keep_listed(
             Ok(Event::InitDone) => change(&mut |pods| *pods = std::mem::take(&mut listed)),
             Ok(Event::Apply(pod)) => change(&mut |pods| update(pods, &pod, plan, application)),
             Ok(Event::Delete(pod)) => change(&mut |pods| drop(pods.remove(&pod.name_any()))),
-            Err(error) => tracing::warn!(application = application.name, %error, "watch of pods failed, retrying"),
+            Err(error) => {
+                tracing::warn!(target: log_target::FILES_PODS, application = application.name, %error, "watch of pods failed, retrying")
+            }
         }
     }
     std::future::pending().await

@@ -19,6 +19,7 @@ use super::quota::Permit;
 use super::stable_copy::state_of;
 use super::versions::Versions;
 use crate::config_map;
+use crate::log_target;
 use crate::reconcile::problem::{describe, quote};
 
 /// The pause after the mesh has refused the operator. Daemons admit it only once they have their new configuration.
@@ -92,8 +93,10 @@ fn log(plan: &Plan, config_map: &Feed, observed: watch::Sender<Observed>) -> Log
     let target = config_map.target.clone();
     let config_map = config_map.name.clone();
     Log::new(move |notice| match notice {
-        Notice::Info(text) => tracing::info!(namespace, name, config_map, "{text}"),
-        Notice::Warning(text) => tracing::warn!(namespace, name, config_map, "{text}"),
+        Notice::Info(text) => tracing::info!(target: log_target::FILES_SOURCE, namespace, name, config_map, "{text}"),
+        Notice::Warning(text) => {
+            tracing::warn!(target: log_target::FILES_SOURCE, namespace, name, config_map, "{text}")
+        }
         Notice::Doubt(doubt) => {
             observed.send_modify(|observed| observed.sources.entry(target.clone()).or_default().doubt = doubt);
         }

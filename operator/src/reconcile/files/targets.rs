@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::observed::Observed;
 use super::source::Feed;
 use super::stable_copy::state_of;
+use crate::log_target;
 
 /// Followers that connect, and failures, cause at most one write in this time.
 const SHORTEST_RENEWAL: Duration = Duration::from_secs(1);
@@ -76,7 +77,7 @@ impl TargetWriter {
                 if failures == WARN_AFTER_FAILURES
                     && let Err(error) = &result
                 {
-                    tracing::warn!(config_map = self.feed.name, "pods will get changes from the kubelet: {error}");
+                    tracing::warn!(target: log_target::FILES_TARGETS, config_map = self.feed.name, "pods will get changes from the kubelet: {error}");
                 }
                 interval = if result.is_ok() { RENEWAL_INTERVAL } else { SHORTEST_RENEWAL };
                 written_at = Instant::now();

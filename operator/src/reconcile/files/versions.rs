@@ -13,6 +13,7 @@ use kube::{Api, ResourceExt};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::log_target;
 use crate::reconcile::retry;
 
 /// Metadata can have 256 KiB, because `kubectl apply` repeats the content in an annotation.
@@ -85,7 +86,9 @@ async fn keep_watching(cluster: kube::Client, namespace: String, subscriptions: 
     while let Some(event) = events.next().await {
         match event {
             Ok(event) => lock(&subscriptions).handle_event(event),
-            Err(error) => tracing::warn!(namespace, %error, "watch of ConfigMaps failed, retrying"),
+            Err(error) => {
+                tracing::warn!(target: log_target::FILES_VERSIONS, namespace, %error, "watch of ConfigMaps failed, retrying")
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Notices a second installation. Two operators with different CAs would overwrite each other's objects, so the one
 //! whose Lease is younger doesn't run. The chart refuses it too, but only `helm install` can see the cluster.
 
+use crate::log_target;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -35,7 +36,7 @@ impl Installations {
         }
         let params = ListParams::default().fields(&format!("metadata.name={}", self.lease)).match_any();
         let leases = timeout(INTERVAL, Api::<Lease>::all(self.client.clone()).list(&params)).await.ok()?;
-        let leases = leases.inspect_err(|error| tracing::debug!(%error, "cannot look for other installations")).ok()?;
+        let leases = leases.inspect_err(|error| tracing::debug!(target: log_target::LEASE_INSTALLATIONS, %error, "cannot look for other installations")).ok()?;
         let is_own = |lease: &Lease| lease.metadata.namespace.as_ref() == Some(&self.namespace);
         let running = leases.into_iter().filter(|lease| is_own(lease) || is_held(lease));
         let oldest = running.min_by_key(|lease| (lease.creation_timestamp(), lease.namespace()))?;

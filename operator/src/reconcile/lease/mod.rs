@@ -27,6 +27,7 @@ use self::gate::WriteGate;
 use super::problem::describe;
 use super::server::health::Health;
 use crate::build::labels;
+use crate::log_target;
 
 /// How often a standby checks the lease, and so the delay until it takes a released one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -97,7 +98,7 @@ impl Candidate {
                 Err(error) => {
                     health.handle_lease(false);
                     if last_error.as_ref() != Some(&error) {
-                        tracing::warn!(lease = self.name, "cannot read or acquire the lease, retrying: {error}");
+                        tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot read or acquire the lease, retrying: {error}");
                     }
                     last_error = Some(error);
                 }
@@ -121,7 +122,7 @@ impl Candidate {
                     }
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(lease = self.name, "cannot renew the lease, retrying: {error}");
+                    tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot renew the lease, retrying: {error}");
                     last_error = error;
                 }
                 Err(_) => {}
@@ -141,10 +142,16 @@ impl Candidate {
             return;
         }
         match timeout(ATTEMPT_TIMEOUT, self.try_release()).await {
-            Ok(Ok(true)) => tracing::info!(lease = self.name, identity = self.identity, "released the lease"),
+            Ok(Ok(true)) => {
+                tracing::info!(target: log_target::LEASE, lease = self.name, identity = self.identity, "released the lease")
+            }
             Ok(Ok(false)) => {}
-            Ok(Err(error)) => tracing::warn!(lease = self.name, "cannot release the lease: {}", describe(&error)),
-            Err(_) => tracing::warn!(lease = self.name, "cannot release the lease: no response"),
+            Ok(Err(error)) => {
+                tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot release the lease: {}", describe(&error))
+            }
+            Err(_) => {
+                tracing::warn!(target: log_target::LEASE, lease = self.name, "cannot release the lease: no response")
+            }
         }
     }
 

@@ -13,6 +13,7 @@ use super::survey::{self, Member};
 use super::value_gate::{Risk, ValueGate, ValueSettings};
 use crate::api::OverlayNode;
 use crate::build::names;
+use crate::log_target;
 use crate::reconcile::context::Context;
 use crate::reconcile::events::Notice;
 
@@ -72,7 +73,7 @@ pub(in crate::reconcile) async fn record_all(context: &Context, node: &OverlayNo
 }
 
 async fn warn(context: &Context, node: &OverlayNode, reason: &'static str, note: &str) {
-    tracing::warn!(namespace = names::namespace(node), name = names::name(node), "{note}");
+    tracing::warn!(target: log_target::ROLLING_LOSS, namespace = names::namespace(node), name = names::name(node), "{note}");
     let notice = Notice { type_: EventType::Warning, action: "Reconcile", reason, note };
     context.writer.events.publish(&node.object_ref(&()), notice).await;
 }

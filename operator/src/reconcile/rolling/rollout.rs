@@ -16,6 +16,7 @@ use serde::Deserialize;
 use super::survey;
 use crate::api::{OverlayNode, Release};
 use crate::build::{Inputs, labels, names};
+use crate::log_target;
 use crate::reconcile::apply::Writer;
 use crate::reconcile::backoff::Backoff;
 use crate::reconcile::daemons;
@@ -209,7 +210,7 @@ async fn pods_of_target(reader: &Reader, node: &OverlayNode, target: &TargetConf
     let mut pods = match reader.pods(namespace, name).await {
         Ok(pods) => pods,
         Err(error) => {
-            tracing::warn!(namespace, name, "cannot list pods: {}", describe(&error));
+            tracing::warn!(target: log_target::ROLLING_ROLLOUT, namespace, name, "cannot list pods: {}", describe(&error));
             return Vec::new();
         }
     };
@@ -271,7 +272,7 @@ fn summarize(target: &TargetConfig, states: &BTreeMap<String, DaemonState>) -> R
 /// change again for the same target.
 async fn request_refresh(writer: &Writer, pod: &Pod, hash: &str, count: u32) {
     if let Err(error) = writer.annotate_pod(pod, &format!("{hash}.{count}")).await {
-        tracing::warn!(pod = pod.metadata.name, "cannot annotate a pod: {}", describe(&error));
+        tracing::warn!(target: log_target::ROLLING_ROLLOUT, pod = pod.metadata.name, "cannot annotate a pod: {}", describe(&error));
     }
 }
 

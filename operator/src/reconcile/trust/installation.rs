@@ -19,6 +19,7 @@ use crate::api::{OverlayNode, TlsSource, TlsStatus};
 use crate::build::labels;
 use crate::build::names::{self, TRUST_SECRET};
 use crate::key_secrets::{DesiredKey, InstallationKeys, KeyKind, TrustState};
+use crate::log_target;
 use crate::reconcile::apply::Writer;
 use crate::reconcile::dereference::Reader;
 use crate::reconcile::problem::{Problem, Reason, describe};
@@ -175,7 +176,7 @@ impl Installation {
         };
         let is_written = written.map_err(|error| self.request_failed("write", TRUST_SECRET, &error))?;
         Ok(is_written.then_some(Advanced { state, rejection, is_hurried }).inspect(|Advanced { state, .. }| {
-            tracing::info!(trust = %serde_json::json!(state.status()), "the keys of the installation have changed");
+            tracing::info!(target: log_target::TRUST_INSTALLATION, trust = %serde_json::json!(state.status()), "the keys of the installation have changed");
         }))
     }
 
@@ -214,7 +215,7 @@ impl Installation {
                 let secret = kind.generate(now).map_err(|error| self.invalid(name, &error))?;
                 let created = self.writer.create_secret(&self.namespace, &secret).await;
                 if created.map_err(|error| self.request_failed("create", name, &error))? {
-                    tracing::info!(
+                    tracing::info!(target: log_target::TRUST_INSTALLATION,
                         namespace = self.namespace,
                         secret = name,
                         "created a key of the installation: back it up"

@@ -22,6 +22,7 @@ use super::error::RolloutError;
 use crate::api::{API_VERSION, KIND};
 use crate::build::labels;
 use crate::config_map;
+use crate::log_target;
 
 /// The annotation that tells people to which ConfigMap it belongs.
 const COPY_OF: &str = "overlay.rustyonions.io/copy-of";
@@ -142,7 +143,7 @@ impl OwnedConfigMap {
             Ok(saved) => self.found = Some(Found::of(saved)?),
             // With the admission plugin OwnerReferencesPermissionEnforcement, this takes the permission to delete.
             Err(kube::Error::Api(status)) if status.code == 403 => {
-                tracing::warn!(config_map = self.name, "it keeps its owners: {}", status.message);
+                tracing::warn!(target: log_target::FILES_ROLLOUT_OWNED, config_map = self.name, "it keeps its owners: {}", status.message);
                 self.has_fixed_owners = true;
             }
             Err(error) => return Err(self.error("written", error)),

@@ -31,6 +31,7 @@ use super::certificate_request::PodCertificateRequest;
 use super::installation::Installation;
 use crate::api::OverlayNode;
 use crate::build::names::SIGNER;
+use crate::log_target;
 use crate::reconcile::apply::Writer;
 use crate::reconcile::capabilities::serves_requests;
 use crate::reconcile::dereference::Reader;
@@ -80,7 +81,7 @@ impl Signer {
         if stop.run_until_cancelled(self.until_served()).await.is_none() {
             return;
         }
-        tracing::info!(signer = SIGNER, "signing pod certificates");
+        tracing::info!(target: log_target::TRUST_SIGNER, signer = SIGNER, "signing pod certificates");
         let config = watcher::Config::default().fields(&format!("spec.signerName={SIGNER}"));
         let (store, writer) = reflector::store();
         let watch = |api: Api<PodCertificateRequest>| retry::watch(api, config.clone());
@@ -104,7 +105,7 @@ impl Signer {
             .for_each(|result| {
                 if let Err(controller::Error::QueueError(error)) = result {
                     metrics.watch_errors.inc();
-                    tracing::warn!(%error, "the watch of PodCertificateRequests failed, retrying");
+                    tracing::warn!(target: log_target::TRUST_SIGNER, %error, "the watch of PodCertificateRequests failed, retrying");
                 }
                 std::future::ready(())
             });
@@ -122,11 +123,11 @@ impl Signer {
                 Ok(true) => return,
                 Ok(false) if !is_logged => {
                     is_logged = true;
-                    tracing::info!("pod certificates are not available: they need Kubernetes 1.37 or newer");
+                    tracing::info!(target: log_target::TRUST_SIGNER, "pod certificates are not available: they need Kubernetes 1.37 or newer");
                 }
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!("cannot check for PodCertificateRequests: {}", describe(&error));
+                    tracing::warn!(target: log_target::TRUST_SIGNER, "cannot check for PodCertificateRequests: {}", describe(&error));
                 }
             }
             tokio::time::sleep(DISCOVERY_INTERVAL).await;
@@ -160,7 +161,7 @@ impl Signer {
         let status = issued_status(request, id, &leaf).map_err(|error| error.to_string())?;
         self.answer(request, RequestResult::Issued, status).await?;
         self.metrics.certificates.inc();
-        tracing::info!(%id, "issued a certificate");
+        tracing::info!(target: log_target::TRUST_SIGNER, %id, "issued a certificate");
         Ok(())
     }
 
@@ -210,7 +211,7 @@ async fn handle(request: Arc<PodCertificateRequest>, signer: Arc<Signer>) -> Res
     let answered = match signer.approve(&namespace, &request).await {
         Ok(approved) => signer.issue(&request, &approved).await,
         Err(Rejection::Denied { reason, message }) => {
-            tracing::warn!(namespace, pod, reason = reason.as_str(), "denied a certificate: {message}");
+            tracing::warn!(target: log_target::TRUST_SIGNER, namespace, pod, reason = reason.as_str(), "denied a certificate: {message}");
             signer
                 .warn(&request, "CertificateDenied", &format!("denied the certificate of Pod {pod}: {message}"))
                 .await;
@@ -222,7 +223,7 @@ async fn handle(request: Arc<PodCertificateRequest>, signer: Arc<Signer>) -> Res
     let Err(cause) = answered else { return Ok(Action::await_change()) };
     signer.metrics.count_certificate_request(RequestResult::Failed);
     let delay = retry_delay(age(&request));
-    tracing::warn!(namespace, pod, retry_ms = delay.as_millis(), "cannot issue a certificate yet: {cause}");
+    tracing::warn!(target: log_target::TRUST_SIGNER, namespace, pod, retry_ms = delay.as_millis(), "cannot issue a certificate yet: {cause}");
     if age(&request) >= REPORT_AFTER {
         signer.warn(&request, "CertificatePending", &format!("the certificate of Pod {pod} is pending: {cause}")).await;
     }

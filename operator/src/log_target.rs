@@ -1,0 +1,26 @@
+//! The targets of the operator's log events.
+//!
+//! Users name a target in `--log-level`, as in `info,overlay_operator::reconcile::lease=debug`, and query their logs by
+//! it. The default target is the module's path, which changes when a file moves. So every event names one of these.
+
+pub(crate) const APPLY: &str = "overlay_operator::reconcile::apply";
+pub(crate) const CONTROLLER: &str = "overlay_operator::reconcile::controller";
+pub(crate) const DIAGNOSE: &str = "overlay_operator::reconcile::diagnose";
+pub(crate) const EVENTS: &str = "overlay_operator::reconcile::events";
+pub(crate) const FILES_LINK: &str = "overlay_operator::reconcile::files::link";
+pub(crate) const FILES_LINKS: &str = "overlay_operator::reconcile::files::links";
+pub(crate) const FILES_PODS: &str = "overlay_operator::reconcile::files::pods";
+pub(crate) const FILES_ROLLOUT_OWNED: &str = "overlay_operator::reconcile::files::rollout::owned";
+pub(crate) const FILES_SOURCE: &str = "overlay_operator::reconcile::files::source";
+pub(crate) const FILES_TARGETS: &str = "overlay_operator::reconcile::files::targets";
+pub(crate) const FILES_VERSIONS: &str = "overlay_operator::reconcile::files::versions";
+pub(crate) const LEASE: &str = "overlay_operator::reconcile::lease";
+pub(crate) const LEASE_INSTALLATIONS: &str = "overlay_operator::reconcile::lease::installations";
+pub(crate) const ROLLING_LOSS: &str = "overlay_operator::reconcile::rolling::loss";
+pub(crate) const ROLLING_ROLLOUT: &str = "overlay_operator::reconcile::rolling::rollout";
+pub(crate) const RUNTIME: &str = "overlay_operator::reconcile";
+pub(crate) const SCOPE: &str = "overlay_operator::reconcile::scope";
+pub(crate) const STEPS: &str = "overlay_operator::reconcile::steps";
+pub(crate) const TRUST_INSTALLATION: &str = "overlay_operator::reconcile::trust::installation";
+pub(crate) const TRUST_SIGNER: &str = "overlay_operator::reconcile::trust::signer";
+pub(crate) const WATCH: &str = "overlay_operator::reconcile::watch";
